@@ -427,4 +427,4 @@ pub(crate) struct Litter {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -1,6 +1,5 @@
 //! The stream to the server that leads: opened again, to whoever leads then, whenever it is lost.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,13 +7,14 @@ use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::{Hello, HostMessage, ServerMessage, host_message, server_message};
 use blixard_proto::{SESSION_TAKEN, encode_hello};
 use blixard_types::chain;
+use futures_util::FutureExt as _;
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-use crate::{Host, ServerAccess, disk};
+use crate::{DiskGauge, Host, ServerAccess, disk};
 
 /// Messages that may wait for the network: a heartbeat, and a report for each vm in a burst.
 const MESSAGES_QUEUED: usize = 256;
@@ -49,9 +49,12 @@ pub(crate) enum LinkEvent {
 }
 
 /// Why there is no stream any more, or was none.
+#[derive(Debug, PartialEq, Eq)]
 enum Ended {
     /// It was there, and is lost; or the agent has gone.
     Lost,
+    /// Another server leads by now.
+    Moved,
     /// It never came up.
     NeverUp(String),
     /// The servers refuse this node.
@@ -64,8 +67,13 @@ enum Ended {
 pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: Arc<Notify>) {
     let (mut pause, mut refused) = (RETRY_FIRST, false);
     while !events.is_closed() {
-        match attend(&mut host, &events, &lost).await {
+        match attend(&*host.servers, host.gauge.as_deref(), &mut host.hello, &events, &lost).await {
             Ended::Lost => (pause, refused) = (RETRY_FIRST, false),
+            Ended::Moved => {
+                // Without a pause: the election has taken its part of the lease.
+                pause = RETRY_FIRST;
+                continue;
+            }
             Ended::NeverUp(reason) => tracing::warn!(%reason, "no stream to a server, trying again"),
             Ended::Refused => {
                 if !std::mem::replace(&mut refused, true) {
@@ -88,62 +96,68 @@ pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: A
 }
 
 /// Runs one stream.
-async fn attend(host: &mut Host, events: &mpsc::Sender<LinkEvent>, lost: &Notify) -> Ended {
-    let (sender, mut answers) = match open(&*host.servers, encode_hello(&host.hello)).await {
+async fn attend(
+    servers: &dyn ServerAccess,
+    gauge: Option<&dyn DiskGauge>,
+    hello: &mut blixard_proto::Hello,
+    events: &mpsc::Sender<LinkEvent>,
+    lost: &Notify,
+) -> Ended {
+    // From before the server is chosen: a leader that is lost now is one that is lost.
+    let mut moved = servers.moved();
+    let opened = tokio::select! {
+        biased;
+        opened = open(servers, encode_hello(hello)) => opened,
+        () = &mut moved => return Ended::Moved,
+    };
+    let (sender, answers) = match opened {
         Ok(opened) => opened,
         Err(reason) if reason.contains(REVOKED) => return Ended::Refused,
         Err(reason) => return Ended::NeverUp(reason),
     };
+    // What the agent has given up so far is the stream before this one.
+    lost.notified().now_or_never();
     if events.send(LinkEvent::Up(sender.clone())).await.is_err() {
         return Ended::Lost;
     }
-    let gauge = host.gauge.clone();
-    let mut measuring = pin!(disk::follow(gauge.as_deref(), &mut host.hello, &sender));
-    let mut ended = Ended::Lost;
-    loop {
-        let answer = tokio::select! {
-            biased;
-            () = lost.notified() => break,
-            answer = answers.next() => answer,
-            () = &mut measuring => break,
-        };
-        match answer {
-            Some(Ok(ServerMessage { message: Some(message) })) => {
-                if events.send(LinkEvent::Message(message)).await.is_err() {
-                    return Ended::Lost;
-                }
-            }
-            Some(Ok(ServerMessage { message: None })) => {}
-            Some(Err(status)) => {
-                tracing::warn!(reason = status.message(), "the stream to the server is lost");
-                if status.code() == SESSION_TAKEN {
-                    ended = Ended::Replaced;
-                }
-                break;
-            }
-            None => break,
-        }
-    }
+    let ended = tokio::select! {
+        biased;
+        () = lost.notified() => Ended::Lost,
+        ended = listen(answers, events) => ended,
+        () = moved => Ended::Moved,
+        () = disk::follow(gauge, hello, &sender) => Ended::Lost,
+    };
     let _ = events.send(LinkEvent::Down).await;
     ended
+}
+
+/// Hands on what a server says, for as long as it does.
+async fn listen(mut answers: Streaming<ServerMessage>, events: &mpsc::Sender<LinkEvent>) -> Ended {
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(ServerMessage { message: Some(message) }) => {
+                if events.send(LinkEvent::Message(message)).await.is_err() {
+                    break;
+                }
+            }
+            Ok(ServerMessage { message: None }) => {}
+            Err(status) => {
+                tracing::warn!(reason = status.message(), "the stream to the server is lost");
+                return if status.code() == SESSION_TAKEN { Ended::Replaced } else { Ended::Lost };
+            }
+        }
+    }
+    Ended::Lost
 }
 
 type Opened = (mpsc::Sender<HostMessage>, Streaming<ServerMessage>);
 
 async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, String> {
-    // From before the server is chosen: a leader that is lost now is one that is lost.
-    let moved = servers.moved();
     let greeted = async {
         let client = servers.connect().await.map_err(|error| error.to_string())?;
         greet(client, hello).await
     };
-    tokio::select! {
-        biased;
-        opened = tokio::time::timeout(OPEN_LIMIT, greeted) => {
-            opened.unwrap_or_else(|_| Err("no answer in time".to_owned()))
-        }
-        () = moved => Err("another server leads by now".to_owned()),
-    }
+    tokio::time::timeout(OPEN_LIMIT, greeted).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
 }
 
 /// Opens a stream with a hello.
@@ -195,23 +209,54 @@ mod tests {
         }
     }
 
-    /// Machines that are off.
-    struct Off;
+    /// A server that grants this and then says nothing, for as long as the set is there.
+    async fn serve(granted: Grant) -> (JoinSet<Result<(), tonic::transport::Error>>, Channel) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = format!("http://{}", listener.local_addr().unwrap());
+        let server = Server::builder().add_service(HostServiceServer::new(Granting(granted)));
+        let mut serving = JoinSet::new();
+        serving.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+        (serving, Endpoint::from_shared(address).unwrap().connect().await.unwrap())
+    }
 
-    impl ServerAccess for Off {
+    /// A leader, whose machine is off unless there is a channel, and word of its successor.
+    struct Leader(Option<Channel>, Notify);
+
+    impl ServerAccess for Leader {
         fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
-            Box::pin(std::future::pending())
+            match self.0.clone() {
+                Some(channel) => Box::pin(std::future::ready(Ok(HostServiceClient::new(channel)))),
+                None => Box::pin(std::future::pending()),
+            }
         }
 
         fn moved(&self) -> BoxFuture<'_, ()> {
-            Box::pin(tokio::time::sleep(OPEN_LIMIT / 2))
+            Box::pin(self.1.notified())
         }
+    }
+
+    async fn attended(leader: &Leader, events: mpsc::Sender<LinkEvent>) -> Ended {
+        attend(leader, None, &mut crate::execute::tests::hello(), &events, &Notify::new()).await
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_that_is_off_is_not_waited_for_once_there_is_another() {
-        let Err(reason) = open(&Off, Hello::default()).await else { panic!("nobody is there") };
-        assert_eq!(reason, "another server leads by now");
+        let leader = Leader(None, Notify::new());
+        leader.1.notify_one();
+        assert_eq!(attended(&leader, mpsc::channel(8).0).await, Ended::Moved);
+    }
+
+    #[tokio::test]
+    async fn a_leader_that_has_fallen_silent_is_left_once_there_is_another() {
+        let (_serving, channel) = serve(Grant::default()).await;
+        let (leader, (events, mut heard)) = (Leader(Some(channel), Notify::new()), mpsc::channel(8));
+        let mut attending = Box::pin(attended(&leader, events));
+        tokio::select! {
+            ended = &mut attending => panic!("{ended:?}"),
+            up = heard.recv() => assert!(matches!(up, Some(LinkEvent::Up(_)))),
+        }
+        leader.1.notify_one();
+        assert_eq!(attending.now_or_never(), Some(Ended::Moved));
     }
 
     #[tokio::test]
@@ -219,13 +264,7 @@ mod tests {
         let retained = Retained { vm: "x".repeat(5 << 20), generations: Vec::new() };
         let set = AssignmentSet { retained: vec![retained], ..AssignmentSet::default() };
         let granted = Grant { content: Some(grant::Content::Whole(set)), ..Grant::default() };
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = format!("http://{}", listener.local_addr().unwrap());
-        let server = Server::builder().add_service(HostServiceServer::new(Granting(granted.clone())));
-        let mut serving = JoinSet::new();
-        serving.spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
-
-        let channel = Endpoint::from_shared(address).unwrap().connect().await.unwrap();
+        let (_serving, channel) = serve(granted.clone()).await;
         let (_stays, mut answers) = greet(HostServiceClient::new(channel), Hello::default()).await.unwrap();
         let answer = answers.next().await.unwrap().unwrap();
         assert!(answer.message == Some(server_message::Message::Grant(granted)), "another grant");

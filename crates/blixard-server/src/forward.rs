@@ -18,6 +18,8 @@ use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::election::leader_but;
+
 /// Connects to any node of the cluster.
 pub trait PeerChannels: Send + Sync + 'static {
     /// A channel to that node; whoever answers is that one.
@@ -65,7 +67,9 @@ impl Forwarding {
                 let attempt = match standing.leader {
                     None => Attempt::Again,
                     Some(leader) if leader == standing.node => self.write_here(command.clone()).await,
-                    Some(leader) => self.write_there(leader, command.clone()).await,
+                    Some(leader) => {
+                        self.while_leading(leader, self.write_there(leader, command.clone())).await
+                    }
                 };
                 match attempt {
                     Attempt::Done(done) => return done,
@@ -74,6 +78,19 @@ impl Forwarding {
             }
         };
         tokio::time::timeout(PATIENCE, attempts).await.unwrap_or(Err(ProposeError::NoQuorum))
+    }
+
+    /// An attempt at a leader, which is given up when another one is elected.
+    async fn while_leading<T, E>(
+        &self,
+        leader: NodeId,
+        attempt: impl Future<Output = Attempt<T, E>>,
+    ) -> Attempt<T, E> {
+        tokio::select! {
+            biased;
+            attempt = attempt => attempt,
+            _ = leader_but(&*self.log, Some(leader)) => Attempt::Again,
+        }
     }
 
     async fn write_here(&self, command: Vec<u8>) -> Attempt<Applied, ProposeError> {
@@ -114,7 +131,7 @@ impl Forwarding {
                 let attempt = match standing.leader {
                     None => Attempt::Again,
                     Some(leader) if leader == standing.node => self.read_here(lease).await,
-                    Some(leader) => self.read_there(leader).await,
+                    Some(leader) => self.while_leading(leader, self.read_there(leader)).await,
                 };
                 match attempt {
                     Attempt::Done(done) => return done,

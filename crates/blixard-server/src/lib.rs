@@ -8,6 +8,7 @@
 mod asked;
 pub mod bootstrap;
 mod deploy;
+mod election;
 mod forward;
 mod keyring;
 pub mod leader;
@@ -29,6 +30,7 @@ use blixard_core::ports::{Clock, Entropy};
 use blixard_types::{NodeAddress, NodeId};
 
 pub use asked::LocalUser;
+pub use election::{leader_but, succession};
 pub use forward::{Forwarding, PeerChannels};
 pub use keyring::{Keyring, fetch_authority, keep_fresh, keep_fresh_by};
 pub use leader::leases::LeaseDesk;

@@ -9,7 +9,7 @@ use blixard_core::state::{NodeFacts, Terms};
 use blixard_host::{AccessError, Host, Offload, ServerAccess};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_server::Server;
+use blixard_server::{Server, succession};
 use blixard_testkit::fake::devices::FakeDevices;
 use blixard_testkit::fake::journal::FakeJournal;
 use blixard_testkit::fake::wakefulness::FakeWakefulness;
@@ -83,6 +83,10 @@ impl ServerAccess for Leader {
         let channel = leader.map(|leader| HostServiceClient::new(self.channels.to(leader)));
         let unknown = || AccessError { reason: "no leader is known".to_owned() };
         Box::pin(std::future::ready(channel.ok_or_else(unknown)))
+    }
+
+    fn moved(&self) -> BoxFuture<'_, ()> {
+        Box::pin(succession(&*self.log))
     }
 }
 

@@ -13,6 +13,12 @@ pub const ROUND_TRIP_MS: u64 = 50;
 /// A pause of a daemon that the times allow for, in milliseconds.
 pub const PAUSE_MS: u64 = 500;
 
+/// What a host needs to get a grant over a new stream, in milliseconds.
+const RECONNECT_MS: u64 = 2 * ROUND_TRIP_MS + PAUSE_MS;
+
+/// What a grant may take on a machine that does much else, in milliseconds: it needs a quorum round.
+const ANSWER_MS: u64 = 300;
+
 /// The least G, in milliseconds: what the kernel and PID 1 took at worst in `fence_under_load` was 123 ms, after
 /// the death of the holder; one that is stopped is ended 50 ms after its deadline.
 pub const LEAST_GRACE_MS: u64 = 200;
@@ -148,7 +154,7 @@ impl LeaseTimes {
     #[must_use]
     pub const fn least_lease_ms(&self) -> u64 {
         let heartbeats = self.heartbeat_ms.saturating_mul(2);
-        heartbeats.saturating_add(self.election_ms).saturating_add(2 * ROUND_TRIP_MS + PAUSE_MS)
+        heartbeats.saturating_add(self.election_ms).saturating_add(RECONNECT_MS)
     }
 
     /// Whether nothing can run twice, and nothing ends although nothing is wrong.
@@ -181,6 +187,15 @@ impl LeaseTimes {
     }
 }
 
+/// How long a heartbeat may go without an answer before its stream is given up, in milliseconds: the other end may be a machine
+/// that is off, which nobody tells. Two more heartbeats may be sent, as far as that leaves time for a new stream within the
+/// lease, which runs from the heartbeat before.
+#[must_use]
+pub fn patience_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
+    let left = lease_ms.unwrap_or(u64::MAX).saturating_sub(heartbeat_ms).saturating_sub(RECONNECT_MS);
+    heartbeat_ms.saturating_mul(2).saturating_add(ANSWER_MS).min(left.max(heartbeat_ms))
+}
+
 const fn in_range(name: &'static str, ms: u64, least_ms: u64) -> Result<(), TimesError> {
     if ms < least_ms || ms > LONGEST_MS {
         return Err(TimesError::OutOfRange { name, ms, least_ms });
@@ -191,6 +206,18 @@ const fn in_range(name: &'static str, ms: u64, least_ms: u64) -> Result<(), Time
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_silent_leader_is_given_up_after_the_election_and_in_time_for_the_next_one() {
+        for heartbeat_ms in [100, 300, 500, 5000] {
+            let times = LeaseTimes { heartbeat_ms, ..Profile::Fast.times() };
+            let lease_ms = times.least_lease_ms();
+            let patience = patience_ms(heartbeat_ms, Some(lease_ms));
+            assert!(heartbeat_ms + patience + RECONNECT_MS <= lease_ms, "{heartbeat_ms}: {patience}");
+            assert!(patience >= times.election_ms, "{heartbeat_ms}: {patience}");
+        }
+        assert_eq!([Some(6000), None].map(|lease_ms| patience_ms(1000, lease_ms)), [2300, 2300]);
+    }
 
     #[test]
     fn every_profile_keeps_the_inequalities() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use blixard_core::grant::{Grant, Pace};
 use blixard_core::lease::clock::{ClockWatch, Trust, may_renew};
 use blixard_core::lease::host::order;
+use blixard_core::lease::times::patience_ms;
 use blixard_core::lease::{Footing, HostLease};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::holder::HolderError;
@@ -19,18 +20,13 @@ use super::Agent;
 use crate::clocks::{self, Reading};
 use crate::{Host, over};
 
-/// Heartbeats that may go without an answer before the stream is given up: its other end may be a machine
-/// that is off, which nobody tells.
-const UNANSWERED_MAX: u64 = 2;
-
-/// What an answer may take besides: a quorum round, on a machine that does much else.
-const ANSWER_TAKES: Duration = Duration::from_millis(300);
-
 /// What the agent keeps of its lease.
 #[derive(Default)]
 pub(super) struct Lease {
     pub(super) host: HostLease,
     pub(super) pace: Pace,
+    /// L of the newest grant, if it had an end.
+    lasts_ms: Option<u64>,
     watch: ClockWatch,
     trust: Trust,
     /// Whether the daemon before this one was granted a lease with an end.
@@ -99,7 +95,7 @@ impl Lease {
 
     /// How long a heartbeat may go without an answer.
     pub(super) fn patience(&self) -> Duration {
-        Duration::from_millis(self.pace.heartbeat_ms.saturating_mul(UNANSWERED_MAX)) + ANSWER_TAKES
+        Duration::from_millis(patience_ms(self.pace.heartbeat_ms, self.lasts_ms))
     }
 
     pub(super) fn heartbeat_every(&self) -> Duration {
@@ -109,12 +105,12 @@ impl Lease {
 
 impl Agent {
     pub(super) fn on_grant(&mut self, grant: Grant) {
-        let (now, pace) = (self.host.clock.boot(), grant.pace);
+        let (now, pace, lasts_ms) = (self.host.clock.boot(), grant.pace, grant.lease_ms);
         match self.gate.take(grant, now) {
             Ok(term) => self.lease.host.granted(term, now),
             Err(refusal) => return tracing::warn!(%refusal, "a grant is not taken"),
         }
-        self.lease.pace = pace;
+        (self.lease.pace, self.lease.lasts_ms) = (pace, lasts_ms);
         self.feed();
         let refused = std::mem::take(&mut self.refused);
         for vm in refused {

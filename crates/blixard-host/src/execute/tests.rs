@@ -85,13 +85,17 @@ fn facts() -> NodeFacts {
     }
 }
 
+pub(crate) fn hello() -> Hello {
+    Hello { node: NodeId(1), daemon: DaemonId([1; 16]), boot: "boot".to_owned(), facts: facts() }
+}
+
 /// A host whose store has the runner of [`order`].
 fn host(folder: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
     let nix = FakeNix::new();
     nix.add_path(&fake_store_path("runner"), &[], &[]);
     let below = |name: &str| folder.join(name).display().to_string();
     Host {
-        hello: Hello { node: NodeId(1), daemon: DaemonId([1; 16]), boot: "boot".to_owned(), facts: facts() },
+        hello: hello(),
         name: "n1".to_owned(),
         layout: HostLayout {
             state_dir: below("state"),

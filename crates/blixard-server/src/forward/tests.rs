@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 
 use blixard_core::ports::members::Change;
-use futures_util::stream;
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
 
 use super::*;
 
@@ -12,13 +13,13 @@ type Answers = Mutex<VecDeque<Result<Applied, ProposeError>>>;
 
 /// Leads or does not, and answers from a script; what comes after its end never comes.
 struct Log {
-    leader: Option<NodeId>,
+    leader: watch::Sender<Option<NodeId>>,
     answers: Answers,
 }
 
 impl Log {
     fn new(leader: Option<u64>, answers: Vec<Result<Applied, ProposeError>>) -> Arc<Self> {
-        Arc::new(Self { leader: leader.map(NodeId), answers: Mutex::new(answers.into()) })
+        Arc::new(Self { leader: watch::Sender::new(leader.map(NodeId)), answers: Mutex::new(answers.into()) })
     }
 
     fn left(&self) -> usize {
@@ -46,11 +47,24 @@ impl Consensus for Log {
     }
 
     fn standing(&self) -> Standing {
-        Standing { node: NodeId(1), leader: self.leader, change: Change::Settled, ..Standing::default() }
+        standing(*self.leader.borrow())
     }
 
     fn standings(&self) -> BoxStream<'static, Standing> {
-        Box::pin(stream::pending())
+        Box::pin(WatchStream::new(self.leader.subscribe()).map(standing))
+    }
+}
+
+fn standing(leader: Option<NodeId>) -> Standing {
+    Standing { node: NodeId(1), leader, change: Change::Settled, ..Standing::default() }
+}
+
+/// Machines that are off: nobody says that they are not there.
+struct Off;
+
+impl PeerChannels for Off {
+    fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+        Box::pin(std::future::pending())
     }
 }
 
@@ -94,4 +108,15 @@ async fn without_a_majority_a_write_and_a_read_end_with_one_error() {
         let read = Forwarding::new(log.clone(), Arc::new(Nobody)).linearize().await;
         assert_eq!(read, Err(LinearizeError::NoQuorum), "{leader:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_to_a_leader_that_is_off_goes_to_its_successor() {
+    let applied = Applied { outcome: b"outcome".to_vec(), position: LogPosition { term: 2, index: 7 } };
+    let log = Log::new(Some(2), vec![Ok(applied.clone())]);
+    let forwarding = Forwarding::new(log.clone(), Arc::new(Off));
+    let mut write = forwarding.propose(b"command".to_vec());
+    assert!(futures_util::poll!(&mut write).is_pending());
+    log.leader.send_replace(Some(NodeId(1)));
+    assert_eq!(write.await, Ok(applied));
 }

@@ -249,14 +249,13 @@ mod tests {
         let vm = bench.deployed_on(OPEN);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
         // The journal's word is a moment late; then it says no more, as a console that is followed does.
-        let said = futures_util::stream::once(async move {
-            tokio::time::sleep(Duration::from_millis(250)).await;
-            Ok(LogLine { at_ms: 1, text: "last words".to_owned() })
-        });
-        let console: Answers<LogLine> = Box::pin(said.chain(futures_util::stream::pending()));
+        let (journal, said) = tokio::sync::mpsc::channel(1);
+        let console: Answers<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(said));
         let before = (NodeId(HOST), console);
         let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
         let mut lines = answers(8, move |outgoing| api.follow(vm, before, request, outgoing));
+        assert!(tokio::time::timeout(Duration::from_millis(250), lines.next()).await.is_err());
+        journal.try_send(Ok(LogLine { at_ms: 1, text: "last words".to_owned() })).unwrap();
         assert_eq!(lines.next().await.unwrap().unwrap().text, "last words");
         let moved = lines.next().await.unwrap().unwrap();
         assert_eq!(moved.text, "-- default/web has moved to n2 --");

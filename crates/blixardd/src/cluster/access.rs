@@ -10,9 +10,8 @@ use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_server::ConsoleAccess;
+use blixard_server::{ConsoleAccess, leader_but, succession};
 use blixard_types::NodeId;
-use futures_util::StreamExt as _;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
@@ -36,7 +35,7 @@ impl ServerAccess for ClusterAccess {
     /// nothing else fills, because a grant that is late costs this host its guests.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
-            match timeout(ELECTED_WITHIN, self.leader_but(None)).await {
+            match timeout(ELECTED_WITHIN, leader_but(&*self.log, None)).await {
                 Ok(leader) if leader == self.local.node => self.local.connect().await,
                 Ok(leader) => Ok(HostServiceClient::new(self.mesh.dial(leader, None))),
                 Err(_) => {
@@ -48,24 +47,7 @@ impl ServerAccess for ClusterAccess {
     }
 
     fn moved(&self) -> BoxFuture<'_, ()> {
-        let now = self.log.standing().leader;
-        Box::pin(async move {
-            self.leader_but(now).await;
-        })
-    }
-}
-
-impl ClusterAccess {
-    /// Waits for a leader, and for another than this one.
-    async fn leader_but(&self, lost: Option<NodeId>) -> NodeId {
-        let mut standings = self.log.standings();
-        while let Some(standing) = standings.next().await {
-            if let Some(leader) = standing.leader.filter(|&leader| lost != Some(leader)) {
-                return leader;
-            }
-        }
-        // This node's consensus has ended, and so will the daemon.
-        std::future::pending().await
+        Box::pin(succession(&*self.log))
     }
 }
 
@@ -123,6 +105,7 @@ mod tests {
     use blixard_core::ports::BoxStream;
     use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, Standing};
     use blixard_types::LogPosition;
+    use futures_util::{StreamExt as _, poll};
     use tokio::sync::watch;
     use tokio_stream::wrappers::WatchStream;
 
@@ -167,11 +150,12 @@ mod tests {
         let Err(nobody) = access.connect().await else { panic!("nobody leads") };
         assert_eq!(nobody.reason, "no leader is known");
 
+        let mut moved = access.moved();
         let (elected, ()) = tokio::join!(access.connect(), async {
             leader.send_replace(Some(NodeId(1)));
         });
         assert!(elected.is_ok());
-        let moved = access.moved();
+        assert!(poll!(&mut moved).is_pending(), "the winner of the election is the one that was waited for");
         leader.send_replace(None);
         leader.send_replace(Some(NodeId(3)));
         moved.await;
