@@ -48,29 +48,44 @@ async fn follow(
     about: &About,
 ) -> Result<Option<After>, Failure> {
     let mut answers = session.cluster().watch(request).await?.into_inner();
+    // A revision is printed once it is whole: who goes on after the last line would miss the rest of it.
+    let mut begun: Vec<Told> = Vec::new();
     while let Some(answer) = answers.message().await? {
         let incarnation = answer.incarnation;
         match answer.answer {
             Some(Answer::Event(event)) => {
                 let event = Event::from(event);
-                if !is_wanted(&event, about) {
-                    continue;
+                if begun.last().is_some_and(|last| last.event.revision != event.revision) {
+                    print(session, &mut begun)?;
                 }
-                let after = After { incarnation, revision: event.revision }.to_string();
-                match session.format {
-                    Format::Json => json::write_line(session.out, &Told { after, incarnation, event })?,
-                    Format::Table => cluster::event(session.out, &after, &event)?,
+                if is_wanted(&event, about) {
+                    let after = After { incarnation, revision: event.revision }.to_string();
+                    begun.push(Told { after, incarnation, event });
                 }
             }
             // Whoever reads along sees what there is.
-            Some(Answer::CaughtUp(_)) => session.out.flush()?,
+            Some(Answer::CaughtUp(_)) => {
+                print(session, &mut begun)?;
+                session.out.flush()?;
+            }
             Some(Answer::Compacted(Compacted { oldest })) => {
+                print(session, &mut begun)?;
                 return Ok(Some(After { incarnation, revision: oldest }));
             }
             None => {}
         }
     }
     Ok(None)
+}
+
+fn print(session: &mut Session<'_>, events: &mut Vec<Told>) -> Result<(), Failure> {
+    for told in events.drain(..) {
+        match session.format {
+            Format::Json => json::write_line(session.out, &told)?,
+            Format::Table => cluster::event(session.out, &told.after, &told.event)?,
+        }
+    }
+    Ok(())
 }
 
 fn forgotten(after: Option<After>, oldest: Option<After>) -> Result<(), Failure> {

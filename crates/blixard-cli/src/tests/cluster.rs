@@ -215,7 +215,8 @@ async fn events_are_those_of_a_vm_or_a_node_where_that_is_asked_for() {
         };
         WatchResponse { answer: Some(Answer::Event(placed)), incarnation: 1 }
     };
-    let watched = vec![event(1, "shop/web", 1), event(2, "default/web", 1), event(3, "shop/web", 2)];
+    let all = WatchResponse { answer: Some(Answer::CaughtUp(3)), incarnation: 1 };
+    let watched = vec![event(1, "shop/web", 1), event(2, "default/web", 1), event(3, "shop/web", 2), all];
     let daemon = Daemon::start(Script { watched, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("events --vm shop/web").await, @"
     1 1970-01-01T00:00:00Z placed shop/web node a
@@ -229,6 +230,21 @@ async fn events_are_those_of_a_vm_or_a_node_where_that_is_asked_for() {
     ");
     insta::assert_snapshot!(daemon.blixard("watch --node 2 --vm shop/web").await, @"
     3 1970-01-01T00:00:00Z placed shop/web node number 2
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn a_revision_in_which_the_stream_ends_is_not_printed_in_part() {
+    let event = |(revision, vm): (u64, &str)| {
+        let event = Event { revision, kind: "deleted".to_owned(), vm: vm.to_owned(), ..Event::default() };
+        WatchResponse { answer: Some(Answer::Event(event)), incarnation: 1 }
+    };
+    let watched = [(1, "shop/a"), (1, "shop/b"), (2, "shop/c")].map(event).into();
+    let daemon = Daemon::start(Script { watched, ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("watch").await, @"
+    1 1970-01-01T00:00:00Z deleted shop/a
+    1 1970-01-01T00:00:00Z deleted shop/b
     --- exit 0
     ");
 }

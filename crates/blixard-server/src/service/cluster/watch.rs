@@ -104,6 +104,8 @@ pub(super) async fn run(
                 changed.map_err(|_| Status::unavailable("this server has stopped"))?;
             }
             () = outgoing.closed() => return Ok(()),
+            // Silence would be taken for a cluster in which nothing happens.
+            cut_off = server.cut_off() => return Err(cut_off),
         }
     }
 }
@@ -143,6 +145,7 @@ async fn send(
 #[cfg(test)]
 mod tests {
     use blixard_core::command::{Command, FenceCommand};
+    use blixard_core::ports::consensus::LinearizeError;
     use blixard_core::state::{Admission, EVENTS_KEPT};
     use blixard_types::NodeId;
     use futures_util::FutureExt as _;
@@ -170,6 +173,18 @@ mod tests {
         let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation };
         drop(run(bench.server.clone(), request, outgoing).now_or_never());
         heard.try_recv().unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn who_watches_a_server_that_is_cut_off_is_told_so() {
+        let bench = Bench::elected(None);
+        let seen = bench.server.replica.read(|state| state.applied.revision()).0;
+        let (outgoing, _heard) = mpsc::channel(8);
+        let request = WatchRequest { after_revision: Some(seen), known_only: false, incarnation: 1 };
+        let mut watching = Box::pin(run(bench.server.clone(), request, outgoing));
+        assert!(tokio::time::timeout(2 * crate::service::HEARS_EVERY, &mut watching).await.is_err());
+        bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
+        assert_eq!(watching.await.unwrap_err().code(), tonic::Code::Unavailable);
     }
 
     #[tokio::test(start_paused = true)]
