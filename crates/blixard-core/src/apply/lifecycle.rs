@@ -174,7 +174,8 @@ impl ClusterState {
                     *count = count.saturating_add(1);
                     vm.failed_on.insert(node);
                 }
-                let given_up = !hindered && *generation == vm.target && vm.failures >= FAILURES_MAX;
+                // Whoever is at fault, the vm is down, and the generation before may need less of its host.
+                let given_up = *generation == vm.target && vm.tries() >= FAILURES_MAX;
                 let (at, generation) = (moment.at, *generation);
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, hindered };
                 let outcome = self.end(id, epoch, why, moment);

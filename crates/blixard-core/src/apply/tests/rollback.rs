@@ -84,19 +84,16 @@ fn one_that_cannot_be_started_does_so_once_it_would_wait_for_a_person() {
 }
 
 #[test]
-fn what_hindered_its_hosts_says_nothing_of_a_generation_however_often() {
+fn one_for_which_hosts_lack_something_does_so_after_as_many_tries() {
     let mut cluster = upgraded(spec(100), spec(100));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
-    for epoch in 2..3 + u64::from(FAILURES_MAX) {
-        cluster.ok(place("web", 1, epoch));
-        let (generation, reason) = (GenerationNumber(2), "nobody has it".to_owned());
-        cluster.ok(report(1, "web", epoch, VmReport::Hindered { generation, reason }));
+    for epoch in 2..2 + u64::from(FAILURES_MAX) {
         assert_eq!(target(&cluster), 2);
+        cluster.ok(place("web", 1, epoch));
+        let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
+        cluster.ok(report(1, "web", epoch, VmReport::Hindered { generation, reason }));
     }
-    let epoch = 3 + u64::from(FAILURES_MAX);
-    cluster.ok(place("web", 1, epoch));
-    cluster.ok(report(1, "web", epoch, failed(2, "boom")));
-    assert_eq!(target(&cluster), 2, "that was its first failure");
+    assert_eq!((target(&cluster), cluster.vm("web").tries()), (1, 0), "and is tried at once");
 }
 
 #[test]
