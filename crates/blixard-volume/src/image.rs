@@ -199,12 +199,9 @@ impl Home {
     /// Removes what is at an image's place if it is a link. What it leads to stays.
     pub(crate) fn remove_link(&self, image: &str) -> Result<(), VolumeError> {
         let (Some(folder), name) = self.place(image)? else { return Ok(()) };
-        match statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(found) if FileType::from_raw_mode(found.st_mode) == FileType::Symlink => {
-                unlink(&folder, name).map_err(self.refused("remove", image))
-            }
-            _ => Ok(()),
-        }
+        let Ok(target) = readlinkat(&folder, name, Vec::new()) else { return Ok(()) };
+        tracing::warn!(image, ?target, "a link gives way to a new, empty volume; what it led to stays");
+        unlink(&folder, name).map_err(self.refused("remove", image))
     }
 
     /// Keeps an image of another life under another name, directly in the vm's directory.

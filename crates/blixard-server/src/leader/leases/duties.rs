@@ -73,7 +73,11 @@ impl Duties {
         let voters = server.log.standing().voters;
         let others: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != server.node).collect();
         // In turn: the one before may be down, or its clock may be off as well.
-        let Some(&to) = others.get(self.handovers % others.len().max(1)) else { return };
+        let Some(&to) = others.get(self.handovers % others.len().max(1)) else {
+            return tracing::error!(
+                "this server's clock is slewed by more than 1 %, and no other can lead: vms of a dead host are not moved until it is steady"
+            );
+        };
         self.handovers += 1;
         tracing::error!(%to, "this server's clock is slewed by more than 1 %: another one is to lead");
         let membership = server.membership.clone();
