@@ -37,7 +37,7 @@ pub(crate) struct Nix {
     store: Option<PathBuf>,
 }
 
-/// A flake whose source is in a store.
+/// A flake whose source has its place in a store; [`LockedFlake::realise`] has it there.
 #[derive(Debug)]
 pub(crate) struct LockedFlake {
     pub(crate) source: FlakeSource,
@@ -47,6 +47,9 @@ pub(crate) struct LockedFlake {
     pub(crate) inputs: Vec<LocalInput>,
     /// What Nix had to say: a dirty tree, a lock file that is out of date.
     pub(crate) warnings: String,
+    /// What Nix may have read the source by: the reference as it was given, or, if the flake asks for submodules or LFS
+    /// itself, as it was locked.
+    references: Vec<String>,
     /// Works with the store that has the source.
     pub(crate) nix: Nix,
 }
@@ -56,6 +59,28 @@ impl LockedFlake {
     pub(crate) fn is_incomplete(&self) -> bool {
         says_incomplete(&self.warnings)
     }
+
+    /// Puts its source into the store unless it is there. From 2.35 on, Nix locks a flake without copying it.
+    pub(crate) fn realise(&self) -> Result<(), LockError> {
+        let path = self.source.path.as_str();
+        if self.nix.run("nix-store", &["--check-validity", "--print-invalid", path])?.stdout.is_empty() {
+            return Ok(());
+        }
+        let [features, which] = FEATURES;
+        for reference in &self.references {
+            let told = self.nix.run("nix", &[features, which, "flake", "prefetch", "--json", reference])?;
+            if parse::<Prefetched>("nix flake prefetch --json", &told.stdout)?.store_path == path {
+                return Ok(());
+            }
+        }
+        Err(LockError::Changed)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Prefetched {
+    store_path: String,
 }
 
 fn says_incomplete(stderr: &str) -> bool {
@@ -79,6 +104,8 @@ pub(crate) enum LockError {
     Hash(#[source] HashError),
     #[error("Nix has put a local input of the flake at {found}, not {wanted}")]
     Moved { found: String, wanted: StorePath },
+    #[error("the flake has changed while it was read")]
+    Changed,
     #[error("the lock file cannot be put into words")]
     Lock(#[source] serde_json::Error),
 }
@@ -91,6 +118,7 @@ impl From<LockError> for Failure {
             }
             LockError::Failed { stderr, .. } => hint_for(stderr),
             LockError::Moved { .. } => Some("`nix flake update` locks its inputs anew"),
+            LockError::Changed => Some("nothing was sent; deploy again"),
             _ => None,
         };
         let failure = Self::new(ErrorKind::Flake, error);
@@ -119,7 +147,9 @@ fn hint_for(stderr: &str) -> Option<&'static str> {
         return Some("is there a flake.nix? In a git repository it must be tracked: `git add flake.nix`");
     }
     if says("not owned by current user") {
-        return Some("run it as the owner of the flake; a member of the group `blixard` need not be root");
+        return Some(
+            "run it as the owner of the repository, or trust it: `git config --global --add safe.directory PATH`",
+        );
     }
     if says("cannot connect to socket") {
         return Some("is the Nix daemon running? `systemctl status nix-daemon.socket`");
@@ -153,7 +183,7 @@ impl Nix {
         Self { folder: Some(folder), store: None }
     }
 
-    /// Locks a flake and puts its source into the store; into one of the user's own where the machine's is
+    /// Locks a flake with the machine's store; with one of the user's own where the machine's is
     /// for others. Writes no lock file.
     pub(crate) fn lock(&self, flake: &str) -> Result<LockedFlake, LockError> {
         match (self.lock_in_store(flake), own_store()) {
@@ -185,9 +215,10 @@ impl Nix {
         let hash: Sha256Hash = hash.trim().parse().map_err(LockError::Hash)?;
         let inputs = metadata.local_inputs();
         let lock = says_incomplete(&asked.stderr).then(|| LockFile::of(&metadata.locks)).transpose()?;
+        let references = std::iter::once(flake.to_owned()).chain(metadata.url.clone()).collect();
         let mut source = metadata.into_source(hash);
         source.lock = lock.as_ref().map(|lock| lock.path.to_string());
-        Ok(LockedFlake { source, lock, inputs, warnings: asked.stderr, nix: self.clone() })
+        Ok(LockedFlake { source, lock, inputs, warnings: asked.stderr, references, nix: self.clone() })
     }
 
     /// Puts local inputs into the store, where they are as they were locked.
@@ -198,9 +229,9 @@ impl Nix {
         let trees: Vec<_> = inputs.iter().map(|input| &input.tree).collect();
         let trees = serde_json::to_string(&trees)
             .map_err(|source| LockError::Json { command: "nix flake metadata --json", source })?;
+        // With their context: from 2.35 on, Nix copies only the trees that the result refers to.
         let expression = format!(
-            "builtins.map (tree: builtins.unsafeDiscardStringContext (builtins.fetchTree tree).outPath) \
-             (builtins.fromJSON {})",
+            "builtins.map (tree: (builtins.fetchTree tree).outPath) (builtins.fromJSON {})",
             nix_string(&trees)
         );
         let [features, which] = FEATURES;

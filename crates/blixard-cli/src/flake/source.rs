@@ -32,14 +32,16 @@ const LASTING: [&str; 11] = [
 /// The key that stands for the server's own ones.
 const DIGEST: &str = "others";
 
-/// The part of `nix flake metadata --json` that is needed (Nix 2.18 to 2.34).
+/// The part of `nix flake metadata --json` that is needed (Nix 2.18 to 2.35).
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Metadata {
     original_url: String,
     /// `original_url` with registry names looked up.
     resolved_url: Option<String>,
-    /// Where the tree is in the store.
+    /// What that was locked to.
+    pub(super) url: Option<String>,
+    /// Where the tree is in a store that has it.
     pub(super) path: String,
     pub(super) locked: Locked,
     /// Its lock file, or what that would be.

@@ -100,7 +100,7 @@ async fn what_nix_says_of_a_failure_is_told_with_a_hint() {
     locking /x
     error: `nix flake metadata --json --no-write-lock-file /x` failed
       opening Git repository "/x": repository path '/x' is not owned by current user
-    hint: run it as the owner of the flake; a member of the group `blixard` need not be root
+    hint: run it as the owner of the repository, or trust it: `git config --global --add safe.directory PATH`
     --- exit 7
     "#);
     nix.fails("error: syntax error, unexpected end of file\n");

@@ -28,9 +28,10 @@ impl FakeNix {
         let nix = Self { folder: tempfile::tempdir().unwrap() };
         nix.says("metadata", METADATA);
         nix.says("hash", HASH);
+        nix.says("print-invalid", "");
         nix.says("dump-path", NAR);
         nix.program("nix", r#"echo "nix $*" >> "$here/asked"; cat "$here/$4.err" >&2; cat "$here/$4"; exec test ! -e "$here/$4.breaks""#);
-        nix.program("nix-store", r#"echo "nix-store $*" >> "$here/asked"; cat "$here/hash""#);
+        nix.program("nix-store", r#"echo "nix-store $*" >> "$here/asked"; cat "$here/${2#--}""#);
         nix
     }
 
@@ -39,7 +40,7 @@ impl FakeNix {
         Self { folder: tempfile::tempdir().unwrap() }
     }
 
-    /// What `metadata`, `dump-path`, `--json` (of `nix eval`) or `hash` prints.
+    /// What `metadata`, `prefetch`, `dump-path`, `--json` (of `nix eval`), `print-invalid` or `hash` prints.
     pub(super) fn says(&self, what: &str, text: &str) {
         write(self.path(what), text).unwrap();
         self.complains(what, "");

@@ -46,7 +46,8 @@ async fn what_the_builder_lacks_is_sent_whole_and_in_its_order() {
     assert!(ran.err.contains(&format!("uploading {OWN}\n")), "{ran}");
     insta::assert_snapshot!(nix.asked(), @r#"
     nix --extra-experimental-features nix-command flakes flake metadata --json --no-write-lock-file .
-    nix --extra-experimental-features nix-command flakes eval --json --expr builtins.map (tree: builtins.unsafeDiscardStringContext (builtins.fetchTree tree).outPath) (builtins.fromJSON "[{\"lastModified\":1,\"narHash\":\"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=\",\"path\":\"/home/me/\$lib\",\"type\":\"path\"}]")
+    nix --extra-experimental-features nix-command flakes eval --json --expr builtins.map (tree: (builtins.fetchTree tree).outPath) (builtins.fromJSON "[{\"lastModified\":1,\"narHash\":\"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=\",\"path\":\"/home/me/\$lib\",\"type\":\"path\"}]")
+    nix-store --check-validity --print-invalid /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
     nix --extra-experimental-features nix-command flakes store dump-path /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
     nix --extra-experimental-features nix-command flakes store dump-path /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
     "#);
@@ -112,4 +113,19 @@ async fn a_builder_gets_no_path_that_it_was_not_offered() {
     --- exit 6
     ");
     assert!(!asked.contains("deploy") && !nix.asked().contains("dump-path"), "{asked} {}", nix.asked());
+}
+
+#[tokio::test]
+async fn a_flake_that_changes_between_its_locking_and_its_copying_is_not_sent() {
+    let nix = FakeNix::new();
+    nix.says("print-invalid", OWN);
+    nix.says("prefetch", &format!(r#"{{"storePath":"{LOCAL}"}}"#));
+    let (ran, _) = deploy(Script { wanted: vec![OWN.to_owned()], ..Script::default() }, &nix).await;
+    insta::assert_snapshot!(ran, @"
+    --- stderr
+    locking .
+    error: the flake has changed while it was read
+    hint: nothing was sent; deploy again
+    --- exit 7
+    ");
 }

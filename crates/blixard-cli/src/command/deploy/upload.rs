@@ -52,6 +52,9 @@ pub(super) async fn upload(session: &mut Session<'_>, flake: &LockedFlake) -> Re
     }
     let is_wanted = |input: &&LocalInput| wanted.paths.iter().any(|path| path == input.path.as_str());
     flake.nix.realise(&flake.inputs.iter().filter(is_wanted).collect::<Vec<_>>())?;
+    if wanted.paths.contains(&flake.source.path) {
+        flake.realise()?;
+    }
     for path in &wanted.paths {
         upload.source(path, &mut answers).await?;
     }

@@ -10,6 +10,7 @@ pub(super) const CASES: &[Case] = &[
     ("a clean git tree with a revision", a_clean_tree),
     ("a dirty git tree", a_dirty_tree),
     ("a folder without git", a_plain_folder),
+    ("a tree that is locked without being copied", a_lazy_tree),
     ("200 MiB", a_large_tree),
 ];
 
@@ -67,6 +68,25 @@ fn a_plain_folder(host: &Host) -> anyhow::Result<()> {
     owner_ok(host, "mkdir -p plain/empty; cd plain; cp /tmp/flake.nix .; echo x > 'ü b'")?;
     deploy(host, "./plain")?;
     is_as_evaluated_locally(host, &format!("{HOME}/plain"), "plain")
+}
+
+/// Leaves no source in the store when it has locked a flake, as Nix does from 2.35 on.
+const LAZY_NIX: &str = r#"#!/bin/sh -e
+[ "$4" = metadata ] || exec /usr/bin/nix "$@"
+told=$(/usr/bin/nix "$@")
+nix-store --delete "$(echo "$told" | grep -o '/nix/store/[a-z0-9]*-source')" >/dev/null 2>&1
+echo "$told"
+"#;
+
+/// By root, whose store is the builder's: what the builder has asked for is there by the time it is sent.
+fn a_lazy_tree(host: &Host) -> anyhow::Result<()> {
+    let flake =
+        format!("{{ outputs = {{ self }}: {{ microvms.lazy = {}; }}; }}", runner("lazy", "", "\"${self}\""));
+    host.write("/root/lazy/flake.nix", flake, 0o644)?;
+    host.write("/root/lazy-nix/nix", LAZY_NIX, 0o755)?;
+    let said = host.shell("PATH=/root/lazy-nix:$PATH blixard deploy /root/lazy 2>&1")?;
+    ensure!(said.contains("uploading /nix/store/"), "the source was in the store:\n{said}");
+    Ok(())
 }
 
 /// Neither side has a source in memory.
