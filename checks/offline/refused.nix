@@ -225,6 +225,41 @@ in
       ];
     }
   ]) "microvm.devices: a host hands over what blixard.vm.devices names";
+  tap-beside-the-spec = of (guest [
+    {
+      blixard.vm.memory = 512;
+      microvm.interfaces = [
+        {
+          type = "tap";
+          inherit (tap) id mac;
+        }
+      ];
+    }
+  ]) "microvm.interfaces: no host would provide vm-web";
+  volume-beside-the-spec = of (guest [
+    {
+      blixard.vm.memory = 512;
+      microvm.volumes = [
+        {
+          image = "data.img";
+          mountPoint = "/data";
+          size = 1;
+        }
+      ];
+    }
+  ]) "microvm.volumes: no host would provide data.img";
+  share-beside-the-spec = of (guest [
+    {
+      blixard.vm.memory = 512;
+      microvm.shares = [
+        {
+          tag = "media";
+          source = "/srv/media";
+          mountPoint = "/media";
+        }
+      ];
+    }
+  ]) "microvm.shares: no host would provide media";
   secret-for-another-hypervisor =
     ofGuest
       {

@@ -52,7 +52,8 @@ in
           };
           # As many as there are from there on.
           dhcpServerConfig = lib.mkIf bridge.nat { PoolOffset = half; };
-          linkConfig.RequiredForOnline = "no";
+          # With uplinks it has the machine's address, which mounts of the network wait for.
+          linkConfig.RequiredForOnline = if bridge.uplinks == [ ] then "no" else "routable";
         };
       }
       // lib.listToAttrs (

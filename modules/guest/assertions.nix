@@ -9,9 +9,24 @@ let
     builtins.match "[A-Za-z0-9_-][A-Za-z0-9._-]*(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*" path != null
     && !lib.hasSuffix ".cred" path;
   count = list: lib.length (lib.unique list) == lib.length list;
+
+  # A host provides what the spec names, and the spec is made of `blixard.vm` alone.
+  declared =
+    option: key: needsHost:
+    let
+      wanted = lib.catAttrs key (lib.filter needsHost config.microvm.${option});
+      unknown = lib.subtractLists (lib.catAttrs key cfg.${option}) wanted;
+    in
+    {
+      assertion = unknown == [ ];
+      message = "microvm.${option}: no host would provide ${toString unknown}; move that to blixard.vm.${option}.";
+    };
 in
 {
   assertions = [
+    (declared "interfaces" "id" (interface: interface.type != "user"))
+    (declared "volumes" "image" (_: true))
+    (declared "shares" "tag" (share: share.proto != "9p" || share.source != builtins.storeDir))
     (check (cfg.kind == "task" -> cfg.health.checks == [ ])
       "blixard.vm.health.checks: a task ends when it is done, so nothing can be asked of it; remove the checks, or `blixard.vm.task`."
     )

@@ -4,6 +4,8 @@
   services.blixard = {
     enable = true;
     openFirewall = true;
+    # A new host name counts only from the next boot on; until then, installed machines are all called `nixos`.
+    settings.node.name = config.networking.hostName;
     settings.cluster = {
       listen = "[::]:7440";
       # A name of this machine that the others know, or an address. If no DNS knows the names, set on each machine:

@@ -6,8 +6,8 @@
     nixpkgs.url = "github:nixos/nixpkgs/nixos-unstable";
     # Blixard is not published yet: clone it as root, and put the clone's path here, the same on each machine.
     blixard.url = "git+file:///path/to/blixard";
-    # Leave this out where that branch has a Rust older than 1.95, as nixos-25.11 has.
-    blixard.inputs.nixpkgs.follows = "nixpkgs";
+    # Saves a second nixpkgs where that branch has Rust 1.95 or newer, which nixos-25.11 has not:
+    # blixard.inputs.nixpkgs.follows = "nixpkgs";
   };
 
   outputs =

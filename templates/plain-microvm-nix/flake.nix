@@ -7,7 +7,8 @@
     microvm.inputs.nixpkgs.follows = "nixpkgs";
     # Blixard is not published yet: clone it as root, and put the clone's path here.
     blixard.url = "git+file:///path/to/blixard";
-    blixard.inputs.nixpkgs.follows = "nixpkgs";
+    # Saves a second nixpkgs where that branch has Rust 1.95 or newer, which nixos-25.11 has not:
+    # blixard.inputs.nixpkgs.follows = "nixpkgs";
     blixard.inputs.microvm.follows = "microvm";
   };
 
