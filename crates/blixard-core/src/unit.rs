@@ -116,6 +116,7 @@ pub fn run_unit(
         bound_to: lease.map(|_| LEASE_UNIT),
         before: DRAIN_UNIT,
         files: None,
+        tap_removals: Vec::new(),
     }
 }
 
@@ -324,6 +325,7 @@ mod tests {
             bound_to: None,
             before: "blixard-drain.service",
             files: None,
+            tap_removals: [],
         }
         "#);
     }

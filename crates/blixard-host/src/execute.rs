@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_core::assignment::RunIntent;
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::nix::{RootName, Sharing};
-use blixard_core::ports::units::{Asked, GracefulStop, UnitError};
+use blixard_core::ports::units::{Asked, GracefulStop, TransientUnit, UnitError};
 use blixard_core::reconcile::{Ended, Exit, StopCause};
 use blixard_core::roots::{build_of, generation_root};
 use blixard_core::share::with_shares;
@@ -218,9 +218,8 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
         return Ok(Attempt::Lacking);
     }
     let run = &account::given(host, vm, run).await.map_err(|error| Failure::of_host(&error))?;
-    let taps = taps(&run.spec, host.layout.bridge.as_deref());
-    host.networks.prepare(vm.clone(), taps).await.map_err(|error| Failure::of_host(&error))?;
-    let unit = run_unit(vm, *epoch, run, &host.layout, lease.as_ref());
+    let tap_removals = make_taps(host, vm, run).await?;
+    let unit = TransientUnit { tap_removals, ..run_unit(vm, *epoch, run, &host.layout, lease.as_ref()) };
     let mut unit = with_shares(unit, vm, run, &host.layout).map_err(|error| Failure::of_terms(&error))?;
     unit.devices.extend(devices(host, vm, run).await?);
     let images = images(*epoch, run, &host.layout).map_err(|error| Failure::of_host(&error))?;
@@ -232,6 +231,18 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     }
     tracing::info!(%vm, %epoch, generation = %run.generation, "started");
     Ok(Attempt::Started)
+}
+
+/// Makes the taps of a vm, and gives what removes each.
+async fn make_taps(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<Vec<String>>, Failure> {
+    let taps = taps(&run.spec, host.layout.bridge.as_deref());
+    if !taps.is_empty() {
+        // The units of a run that has ended by itself may still be about to remove taps of these names.
+        host.units.stop(RunUnitName::of(vm)).await.map_err(|error| Failure::of_host(&error))?;
+    }
+    let removals = taps.iter().map(|tap| host.networks.removal(tap)).collect();
+    host.networks.prepare(vm.clone(), taps).await.map_err(|error| Failure::of_host(&error))?;
+    Ok(removals)
 }
 
 /// What the hypervisor opens for the devices of the host that the vm gets.

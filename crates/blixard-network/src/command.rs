@@ -8,14 +8,14 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use blixard_core::ports::networks::{NetworkError, Tap};
-use blixard_types::VmId;
 use blixard_types::spec::OwnNumber;
+use blixard_types::{STORE_DIR, VmId};
 
 use crate::UNMARKED;
 use crate::link::{self, Link};
 
 /// The program.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Ip {
     program: PathBuf,
 }
@@ -43,6 +43,10 @@ impl Ip {
         let mark = link::mark(vm);
         self.run(&["link", "set", "dev", UNMARKED, "alias", &mark]).await.map_err(refused("mark"))?;
         self.run(&["link", "set", "dev", UNMARKED, "name", &tap.id]).await.map_err(refused("name"))?;
+        let second = second_name(tap);
+        self.run(&["link", "property", "add", "dev", &tap.id, "altname", &second])
+            .await
+            .map_err(refused("name"))?;
         let mut up = vec!["link", "set", "dev", tap.id.as_str()];
         if let Some(bridge) = &tap.bridge {
             up.extend(["master", bridge]);
@@ -57,6 +61,14 @@ impl Ip {
         deleted.map_err(|failure| refusal("remove", name, &failure))?;
         tracing::debug!(interface = name, "removed");
         Ok(())
+    }
+
+    /// The command by which another process removes a tap.
+    pub(crate) fn removal(&self, tap: &Tap) -> Vec<String> {
+        // A path of the store may be collected while a guest runs: the system's own program of that name does it then.
+        let name = self.program.file_name().filter(|_| self.program.starts_with(STORE_DIR));
+        let program = name.unwrap_or(self.program.as_os_str()).to_string_lossy();
+        [&*program, "link", "delete", "dev", &second_name(tap)].map(str::to_owned).into()
     }
 
     /// Runs the program; gives its output.
@@ -91,6 +103,11 @@ impl fmt::Display for Failure {
         let (Self::NoProgram(text) | Self::Other(text)) = self;
         out.write_str(text)
     }
+}
+
+/// What only a tap of ours is called: it is too long for a first name, and `ip` cannot select by a mark.
+fn second_name(tap: &Tap) -> String {
+    format!("blixard-vm-tap.{}", tap.id)
 }
 
 fn refusal(action: &'static str, id: &str, failure: &Failure) -> NetworkError {

@@ -30,6 +30,7 @@ const UNMARKED: &str = "blixard-new";
 /// The host's network, by the program `ip`. Clones share one lock: changes are made one at a time.
 #[derive(Debug, Clone)]
 pub struct IpNetworks {
+    ip: Ip,
     network: Arc<Mutex<Network>>,
 }
 
@@ -58,8 +59,9 @@ impl IpNetworks {
     /// Does nothing yet: the program is looked for when it is used, in `PATH` if it has no slash.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
-        let network = Network { ip: Ip::new(program.into()), owners: None };
-        Self { network: Arc::new(Mutex::new(network)) }
+        let ip = Ip::new(program.into());
+        let network = Network { ip: ip.clone(), owners: None };
+        Self { ip, network: Arc::new(Mutex::new(network)) }
     }
 }
 
@@ -94,6 +96,10 @@ impl Networks for IpNetworks {
             }
             Ok(())
         })
+    }
+
+    fn removal(&self, tap: &Tap) -> Vec<String> {
+        self.ip.removal(tap)
     }
 
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {

@@ -74,6 +74,24 @@ mod real_ip {
     }
 
     #[tokio::test]
+    #[allow(clippy::disallowed_methods, reason = "the test stands for the unit that runs the command")]
+    async fn the_removal_of_a_tap_spares_another_interface_of_its_name() {
+        use blixard_core::ports::networks::{Networks as _, Tap};
+        let folder = tempfile::tempdir().unwrap();
+        let Some(namespace) = Namespace::new(folder.path()) else { return };
+        let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None };
+        let networks = IpNetworks::new(&namespace.ip);
+        let removal = networks.removal(&tap);
+        let (program, arguments) = removal.split_first().unwrap();
+        let removes = || Command::new(program).args(arguments).output().unwrap().status.success();
+        networks.prepare("web".parse().unwrap(), vec![tap]).await.unwrap();
+        assert!(removes() && networks.vms().await.unwrap().is_empty());
+        namespace.ip("tuntap add dev vm-web mode tap");
+        assert!(!removes());
+        namespace.ip("link show dev vm-web");
+    }
+
+    #[tokio::test]
     async fn a_tap_is_what_its_runner_expects() {
         use blixard_core::ports::networks::{Networks as _, Tap};
         use blixard_types::spec::Account;

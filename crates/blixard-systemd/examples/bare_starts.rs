@@ -92,5 +92,6 @@ async fn unit(number: u32, program: &[String], accounts: &UserRecords) -> anyhow
         bound_to: None,
         before: "blixard-drain.service",
         files: None,
+        tap_removals: Vec::new(),
     })
 }

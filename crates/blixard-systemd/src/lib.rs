@@ -19,6 +19,7 @@ mod holder;
 mod journal;
 mod logind;
 mod manager;
+mod net;
 mod observed;
 mod settings;
 mod shutdown;

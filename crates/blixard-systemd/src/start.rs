@@ -21,6 +21,7 @@ use crate::device_groups;
 use crate::directory;
 use crate::error::CallError;
 use crate::files;
+use crate::net;
 use crate::settings::{BadUnit, Setting, settings};
 use crate::stop;
 
@@ -42,6 +43,7 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     let mut settings = settings(unit).map_err(|bad| refused(bad.to_string()))?;
     let beside = companions(unit).map_err(|bad| refused(bad.to_string()))?;
     settings.extend(files::ties(unit));
+    settings.extend(net::ties(unit));
     settings.extend(credentials::settings(name, &credentials::find(&unit.credentials).await?));
     settings.extend(device_groups::settings(unit).await);
     directory::prepare(&unit.working_directory, unit.account.as_ref()).await?;
@@ -75,12 +77,12 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     Err(UnitError::Job { action: ACTION, unit: failed.to_owned(), result })
 }
 
-/// The unit that serves files, if the unit needs one.
+/// The units that serve it files and have its taps, where it needs them.
 fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
     let companion = |files: &FilesUnit| {
         Ok(Companion { name: files.name.to_string(), settings: files::settings(unit, files)? })
     };
-    unit.files.iter().map(companion).collect()
+    unit.files.iter().map(companion).chain(net::companion(unit).map(Ok)).collect()
 }
 
 /// Whether systemd has forgotten a unit of this name of which a process is left. It may write to what the next

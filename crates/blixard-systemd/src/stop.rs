@@ -63,14 +63,15 @@ pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
     }
 }
 
-/// Stops a vm's run unit, and the one that serves it files. Its processes may outlive it: systemd gives up on one that the kernel does not
+/// Stops a vm's run unit, and those beside it. Its processes may outlive it: systemd gives up on one that the kernel does not
 /// end in time, and forgets the unit. The cgroup says when the last one is gone.
 pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), UnitError> {
     stop(link, unit.as_str()).await?;
-    // systemd stops it by itself, and nobody would hear when it has.
+    // systemd stops them by itself, and nobody would hear when it has.
     if let Some(files) = FilesUnitName::beside(unit) {
         stop(link, files.as_str()).await?;
     }
+    stop(link, &unit.net_unit()).await?;
     let emptied = async {
         for group in unit.control_groups() {
             cgroup::emptied(&cgroup::directory(&group)).await;

@@ -25,6 +25,7 @@ pub const GOING_DOWN: &str = "/run/blixard-drain/down";
 
 const RUN_SUFFIX: &str = "-run.service";
 const STOP_SUFFIX: &str = "-stop.service";
+const NET_SUFFIX: &str = "-net.service";
 const FILES_SUFFIX: &str = "-fs.service";
 
 /// The unit that runs a vm's hypervisor: `blixard-vm-<tenant>-<name>-run.service`.
@@ -49,6 +50,12 @@ impl RunUnitName {
     /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    /// The unit beside this one that has the vm's taps: `blixard-vm-<tenant>-<name>-net.service`.
+    #[must_use]
+    pub fn net_unit(&self) -> String {
+        format!("{}{NET_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
     }
 
     /// Where the cgroups of the vm's units may be, below the root of the hierarchy: of this one and of the one that serves

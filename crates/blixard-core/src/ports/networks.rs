@@ -71,6 +71,9 @@ pub trait Networks: Send + Sync + 'static {
     /// Removes all that was made for a vm; nothing there is no error.
     fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>>;
 
+    /// A program with its arguments that removes this tap without the daemon, and no interface of that name that another has made.
+    fn removal(&self, tap: &Tap) -> Vec<String>;
+
     /// The vms that something was made for.
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>>;
 }

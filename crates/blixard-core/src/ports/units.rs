@@ -82,6 +82,9 @@ pub struct TransientUnit {
     pub before: &'static str,
     /// The unit that serves it directories of the host, if it has any by virtiofs.
     pub files: Option<FilesUnit>,
+    /// What removes each of its taps, as [`super::networks::Networks::removal`] gives it. If there is any, a unit beside it
+    /// runs them once it has ended for good, whoever has ended it.
+    pub tap_removals: Vec<Vec<String>>,
 }
 
 /// A unit that serves directories to a run unit. It is root's, and sees no network and no device; for the rest it is as its run

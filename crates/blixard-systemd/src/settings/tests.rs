@@ -35,6 +35,7 @@ fn unit() -> TransientUnit {
         bound_to: Some("blixard-lease.service"),
         before: "blixard-drain.service",
         files: None,
+        tap_removals: Vec::new(),
     }
 }
 

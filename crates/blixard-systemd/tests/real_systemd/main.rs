@@ -10,6 +10,7 @@ mod files;
 mod holder;
 mod journal;
 mod machine;
+mod net;
 mod trouble;
 mod units;
 mod wake;

@@ -81,6 +81,10 @@ impl Networks for FakeNetworks {
         })
     }
 
+    fn removal(&self, tap: &Tap) -> Vec<String> {
+        vec!["remove".to_owned(), tap.id.clone()]
+    }
+
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>> {
         Box::pin(async move { Ok(self.state().taps.values().map(|(owner, _)| owner.clone()).collect()) })
     }

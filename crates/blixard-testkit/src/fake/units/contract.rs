@@ -68,6 +68,7 @@ impl Ground {
             bound_to: None,
             before: "blixard-drain.service",
             files: None,
+            tap_removals: Vec::new(),
         }
     }
 }

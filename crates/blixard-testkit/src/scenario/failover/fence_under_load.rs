@@ -195,10 +195,20 @@ fn endure(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
         load.end()?;
     }
     if fault.victim == Victim::Daemon {
+        await_no_taps(host)?;
         host.run_ok(&["kill", "-CONT", process])?;
     }
     judge(fault, end, gone)?;
     Ok(gone.saturating_sub(end))
+}
+
+/// The taps that nobody holds any more are removed, though the daemon stands still; that of what is kept is not.
+fn await_no_taps(host: &Host) -> anyhow::Result<()> {
+    wait::until("the taps of what was fenced, and no other, to be removed", LIMIT, || {
+        let links = host.run_ok(&["ip", "-brief", "link", "show"])?;
+        let done = links.contains("vm-kept") && !TAPS.iter().any(|tap| links.contains(tap));
+        Ok(if done { Seen::Done(()) } else { Seen::Instead(links) })
+    })
 }
 
 /// When the lease that is held ends; nobody renews it any more.
