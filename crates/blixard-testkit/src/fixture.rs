@@ -16,6 +16,8 @@ use crate::host::Host;
 pub enum Fixture {
     /// Two real guests under QEMU, `hello` and `world`; each says one line on its console.
     Guests,
+    /// Three of those, `one`, `two` and `three`: one for each host of a cluster.
+    ThreeGuests,
     /// Guests to stop, restart and replace: `steady` obeys, `stubborn` does not, `crasher` only exits.
     /// What `steady` greets with is in `greeting.nix`.
     Lifecycle,
@@ -47,6 +49,7 @@ impl Fixture {
     const fn folder(self) -> &'static str {
         match self {
             Self::Guests => "guests",
+            Self::ThreeGuests => "three-guests",
             Self::Lifecycle => "lifecycle",
             Self::Volumes => "volumes",
             Self::Shares => "shares",
@@ -76,7 +79,7 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         Fixture::Guests => {
             host.shell(&format!("cp /boot/vmlinuz-* {there}/vmlinuz"))?;
         }
-        Fixture::Lifecycle | Fixture::Shares => guest_of_its_own(host, &there)?,
+        Fixture::ThreeGuests | Fixture::Lifecycle | Fixture::Shares => guest_of_its_own(host, &there)?,
         Fixture::Volumes => {
             guest_of_its_own(host, &there)?;
             module(host, &there, "virtio_blk")?;
@@ -99,6 +102,15 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         | Fixture::Empty => {}
     }
     Ok(there)
+}
+
+/// Writes a flake that makes real guests by `import ./guest.nix` into this folder of the host.
+///
+/// # Errors
+/// When it cannot be written there.
+pub fn write_guests(host: &Host, folder: &str, flake: &str) -> anyhow::Result<()> {
+    host.write(&format!("{folder}/flake.nix"), flake, 0o644)?;
+    guest_of_its_own(host, folder)
 }
 
 /// What a flake needs that makes its guests by `guest.nix`.

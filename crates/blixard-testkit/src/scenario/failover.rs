@@ -31,6 +31,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::cluster::{Kind, await_voters, config, founder_config, token};
+use super::guest::Guest;
 use super::{Context, Scenario};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -62,6 +63,9 @@ pub(super) const SCENARIOS: &[Scenario] = &[
 /// this waits for two.
 const LIMIT: Duration = Duration::from_mins(10);
 
+/// Those of [`Trio::with_guests`].
+const GUESTS: [&str; 3] = ["one", "two", "three"];
+
 /// Three machines of one cluster, each with every role.
 struct Trio {
     hosts: Vec<Host>,
@@ -82,6 +86,15 @@ impl Trio {
         first.run_ok(&["blixard", "deploy", &flake])?;
         for vm in vms {
             await_healthy(first, vm)?;
+        }
+        Ok(trio)
+    }
+
+    /// With the default profile, and on each of them one of [`GUESTS`], which has booted.
+    fn with_guests(context: &mut Context) -> anyhow::Result<Self> {
+        let trio = Self::with(context, "default", Fixture::ThreeGuests, &GUESTS)?;
+        for name in GUESTS {
+            Guest { host: trio.host(&trio.run_of(name)?.host)?, name }.await_boot_after(0)?;
         }
         Ok(trio)
     }

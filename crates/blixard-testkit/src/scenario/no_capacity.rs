@@ -5,8 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
+use super::guest::Guest;
 use super::{Context, Needs, Scenario};
-use crate::fixture::{self, Fixture};
+use crate::fixture;
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
@@ -19,20 +20,14 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// Runners that sleep and want what is asked for: `NAME` with a spec from `NAME.json`.
+/// Guests that want what is asked for, and use little of it: `NAME` with a spec from `NAME.json`.
 const FLAKE: &str = r#"{
   outputs = { self }: let
-    vm = name: let blixard = builtins.fromJSON (builtins.readFile (./. + "/${name}.json")); in derivation {
-      name = "microvm-${name}";
-      system = "x86_64-linux";
-      builder = "/bin/sh";
-      args = [ "-euc" ''
-        export PATH=/usr/bin:/bin
-        mkdir -p $out/bin
-        printf '#!/bin/sh\nexec /usr/bin/sleep infinity\n' > $out/bin/microvm-run
-        chmod 755 $out/bin/microvm-run
-      '' ];
-    } // { inherit blixard; };
+    vm = name: import ./guest.nix {
+      inherit name;
+      spec = builtins.fromJSON (builtins.readFile (./. + "/${name}.json"));
+      machine = "-m 128";
+    };
   in { microvms.first = vm "first"; microvms.second = vm "second"; microvms.picky = vm "picky"; };
 }
 "#;
@@ -40,24 +35,23 @@ const FLAKE: &str = r#"{
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
-    // The programs that derivations need are there.
-    fixture::prepare(host, Fixture::Empty)?;
     let total = memory_mib(host)?;
     let spec = |memory_mib: u64, more: &str| {
         let resources = format!(r#"{{"vcpus":1,"memoryMib":{memory_mib},"overheadMib":0}}"#);
         format!(r#"{{"schema":1,"kvm":"unused","health":{{"activeForMs":0}},"resources":{resources}{more}}}"#)
     };
     let picky = r#","placement":{"constraints":[{"label":"zone","operator":"in","values":["a"]}]}"#;
-    host.write("/root/flake/flake.nix", FLAKE, 0o644)?;
+    fixture::write_guests(host, "/root/flake", FLAKE)?;
     host.write("/root/flake/first.json", spec(total / 2 + 1, ""), 0o644)?;
     host.write("/root/flake/second.json", spec(total / 2 + 1, ""), 0o644)?;
-    host.write("/root/flake/picky.json", spec(16, picky), 0o644)?;
+    host.write("/root/flake/picky.json", spec(384, picky), 0o644)?;
     host.run_ok(&["blixard", "deploy", "/root/flake#first"])?;
     // A next generation that no host could run stops nothing.
     host.write("/root/flake/first.json", spec(total + 1, ""), 0o644)?;
     let refused = host.run(&["blixard", "deploy", "/root/flake#first"])?.refused()?;
     ensure!(refused.contains("vm default/first stays as it is"), "{refused}");
     runs(host, "first")?;
+    Guest { host, name: "first" }.await_boot_after(0)?;
 
     for (name, reason) in [("second", "MiB of memory"), ("picky", "label zone in [a]")] {
         let refused = host.run(&["blixard", "deploy", &format!("/root/flake#{name}")])?.refused()?;
@@ -69,6 +63,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let (placed, took) = wait::timed(|| runs(host, "second"));
     placed?;
     report(took);
+    Guest { host, name: "second" }.await_boot_after(0)?;
     // Now the first one is the one that waits, and the other's end makes room for it.
     host.run_ok(&["blixard", "vm", "start", "--no-wait", "first"])?;
     waits(host, "first", "MiB of memory")?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 
 use super::bad_input::Standing;
+use super::guest::Guest;
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -23,8 +24,9 @@ const ROOTS: &str = "/nix/var/nix/gcroots";
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
-    let flake = fixture::prepare(host, Fixture::Sleepers(1))?;
-    host.run_ok(&["blixard", "deploy", &flake])?;
+    let flake = fixture::prepare(host, Fixture::Guests)?;
+    host.run_ok(&["blixard", "deploy", &format!("{flake}#hello")])?;
+    Guest { host, name: "hello" }.await_boot_after(0)?;
     somebody_elses(host)?;
     let before = Standing::of(host)?;
 
@@ -51,24 +53,23 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     somebody_elses_are_kept(host)?;
 
     // A run of its own that the state does not know any more: another epoch of a vm that there is.
-    host.run_ok(&["blixard", "vm", "stop", "sleeper-1"])?;
-    orphan(host, "sleeper-1", 900)?;
-    wait::until("a run of another epoch to end", LIMIT, || what_is_left(host, "sleeper-1", ""))?;
+    host.run_ok(&["blixard", "vm", "stop", "hello"])?;
+    orphan(host, "hello", 900)?;
+    wait::until("a run of another epoch to end", LIMIT, || what_is_left(host, "hello", ""))?;
     somebody_elses_are_kept(host)
 }
 
 fn unit(name: &str) -> String {
-    format!("blixard-vm-default-{}-run.service", name.replace('-', "\\x2d"))
+    format!("blixard-vm-default-{name}-run.service")
 }
 
 /// A run of a vm as a daemon leaves it: its unit, its tap with its mark, and its root.
 fn orphan(host: &Host, name: &str, epoch: u64) -> anyhow::Result<()> {
-    let tap = name.replace('-', "");
     host.shell(&format!(
         "mkdir -p {ROOTS}/blixard/vms/default/{name}
-         ln -sfn \"$(readlink {ROOTS}/blixard/vms/default/sleeper-1/1)\" {ROOTS}/blixard/vms/default/{name}/9
-         ip tuntap add {tap} mode tap
-         ip link set {tap} alias blixard:default/{name}"
+         ln -sfn \"$(readlink {ROOTS}/blixard/vms/default/hello/1)\" {ROOTS}/blixard/vms/default/{name}/9
+         ip tuntap add {name} mode tap
+         ip link set {name} alias blixard:default/{name}"
     ))?;
     let environment = [
         format!("--setenv=BLIXARD_VM=default/{name}"),
@@ -79,7 +80,8 @@ fn orphan(host: &Host, name: &str, epoch: u64) -> anyhow::Result<()> {
     // Without waiting for the start, which a daemon that runs may undo first.
     let mut argv = vec!["systemd-run", "--quiet", "--no-block", "--collect", &unit];
     argv.extend(environment.iter().map(String::as_str));
-    argv.extend(["--slice=blixard-default.slice", "--property=Restart=always", "/usr/bin/sleep", "infinity"]);
+    let runner = format!("{ROOTS}/blixard/vms/default/hello/1/bin/microvm-run");
+    argv.extend(["--slice=blixard-default.slice", "--property=Restart=always", &runner]);
     host.run_ok(&argv).map(drop)
 }
 
@@ -89,14 +91,12 @@ fn gone(host: &Host, name: &str) -> anyhow::Result<()> {
 }
 
 fn what_is_left(host: &Host, name: &str, root: &str) -> anyhow::Result<Seen<()>> {
-    let (unit, tap) = (unit(name), name.replace('-', ""));
-    // In a pattern a backslash would mean the character after it.
-    let pattern = unit.replace('\\', "?");
+    let unit = unit(name);
     let root = if root.is_empty() { "/nowhere" } else { root };
     let left = host.shell(&format!(
-        "systemctl list-units --all --plain --no-legend '{pattern}'
-         find /sys/fs/cgroup -name '{pattern}' 2>/dev/null || true
-         ip -oneline link show {tap} 2>/dev/null || true
+        "systemctl list-units --all --plain --no-legend '{unit}'
+         find /sys/fs/cgroup -name '{unit}' 2>/dev/null || true
+         ip -oneline link show {name} 2>/dev/null || true
          find {root} 2>/dev/null || true"
     ))?;
     Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
@@ -111,7 +111,7 @@ fn somebody_elses(host: &Host) -> anyhow::Result<()> {
          ip tuntap add foreign0 mode tap
          ip tuntap add foreign1 mode tap
          ip link set foreign1 alias 'somebody:default/ghost'
-         path=$(readlink {ROOTS}/blixard/vms/default/sleeper-1/1)
+         path=$(readlink {ROOTS}/blixard/vms/default/hello/1)
          ln -s \"$path\" {ROOTS}/foreign
          mkdir -p {ROOTS}/blixard/vms-of-mine
          ln -s \"$path\" {ROOTS}/blixard/vms-of-mine/1"

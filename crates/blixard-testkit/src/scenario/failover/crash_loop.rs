@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{await_healthy, cluster_of_three, figure};
-use crate::fixture::{self, Fixture};
+use super::{LIMIT, await_healthy, cluster_of_three, figure};
+use crate::fixture;
 use crate::host::Host;
 use crate::scenario::guest::{Guest, field};
 use crate::scenario::{Context, Needs, Scenario};
@@ -19,43 +19,27 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const LIMIT: Duration = Duration::from_mins(5);
 const VM: &str = "default/crasher";
 /// Starts on one host: what the flake says of bursts.
 const BURST: usize = 2;
 /// The pauses before it is placed again.
 const PAUSES_S: [u64; 4] = [10, 20, 40, 80];
 
-/// A runner that says where and how often it was placed, tries to steer the reader's terminal, and dies; and one that lives.
+/// A guest that says how often it was placed, tries to steer the reader's terminal, and dies; and one that lives.
 const FLAKE: &str = r#"{
-  outputs = { self }: let
-    vm = name: words: derivation {
-      name = "microvm-${name}";
-      system = "x86_64-linux";
-      builder = "/bin/sh";
-      inherit words;
-      args = [ "-euc" ''
-        export PATH=/usr/bin:/bin
-        mkdir -p $out/bin
-        printf '#!/bin/sh\n%s\n' "$words" > $out/bin/microvm-run
-        chmod 755 $out/bin/microvm-run
-      '' ];
-    } // {
-      blixard = {
-        schema = 1;
-        kvm = "unused";
-        health.activeForMs = 3000;
-        resources = { vcpus = 1; memoryMib = 16; overheadMib = 16; };
-        restart = { delayMs = 1000; burst = 2; withinMs = 120000; };
-      };
+  outputs = { self }: {
+    microvms.crasher = import ./guest.nix {
+      name = "crasher";
+      # Longer than any boot takes: it is never healthy.
+      spec.health = { activeForMs = 300000; deadlineMs = 600000; };
+      spec.restart = { delayMs = 1000; burst = 2; withinMs = 600000; };
+      atBoot = ''
+        printf '\nboots at epoch %s\n\033[31mpanic: no disk at epoch %s\033[0m\n' "$epoch" "$epoch"
+        sleep 1
+        reboot -f
+      '';
     };
-  in {
-    microvms.crasher = vm "crasher" ''
-      echo "boots at epoch $BLIXARD_EPOCH"
-      printf '\033[31mpanic: no disk at epoch %s\033[0m\n' "$BLIXARD_EPOCH"
-      exit 3
-    '';
-    microvms.steady = vm "steady" "exec /usr/bin/sleep infinity";
+    microvms.steady = import ./guest.nix { name = "steady"; };
   };
 }
 "#;
@@ -63,9 +47,7 @@ const FLAKE: &str = r#"{
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
     let asked = hosts.first().context("no hosts")?;
-    // The programs that derivations need are there.
-    fixture::prepare(asked, Fixture::Empty)?;
-    asked.write("/root/crash/flake.nix", FLAKE, 0o644)?;
+    fixture::write_guests(asked, "/root/crash", FLAKE)?;
     asked.run_ok(&["blixard", "deploy", "/root/crash#steady"])?;
     let before = placed(asked, "default/steady")?;
 

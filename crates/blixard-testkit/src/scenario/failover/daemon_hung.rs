@@ -2,8 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Trio, await_back, await_healthy, figure};
-use crate::fixture::Fixture;
+use super::{GUESTS, Trio, await_back, await_healthy, figure};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -13,11 +12,9 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const VMS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
-
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let trio = Trio::with(context, "fast", Fixture::Sleepers(3), &VMS)?;
-    let before = trio.vm_on(false, &VMS)?;
+    let trio = Trio::with_guests(context)?;
+    let before = trio.vm_on(false, &GUESTS)?;
     let host = trio.host(&before.host)?;
     let stopped = trio.watch.now();
     host.run_ok(&["systemctl", "kill", "--signal=STOP", "blixardd"])?;

@@ -1,7 +1,6 @@
 //! A daemon is away for less than a lease: nobody notices.
 
-use super::{LIMIT, Trio, await_healthy, figure, lease_of};
-use crate::fixture::Fixture;
+use super::{GUESTS, LIMIT, Trio, await_healthy, figure, lease_of};
 use crate::host::Host;
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
@@ -13,10 +12,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const VMS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
-
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let trio = Trio::with(context, "default", Fixture::Sleepers(3), &VMS)?;
+    let trio = Trio::with_guests(context)?;
     let leases = || trio.hosts.iter().map(lease_of).collect::<anyhow::Result<Vec<_>>>();
     let before = leases()?;
     for round in 0..2 {
@@ -33,7 +30,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
             );
         }
     }
-    for vm in VMS {
+    for vm in GUESTS {
         await_healthy(trio.host("n1")?, vm)?;
     }
     for host in &trio.hosts {
@@ -42,7 +39,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let after = leases()?;
     anyhow::ensure!(before == after, "leases have lapsed: {before:?} {after:?}");
     let spans = trio.watch.spans();
-    anyhow::ensure!(spans.len() == VMS.len() && spans.iter().all(|span| span.to.is_none()), "{spans:?}");
+    anyhow::ensure!(spans.len() == GUESTS.len() && spans.iter().all(|span| span.to.is_none()), "{spans:?}");
     Ok(())
 }
 

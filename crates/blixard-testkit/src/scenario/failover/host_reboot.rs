@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Trio, await_back, await_healthy, figure};
+use super::{GUESTS, Trio, await_back, await_healthy, figure};
 use crate::fixture::{self, Fixture};
 use crate::scenario::{Context, Needs, Scenario};
 
@@ -13,11 +13,9 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const VMS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
-
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let trio = Trio::with(context, "default", Fixture::Sleepers(3), &VMS)?;
-    let before = trio.vm_on(false, &VMS)?;
+    let trio = Trio::with_guests(context)?;
+    let before = trio.vm_on(false, &GUESTS)?;
     let host = trio.host(&before.host)?;
     host.kill()?;
     let killed = trio.watch.now();
@@ -34,7 +32,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(again == 1, "it has started again where it was: {spans:?}");
     // A vm that was anywhere goes back there; one that is new goes to the emptiest host.
     asked.run_ok(&["blixard", "vm", "delete", &before.vm])?;
-    let flake = fixture::prepare(asked, Fixture::Sleepers(3))?;
+    let flake = fixture::prepare(asked, Fixture::ThreeGuests)?;
     asked.run_ok(&["blixard", "deploy", &flake])?;
     await_healthy(host, &before.vm)?;
     ensure!(trio.run_of(&before.vm)?.host == before.host, "the emptiest host is not used: {spans:?}");

@@ -1,7 +1,6 @@
 //! The machine that dies leads the cluster, too.
 
-use super::{Trio, await_healthy, figure};
-use crate::fixture::Fixture;
+use super::{GUESTS, Trio, await_healthy, figure};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -11,11 +10,9 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const VMS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
-
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let trio = Trio::with(context, "default", Fixture::Sleepers(3), &VMS)?;
-    let victim = trio.vm_on(true, &VMS)?;
+    let trio = Trio::with_guests(context)?;
+    let victim = trio.vm_on(true, &GUESTS)?;
     let killed = trio.watch.now();
     trio.host(&victim.host)?.kill()?;
     let moved = trio.await_elsewhere(&victim.vm, &victim.host)?;
