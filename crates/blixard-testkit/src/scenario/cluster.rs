@@ -141,6 +141,26 @@ pub(super) fn leader<'a>(hosts: &'a [Host], asked: &Host) -> anyhow::Result<&'a 
     hosts.iter().find(|host| host.name() == name).with_context(|| format!("{name} leads and is no host"))
 }
 
+/// Kills the daemon of the leader, which systemd starts again, and waits until there is a leader of a later term. It may be
+/// the same server.
+fn kill_leader(hosts: &[Host]) -> anyhow::Result<()> {
+    let (leads, term) = leadership_after(hosts, 0)?;
+    leads.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
+    leadership_after(hosts, term).map(drop)
+}
+
+/// Waits for a server that says of itself that it leads in a later term than this, and gives both.
+fn leadership_after(hosts: &[Host], before: u64) -> anyhow::Result<(&Host, u64)> {
+    wait::until(&format!("a leader after term {before}"), LIMIT, || {
+        let leading = hosts.iter().find_map(|host| {
+            let status = cluster_status(host, &[]).ok()?;
+            let term = status.get("term")?.as_u64()?;
+            (text(&status, "leader") == host.name() && term > before).then_some((host, term))
+        });
+        Ok(leading.map_or_else(|| Seen::Instead("none".to_owned()), Seen::Done))
+    })
+}
+
 /// Waits until every server has applied the same entries and has the same state, and gives its digest.
 pub(super) fn await_equal_states(hosts: &[Host]) -> anyhow::Result<String> {
     let first = hosts.first().context("no hosts")?;

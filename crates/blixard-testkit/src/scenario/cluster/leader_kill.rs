@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use super::writers::{self, Wishes};
-use super::{await_equal_states, leader, three};
+use super::{await_equal_states, kill_leader, three};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -24,9 +24,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     writers::start(second, &binaries, Wishes::Toggle, &vms)?;
     for _ in 0..ROUNDS {
         writers::await_writes(second, 1)?;
-        let leads = leader(&hosts, second).or_else(|_| leader(&hosts, first))?;
-        // systemd starts it again.
-        leads.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
+        kill_leader(&hosts)?;
         // One may have been acknowledged before the kill; the others are not.
         writers::await_writes(second, 1 + vms.len())?;
     }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{await_voters, leader, three};
+use super::{await_voters, kill_leader, leader, three};
 use crate::host::Host;
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
@@ -18,8 +18,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let [first, ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
     // Node 1 runs the guests' role; a witness goes, after it was made to lead.
-    let goes = hosts.last().context("no hosts")?;
-    make_leader(&hosts, goes)?;
+    let goes = leader_other_than(&hosts, first)?;
     first.run_ok(&["blixard", "node", "remove", goes.name()])?;
     let nodes = first.run_ok(&["blixard", "node", "list"])?;
     ensure!(!nodes.contains(goes.name()), "it is still listed: {nodes}");
@@ -28,8 +27,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     goes.run_ok(&["systemctl", "restart", "blixardd"])?;
     wait::until("its certificate to be refused", super::LIMIT, || {
-        let journal = first.journal("blixardd")?;
-        let refused = journal.contains("CertificateRevoked") || journal.contains("Revoked");
+        // It turns to the leader that it knew last, which may be either.
+        let left = hosts.iter().filter(|host| host.name() != goes.name());
+        let journal = left.map(|host| host.journal("blixardd")).collect::<anyhow::Result<String>>()?;
+        let refused = journal.contains("Revoked");
         Ok(if refused { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     wait::until("the removed server to say so", super::LIMIT, || {
@@ -56,20 +57,15 @@ fn leader_of_two(hosts: &[Host], gone: &Host) -> anyhow::Result<()> {
     stays.run_ok(&["blixard", "vm", "list"]).map(drop)
 }
 
-/// Kills leaders until this one leads.
-fn make_leader(hosts: &[Host], wanted: &Host) -> anyhow::Result<()> {
-    for _ in 0..40 {
-        let leads = leader(hosts, wanted)?;
-        if leads.name() == wanted.name() {
-            return Ok(());
+/// Kills this server for as long as it leads, and gives who does then.
+fn leader_other_than<'a>(hosts: &'a [Host], first: &Host) -> anyhow::Result<&'a Host> {
+    wait::until("another leader", super::LIMIT, || {
+        await_voters(first, hosts.len())?;
+        let leads = leader(hosts, first)?;
+        if leads.name() != first.name() {
+            return Ok(Seen::Done(leads));
         }
-        leads.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
-        let name = leads.name();
-        wait::until(&format!("{name} to be followed"), super::LIMIT, || {
-            let now = leader(hosts, wanted)?.name();
-            Ok(if now == name { Seen::Instead(now.to_owned()) } else { Seen::Done(()) })
-        })?;
-        await_voters(wanted, hosts.len())?;
-    }
-    anyhow::bail!("{} never leads", wanted.name())
+        kill_leader(hosts)?;
+        Ok(Seen::Instead(first.name().to_owned()))
+    })
 }
