@@ -78,14 +78,14 @@ fn deploy(host: &Host) -> anyhow::Result<()> {
 fn ours(host: &Host) -> anyhow::Result<f64> {
     quiet(host)?;
     host.run_ok(&["systemctl", "start", "blixardd"])?;
-    rate(host, "blixard-vm-default-*-run.service")
+    rate(host, "default")
 }
 
 /// Calls, and nobody who looks.
 fn peer(host: &Host, program: &str) -> anyhow::Result<f64> {
     quiet(host)?;
     host.run_ok(&[BARE, &VMS.to_string(), program])?;
-    rate(host, "blixard-vm-bare-*-run.service")
+    rate(host, "bare")
 }
 
 /// No daemon, and no unit of either.
@@ -97,8 +97,17 @@ fn quiet(host: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until all units are active, and gives how many became so in a second.
-fn rate(host: &Host, pattern: &str) -> anyhow::Result<f64> {
+/// Waits until all units of a tenant are active, and gives how many became so in a second.
+fn rate(host: &Host, tenant: &str) -> anyhow::Result<f64> {
+    // The kernel is asked while they start: to show 200 units keeps PID 1 from starting them.
+    let slice = host.see(&format!("/sys/fs/cgroup/blixard.slice/blixard-{tenant}.slice"))?;
+    wait::until("all units to have a cgroup", LIMIT, || {
+        let entries = std::fs::read_dir(&slice).into_iter().flatten().flatten();
+        let there =
+            entries.filter(|entry| entry.file_name().to_string_lossy().ends_with("-run.service")).count();
+        Ok(if there == VMS { Seen::Done(()) } else { Seen::Instead(there.to_string()) })
+    })?;
+    let pattern = &format!("blixard-vm-{tenant}-*-run.service");
     let spans = wait::until("all units to be active", LIMIT, || {
         let units = units(host, pattern)?;
         let active = units.iter().filter(|(_, active)| *active > 0).count();
