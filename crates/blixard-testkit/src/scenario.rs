@@ -63,10 +63,8 @@ pub struct Scenario {
 pub enum Needs {
     /// The image of the test hosts.
     TestHosts,
-    /// That, and the programs of Blixard, built.
+    /// That, and the programs of Blixard and the tests of its adapters, built.
     Blixard,
-    /// That, and the tests of the adapters of systemd and Nix.
-    AdapterTests,
 }
 
 /// Those that share nothing, cheapest first.

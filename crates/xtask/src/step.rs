@@ -55,14 +55,11 @@ pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
     cargo(workspace, &INSTALLED, &[])
 }
 
-/// Builds the tests that need a real systemd or Nix, as part of the whole workspace.
-pub(crate) fn build_adapter_tests(workspace: &Workspace) -> anyhow::Result<()> {
-    let tests = ["--test", "real_systemd", "--test", "real_nix"];
-    cargo(workspace, &[["test", "--workspace"].as_slice(), &tests, &["--no-run"]].concat(), &[])
-}
-
-/// Builds those, and the workbenches of scenarios.
+/// Builds those, the workbenches of scenarios, and the tests that need a real systemd or Nix. As part of the whole workspace:
+/// libraries then have the features that they have for all other tests, and are not compiled a second time.
 pub(crate) fn build_for_scenarios(workspace: &Workspace) -> anyhow::Result<()> {
-    let benches = ["-p", "blixard-bench", "-p", "blixard-closure-lab"];
-    cargo(workspace, &[INSTALLED.as_slice(), &benches].concat(), &[])
+    let programs = ["blixardd", "blixard", "blixard-lease", "blixard-bench", "blixard-closure-lab"];
+    let mut words = vec!["build", "--workspace", "--test", "real_systemd", "--test", "real_nix"];
+    words.extend(programs.into_iter().flat_map(|program| ["--bin", program]));
+    cargo(workspace, &words, &[])
 }

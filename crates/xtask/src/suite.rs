@@ -70,9 +70,6 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
     if scenarios.iter().any(|scenario| scenario.needs != Needs::TestHosts) {
         step::build_for_scenarios(workspace)?;
     }
-    if scenarios.iter().any(|scenario| scenario.needs == Needs::AdapterTests) {
-        step::build_adapter_tests(workspace)?;
-    }
     let tally = lanes::run(workspace, &image, scenarios, lanes);
     anyhow::ensure!(tally.failed == 0, "{} of the end-to-end scenarios failed; see FAIL above", tally.failed);
     Ok(ExitCode::SUCCESS)

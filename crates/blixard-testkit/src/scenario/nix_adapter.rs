@@ -9,7 +9,7 @@ use super::{Context, Needs, Scenario};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_adapter",
     shows: "store, evaluator and inbox of sources keep their contracts with a real Nix",
-    needs: Needs::AdapterTests,
+    needs: Needs::Blixard,
     run,
 };
 

@@ -12,7 +12,7 @@ use super::{Context, Needs, Scenario};
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "systemd_adapter",
     shows: "units, evaluations, journal and the holder of leases keep their contracts with a real systemd",
-    needs: Needs::AdapterTests,
+    needs: Needs::Blixard,
     run,
 };
 
