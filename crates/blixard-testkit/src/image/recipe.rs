@@ -13,6 +13,8 @@ use sha2::{Digest as _, Sha256};
 pub(super) const MIRROR: &str = "http://deb.debian.org/debian";
 
 const SUITE: &str = "trixie";
+/// Names another release of Debian: `sid` has a Nix and a systemd about as new as those of NixOS.
+const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
 const PACKAGES: [&str; 23] = [
     "systemd",
@@ -96,7 +98,7 @@ pub(super) fn mmdebstrap() -> Vec<String> {
         format!("--include={}", PACKAGES.join(",")),
     ];
     argv.extend(HOOKS.iter().map(|hook| format!("--customize-hook={hook}")));
-    argv.push(SUITE.to_owned());
+    argv.push(std::env::var(SUITE_VARIABLE).unwrap_or_else(|_| SUITE.to_owned()));
     argv
 }
 
