@@ -137,11 +137,13 @@ async fn check_outputs(
 /// The first error that speaks of a derivation: with `--keep-going`, those that need it come later.
 fn failure(said: &Interpreter) -> Option<BuildError> {
     said.faults().iter().find_map(|fault| {
-        let drv = fault.drv.as_ref()?;
-        // "building '…' timed out after 5 seconds", "… of silence".
-        if fault.message.contains(" timed out after ") {
-            return Some(BuildError::TimeLimit { drv: drv.to_string(), message: words(fault) });
+        // "building of '…' timed out after 5 seconds", "… of silence"; in Nix 2.34 only the middle of that. What a builder
+        // has printed comes below, and may have such words, too.
+        if words(fault).lines().any(|line| line.contains("timed out after ") && line.contains(" seconds")) {
+            let drv = fault.drv.as_ref().map(ToString::to_string);
+            return Some(BuildError::TimeLimit { drv, message: words(fault) });
         }
+        let drv = fault.drv.as_ref()?;
         Some(BuildError::Failed { drv: drv.to_string(), message: words(fault), log_tail: said.log_tail(drv) })
     })
 }

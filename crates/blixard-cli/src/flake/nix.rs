@@ -143,7 +143,11 @@ fn hint_for(stderr: &str) -> Option<&'static str> {
             "what Nix takes for a flake: a path (`./NAME`, with the `./`), `github:OWNER/REPOSITORY`, `git+ssh://…`",
         );
     }
-    if says("flake.nix' does not exist") || says("not find a flake.nix") || says("not part of a flake") {
+    if says("flake.nix' does not exist")
+        || says("is not tracked by Git")
+        || says("not find a flake.nix")
+        || says("not part of a flake")
+    {
         return Some("is there a flake.nix? In a git repository it must be tracked: `git add flake.nix`");
     }
     if says("not owned by current user") {

@@ -290,10 +290,10 @@ pub enum BuildError {
         log_tail: Vec<String>,
     },
     /// A builder took too long, or was silent for too long.
-    #[error("building {drv} was stopped: {message}")]
+    #[error("building {} was stopped: {message}", .drv.as_deref().unwrap_or("a derivation"))]
     TimeLimit {
-        /// The derivation.
-        drv: String,
+        /// The derivation, if Nix names it.
+        drv: Option<String>,
         /// What Nix said.
         message: String,
     },

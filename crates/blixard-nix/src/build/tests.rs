@@ -49,8 +49,10 @@ fn a_builder_that_nix_has_stopped_for_its_time_is_told_of_by_that() {
         let Some(BuildError::TimeLimit { drv: told, message: words }) = failure(&said) else {
             panic!("{:?}", failure(&said));
         };
-        assert_eq!((told.as_str(), words), (drv, message));
+        assert_eq!((told.as_deref(), words), (Some(drv), message));
     }
+    let nameless = r#"@nix {"action":"msg","level":0,"msg":"","raw_msg":"timed out after 5 seconds"}"#;
+    assert_eq!(told(nameless), r#"Some(TimeLimit { drv: None, message: "timed out after 5 seconds" })"#);
 }
 
 #[test]

@@ -46,8 +46,8 @@ const REFUSED: [(&str, &[&str]); 16] = [
     ("imports", &["allow-import-from-derivation"]),
     ("floods", &["its logs have more than 4 MiB", "builder.log_max_mib"]),
     ("fills", &["the disk of the store has no more than", "`blixard gc`"]),
-    ("hangs", &["timed out after 20 seconds of silence", "builder.max_silent_s"]),
-    ("forks", &["timed out after 20 seconds of silence", "builder.max_silent_s"]),
+    ("hangs", &["timed out after 20 seconds", "builder.max_silent_s"]),
+    ("forks", &["timed out after 20 seconds", "builder.max_silent_s"]),
 ];
 
 const UNITS: &str = "blixard-confined-*.service";
