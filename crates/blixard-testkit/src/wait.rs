@@ -9,7 +9,9 @@
 
 use std::time::{Duration, Instant};
 
-const POLL: Duration = Duration::from_millis(50);
+/// The shortest and the longest pause between two looks.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// What a poll saw.
 #[derive(Debug)]
@@ -31,14 +33,16 @@ pub fn until<T>(
 ) -> anyhow::Result<T> {
     let begun = Instant::now();
     loop {
-        let instead = match look()? {
+        let (seen, took) = timed(&mut look);
+        let instead = match seen? {
             Seen::Done(value) => return Ok(value),
             Seen::Instead(instead) => instead,
         };
         if begun.elapsed() >= limit {
             anyhow::bail!("waited {} s for {what}; last seen: {instead}", limit.as_secs());
         }
-        std::thread::sleep(POLL);
+        // A look may be half a dozen processes: a long wait leaves the processors to what it waits for.
+        std::thread::sleep((took * 8).min(begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
