@@ -44,7 +44,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         if number.is_multiple_of(COMPARED_EVERY) && number < ROUNDS {
             compare_logs(&hosts).with_context(|| format!("after round {number}"))?;
         }
-        hosts.iter().try_for_each(writers::resume)?;
+        at_once(&hosts, writers::resume)?;
     }
     let mut written = 0;
     for host in &hosts {
@@ -76,23 +76,19 @@ fn tell(all: Duration, longest: Duration, (written, compared): (usize, usize)) {
 
 /// Leaves the writers paused.
 fn round(hosts: &[Host]) -> anyhow::Result<()> {
-    for host in hosts {
-        writers::await_writes(host, WRITES)?;
-    }
-    // At one moment, and systemd starts them again.
-    std::thread::scope(|scope| {
-        let kill =
-            |host: &'_ Host| host.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"]).map(drop);
-        let kills: Vec<_> = hosts.iter().map(|host| scope.spawn(move || kill(host))).collect();
-        kills
-            .into_iter()
-            .try_for_each(|kill| kill.join().unwrap_or_else(|_| anyhow::bail!("a kill has panicked")))
-    })?;
-    for host in hosts {
-        writers::await_writes(host, 1)?;
-    }
-    for host in hosts {
-        writers::pause(host)?;
-    }
+    at_once(hosts, |host| writers::await_writes(host, WRITES))?;
+    // systemd starts them again.
+    at_once(hosts, |host| host.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"]).map(drop))?;
+    at_once(hosts, |host| writers::await_writes(host, 1).and_then(|()| writers::pause(host)))?;
     await_equal_states(hosts).map(drop)
+}
+
+/// On all hosts at one moment. Also for waiting: what is written meanwhile is replayed in every round that follows.
+fn at_once(hosts: &[Host], work: impl Fn(&Host) -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| work(host))).collect();
+        threads
+            .into_iter()
+            .try_for_each(|thread| thread.join().unwrap_or_else(|_| anyhow::bail!("it has panicked")))
+    })
 }
