@@ -130,6 +130,8 @@ fn command(program: &str, served: &Served) -> Command {
     }
     // A guest makes no device nodes, and no programs with capabilities, that others of the host could come upon.
     command.arg("--modcaps=-mknod:-setfcap");
+    // virtiofsd 1.14 prefers file handles, and ends without `CAP_DAC_READ_SEARCH`, by which it could open any file of the host.
+    command.arg("--inode-file-handles=never");
     command
 }
 
