@@ -132,7 +132,7 @@ impl From<LockError> for Failure {
 /// What to do about words of Nix that many people meet.
 fn hint_for(stderr: &str) -> Option<&'static str> {
     let says = |text: &str| stderr.contains(text);
-    if says("daemon-socket/socket': Permission denied") {
+    if says_barred(stderr) {
         return Some("you may not use Nix here; on Debian the members of the group `nix-users` may");
     }
     if says("getting status of ") {
@@ -172,7 +172,12 @@ fn told(stderr: &str) -> String {
 
 /// Whether Nix says that this user may not reach the daemon, which alone writes to the machine's store.
 fn is_barred(error: &LockError) -> bool {
-    matches!(error, LockError::Failed { stderr, .. } if stderr.contains("daemon-socket/socket': Permission denied"))
+    matches!(error, LockError::Failed { stderr, .. } if says_barred(stderr))
+}
+
+/// Nix 2.26 has the path in single quotes, 2.34 in double ones.
+fn says_barred(stderr: &str) -> bool {
+    stderr.replace('"', "'").contains("daemon-socket/socket': Permission denied")
 }
 
 impl Nix {
