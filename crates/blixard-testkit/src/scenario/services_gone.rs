@@ -28,7 +28,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     deploys(host, 1)?;
     let guests = Standing::without_daemon(host)?;
 
-    let mut wrong = Vec::new();
     for (name, scene) in [
         ("no Nix daemon", without_nix_daemon as fn(&Host) -> anyhow::Result<()>),
         ("a store that is full", with_a_full_store),
@@ -37,12 +36,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         ("no D-Bus", without_bus),
         ("a data folder that is full", with_a_full_data_folder),
     ] {
-        let outcome = scene(host).and_then(|()| guests_go_on(&guests, host));
-        if let Err(error) = outcome {
-            wrong.push(format!("{name}: {error:#}"));
-        }
+        // A scene that fails leaves the host as no other expects it: their errors would bury its own.
+        scene(host).and_then(|()| guests_go_on(&guests, host)).context(name)?;
     }
-    ensure!(wrong.is_empty(), "{}", wrong.join("\n\n"));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use serde_json::Value;
 
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -19,11 +20,16 @@ pub(in crate::scenario) struct Standing {
 }
 
 impl Standing {
+    /// Waits until the roots of what went before are gone: a command returns earlier than that.
     pub(in crate::scenario) fn of(host: &Host) -> anyhow::Result<Self> {
-        let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-        let list: serde_json::Value = serde_json::from_str(&json).context("`vm list -o json` is no JSON")?;
-        let vms = list.get("vms").context("`vm list -o json` has no vms")?.to_string();
-        Ok(Self { vms, ..Self::without_daemon(host)? })
+        wait::until("roots that nothing needs to be removed", SETTLE_LIMIT, || {
+            let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
+            let list: Value = serde_json::from_str(&json).context("`vm list -o json` is no JSON")?;
+            let vms = list.get("vms").context("`vm list -o json` has no vms")?;
+            let now = Self { vms: vms.to_string(), ..Self::without_daemon(host)? };
+            let left = litter(&now.roots, vms).join(" ");
+            Ok(if left.is_empty() { Seen::Done(now) } else { Seen::Instead(left) })
+        })
     }
 
     /// What can be seen while the daemon is away.
@@ -32,7 +38,11 @@ impl Standing {
             "for unit in $(systemctl list-units --all --plain --no-legend 'blixard-vm-*' | cut -d' ' -f1); do \
                systemctl show --property=Id,MainPID,NRestarts,ActiveState \"$unit\"; done",
         )?;
-        let roots = host.shell("find /nix/var/nix/gcroots/blixard | sort")?;
+        // `find` fails when a folder goes while it looks.
+        let roots = wait::until("the roots to be listed", SETTLE_LIMIT, || {
+            let listed = host.shell("find /nix/var/nix/gcroots/blixard -mindepth 1 -printf '%P/\\n' | sort");
+            Ok(listed.map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
+        })?;
         Ok(Self { vms: String::new(), units, roots })
     }
 
@@ -49,5 +59,28 @@ impl Standing {
         let now = Self::without_daemon(host)?.units;
         anyhow::ensure!(now == self.units, "the guests were touched: {now}\nnot {}", self.units);
         Ok(())
+    }
+}
+
+/// Those of the roots and their folders, each ending with `/`, that no generation of these vms accounts for.
+fn litter<'r>(roots: &'r str, vms: &Value) -> Vec<&'r str> {
+    let mut needed = Vec::new();
+    for vm in vms.as_array().into_iter().flatten() {
+        let name = vm["vm"].as_str().unwrap_or_default();
+        for generation in vm["generations"].as_array().into_iter().flatten() {
+            needed.push(format!("vms/{name}/{}/", generation["number"]));
+            needed.push(format!("builds/{}/{name}/", generation["deployment"].as_str().unwrap_or_default()));
+        }
+    }
+    roots.lines().filter(|root| !needed.iter().any(|needed| needed.starts_with(root))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn roots_of_an_unchanged_deployment_of_an_upload_and_of_a_deleted_vm_are_litter() {
+        let vms = serde_json::json!([{ "vm": "t/a", "generations": [{ "number": 1, "deployment": "d" }] }]);
+        let roots = "builds/\nbuilds/d/t/a/\nbuilds/e/\nuploads/\nvms/t/\nvms/t/a/1/\nvms/t/b/";
+        assert_eq!(super::litter(roots, &vms), ["builds/e/", "uploads/", "vms/t/b/"]);
     }
 }
