@@ -1,7 +1,7 @@
 //! Flakes to deploy on test hosts: no inputs, no nixpkgs, no network.
 //!
-//! Each is a folder of `checks/fixtures/`; preparing one copies it to the host, and gives it the host's
-//! kernel as `vmlinuz`, so that its evaluation stays pure.
+//! Each is a folder of `checks/fixtures/`; preparing one copies it to the host, and gives it the drivers
+//! that its guests load, so that its evaluation stays pure.
 
 use std::fs;
 use std::path::Path;
@@ -76,9 +76,6 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
     host.run_ok(&["rm", "-rf", &there])?;
     copy(host, &here, &there)?;
     match fixture {
-        Fixture::Guests => {
-            host.shell(&format!("cp /boot/vmlinuz-* {there}/vmlinuz"))?;
-        }
         Fixture::ThreeGuests | Fixture::Lifecycle | Fixture::Shares => guest_of_its_own(host, &there)?,
         Fixture::Volumes => {
             guest_of_its_own(host, &there)?;
@@ -94,7 +91,8 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
             module(host, &there, "qemu_fw_cfg")?;
         }
         Fixture::Sleepers(count) => host.write(&format!("{there}/count.nix"), format!("{count}\n"), 0o644)?,
-        Fixture::FailingBuild
+        Fixture::Guests
+        | Fixture::FailingBuild
         | Fixture::EvaluationError
         | Fixture::Hostile
         | Fixture::PlainMicrovmNix
@@ -116,8 +114,7 @@ pub fn write_guests(host: &Host, folder: &str, flake: &str) -> anyhow::Result<()
 /// What a flake needs that makes its guests by `guest.nix`.
 fn guest_of_its_own(host: &Host, there: &str) -> anyhow::Result<()> {
     let guest = Workspace::here()?.fixtures().join("guests/guest.nix");
-    host.copy_in(&guest, &format!("{there}/guest.nix"), 0o644)?;
-    host.shell(&format!("cp /boot/vmlinuz-* {there}/vmlinuz")).map(drop)
+    host.copy_in(&guest, &format!("{there}/guest.nix"), 0o644)
 }
 
 /// A driver of the host's kernel, which is the guests' too.

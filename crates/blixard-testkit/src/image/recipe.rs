@@ -16,7 +16,7 @@ const SUITE: &str = "trixie";
 /// Names another release of Debian: `sid` has a Nix and a systemd about as new as those of NixOS.
 const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
-const PACKAGES: [&str; 23] = [
+const PACKAGES: [&str; 24] = [
     "systemd",
     "systemd-sysv",
     "dbus",
@@ -44,6 +44,7 @@ const PACKAGES: [&str; 23] = [
     "cpio",
     "qemu-system-x86",
     "linux-image-cloud-amd64",
+    "zstd",
     // What serves directories of a host to guests.
     "virtiofsd",
 ];
@@ -88,7 +89,17 @@ const LINKS: [(&str, &str); 5] = [
 ];
 
 /// Programs run on the image's root (`$1`) when its packages are in.
-const HOOKS: [&str; 1] = ["chroot \"$1\" groupadd --system blixard"];
+const HOOKS: [&str; 2] = ["chroot \"$1\" groupadd --system blixard", UNPACK_KERNEL];
+
+/// An emulated guest takes as long to unpack its kernel as to boot it. The numbers are the places of `setup_sects`,
+/// `payload_offset` and `payload_length` in the kernel's Documentation/arch/x86/boot.rst; the last four bytes of the
+/// payload are its unpacked size.
+const UNPACK_KERNEL: &str = r#"chroot "$1" sh -euc '
+kernel=$(echo /boot/vmlinuz-*)
+field() { od -An -j $1 -N $2 -t u$2 $kernel; }
+dd if=$kernel bs=1M iflag=skip_bytes,count_bytes status=none \
+  skip=$(( ($(field 497 1) + 1) * 512 + $(field 584 4) )) count=$(( $(field 588 4) - 4 )) | zstd -d > /usr/lib/vmlinux
+chmod 644 /usr/lib/vmlinux'"#;
 
 /// The command that makes the image, but for its last arguments: folder and mirror.
 pub(super) fn mmdebstrap() -> Vec<String> {
