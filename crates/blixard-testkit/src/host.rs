@@ -160,6 +160,13 @@ impl Host {
         self.run_ok(&["journalctl", "--no-pager", "--output=short-precise", "--unit", unit])
     }
 
+    /// As [`Self::shell`], for a look at folders that may go meanwhile: `find` fails then.
+    pub(crate) fn look(&self, script: &str) -> anyhow::Result<String> {
+        wait::until("a look that nothing disturbs", Duration::from_secs(30), || {
+            Ok(self.shell(script).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
+        })
+    }
+
     /// Crashes it: every process of it is gone at once. Its disk stays.
     ///
     /// # Errors

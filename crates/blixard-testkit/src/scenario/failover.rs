@@ -211,3 +211,25 @@ fn build_everywhere(host: &Host, fixture: Fixture, vms: &[&str]) -> anyhow::Resu
 fn figure(scenario: &str, what: &str, from: Duration, to: Duration) {
     println!("     {scenario}: {what}: {:.2} s", to.saturating_sub(from).as_secs_f64());
 }
+
+/// Waits until a host takes vms: its daemon answers, and votes, before that.
+fn await_ready(asked: &Host, host: &Host) -> anyhow::Result<()> {
+    wait::until(&format!("{} to be ready", host.name()), LIMIT, || {
+        let nodes = asked.run(&["blixard", "node", "list"])?;
+        let has = |line: &str, word: &str| line.split_whitespace().any(|one| one == word);
+        let ready = nodes.stdout.lines().any(|line| has(line, host.name()) && has(line, "ready"));
+        Ok(if ready { Seen::Done(()) } else { Seen::Instead(nodes.stdout + &nodes.stderr) })
+    })
+}
+
+/// Waits until each host was granted more time, so that the next fault meets a whole lease.
+fn await_renewed(hosts: &[Host]) -> anyhow::Result<()> {
+    let status = |host: &Host| host.run_ok(&["cat", blixard_types::holder::HOLDER_STATUS]);
+    let before = hosts.iter().map(status).collect::<anyhow::Result<Vec<_>>>()?;
+    hosts.iter().zip(before).try_for_each(|(host, before)| {
+        wait::until("a lease to be renewed", LIMIT, || {
+            let now = status(host)?;
+            Ok(if now == before { Seen::Instead(now) } else { Seen::Done(()) })
+        })
+    })
+}

@@ -140,12 +140,15 @@ fn an_interrupted_deploy_ends_its_evaluation(host: &Host, hostile: &str) -> anyh
 }
 
 fn an_interrupted_deploy_ends_its_builders(host: &Host, hostile: &str) -> anyhow::Result<()> {
-    begin_deploy(host, "interrupted", &format!("{hostile}#hangs"))?;
+    // Its evaluation is too short to be waited for.
+    host.shell(&format!(
+        "systemd-run --unit=building --collect --setenv=HOME=/root blixard deploy '{hostile}#hangs'"
+    ))?;
     wait::until("the builder to begin", STOP_LIMIT, || {
         let builders = host.shell(BUILDERS)?;
         Ok(if builders.contains("sleep infinity") { Seen::Done(()) } else { Seen::Instead(builders) })
     })?;
-    host.run_ok(&["systemctl", "kill", "--signal=INT", "interrupted.service"])?;
+    host.run_ok(&["systemctl", "kill", "--signal=INT", "building.service"])?;
     let (left, gone) = wait::timed(|| nothing_is_left(host));
     println!("builders end {:.1} s after Ctrl-C", gone.as_secs_f64());
     left

@@ -106,7 +106,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 /// Somebody has removed the builder's roots: what is built again is kept again, and no new generation.
 fn a_lost_root_is_made_again(host: &Host, flake: &str, vms: &Vms) -> anyhow::Result<()> {
-    let roots = || host.shell(&format!("find {ROOTS}/builds -type l | sort"));
+    let roots = || host.look(&format!("find {ROOTS}/builds -type l | sort"));
     let before = roots()?;
     ensure!(before.lines().count() == vms.len(), "one for each vm: {before}");
     host.shell(&format!("find {ROOTS}/builds -type l -delete"))?;
@@ -184,7 +184,7 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
         host.run_ok(&["blixard", "vm", "delete", vm])?;
     }
     wait::until("the roots to go", SETTLE_LIMIT, || {
-        let roots = host.shell(&format!("if [ -d {ROOTS} ]; then find {ROOTS} -type l; fi"))?;
+        let roots = host.look(&format!("if [ -d {ROOTS} ]; then find {ROOTS} -type l; fi"))?;
         Ok(if roots.is_empty() { Seen::Done(()) } else { Seen::Instead(roots) })
     })?;
     host.run_ok(&["nix-collect-garbage"])?;

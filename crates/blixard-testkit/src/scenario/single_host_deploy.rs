@@ -176,5 +176,5 @@ fn await_no_unit(host: &Host) -> anyhow::Result<()> {
 }
 
 fn roots_of_hello(host: &Host) -> anyhow::Result<String> {
-    host.shell(&format!("if [ -d {ROOTS} ]; then find {ROOTS} -lname '*-microvm-hello*'; fi"))
+    host.look(&format!("if [ -d {ROOTS} ]; then find {ROOTS} -lname '*-microvm-hello*'; fi"))
 }

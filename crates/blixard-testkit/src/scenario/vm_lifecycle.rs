@@ -75,7 +75,7 @@ fn a_guest_that_does_not_obey_is_killed(guest: Guest<'_>) -> anyhow::Result<()> 
     guest.healthy()?;
     let (stopped, took) = wait::timed(|| guest.host.run_ok(&["blixard", "vm", "stop", guest.name]));
     stopped?;
-    ensure!(took >= Duration::from_secs(3), "it was given {took:?} of the 3 s that its flake says");
+    ensure!(took >= Duration::from_secs(8), "it was given {took:?} of the 8 s that its flake says");
     guest.await_status("stopped")?;
     guest.await_no_unit()?;
     ensure!(guest.said("blixard-guest stubborn goes on")? == 1, "it was not asked: {}", guest.console()?);
@@ -128,7 +128,7 @@ fn a_new_generation_replaces_the_old_one_gracefully(
 
 /// Nobody listens there. The time is enough for the guest to boot on a busy machine: it is asked to go when it is over.
 const NOT_HEALTHY: &str =
-    r#"{ deadlineMs = 120000; checks = [ { kind = "tcp"; address = "127.0.0.1:9"; } ]; }"#;
+    r#"{ deadlineMs = 60000; checks = [ { kind = "tcp"; address = "127.0.0.1:9"; } ]; }"#;
 
 fn one_that_is_not_healthy_gives_way_to_the_one_before(flake: &str, guest: Guest<'_>) -> anyhow::Result<()> {
     let (file, before) = (format!("{flake}/health.nix"), guest.healthy()?);
@@ -176,7 +176,7 @@ fn a_crash_loop_ends_and_can_be_tried_again(flake: &str, guest: Guest<'_>) -> an
 
 fn nothing_is_left(host: &Host) -> anyhow::Result<()> {
     wait::until("everything of the vms to go", LIMIT, || {
-        let left = host.shell(
+        let left = host.look(
             "find /sys/fs/cgroup -name 'blixard-vm-*'; \
              find /run/blixard-vms /var/lib/blixard/vms -mindepth 2; \
              find /nix/var/nix/gcroots/blixard -type l; \

@@ -38,11 +38,7 @@ impl Standing {
             "for unit in $(systemctl list-units --all --plain --no-legend 'blixard-vm-*' | cut -d' ' -f1); do \
                systemctl show --property=Id,MainPID,NRestarts,ActiveState \"$unit\"; done",
         )?;
-        // `find` fails when a folder goes while it looks.
-        let roots = wait::until("the roots to be listed", SETTLE_LIMIT, || {
-            let listed = host.shell("find /nix/var/nix/gcroots/blixard -mindepth 1 -printf '%P/\\n' | sort");
-            Ok(listed.map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
-        })?;
+        let roots = host.look("find /nix/var/nix/gcroots/blixard -mindepth 1 -printf '%P/\\n' | sort")?;
         Ok(Self { vms: String::new(), units, roots })
     }
 

@@ -89,7 +89,9 @@ fn the_daemon_does_not_start_with_it(host: &Host) -> anyhow::Result<()> {
     let restarted = host.run(&["systemctl", "restart", "blixardd.service"])?;
     let state =
         host.run_ok(&["systemctl", "show", "--property=ActiveState,ExecMainStatus", "blixardd.service"]);
-    let said = host.run_ok(&["journalctl", "--no-pager", "--output=cat", "--lines=20", "--unit=blixardd"]);
+    // Of a process that has ended by the time its words are read, the journal does not know the unit.
+    let said =
+        host.shell("journalctl --sync; journalctl --no-pager --output=cat --lines=20 --identifier=blixardd");
     host.write(CONFIG, good, 0o644)?;
     host.run_ok(&["systemctl", "reset-failed", "blixardd.service"])?;
     host.run_ok(&["systemctl", "restart", "blixardd.service"])?;

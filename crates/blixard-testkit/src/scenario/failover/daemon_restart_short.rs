@@ -28,6 +28,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
                 begun,
                 trio.watch.now(),
             );
+            super::await_renewed(&trio.hosts)?;
         }
     }
     for vm in GUESTS {

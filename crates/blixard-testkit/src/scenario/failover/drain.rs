@@ -135,7 +135,11 @@ fn what_has_no_place_stays_until_the_deadline(trio: &Trio, asked: &Host) -> anyh
         ensure!(said.contains(&format!("{}: takes no new vms", other.name())), "{said}");
     }
     ensure!(said.contains(&format!("default/{} stays", guest.name)), "{said}");
-    ensure!(trio.run_of(guest.name)?.host == from && guest.await_status("healthy")? == before);
+    let after = guest.await_status("healthy")?;
+    ensure!(
+        trio.run_of(guest.name)?.host == from && but_copies(&after) == but_copies(&before),
+        "{after} after {before}"
+    );
     let began = trio.watch.now();
     let drain = ["blixard", "node", "drain", "--max-parallel", "2", "--deadline", "5s", &from];
     let said = asked.run_ok(&drain)?;
@@ -204,4 +208,9 @@ fn revision(asked: &Host) -> anyhow::Result<u64> {
     let json = asked.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
     let vms: Value = serde_json::from_str(&json).context("`vm list` is no JSON")?;
     field(&vms, "revision").as_u64().context("no revision")
+}
+
+/// What is shown of a vm, but for where its closure is: copies are made in the background.
+fn but_copies(shown: &Value) -> Vec<(&String, &Value)> {
+    shown.as_object().into_iter().flatten().filter(|(name, _)| !name.starts_with("closure")).collect()
 }

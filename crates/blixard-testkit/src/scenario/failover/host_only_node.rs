@@ -65,6 +65,7 @@ fn they_hold_no_log(hosts: &[&Host]) -> anyhow::Result<()> {
         let token = host.run(&["blixard", "cluster", "token", "create"])?.refused()?;
         ensure!(token.contains("is made on a server") && token.contains("--role host"), "{token}");
         host.run_ok(&["blixard", "cluster", "token", "create", "--role", "host"])?;
+        super::await_ready(host, host)?;
         let nodes = host.run_ok(&["blixard", "node", "list"])?;
         let mut lines = nodes.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         let line = lines.find(|line| line.contains(&host.name())).with_context(|| nodes.clone())?;
@@ -103,6 +104,7 @@ fn it_goes_on_when_the_leader_is_killed(trio: &Trio, servers: &[Host], host: &Ho
         host.run_ok(&["blixard", "vm", "list"]).context("a call after the leader was killed")?;
         figure(SCENARIO.name, "a call is answered after the leader's kill", begun, trio.watch.now());
         await_voters(host, 3).with_context(|| format!("round {round}"))?;
+        super::await_renewed(std::slice::from_ref(host))?;
     }
     ensure!(hello.healthy()? == before, "the guest was touched: {before:?}");
     ensure!(lease_of(host)? == lease, "its lease has lapsed");
@@ -117,6 +119,7 @@ fn it_is_restarted_while_a_server_is_down(trio: &Trio, servers: &[Host], host: &
         await_healthy_pair(host)?;
         down.run_ok(&["systemctl", "start", "blixardd"])?;
         await_voters(host, 3)?;
+        super::await_renewed(std::slice::from_ref(host))?;
     }
     ensure!(lease_of(host)? == lease, "its lease has lapsed");
     untouched(trio)

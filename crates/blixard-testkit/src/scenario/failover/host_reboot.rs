@@ -1,9 +1,10 @@
 //! A machine comes back after its vms have moved.
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 use super::{GUESTS, Trio, await_back, await_healthy, figure};
 use crate::fixture::{self, Fixture};
+use crate::scenario::guest::Guest;
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -30,6 +31,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let spans = trio.watch.spans();
     let again = spans.iter().filter(|span| span.vm == before.vm && span.host == before.host).count();
     ensure!(again == 1, "it has started again where it was: {spans:?}");
+    // A guest hears nothing before it has booted.
+    let name = GUESTS.into_iter().find(|vm| *vm == before.vm).context("an unknown vm")?;
+    Guest { host: trio.host(&after.host)?, name }.await_boot_after(0)?;
     // A vm that was anywhere goes back there; one that is new goes to the emptiest host.
     asked.run_ok(&["blixard", "vm", "delete", &before.vm])?;
     let flake = fixture::prepare(asked, Fixture::ThreeGuests)?;

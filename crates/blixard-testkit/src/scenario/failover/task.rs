@@ -108,7 +108,7 @@ fn fails_as_often_as_it_may(host: &Host, flake: &str, broken: Guest<'_>) -> anyh
 }
 
 fn on_three(context: &mut Context) -> anyhow::Result<()> {
-    let hosts = cluster_of_three(context, |_, config| config + "[fencing]\nprofile = \"fast\"\n")?;
+    let hosts = cluster_of_three(context, |_, config| config)?;
     let trio = Trio::watching(hosts, &[])?;
     let first = trio.hosts.first().context("no hosts")?;
     let name = "long";
@@ -116,7 +116,9 @@ fn on_three(context: &mut Context) -> anyhow::Result<()> {
         build_everywhere(host, Fixture::Tasks, &[name])?;
     }
     deploy(first, &fixture::prepare(first, Fixture::Tasks)?, name)?;
-    let run = trio.run_of(name)?;
+    let run = wait::until("the task to be seen", LIMIT, || {
+        Ok(trio.run_of(name).map_or_else(|error| Seen::Instead(error.to_string()), Seen::Done))
+    })?;
 
     // A drain leaves it to its end.
     let host = trio.host(&run.host)?.clone();

@@ -190,7 +190,7 @@ fn runs_elsewhere_when_given_up(
     ensure!(there.iter().all(|volume| volume.contains(&moved.host)) && there.len() == 2, "{there:?}");
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
-    Ok(())
+    super::await_ready(asked, host)
 }
 
 /// Deleted, and made anew on the host that has a leftover of another life.
