@@ -9,6 +9,8 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::disk::{DiskFile, RealFile};
+
 /// Files in directories.
 pub trait Files: Debug + Send + Sync + 'static {
     /// Makes a directory and those above it, unless they are there.
@@ -25,6 +27,9 @@ pub trait Files: Debug + Send + Sync + 'static {
 
     /// Opens a file. It can be read to its end even if it is replaced or removed meanwhile.
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send + Sync>>;
+
+    /// The same, to be read and written at offsets.
+    fn open_at_offsets(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
     /// Bytes of a file.
     fn size(&self, path: &Path) -> io::Result<u64>;
@@ -73,6 +78,10 @@ impl Files for RealFiles {
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send + Sync>> {
         Ok(Box::new(File::open(path)?))
+    }
+
+    fn open_at_offsets(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(RealFile(File::options().read(true).write(true).open(path)?)))
     }
 
     fn size(&self, path: &Path) -> io::Result<u64> {

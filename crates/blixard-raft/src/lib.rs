@@ -1,22 +1,25 @@
-//! Consensus: the port `blixard_core::ports::Consensus`, kept by openraft over a log of its own.
+//! Consensus: the port `blixard_core::ports::Consensus`, kept by openraft over redb.
 //!
 //! Owns how a command becomes durable, agreed and applied: the log on disk, elections, checkpoints
 //! of the state machine, and their recovery. Refuses to know what a command means: it sees bytes,
 //! and hands them to the [`ReplicatedMachine`](blixard_core::ports::consensus::ReplicatedMachine)
-//! it was opened with. openraft is not visible outside this crate. Through [`LogDisk`] and [`Files`] a
+//! it was opened with. Neither is visible outside this crate. Through [`DiskFile`] and [`Files`] a
 //! simulation takes the disk away.
 //!
 //! ```text
-//! propose ─► openraft ─► LogStore ─► writer thread ─► LogEngine (one file, one write and sync per batch)
+//! propose ─► openraft ─► LogStore ─► writer thread ─► LogEngine (redb behind a write-ahead ring)
 //!               │                                          │
 //!               ├─► Machine ─► ReplicatedMachine ◄─ acknowledged
-//!               │      └─► CheckpointStore (one checksummed file)
+//!               │      └─► CheckpointStore (redb, a database each)
 //!               └─► PeerNetwork ─► PeerTransport ~~~ PeerEndpoint (another RaftNode)
 //! ```
 
 mod alive;
 mod checkpoint;
+mod database;
+mod disk;
 mod files;
+mod gather;
 mod home;
 mod log;
 mod machine;
@@ -40,9 +43,11 @@ mod wire;
 mod testing;
 
 pub use checkpoint::CheckpointError;
+pub use database::DatabaseError;
+pub use disk::DiskFile;
 pub use files::{Files, NewFile, RealFiles, SharedFiles};
 pub use home::Place;
-pub use log::{BadSegments, EngineError, ExtendError, LogDisk, LogOpenError, inspect};
+pub use log::{EngineError, ExtendError, LogOpenError, inspect};
 pub use node::{AloneError, NodeStopped, OpenError, RaftNode};
 pub use offload::{Offload, Pace};
 pub use options::{ElectionTiming, MAX_COMMAND_BYTES, RaftOptions};

@@ -5,22 +5,20 @@
 //! to one [`writer`] thread, which makes many writes durable with one commit of a [`LogEngine`].
 //! Refuses to know what an entry means.
 
-mod disk;
 mod engine;
 mod extend;
+mod file;
 pub mod inspect;
-mod segments;
 mod store;
+mod table;
 mod tail;
+mod wal;
 mod writer;
 
-pub use disk::LogDisk;
-pub(crate) use disk::{DiskError, FileDisk};
 pub use engine::EngineError;
 pub(crate) use engine::LogEngine;
 pub use extend::ExtendError;
-pub use segments::BadSegments;
-pub(crate) use segments::{SEGMENT_BYTES, Segments};
+pub(crate) use file::{LogFile, WAL_SECTORS};
 pub use store::LogOpenError;
 pub(crate) use store::{FoundLog, LogStore};
 pub(crate) use tail::Tail;

@@ -115,8 +115,9 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let install = move || {
             let state = body.read().map_err(|e| stop.fail(&e))?;
             replicated.restore(&state).map_err(|e| stop.fail(&e))?;
-            drop(state);
-            checkpoints.adopt(saved_meta, body).map_err(|e| stop.fail(&e))?;
+            // Its room is needed.
+            drop(body);
+            checkpoints.save(saved_meta, &state).map_err(|e| stop.fail(&e))?;
             drop(alive);
             Ok::<(), io::Error>(())
         };
@@ -158,7 +159,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
         let stop = self.stop.clone();
         let (purge, alive) = (self.purge.clone(), self.alive.clone());
         let build = move || {
-            let saved = checkpoints.save(meta, &encode());
+            let saved = checkpoints.save_if_room(meta, &encode());
             if let Ok(saved) = &saved {
                 purge.after(saved.meta.last_log_id);
             }

@@ -36,6 +36,8 @@ use crate::wire::{self, Message, Route};
 /// How long a peer that cannot be reached is left alone at first, and at most: doubling in between.
 const BACKOFF_FIRST: Duration = Duration::from_millis(10);
 const BACKOFF_MOST: Duration = Duration::from_millis(500);
+/// Each try reads and hashes the whole state, and a disk that is full stays so for a while.
+const AFTER_A_REFUSED_SNAPSHOT: Duration = Duration::from_secs(2);
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
@@ -296,9 +298,13 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let head = self.encode(&vote)?;
-        let pieces = snapshot.snapshot.pieces().await.map_err(|error| NetworkError::new(&error))?;
-        let pieces = stream::iter([head]).chain(pieces).boxed();
-        let sent = self.transport.send_snapshot(&self.peer, pieces);
+        let pieces = stream::iter([head]).chain(snapshot.snapshot.pieces()).boxed();
+        let sent = self.transport.send_snapshot(&self.peer, pieces).then(|answer| async {
+            if matches!(answer, Err(PeerError::Refused { .. })) {
+                tokio::time::sleep(AFTER_A_REFUSED_SNAPSHOT).await;
+            }
+            answer
+        });
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

@@ -18,13 +18,17 @@ use blixard_core::ports::members::{Membership as _, MembershipError, StorageUse}
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_types::LogPosition;
 use openraft::errors::{ClientWriteError, Fatal, LinearizableReadError, RaftError};
+use openraft::metrics::WaitError;
+use openraft::raft::WriteResult;
 use openraft::{LinearizerOption, Raft, ReadPolicy};
 
 use crate::alive::Gone;
 use crate::checkpoint::CheckpointStore;
+use crate::disk::DiskFile;
 use crate::files::SharedFiles;
+use crate::gather::Gatherer;
 use crate::home::Home;
-use crate::log::{LogDisk, WriterHandle};
+use crate::log::WriterHandle;
 use crate::machine::Machine;
 use crate::offload::Offload;
 use crate::options::{MAX_COMMAND_BYTES, RaftOptions};
@@ -40,6 +44,8 @@ pub use open::OpenError;
 /// For how long a read waits for the majority. openraft's default is the leader's lease of a few heartbeats, which
 /// servers that live and are busy for a moment exceed; hosts then lose their stream, and all dial anew at once.
 const ROUND_LIMIT: Duration = Duration::from_secs(1);
+/// For how long a node that has dropped a proposal may take to stop.
+const LAST_WORDS_LIMIT: Duration = Duration::from_secs(10);
 
 /// A node of the consensus group. Cheap to clone; all clones are the same node.
 ///
@@ -48,7 +54,10 @@ const ROUND_LIMIT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct RaftNode(Arc<Inner>);
 
+type Proposals = Gatherer<Cmd, Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>;
+
 struct Inner {
+    proposals: Proposals,
     raft: Raft<TypeConfig, Machine>,
     peer: Peer,
     standings: Standings,
@@ -99,7 +108,7 @@ impl RaftNode {
     pub async fn open_on(
         options: RaftOptions,
         machine: Arc<dyn ReplicatedMachine>,
-        disk: Box<dyn LogDisk>,
+        disk: Box<dyn DiskFile>,
     ) -> Result<Self, OpenError> {
         Box::pin(open::open(options, machine, move |_: &Path| Ok(disk))).await
     }
@@ -201,25 +210,32 @@ impl RaftNode {
         if size > MAX_COMMAND_BYTES {
             return Err(ProposeError::TooLarge { size, limit: MAX_COMMAND_BYTES });
         }
-        let error = match self.0.raft.client_write(Cmd(command.into())).await {
-            Ok(written) => {
-                return Ok(Applied { position: position(written.log_id), outcome: written.data.0 });
-            }
-            Err(error) => error,
+        let Some(Ok(outcome)) = self.0.proposals.propose(Cmd(command.into())).await else {
+            // The entry may be in the log, and be applied after a restart.
+            return Err(self.unanswered().await);
         };
-        Err(match error {
-            RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => {
-                ProposeError::NotLeader { leader: to.leader_id.map(node_id) }
+        match outcome {
+            Ok(written) => Ok(Applied { position: position(written.log_id), outcome: written.response.0 }),
+            Err(ClientWriteError::ForwardToLeader(to)) => {
+                Err(ProposeError::NotLeader { leader: to.leader_id.map(node_id) })
             }
             // The last two answer requests that are never made here; "unknown" is always true.
-            RaftError::APIError(
+            Err(
                 ClientWriteError::LogEntryDiscarded(_)
                 | ClientWriteError::ChangeMembershipError(_)
                 | ClientWriteError::PreconditionFailed(_),
-            ) => ProposeError::OutcomeUnknown,
-            // The entry may be in the log, and be applied after a restart.
-            RaftError::Fatal(fatal) => ProposeError::Stopped { reason: self.stopped(&fatal).reason },
-        })
+            ) => Err(ProposeError::OutcomeUnknown),
+        }
+    }
+
+    /// Why a proposal was dropped. A node that stops does that a moment before it says why.
+    async fn unanswered(&self) -> ProposeError {
+        let wait = self.0.raft.wait(Some(LAST_WORDS_LIMIT));
+        let fatal = match wait.metrics(|now| now.running_state.is_err(), "its end").await {
+            Err(WaitError::Timeout(..)) => return ProposeError::OutcomeUnknown,
+            ended => ended.ok().and_then(|last| last.running_state.err()).unwrap_or(Fatal::Stopped),
+        };
+        ProposeError::Stopped { reason: self.stopped(&fatal).reason }
     }
 
     async fn read_point(&self, how: impl Into<LinearizerOption>) -> Result<LogPosition, LinearizeError> {

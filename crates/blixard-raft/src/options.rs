@@ -12,18 +12,13 @@ use openraft::{Config, ConfigError, SnapshotPolicy};
 
 use crate::files::{RealFiles, SharedFiles};
 use crate::home::Place;
-use crate::log::SEGMENT_BYTES;
+use crate::log::WAL_SECTORS;
 use crate::no_peers::NoPeers;
 use crate::offload::Offload;
 use crate::types::Peer;
 
 /// The largest command that is appended. References go through the log, not content.
 pub const MAX_COMMAND_BYTES: usize = blixard_core::command::COMMAND_MAX_BYTES;
-
-/// A segment has two headers of a sector, and a frame has a few bytes of its own; a write that does not fit into an empty
-/// segment stops the node.
-const _: () =
-    assert!(MAX_COMMAND_BYTES as u64 + 8 * 1024 <= SEGMENT_BYTES, "a command has to fit into a segment");
 
 /// A checkpoint writes the whole state, which may have tens of megabytes; at 24,000 writes a second, 10,000
 /// entries would be one more than twice a second.
@@ -46,8 +41,8 @@ pub struct RaftOptions {
     pub files: SharedFiles,
     /// Where work that blocks is done.
     pub offload: Offload,
-    /// The log's file is made of pieces of so many bytes; a command has to fit into one.
-    pub log_segment_bytes: u64,
+    /// The size of the write-ahead ring of a new log, in sectors of 512 bytes.
+    pub wal_sectors: u32,
     /// A checkpoint is taken each time this many entries were committed since the last, so that a start
     /// does not take long.
     pub checkpoint_every: u64,
@@ -80,7 +75,7 @@ impl RaftOptions {
             data_dir: data_dir.into(),
             files: Arc::new(RealFiles),
             offload: Offload::Threads,
-            log_segment_bytes: SEGMENT_BYTES,
+            wal_sectors: WAL_SECTORS,
             checkpoint_every: CHECKPOINT_EVERY,
             checkpoint_bytes: CHECKPOINT_BYTES,
             keep_entries: 1_000,

@@ -3,25 +3,24 @@
 //! Owns the on-disk form. Knows nothing of where records are kept. Layout, integers big endian:
 //!
 //! ```text
-//! version (1) │ kind (1) │ body │ check (8)
+//! version (1) │ kind (1) │ body │ check (4)
 //! ```
 //!
-//! `check` is the head of SHA-256 over the record's place (table slot or index) and all before it,
+//! `check` is CRC-32 over the record's place (table slot or index) and all before it,
 //! so that a record that was damaged, or stands where it does not belong, is found, also when it is read
-//! long after the log was opened.
+//! long after the log was opened: redb checks its pages only then.
 
 use std::ops::Deref;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
-use sha2::{Digest, Sha256};
 
 use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id};
 
 /// The version of every record this program writes, and the only one it reads.
 const VERSION: u8 = 1;
-const CHECK_BYTES: usize = 8;
+const CHECK_BYTES: usize = 4;
 const HEAD_BYTES: usize = 2;
 
 const BLANK: u8 = 0;
@@ -160,12 +159,10 @@ fn unseal<'r>(place: &[u8], record: &'r [u8]) -> Result<(u8, &'r [u8]), BadRecor
 }
 
 fn checksum(place: &[u8], sealed: &[u8]) -> [u8; CHECK_BYTES] {
-    let digest: [u8; 32] = Sha256::new().chain_update(place).chain_update(sealed).finalize().into();
-    let mut check = [0; CHECK_BYTES];
-    for (to, from) in check.iter_mut().zip(digest) {
-        *to = from;
-    }
-    check
+    let mut check = crc32fast::Hasher::new();
+    check.update(place);
+    check.update(sealed);
+    check.finalize().to_be_bytes()
 }
 
 fn split_u64(bytes: &[u8]) -> Result<(u64, &[u8]), BadRecord> {

@@ -13,7 +13,7 @@ mod tests;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_raft::{LogDisk, SharedFiles};
+use blixard_raft::{DiskFile, SharedFiles};
 
 use files::{DiskFiles, Tree};
 pub use platter::Keep;
@@ -90,8 +90,8 @@ impl Disk {
     }
 
     /// The part that holds the log.
-    pub fn log(&self) -> Box<dyn LogDisk> {
-        Box::new(LogPart { powered: self.lock().powered, disk: self.clone() })
+    pub fn log(&self) -> Box<dyn DiskFile> {
+        Box::new(Part { powered: self.lock().powered, disk: self.clone(), which: Which::Log })
     }
 
     /// The part that holds checkpoints.
@@ -115,6 +115,13 @@ fn gone() -> io::Error {
 }
 
 impl Inner {
+    fn platter(&mut self, which: Which) -> Result<&mut Platter, io::Error> {
+        match which {
+            Which::Log => Ok(&mut self.log),
+            Which::File(file) => Ok(self.tree.contents.get_mut(&file).ok_or(io::ErrorKind::NotFound)?),
+        }
+    }
+
     fn power_off(&mut self, keep: Keep) {
         if !self.on {
             return;
@@ -169,37 +176,44 @@ enum Sync {
     Late,
 }
 
-/// The log's part, as a node sees it.
-#[derive(Debug)]
-struct LogPart {
-    disk: Disk,
-    powered: u64,
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Which {
+    Log,
+    File(u64),
 }
 
-impl LogDisk for LogPart {
+/// One file, as redb sees it.
+#[derive(Debug)]
+struct Part {
+    disk: Disk,
+    powered: u64,
+    which: Which,
+}
+
+impl DiskFile for Part {
     fn size(&self) -> Result<u64, io::Error> {
-        Ok(self.disk.as_of(self.powered)?.log.bytes().len() as u64)
+        Ok(self.disk.as_of(self.powered)?.platter(self.which)?.bytes().len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        self.disk.as_of(self.powered)?.log.read(offset, out)
+        self.disk.as_of(self.powered)?.platter(self.which)?.read(offset, out)
     }
 
     fn set_size(&self, length: u64) -> Result<(), io::Error> {
         let mut inner = self.disk.as_of(self.powered)?;
-        if length > inner.log.bytes().len() as u64 {
+        if length > inner.platter(self.which)?.bytes().len() as u64 {
             inner.grow()?;
         } else {
             inner.step()?;
         }
-        inner.log.set_len(length)
+        inner.platter(self.which)?.set_len(length)
     }
 
     fn sync(&self) -> Result<(), io::Error> {
         let mut inner = self.disk.as_of(self.powered)?;
         match inner.sync()? {
-            Sync::Real => inner.log.sync(),
-            Sync::Late => inner.log.sync_late(),
+            Sync::Late if self.which == Which::Log => inner.log.sync_late(),
+            Sync::Real | Sync::Late => inner.platter(self.which)?.sync(),
         }
         Ok(())
     }
@@ -207,6 +221,6 @@ impl LogDisk for LogPart {
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         let mut inner = self.disk.as_of(self.powered)?;
         inner.grow()?;
-        inner.log.write(offset, data)
+        inner.platter(self.which)?.write(offset, data)
     }
 }

@@ -28,8 +28,8 @@ use crate::shared::{Machine, Order, Phase, Shared, Status};
 const REGISTERS: u64 = 4;
 /// Of each node. Only those of the leader get far.
 const CLIENTS: u64 = 3;
-/// Small, so that a run fills many.
-pub(crate) const LOG_SEGMENT_BYTES: u64 = 8 * 1024;
+/// Small, so that a run empties it into redb many times.
+const WAL_SECTORS: u32 = 16;
 /// Entries between two comparisons of states: a thread computes their digests, whose time no seed decides.
 const NEVER: u64 = u64::MAX;
 /// After this a client no longer waits.
@@ -137,7 +137,7 @@ fn options(shared: &Shared, id: NodeId) -> RaftOptions {
     options.transport = shared.net.transport(id);
     options.files = shared.disk(id).files();
     options.offload = Offload::Inline(shared.pace());
-    options.log_segment_bytes = LOG_SEGMENT_BYTES;
+    options.wal_sectors = WAL_SECTORS;
     options.checkpoint_every = shared.shape.checkpoint_every;
     options.keep_entries = shared.shape.checkpoint_every / 4;
     options.restore_leadership = shared.shape.restores_leadership();

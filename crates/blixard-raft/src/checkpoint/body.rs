@@ -1,23 +1,24 @@
 //! A checkpoint in openraft's hands: a file of the store, or one that was just received.
 //!
-//! Owns the life of a received file: it is removed unless the store takes it. Unread until it is
+//! Owns the life of a received file: it is removed with this. Unread until it is
 //! installed or sent: openraft asks for a checkpoint oftener than it needs it.
 
-use std::io::{self, Read as _};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use blixard_core::ports::BoxStream;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 
-use super::file::{self, CheckpointError};
+use super::{CheckpointError, file, snapshot};
 use crate::files::SharedFiles;
 use crate::offload::Offload;
+use crate::types::SnapshotMeta;
 
 /// How much of a checkpoint is sent at once; a few are on their way at a time. Far below what a gRPC
 /// message may have, and long enough that the work for each does not count.
-const PIECE_BYTES: u64 = 256 * 1024;
+const PIECE_BYTES: usize = 256 * 1024;
 
 /// A checkpoint file.
 #[derive(Debug)]
@@ -25,8 +26,8 @@ pub(crate) struct CheckpointBody {
     files: SharedFiles,
     offload: Offload,
     path: PathBuf,
-    /// What to remove when nobody has taken the file.
-    _received: Option<Received>,
+    /// There for a snapshot, not for a file of the store.
+    received: Option<Received>,
 }
 
 /// A file that goes when this goes.
@@ -48,13 +49,13 @@ impl Drop for Received {
 impl CheckpointBody {
     /// A file of the store.
     pub(super) fn stored(files: SharedFiles, offload: Offload, path: PathBuf) -> Self {
-        Self { files, offload, path, _received: None }
+        Self { files, offload, path, received: None }
     }
 
     /// A file that is being received.
     pub(super) fn received(files: SharedFiles, offload: Offload, path: PathBuf) -> Self {
         let received = Received(Arc::clone(&files), path.clone());
-        Self { files, offload, path, _received: Some(received) }
+        Self { files, offload, path, received: Some(received) }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -63,42 +64,34 @@ impl CheckpointBody {
 
     /// The state, checked.
     pub(crate) fn read(&self) -> Result<Vec<u8>, CheckpointError> {
-        file::read(self.files.as_ref(), &self.path).map(|(_, state)| state)
+        self.load().map(|(_, state)| state)
     }
 
-    /// Gives the file another name, under which it stays.
-    pub(super) fn rename(self, to: &Path) -> io::Result<()> {
-        self.files.rename(&self.path, to)
+    fn load(&self) -> Result<(SnapshotMeta, Vec<u8>), CheckpointError> {
+        let read = if self.received.is_some() { snapshot::read } else { file::read };
+        read(self.files.as_ref(), &self.path)
     }
 
-    /// The file as it is, in pieces. It is held open, so that it may be replaced meanwhile. A file that
-    /// cannot be read to its end ends early, which its receiver finds.
-    pub(crate) async fn pieces(self) -> Result<BoxStream<'static, Bytes>, CheckpointError> {
-        let Self { files, offload, path, .. } = self;
-        let opened = on_disk(&offload, {
-            let path = path.clone();
-            move || files.open(&path)
-        });
-        let failed = |source| CheckpointError::Read { path: path.clone(), source };
-        let file = opened.await.map_err(failed)?;
-        Ok(Box::pin(stream::unfold((file, offload), |(file, offload)| async move {
-            match on_disk(&offload, move || next_piece(file)).await {
-                Ok(piece) => piece.map(|(piece, file)| (piece, (file, offload))),
-                Err(error) => {
-                    tracing::error!(%error, "cannot read a checkpoint that is being sent");
-                    None
-                }
+    /// As a snapshot, in pieces. It is read, whole, when the first is asked for: a peer that is down is tried many times
+    /// a second. Of one that cannot be read, or was replaced by then, there are none, which its receiver refuses.
+    pub(crate) fn pieces(self) -> BoxStream<'static, Bytes> {
+        let offload = self.offload.clone();
+        let load = move || {
+            let (meta, state) = self.load().map_err(io::Error::other)?;
+            let (mut pieces, mut state) = (vec![snapshot::head(&meta, &state)?.into()], Bytes::from(state));
+            while !state.is_empty() {
+                pieces.push(state.split_to(state.len().min(PIECE_BYTES)));
             }
-        })))
+            Ok(pieces)
+        };
+        let loaded = async move {
+            on_disk(&offload, load).await.unwrap_or_else(|error| {
+                tracing::warn!(error = blixard_types::chain(&error), "a checkpoint is not sent");
+                Vec::new()
+            })
+        };
+        stream::once(loaded).flat_map(stream::iter).boxed()
     }
-}
-
-type Opened = Box<dyn io::Read + Send + Sync>;
-
-fn next_piece(mut file: Opened) -> io::Result<Option<(Bytes, Opened)>> {
-    let mut piece = Vec::new();
-    file.by_ref().take(PIECE_BYTES).read_to_end(&mut piece)?;
-    Ok((!piece.is_empty()).then(|| (piece.into(), file)))
 }
 
 /// Does something that blocks.

@@ -9,8 +9,8 @@ use blixard_core::ports::peer::{Arriving, PeerRefusal};
 use futures_util::StreamExt as _;
 
 use super::body::{CheckpointBody, on_disk};
-use super::file;
 use super::store::CheckpointStore;
+use super::{file, snapshot};
 use crate::types::SnapshotMeta;
 
 /// Receives the file that these pieces make.
@@ -33,7 +33,9 @@ pub(crate) async fn receive(
     let checked = on_disk(offload, move || {
         file.sync()?;
         drop(file);
-        Ok(file::check(files.as_ref(), &path))
+        // Its checkpoint takes its room and a little more; a node that cannot write that stops.
+        let room = file::check_room(files.as_ref(), &path, file::OVERHEAD_BYTES);
+        Ok(room.and_then(|()| snapshot::check(files.as_ref(), &path)))
     });
     let meta = checked.await.map_err(|error| refused(&error))?.map_err(|bad| {
         tracing::warn!(error = %bad, "a received snapshot is not taken");

@@ -12,13 +12,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use openraft::storage::Snapshot;
 
 use super::body::CheckpointBody;
-use super::file::{self, CheckpointError};
+use super::{CheckpointError, file};
 use crate::files::{Files, SharedFiles};
 use crate::offload::Offload;
 use crate::types::SnapshotMeta;
 
 /// The extension of a checkpoint that is whole.
-const EXTENSION: &str = "checkpoint";
+const EXTENSION: &str = "redb";
+
+/// What a checkpoint of our own leaves free: the log, without which the server stops, grows while it is written.
+const LEFT_FOR_THE_LOG: u64 = 4 << 20;
 
 /// What a checkpoint covers, and the state.
 type Loaded = (SnapshotMeta, Vec<u8>);
@@ -90,17 +93,15 @@ impl CheckpointStore {
         Ok(self.replace(Current { meta, path }))
     }
 
-    /// Makes a checkpoint that was received, which is whole and synced, current.
-    pub(crate) fn adopt(&self, meta: SnapshotMeta, body: CheckpointBody) -> Result<(), CheckpointError> {
-        let _one_at_a_time = self.begin_writing();
-        if self.current().is_some_and(|current| current.meta.last_log_id >= meta.last_log_id) {
-            return Ok(());
-        }
+    /// The same, if that leaves room for the log.
+    pub(crate) fn save_if_room(
+        &self,
+        meta: SnapshotMeta,
+        state: &[u8],
+    ) -> Result<CurrentSnapshot, CheckpointError> {
         let path = self.directory.join(name(&meta));
-        body.rename(&path).map_err(|source| CheckpointError::Write { path: path.clone(), source })?;
-        file::sync_directory(self.files.as_ref(), &self.directory)?;
-        self.replace(Current { meta, path });
-        Ok(())
+        file::check_room(self.files.as_ref(), &path, state.len() as u64 + LEFT_FOR_THE_LOG)?;
+        self.save(meta, state)
     }
 
     /// Where the next one that is received is written. A crash leaves it to the next start.

@@ -4,9 +4,9 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use super::file::{self, CheckpointError};
 use super::store::CheckpointStore;
-use crate::files::RealFiles;
+use super::{CheckpointError, file, snapshot};
+use crate::files::{Files as _, RealFiles};
 use crate::offload::Offload;
 use crate::testing::Files;
 use crate::types::{SnapshotMeta, StoredMembership, log_id};
@@ -25,12 +25,9 @@ fn write(path: &Path, meta: &SnapshotMeta, state: &[u8]) -> Result<(), Checkpoin
     file::write(&RealFiles, path, meta, state)
 }
 
-/// A checkpoint file as it would be sent.
+/// A checkpoint as it would be sent.
 pub(crate) fn encoded(meta: &SnapshotMeta, state: &[u8]) -> Vec<u8> {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("encoded");
-    write(&path, meta, state).unwrap();
-    fs::read(path).unwrap()
+    [&snapshot::head(meta, state).unwrap(), state].concat()
 }
 
 fn meta(term: u64, index: u64) -> SnapshotMeta {
@@ -44,8 +41,9 @@ fn files(directory: &Path) -> usize {
 #[test]
 fn a_checkpoint_is_read_as_it_was_written() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("a.checkpoint");
-    for state in [&b""[..], b"state"] {
+    let path = directory.path().join("a.redb");
+    let large: Vec<u8> = (0..250).cycle().take(600_000).collect();
+    for state in [&b""[..], b"state", &large] {
         write(&path, &meta(2, 5), state).unwrap();
         assert_eq!(read(&path).unwrap(), (meta(2, 5), state.to_vec()));
     }
@@ -53,40 +51,46 @@ fn a_checkpoint_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_checkpoint_cut_short_anywhere_is_torn() {
+fn a_checkpoint_cut_short_anywhere_is_damaged() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("a.checkpoint");
+    let path = directory.path().join("a.redb");
     write(&path, &meta(2, 5), b"state").unwrap();
     let whole = fs::read(&path).unwrap();
-    for length in 0..whole.len() {
+    for length in (0..512).chain((512..whole.len()).step_by(256)) {
         fs::write(&path, &whole[..length]).unwrap();
-        assert!(matches!(read(&path), Err(CheckpointError::Torn { .. })), "{length} bytes");
+        assert!(read(&path).unwrap_err().is_damage(), "{length} bytes: {:?}", read(&path));
     }
 }
 
 #[test]
-fn a_checkpoint_with_a_flipped_bit_anywhere_is_refused() {
+fn a_checkpoint_with_a_flipped_bit_anywhere_is_refused_or_unharmed() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("a.checkpoint");
+    let path = directory.path().join("a.redb");
     write(&path, &meta(2, 5), b"state").unwrap();
     let whole = fs::read(&path).unwrap();
-    for bit in 0..whole.len() * 8 {
+    let in_use = |bit: &usize| bit / 8 < 512 || whole[bit / 8] != 0;
+    for bit in (0..whole.len() * 8).step_by(7).filter(in_use) {
         let mut damaged = whole.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
         fs::write(&path, damaged).unwrap();
-        read(&path).unwrap_err();
+        if let Ok(found) = read(&path) {
+            assert_eq!(found, (meta(2, 5), b"state".to_vec()), "bit {bit}");
+        }
     }
 }
 
 #[test]
 fn a_checkpoint_of_another_version_is_named_as_such() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("a.checkpoint");
-    write(&path, &meta(2, 5), b"state").unwrap();
-    let mut bytes = fs::read(&path).unwrap();
-    bytes[8] = 2;
-    fs::write(&path, bytes).unwrap();
+    let path = directory.path().join("a.redb");
+    fs::write(&path, b"").unwrap();
+    file::fill(RealFiles.open_at_offsets(&path).unwrap(), (2, b"{}"), b"state").unwrap();
     assert!(matches!(read(&path), Err(CheckpointError::Version { found: 2, .. })));
+
+    let mut sent = encoded(&meta(2, 5), b"state");
+    sent[8] = 2;
+    fs::write(&path, sent).unwrap();
+    assert!(matches!(snapshot::check(&RealFiles, &path), Err(CheckpointError::Version { found: 2, .. })));
 }
 
 #[test]

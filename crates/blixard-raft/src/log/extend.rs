@@ -39,7 +39,7 @@ impl FoundLog {
         decoded.collect()
     }
 
-    /// Makes a vote and entries durable, in this order: a crash leaves the first of them. `base` is what they follow; a
+    /// Makes a vote and entries durable, all or none. `base` is what they follow; a
     /// log that ends before it, because a checkpoint covers more, begins anew there.
     pub(crate) fn extend(
         &self,

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{mpsc, oneshot};
 
-use super::engine::{self, EngineError, LogEngine, Slot, Write};
+use super::engine::{EngineError, LogEngine, Slot, Write};
 use super::tail::{Ends, Readable, Tail};
-use super::writer::{self, Job, Seal, WriterHandle};
+use super::writer::{self, Job, WriterHandle};
 use crate::alive::Alive;
 use crate::offload::Offload;
 use crate::record::{self, BadRecord};
@@ -84,7 +84,6 @@ impl LogOpenError {
 pub(crate) struct FoundLog {
     pub(super) engine: Arc<dyn LogEngine>,
     pub(super) ends: Ends,
-    seal: Seal,
 }
 
 impl FoundLog {
@@ -92,9 +91,7 @@ impl FoundLog {
     pub(crate) fn read(node: u64, engine: Arc<dyn LogEngine>) -> Result<Self, LogOpenError> {
         claim(engine.as_ref(), node)?;
         let ends = scan(engine.as_ref())?;
-        // Once is enough: a daemon that is started again and again would fill the disk.
-        let seal = if engine.was_sealed() { Seal::Last } else { seal(engine.as_ref())? };
-        Ok(Self { engine, ends, seal })
+        Ok(Self { engine, ends })
     }
 
     /// What it is kept in.
@@ -132,9 +129,9 @@ impl LogStore {
         alive: Alive,
         offload: &Offload,
     ) -> Result<(Self, WriterHandle), LogOpenError> {
-        let FoundLog { engine, ends, seal } = found;
+        let FoundLog { engine, ends } = found;
         let tail = Arc::new(Tail::found(ends));
-        let started = writer::start((Arc::clone(&engine), seal), Arc::clone(&tail), stop, offload);
+        let started = writer::start(Arc::clone(&engine), Arc::clone(&tail), stop, offload);
         let (jobs, writer) = started.map_err(LogOpenError::Thread)?;
         Ok((Self { jobs, reader: LogReader { tail, engine, _alive: alive } }, writer))
     }
@@ -169,19 +166,6 @@ fn claim(engine: &dyn LogEngine, node: u64) -> Result<(), LogOpenError> {
             let record = record::encode_node(slot.key(), node);
             Ok(engine.commit(&[Write::Note { slot, record }])?)
         }
-    }
-}
-
-/// Seals the log. On a full disk it is opened all the same: what is written next does what the seal does, and it is
-/// sealed when it is closed.
-fn seal(engine: &dyn LogEngine) -> Result<Seal, EngineError> {
-    match engine::seal(engine) {
-        Ok(()) => Ok(Seal::Last),
-        Err(error @ EngineError::NoRoom(_)) => {
-            tracing::warn!(error = blixard_types::chain(&error), "the log is opened without a seal");
-            Ok(Seal::Due)
-        }
-        Err(error) => Err(error),
     }
 }
 
@@ -364,8 +348,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     /// The space is given back with the next write: openraft purges only what a durable checkpoint
-    /// covers, and a purge that a crash takes back is done again. The note first: if there is only the
-    /// note, the entries before it are not asked for; if there were only the purge, they would be.
+    /// covers, and a purge that a crash takes back is done again.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.reader.tail.purge_to(upto);
         let record = record::encode_log_id(Slot::Purged.key(), &upto);

@@ -13,13 +13,14 @@ use tempfile::TempDir;
 use tokio::task::{JoinSet, spawn_blocking};
 
 use super::engine::{EngineError, LogEngine, Slot, Write};
-use super::segments::BadSegments;
 use super::store::{FoundLog, LogOpenError, LogStore};
 use super::tail::Readable;
-use super::{FileDisk, Segments, WriterHandle};
-use crate::LogDisk as _;
+use super::{LogFile, WriterHandle};
+use crate::DiskFile as _;
 use crate::alive;
 use crate::checkpoint::CheckpointStore;
+use crate::database::DatabaseError;
+use crate::disk::RealFile;
 use crate::files::RealFiles;
 use crate::machine::Machine;
 use crate::offload::Offload;
@@ -30,15 +31,13 @@ use crate::testing::{Disk, Keep, Recorder};
 use crate::types::{Cmd, Entry, StoredMembership, TypeConfig, Vote, log_id};
 use crate::upkeep::Upkeep;
 
-mod full_disk;
-
 struct Builder;
 
 impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, Machine), openraft::StorageError<TypeConfig>> {
         let directory = tempfile::tempdir().unwrap();
-        let engine = FileDisk::open(&directory.path().join("log")).unwrap();
-        let engine = Segments::open(Box::new(engine), SEGMENT_BYTES).unwrap();
+        let engine = RealFile::open(&directory.path().join("log")).unwrap();
+        let engine = LogFile::open(Box::new(engine), WAL_SECTORS).unwrap();
         let (alive, _) = alive::watch();
         let stop = StopCause::default();
         let found = FoundLog::read(0, Arc::new(engine)).unwrap();
@@ -68,15 +67,15 @@ async fn the_store_passes_the_suite_of_openraft() {
     Suite::test_all(Builder).await.unwrap();
 }
 
-/// So many that a few hundred entries fill some.
-const SEGMENT_BYTES: u64 = 256 * 1024;
+/// So few that a few hundred entries fill it.
+const WAL_SECTORS: u32 = 16;
 
-fn segments(disk: &Disk) -> Result<Segments, BadSegments> {
-    Segments::open(Box::new(disk.clone()), SEGMENT_BYTES)
+fn engine_on(disk: &Disk) -> Result<LogFile, DatabaseError> {
+    LogFile::open(Box::new(disk.clone()), WAL_SECTORS)
 }
 
 fn open(disk: &Disk) -> Result<(LogStore, WriterHandle), LogOpenError> {
-    open_as(1, segments(disk).unwrap(), StopCause::default())
+    open_as(1, engine_on(disk).unwrap(), StopCause::default())
 }
 
 fn open_as(
@@ -91,14 +90,14 @@ fn open_as(
 #[test]
 fn a_log_that_is_opened_again_and_again_does_not_grow() {
     let disk = Disk::new();
-    open(&disk).map(drop).unwrap();
-    let before = segments(&disk).unwrap();
-    let (node, sealed) = (before.note(Slot::Node).unwrap(), disk.size());
-    for _ in 0..200 {
-        FoundLog::read(1, Arc::new(segments(&disk).unwrap())).unwrap();
-    }
-    assert_eq!((segments(&disk).unwrap().note(Slot::Node).unwrap(), disk.size()), (node, sealed));
-    assert!(segments(&disk).unwrap().was_sealed());
+    let size_after = |times| {
+        for _ in 0..times {
+            FoundLog::read(1, Arc::new(engine_on(&disk).unwrap())).unwrap();
+        }
+        disk.size()
+    };
+    let early = (0..10).map(|_| size_after(1)).max().unwrap();
+    assert!(size_after(200) <= early);
 }
 
 fn command(index: u64, bytes: Vec<u8>) -> Entry {
@@ -262,7 +261,7 @@ async fn a_panic_of_the_engine_is_answered_as_a_failure() {
 /// A log whose disk was written by `writes`.
 fn written(writes: &[Write]) -> Disk {
     let disk = Disk::new();
-    segments(&disk).unwrap().commit(writes).unwrap();
+    engine_on(&disk).unwrap().commit(writes).unwrap();
     disk
 }
 
@@ -308,7 +307,7 @@ async fn damage_anywhere_in_the_file_is_refused_or_harmless() {
 
     for offset in (0..disk.size()).step_by(997) {
         let damaged = disk.with_a_flipped_byte(offset);
-        let Ok(engine) = segments(&damaged) else {
+        let Ok(engine) = engine_on(&damaged) else {
             refused += 1;
             continue;
         };
@@ -344,7 +343,7 @@ async fn a_follower_is_sent_nothing_rather_than_entries_that_begin_later_than_as
 /// An engine that counts the bytes that are read.
 #[derive(Debug)]
 struct Counts {
-    engine: Segments,
+    engine: LogFile,
     read: Arc<std::sync::atomic::AtomicUsize>,
 }
 
@@ -374,7 +373,7 @@ async fn for_a_message_to_a_follower_little_more_is_read_than_goes_into_it() {
     log.blocking_append(large.clone()).await.unwrap();
     close(log, writer).await;
     let read = Arc::new(std::sync::atomic::AtomicUsize::new(0));
-    let counts = Counts { engine: segments(&disk).unwrap(), read: Arc::clone(&read) };
+    let counts = Counts { engine: engine_on(&disk).unwrap(), read: Arc::clone(&read) };
     let (mut log, writer) = open_as(1, counts, StopCause::default()).unwrap();
     let mut reader = log.get_log_reader().await;
     read.store(0, std::sync::atomic::Ordering::Relaxed);
@@ -392,7 +391,7 @@ async fn for_a_message_to_a_follower_little_more_is_read_than_goes_into_it() {
 /// An engine that has truncated, and says so only when it is let go.
 #[derive(Debug)]
 struct Slow {
-    engine: Segments,
+    engine: LogFile,
     truncated: mpsc::Sender<()>,
     go: Mutex<mpsc::Receiver<()>>,
 }
@@ -424,7 +423,7 @@ async fn a_read_during_a_truncation_gives_what_is_left() {
     close(log, writer).await;
     let (truncated, is_truncated) = mpsc::channel();
     let (go, go_on) = mpsc::channel();
-    let slow = Slow { engine: segments(&disk).unwrap(), truncated, go: Mutex::new(go_on) };
+    let slow = Slow { engine: engine_on(&disk).unwrap(), truncated, go: Mutex::new(go_on) };
     let (mut log, writer) = open_as(1, slow, StopCause::default()).unwrap();
     let mut reader = log.get_log_reader().await;
 
@@ -462,7 +461,7 @@ async fn a_sector_that_a_log_has_lost_while_it_was_closed_is_noticed_or_harmless
         damaged.write(offset as u64, &[0; SECTOR]).unwrap();
         damaged.sync().unwrap();
         let Ok((mut log, writer)) =
-            segments(&damaged).map(|engine| open_as(1, engine, StopCause::default()).unwrap())
+            engine_on(&damaged).map(|engine| open_as(1, engine, StopCause::default()).unwrap())
         else {
             refused += 1;
             continue;

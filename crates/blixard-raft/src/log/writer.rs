@@ -12,7 +12,7 @@ use openraft::storage::IOFlushed;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
-use super::engine::{self, EngineError, LogEngine, Slot, Write};
+use super::engine::{EngineError, LogEngine, Slot, Write};
 use super::tail::Tail;
 use crate::offload::{Offload, Pace};
 use crate::record;
@@ -31,15 +31,6 @@ pub(crate) enum Job {
     Wait { write: Write, done: oneshot::Sender<Result<(), io::Error>> },
     /// Writes that are in order with all others but not worth a commit: they go with the next one.
     Later(Vec<Write>),
-}
-
-/// Whether a log ends with a seal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Seal {
-    /// It does.
-    Last,
-    /// Something else is the last in it.
-    Due,
 }
 
 /// The running writer. It ends, after writing all that is queued, when the last sender is gone.
@@ -64,13 +55,13 @@ impl WriterHandle {
 
 /// Starts it.
 pub(crate) fn start(
-    (engine, seal): (Arc<dyn LogEngine>, Seal),
+    engine: Arc<dyn LogEngine>,
     tail: Arc<Tail>,
     stop: StopCause,
     offload: &Offload,
 ) -> io::Result<(mpsc::Sender<Job>, WriterHandle)> {
     let (sender, jobs) = mpsc::channel(QUEUE_JOBS);
-    let writer = Writer { engine, tail, stop, pending: Vec::new(), last: 0, seal, failed: false };
+    let writer = Writer { engine, tail, stop, pending: Vec::new(), last: 0, failed: false };
     let handle = match offload {
         Offload::Threads => {
             let thread = std::thread::Builder::new().name("blixard-log".to_owned());
@@ -93,7 +84,6 @@ struct Writer {
     pending: Vec<Write>,
     /// The last entry that is in it.
     last: u64,
-    seal: Seal,
     failed: bool,
 }
 
@@ -141,18 +131,6 @@ impl Writer {
         if !self.pending.is_empty() {
             self.commit();
         }
-        self.seal();
-    }
-
-    /// So that the last that was acknowledged is not the last that is in the log. Of a log that cannot take it
-    /// nothing is lost.
-    fn seal(&mut self) {
-        if self.seal == Seal::Due && !self.failed {
-            let sealed = catch_unwind(AssertUnwindSafe(|| engine::seal(self.engine.as_ref())));
-            if let Err(error) = sealed.unwrap_or(Err(EngineError::Panicked)) {
-                tracing::warn!(error = blixard_types::chain(&error), "the log is not sealed");
-            }
-        }
     }
 
     fn take(&mut self, job: Job, waiters: &mut Vec<Waiter>) {
@@ -186,7 +164,6 @@ impl Writer {
                 self.failed = true;
                 self.stop.fail(&error);
             }
-            self.seal = Seal::Due;
             self.tail.count_commit();
         }
         self.pending.clear();

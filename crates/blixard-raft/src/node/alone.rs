@@ -17,7 +17,8 @@ use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 
 use super::open::{LOG_FILE, OnDisk, OpenError, disk_at};
-use crate::log::{ExtendError, LogDisk, LogOpenError};
+use crate::disk::DiskFile;
+use crate::log::{ExtendError, LogOpenError};
 use crate::options::RaftOptions;
 use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id, position};
 
@@ -62,7 +63,7 @@ pub(super) fn stand_alone_on(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
     decide: impl FnOnce() -> Option<Vec<u8>>,
-    disk: impl FnOnce(&Path) -> Result<Box<dyn LogDisk>, OpenError>,
+    disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
 ) -> Result<(), AloneError> {
     let OnDisk { found, meta, .. } = OnDisk::read(options, machine, disk)?;
     let mut members = meta.last_membership.membership().clone();

@@ -6,15 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use blixard_core::ports::consensus::{ReplicatedMachine, RestoreError};
+use futures_util::TryFutureExt as _;
 use openraft::Raft;
 use openraft::errors::Fatal;
 use tokio::sync::mpsc;
 
-use super::{Inner, NodeStopped, RaftNode, Rest};
+use super::{Inner, NodeStopped, Proposals, RaftNode, Rest};
 use crate::alive;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
+use crate::database::DatabaseError;
+use crate::disk::{DiskError, DiskFile, RealFile};
 use crate::home::Home;
-use crate::log::{BadSegments, DiskError, FileDisk, FoundLog, LogDisk, LogOpenError, LogStore, Segments};
+use crate::log::{FoundLog, LogFile, LogOpenError, LogStore};
 use crate::machine::Machine;
 use crate::network::PeerNetwork;
 use crate::options::RaftOptions;
@@ -60,14 +63,14 @@ pub enum OpenError {
         #[source]
         source: io::Error,
     },
-    /// The log's file is not what was written.
+    /// The log's database is damaged, or cannot be read or recovered.
     #[error("cannot use the log {}", path.display())]
-    Segments {
+    Database {
         /// The log's file.
         path: PathBuf,
         /// What is wrong with it.
         #[source]
-        source: BadSegments,
+        source: DatabaseError,
     },
     /// The log is of a program before this one.
     #[error("the log {} is of an older version, which this program does not read", path.display())]
@@ -111,7 +114,7 @@ impl OpenError {
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Segments { source, .. } => source.is_damage(),
+            Self::Database { source, .. } => source.is_damage(),
             Self::Log(error) => error.is_damage(),
             Self::Checkpoint(error) => error.is_damage(),
             Self::Gap { .. } => true,
@@ -127,35 +130,40 @@ fn reach(checkpoint: Option<u64>) -> String {
     )
 }
 
-pub(super) fn disk_at(path: &Path) -> Result<Box<dyn LogDisk>, OpenError> {
+pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
     let old = path.with_file_name(OLD_LOG_FILE);
     if old.exists() {
         return Err(OpenError::Old { path: old });
     }
     let path = path.to_owned();
-    match FileDisk::open(&path) {
+    match RealFile::open(&path) {
         Ok(disk) => Ok(Box::new(disk)),
         Err(DiskError::InUse) => Err(OpenError::InUse { path }),
         Err(DiskError::Open(source)) => Err(OpenError::File { path, source }),
     }
 }
 
-/// Starts openraft, and what keeps its log short.
+/// Starts openraft, what hands it proposals, and what keeps its log short.
 async fn start(
     opening: impl Future<Output = Result<Started, Fatal<TypeConfig>>> + Send,
     due: mpsc::Receiver<Due>,
-) -> Result<Started, Fatal<TypeConfig>> {
+) -> Result<(Started, Proposals), Fatal<TypeConfig>> {
     let raft = opening.await?;
     #[expect(clippy::disallowed_methods, reason = "it ends when the machine is gone")]
     tokio::task::spawn(upkeep::follow(raft.clone(), due));
-    Ok(raft)
+    let core = raft.clone();
+    let submit = move |commands| {
+        let core = core.clone();
+        async move { core.client_write_many(commands).await }.try_flatten_stream()
+    };
+    Ok((raft, Proposals::start(submit)))
 }
 
 /// Opens a node whose log is on the disk that `disk` gives.
 pub(super) async fn open(
     options: RaftOptions,
     machine: Arc<dyn ReplicatedMachine>,
-    disk: impl FnOnce(&Path) -> Result<Box<dyn LogDisk>, OpenError> + Send + 'static,
+    disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError> + Send + 'static,
 ) -> Result<RaftNode, OpenError> {
     let config = options.config().map_err(|e| OpenError::Options(e.into()))?;
     let stop = StopCause::default();
@@ -178,8 +186,8 @@ pub(super) async fn open(
     let (log, writer) = LogStore::start(found, stop.clone(), machine.alive.clone(), &offload)?;
     let tail = log.tail();
     let start = start(Raft::new(node, Arc::new(config), network, log, machine), due);
-    let raft = match home.run(start).await.map_err(OpenError::Task)? {
-        Ok(raft) => raft,
+    let (raft, proposals) = match home.run(start).await.map_err(OpenError::Task)? {
+        Ok(started) => started,
         Err(fatal) => {
             // The files are closed before the error is told.
             Rest { gone, writer, home }.wait().await;
@@ -188,7 +196,18 @@ pub(super) async fn open(
     };
     let standings = Standings { metrics: raft.metrics(), tail, stop, members: Arc::default() };
     let rest = Mutex::new(Some(Rest { gone, writer, home }));
-    let inner = Inner { raft, peer, standings, checkpoints, log_file, files, offload, longest_timeout, rest };
+    let inner = Inner {
+        proposals,
+        raft,
+        peer,
+        standings,
+        checkpoints,
+        log_file,
+        files,
+        offload,
+        longest_timeout,
+        rest,
+    };
     let opened = RaftNode(Arc::new(inner));
     if let Err(error) = opened.stand_if_alone().await {
         opened.shutdown().await;
@@ -232,7 +251,7 @@ impl OnDisk {
     pub(super) fn read(
         options: &RaftOptions,
         machine: &dyn ReplicatedMachine,
-        disk: impl FnOnce(&Path) -> Result<Box<dyn LogDisk>, OpenError>,
+        disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
     ) -> Result<Self, OpenError> {
         let directory = &options.data_dir;
         let failed = |source| OpenError::DataDir { path: directory.clone(), source };
@@ -240,11 +259,13 @@ impl OnDisk {
         files.make_directory(directory).map_err(failed)?;
         // The log first: its lock keeps others from the checkpoints too.
         let path = directory.join(LOG_FILE);
-        let segments = Segments::open(disk(&path)?, options.log_segment_bytes);
-        let engine = Arc::new(segments.map_err(|source| OpenError::Segments { path, source })?);
+        let file = disk(&path)?;
         let checkpoints = directory.join(CHECKPOINT_DIRECTORY);
         let (checkpoints, newest) =
             CheckpointStore::open(files.clone(), options.offload.clone(), &checkpoints)?;
+        // Only now: what a crash has left of a checkpoint may have taken all room.
+        let log = LogFile::open(file, options.wal_sectors);
+        let engine = Arc::new(log.map_err(|source| OpenError::Database { path, source })?);
         // The names of the new file and directory must survive a crash as what is in them does.
         files.sync_directory(directory).map_err(failed)?;
         let meta = match newest {
@@ -273,7 +294,7 @@ impl Parts {
         machine: Arc<dyn ReplicatedMachine>,
         stop: StopCause,
         alive: alive::Alive,
-        disk: impl FnOnce(&Path) -> Result<Box<dyn LogDisk>, OpenError>,
+        disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
     ) -> Result<Self, OpenError> {
         let OnDisk { found, meta, checkpoints } = OnDisk::read(options, machine.as_ref(), disk)?;
         let (upkeep, due) = Upkeep::new(options, found.engine());

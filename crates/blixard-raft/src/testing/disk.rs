@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-use crate::LogDisk;
+use crate::DiskFile;
 
 /// What is written whole or not at all.
 const SECTOR: usize = 512;
@@ -86,6 +86,11 @@ impl Disk {
         self.lock().broken = true;
     }
 
+    /// Syncs work again.
+    pub(crate) fn mend(&self) {
+        self.lock().broken = false;
+    }
+
     /// There is no room for more than the file has now.
     pub(crate) fn fill_up(&self) {
         let mut platter = self.lock();
@@ -125,7 +130,7 @@ fn sectors(offset: usize, data: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     std::iter::once((offset, first)).chain(others.map(move |(number, part)| (begin + number * SECTOR, part)))
 }
 
-impl LogDisk for Disk {
+impl DiskFile for Disk {
     fn size(&self) -> Result<u64, io::Error> {
         Ok(self.lock().bytes.len() as u64)
     }
@@ -146,6 +151,8 @@ impl LogDisk for Disk {
     fn sync(&self) -> Result<(), io::Error> {
         let mut platter = self.0.1.wait_while(self.lock(), |platter| platter.held).unwrap();
         if platter.broken {
+            // As Linux: they can be read, and no later sync writes them.
+            platter.unsynced.clear();
             return Err(io::Error::other("the disk is on fire"));
         }
         platter.syncs += 1;

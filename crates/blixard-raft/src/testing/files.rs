@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use crate::{NewFile, RealFiles};
+use crate::{DiskFile, NewFile, RealFiles};
 
 type Hook = Box<dyn FnOnce() + Send>;
 
@@ -78,6 +78,15 @@ impl crate::Files for Files {
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send + Sync>> {
         RealFiles.open(path)
+    }
+
+    fn open_at_offsets(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        if self.is_full() && self.size(path)? == 0 {
+            let without_blocks = super::Disk::new();
+            without_blocks.fill_up();
+            return Ok(Box::new(without_blocks));
+        }
+        RealFiles.open_at_offsets(path)
     }
 
     fn size(&self, path: &Path) -> io::Result<u64> {

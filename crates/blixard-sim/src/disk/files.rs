@@ -5,22 +5,14 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use blixard_raft::{Files, NewFile};
+use blixard_raft::{DiskFile, Files, NewFile};
 
-use super::{Disk, Inner, Keep};
-
-/// A file's contents, whatever its name.
-#[derive(Debug, Default, Clone)]
-struct Contents {
-    bytes: Vec<u8>,
-    /// Those that survive a crash.
-    synced: Vec<u8>,
-}
+use super::{Disk, Inner, Keep, Part, Platter, Which};
 
 /// All files.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
-    contents: BTreeMap<u64, Contents>,
+    pub(super) contents: BTreeMap<u64, Platter>,
     next: u64,
     names: BTreeMap<PathBuf, u64>,
     /// Names that survive a crash.
@@ -29,7 +21,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    fn of(&self, path: &Path) -> Result<(u64, &Contents), io::Error> {
+    fn of(&self, path: &Path) -> Result<(u64, &Platter), io::Error> {
         let file = self.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         let contents = self.contents.get(file).ok_or(io::ErrorKind::NotFound)?;
         Ok((*file, contents))
@@ -45,8 +37,7 @@ impl Tree {
         self.synced.extend(here.map(|(path, file)| (path.clone(), *file)));
     }
 
-    /// A change of a name may have reached the disk or not, each by itself. Contents that were not
-    /// synced are there up to some byte.
+    /// A change of a name may have reached the disk or not, each by itself.
     pub(super) fn crash(&mut self, keep: Keep) {
         let touched: BTreeSet<PathBuf> = self.names.keys().chain(self.synced.keys()).cloned().collect();
         for path in touched {
@@ -60,23 +51,7 @@ impl Tree {
         self.names.clone_from(&self.synced);
         let kept: BTreeSet<u64> = self.names.values().copied().collect();
         self.contents.retain(|file, _| kept.contains(file));
-        for (file, contents) in &mut self.contents {
-            if contents.bytes != contents.synced {
-                let length = match keep {
-                    Keep::Nothing => 0,
-                    Keep::All => contents.bytes.len(),
-                    Keep::Some(number) | Keep::Torn(number) => {
-                        let bound = contents.bytes.len() as u64 + 1;
-                        usize::try_from(crate::dice::mixed(number ^ *file) % bound).unwrap_or(0)
-                    }
-                };
-                if length > contents.synced.len() {
-                    contents.bytes.truncate(length);
-                    contents.synced.clone_from(&contents.bytes);
-                }
-            }
-            contents.bytes.clone_from(&contents.synced);
-        }
+        self.contents.values_mut().for_each(|contents| contents.crash(keep));
     }
 }
 
@@ -94,6 +69,10 @@ pub(super) struct DiskFiles {
 }
 
 impl DiskFiles {
+    fn part(&self, file: u64) -> Part {
+        Part { disk: self.disk.clone(), powered: self.powered, which: Which::File(file) }
+    }
+
     fn lock(&self) -> Result<std::sync::MutexGuard<'_, Inner>, io::Error> {
         self.disk.as_of(self.powered)
     }
@@ -127,18 +106,23 @@ impl Files for DiskFiles {
         let tree = &mut inner.tree;
         tree.next += 1;
         let file = tree.next;
-        tree.contents.insert(file, Contents::default());
+        tree.contents.insert(file, Platter::default());
         tree.names.insert(path.to_owned(), file);
-        Ok(Box::new(Open { disk: self.disk.clone(), powered: self.powered, file, read: 0 }))
+        Ok(Box::new(Open { file: self.part(file), at: 0 }))
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send + Sync>> {
         let (file, _) = self.lock()?.tree.of(path)?;
-        Ok(Box::new(Open { disk: self.disk.clone(), powered: self.powered, file, read: 0 }))
+        Ok(Box::new(Open { file: self.part(file), at: 0 }))
+    }
+
+    fn open_at_offsets(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        let (file, _) = self.lock()?.tree.of(path)?;
+        Ok(Box::new(self.part(file)))
     }
 
     fn size(&self, path: &Path) -> io::Result<u64> {
-        Ok(self.lock()?.tree.of(path)?.1.bytes.len() as u64)
+        Ok(self.lock()?.tree.of(path)?.1.bytes().len() as u64)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -159,32 +143,26 @@ impl Files for DiskFiles {
 
 /// An open file. What it holds stays while the disk has power, whatever happens to its name.
 struct Open {
-    disk: Disk,
-    powered: u64,
-    file: u64,
-    read: usize,
+    file: Part,
+    at: u64,
 }
 
 impl Read for Open {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        let inner = self.disk.as_of(self.powered)?;
-        let contents = inner.tree.contents.get(&self.file).ok_or(io::ErrorKind::NotFound)?;
-        let left = contents.bytes.get(self.read..).unwrap_or_default();
-        let length = left.len().min(out.len());
-        for (to, from) in out.iter_mut().zip(left) {
-            *to = *from;
-        }
-        self.read += length;
+        let left = usize::try_from(self.file.size()?.saturating_sub(self.at)).unwrap_or(usize::MAX);
+        let length = left.min(out.len());
+        self.file.read(self.at, out.split_at_mut(length).0)?;
+        self.at += length as u64;
         Ok(length)
     }
 }
 
 impl Write for Open {
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        let mut inner = self.disk.as_of(self.powered)?;
-        inner.grow()?;
-        let contents = inner.tree.contents.get_mut(&self.file).ok_or(io::ErrorKind::NotFound)?;
-        contents.bytes.extend_from_slice(data);
+        let end = self.at + data.len() as u64;
+        self.file.set_size(end)?;
+        self.file.write(self.at, data)?;
+        self.at = end;
         Ok(data.len())
     }
 
@@ -195,10 +173,6 @@ impl Write for Open {
 
 impl NewFile for Open {
     fn sync(&mut self) -> io::Result<()> {
-        let mut inner = self.disk.as_of(self.powered)?;
-        inner.sync()?;
-        let contents = inner.tree.contents.get_mut(&self.file).ok_or(io::ErrorKind::NotFound)?;
-        contents.synced.clone_from(&contents.bytes);
-        Ok(())
+        self.file.sync()
     }
 }

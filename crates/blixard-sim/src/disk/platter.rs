@@ -119,9 +119,7 @@ impl Platter {
 fn put(bytes: &mut [u8], start: usize, data: &[u8]) {
     if let Some(target) = bytes.get_mut(start..) {
         let length = target.len().min(data.len());
-        for (to, from) in target.iter_mut().zip(data.iter().take(length)) {
-            *to = *from;
-        }
+        target.split_at_mut(length).0.copy_from_slice(data.split_at(length).0);
     }
 }
 

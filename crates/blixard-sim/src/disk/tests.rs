@@ -50,6 +50,11 @@ fn keeps_the_contract(files: &dyn Files, root: &Path) {
     assert_eq!(replaced, b"second");
     written(files, &two, b"3");
     assert_eq!(contents(files, &two).unwrap(), b"3");
+    let at_offsets = files.open_at_offsets(&two).unwrap();
+    at_offsets.set_size(3).unwrap();
+    at_offsets.write(2, b"4").unwrap();
+    assert_eq!(contents(files, &two).unwrap(), [b'3', 0, b'4']);
+    assert_eq!(at_offsets.read(2, &mut [0; 2]).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     files.remove(&two).unwrap();
     assert_eq!(files.list(&directory).unwrap(), Vec::<std::path::PathBuf>::new());
 }

@@ -43,7 +43,7 @@ impl World {
             Fault::Crash => self.crash_if_up(one),
             Fault::CrashAll => nodes.iter().for_each(|node| self.crash_if_up(*node)),
             Fault::PowerCut => {
-                let (writes, keep) = (self.dice.below(30), self.keep());
+                let (writes, keep) = (self.dice.below(60), self.keep());
                 self.event(&format!("the power of node {one} goes after {writes} writes"));
                 self.shared.trouble(one);
                 self.shared.disk(one).power_off_after(writes, keep);

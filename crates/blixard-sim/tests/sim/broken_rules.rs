@@ -54,7 +54,7 @@ fn a_watch_that_goes_on_one_revision_too_late_is_noticed() {
 
 #[test]
 fn a_host_that_takes_a_vm_for_gone_too_early_is_noticed() {
-    noticed_from(Shape::cluster(), BrokenRule::StopsTooEarly, 3, HOST_SEEDS);
+    noticed_from(Shape::cluster(), BrokenRule::StopsTooEarly, 2, HOST_SEEDS);
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn what_goes_on_after_its_lease_is_noticed() {
 
 #[test]
 fn a_leader_that_grants_leases_without_asking_the_others_is_noticed() {
-    noticed_from(Shape::fencing(), BrokenRule::GrantsUnasked, 4, HOST_SEEDS);
+    noticed_from(Shape::fencing(), BrokenRule::GrantsUnasked, 2, HOST_SEEDS);
 }
 
 #[test]

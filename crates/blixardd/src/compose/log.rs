@@ -88,6 +88,7 @@ pub(super) async fn open(
         }
         other => other.into(),
     })?;
+    tracing::info!("the log is open");
     if let Err(error) = mark(&config.storage.data_dir) {
         tracing::warn!(%error, "it cannot be noted that this server has a log; the next start tries again");
     }

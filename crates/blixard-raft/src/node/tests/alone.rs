@@ -9,14 +9,15 @@ use crate::node::open::{LOG_FILE, OpenError};
 use crate::testing::{Cluster, Keep, Killed, Recorder, until};
 use crate::{RaftNode, RaftOptions};
 
-const ALL: [u64; 3] = [1, 2, 3];
 const NEW: &[u8] = b"a new incarnation";
 
 /// What is left of the second of three nodes that had agreed on so many commands.
 async fn left(commands: u32, change: fn(&mut RaftOptions)) -> Killed {
     let mut cluster = Cluster::with(change).await;
-    cluster.propose_many(&ALL, 0..commands).await;
-    cluster.agree(&ALL).await;
+    // A node applies what the two others have made durable. Without the third, nothing is agreed before the second has it.
+    cluster.cut_off(3);
+    cluster.propose_many(&[1, 2], 0..commands).await;
+    cluster.agree(&[1, 2]).await;
     let mut killed = cluster.kill_all(Keep::Nothing).await;
     killed.remove(&2).unwrap()
 }

@@ -11,6 +11,7 @@ use futures_util::StreamExt;
 use super::{leader, leader_on, options, propose_many};
 use crate::RaftNode;
 use crate::checkpoint::CheckpointError;
+use crate::database::DatabaseError::Damaged;
 use crate::log::LogOpenError;
 use crate::node::OpenError;
 use crate::options::RaftOptions;
@@ -118,7 +119,7 @@ async fn a_file_that_is_not_a_log_is_refused() {
 
     let refused = RaftNode::open(options(directory.path()), Recorder::new()).await;
 
-    assert!(matches!(refused, Err(OpenError::Segments { .. })), "{:?}", refused.err());
+    assert!(matches!(refused, Err(OpenError::Database { .. })), "{:?}", refused.err());
 }
 
 #[tokio::test]
@@ -173,13 +174,14 @@ async fn a_damaged_checkpoint_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let file = checkpointed(directory.path()).await;
     let mut bytes = fs::read(&file).unwrap();
-    *bytes.last_mut().unwrap() ^= 1;
+    let in_use = bytes.windows(11).position(|word| word == b"last_log_id").unwrap();
+    bytes[in_use] ^= 1;
     fs::write(&file, bytes).unwrap();
     let machine = Recorder::new();
 
     let refused = RaftNode::open(options(directory.path()), machine.clone()).await;
 
-    let Err(OpenError::Checkpoint(CheckpointError::Checksum { path })) = refused else {
+    let Err(OpenError::Checkpoint(CheckpointError::Database { path, source: Damaged(_) })) = refused else {
         panic!("{:?}", refused.err())
     };
     assert_eq!(path, file);
@@ -196,7 +198,7 @@ async fn a_torn_checkpoint_is_refused() {
     let refused = RaftNode::open(options(directory.path()), Recorder::new()).await;
 
     assert!(
-        matches!(refused, Err(OpenError::Checkpoint(CheckpointError::Torn { .. }))),
+        matches!(refused, Err(OpenError::Checkpoint(CheckpointError::Database { source: Damaged(_), .. }))),
         "{:?}",
         refused.err()
     );

@@ -14,7 +14,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-/// Enough to fill, within the limit, the segment of the log that is there when the disk is full.
+/// Enough to fill, within the limit, the room that the log has when the disk is full.
 const WRITERS: u32 = 16;
 
 /// The log's own file system, small enough to be filled.
@@ -45,10 +45,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         Ok(if stopped { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     writers::await_writes(first, 3).context("the others go on")?;
+    let openings = |journal: &str| journal.matches("the log is open").count();
+    let before = openings(&last.journal("blixardd")?);
     last.shell(RESTART).context("it is started on the full disk")?;
     wait::until("the full server to open its log all the same", super::LIMIT, || {
         let journal = last.journal("blixardd")?;
-        let opened = journal.contains("the log is opened without a seal");
+        let opened = openings(&journal) > before;
         Ok(if opened { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     ensure!(leader(&hosts, first)?.name() != last.name(), "a server without a disk leads");

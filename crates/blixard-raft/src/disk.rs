@@ -1,4 +1,4 @@
-//! The one file that a log is kept in, so that a simulation can lose and spoil it.
+//! The file that a database is kept in, so that a simulation can lose and spoil it.
 //!
 //! Owns the port and its real implementation. What was written survives a crash once it is synced; of
 //! what was not, a crash leaves any sectors of 512 bytes, each whole.
@@ -10,7 +10,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 /// A file that is read and written at offsets.
-pub trait LogDisk: Debug + Send + Sync + 'static {
+pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Bytes of the file.
     fn size(&self) -> io::Result<u64>;
 
@@ -38,12 +38,12 @@ pub(crate) enum DiskError {
     Open(#[source] io::Error),
 }
 
-/// A file of the operating system, locked for this process.
+/// A file of the operating system.
 #[derive(Debug)]
-pub(crate) struct FileDisk(File);
+pub(crate) struct RealFile(pub(crate) File);
 
-impl FileDisk {
-    /// Opens the file, or makes it.
+impl RealFile {
+    /// Opens the file, or makes it, and locks it for this process.
     pub(crate) fn open(path: &Path) -> Result<Self, DiskError> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
@@ -56,7 +56,7 @@ impl FileDisk {
     }
 }
 
-impl LogDisk for FileDisk {
+impl DiskFile for RealFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
     }

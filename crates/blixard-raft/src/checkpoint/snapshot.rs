@@ -1,0 +1,132 @@
+//! A snapshot: a checkpoint on its way to a peer. Not the database itself, so that servers with different versions of
+//! redb understand each other, and no peer's bytes are taken for pages.
+//!
+//! Owns its form, and finding damage in one that has arrived. Integers are big endian:
+//!
+//! ```text
+//! magic (8) │ version (1) │ header length (4) │ state length (8) │ SHA-256 (32) │ header │ state
+//! ```
+//!
+//! The header is JSON: the last log id and the membership that the state covers. The digest is over
+//! everything but itself.
+
+use std::io::{self, Read as _};
+use std::path::Path;
+
+use sha2::{Digest, Sha256};
+
+use super::{CheckpointError, VERSION};
+use crate::files::Files;
+use crate::types::SnapshotMeta;
+
+const MAGIC: [u8; 8] = *b"BLXCKPT\n";
+const DIGEST_BYTES: usize = 32;
+/// How much of a file is in memory while it is only checked.
+const BUFFER_BYTES: usize = 64 * 1024;
+
+/// The fixed part before the digest.
+struct Lengths {
+    header: u32,
+    state: u64,
+}
+
+impl Lengths {
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = MAGIC.to_vec();
+        bytes.push(VERSION);
+        bytes.extend_from_slice(&self.header.to_be_bytes());
+        bytes.extend_from_slice(&self.state.to_be_bytes());
+        bytes
+    }
+
+    /// Bytes before the header.
+    const PREFIX: usize = MAGIC.len() + 1 + 4 + 8 + DIGEST_BYTES;
+}
+
+/// All that is sent before the state.
+pub(super) fn head(meta: &SnapshotMeta, state: &[u8]) -> io::Result<Vec<u8>> {
+    let header = serde_json::to_vec(meta)?;
+    let header_length = u32::try_from(header.len()).map_err(io::Error::other)?;
+    let lengths = Lengths { header: header_length, state: state.len() as u64 }.encode();
+    Ok([lengths.as_slice(), &digest(&lengths, &header, state), &header].concat())
+}
+
+/// Reads a snapshot and checks all of it.
+pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Vec<u8>), CheckpointError> {
+    let mut state = Vec::new();
+    let meta = scan(files, path, |piece| state.extend_from_slice(piece))?;
+    Ok((meta, state))
+}
+
+/// Checks all of a snapshot and keeps none of it.
+pub(super) fn check(files: &dyn Files, path: &Path) -> Result<SnapshotMeta, CheckpointError> {
+    scan(files, path, |_| {})
+}
+
+/// Reads a file from end to end and gives its state away piece by piece; what was given away counts
+/// only if this succeeds.
+fn scan(
+    files: &dyn Files,
+    path: &Path,
+    mut give: impl FnMut(&[u8]),
+) -> Result<SnapshotMeta, CheckpointError> {
+    let failed = |source| CheckpointError::Read { path: path.to_owned(), source };
+    let mut file = files.open(path).map_err(failed)?;
+    let found = files.size(path).map_err(failed)?;
+    let mut start = Vec::with_capacity(Lengths::PREFIX);
+    file.by_ref().take(Lengths::PREFIX as u64).read_to_end(&mut start).map_err(failed)?;
+    let lengths = check_prefix(path, &start, found)?;
+    // As long as the file itself, which was just compared, at most.
+    let mut header = vec![0; lengths.header as usize];
+    file.read_exact(&mut header).map_err(failed)?;
+    let (sealed, stated) = start.split_at(Lengths::PREFIX - DIGEST_BYTES);
+    let mut digest = Sha256::new().chain_update(sealed).chain_update(&header);
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut left = lengths.state;
+    while left > 0 {
+        let length = buffer.len().min(usize::try_from(left).unwrap_or(usize::MAX));
+        let piece = buffer.get_mut(..length).unwrap_or_default();
+        file.read_exact(piece).map_err(failed)?;
+        digest.update(&*piece);
+        give(piece);
+        left -= length as u64;
+    }
+    if digest.finalize().as_slice() != stated {
+        return Err(CheckpointError::Checksum { path: path.to_owned() });
+    }
+    serde_json::from_slice(&header)
+        .map_err(|source| CheckpointError::Header { path: path.to_owned(), source })
+}
+
+/// Checks what a file says of itself against how long it is.
+fn check_prefix(path: &Path, start: &[u8], found: u64) -> Result<Lengths, CheckpointError> {
+    let path = path.to_owned();
+    let Some((lengths, version)) = prefix(start) else {
+        let expected = Lengths::PREFIX as u64;
+        let ours = MAGIC.iter().zip(start).all(|(magic, byte)| magic == byte);
+        return Err(if ours {
+            CheckpointError::Torn { path, expected, found }
+        } else {
+            CheckpointError::Foreign { path }
+        });
+    };
+    if version != VERSION {
+        return Err(CheckpointError::Version { path, found: version });
+    }
+    let expected =
+        (Lengths::PREFIX as u64).saturating_add(lengths.header.into()).saturating_add(lengths.state);
+    if found == expected { Ok(lengths) } else { Err(CheckpointError::Torn { path, expected, found }) }
+}
+
+fn prefix(bytes: &[u8]) -> Option<(Lengths, u8)> {
+    let (magic, rest) = bytes.get(..Lengths::PREFIX)?.split_first_chunk::<8>()?;
+    let (&[version], rest) = rest.split_first_chunk::<1>()?;
+    let (header, rest) = rest.split_first_chunk::<4>()?;
+    let (state, _) = rest.split_first_chunk::<8>()?;
+    let lengths = Lengths { header: u32::from_be_bytes(*header), state: u64::from_be_bytes(*state) };
+    (*magic == MAGIC).then_some((lengths, version))
+}
+
+fn digest(lengths: &[u8], header: &[u8], state: &[u8]) -> [u8; DIGEST_BYTES] {
+    Sha256::new().chain_update(lengths).chain_update(header).chain_update(state).finalize().into()
+}

@@ -1,0 +1,96 @@
+//! redb on a [`DiskFile`], for the log and for checkpoints.
+//!
+//! Owns how a database is opened, which is with every page checked, and which of redb's failures are damage.
+//! Refuses to know its tables.
+
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use redb::{BackendError, Builder, Database, ReadOnlyDatabase, StorageBackend};
+
+use crate::disk::DiskFile;
+
+/// The newest entries and the state are in memory anyway; this is for the inner pages of a tree.
+const CACHE_BYTES: usize = 4 << 20;
+
+/// Why a database cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum DatabaseError {
+    /// The disk refuses.
+    #[error(transparent)]
+    Disk(#[from] io::Error),
+    /// It is not what was written.
+    #[error("it is damaged: {0}")]
+    Damaged(String),
+    /// It is of another version, or has failed before.
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl DatabaseError {
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged(_))
+    }
+
+    fn of(error: redb::Error) -> Self {
+        use io::ErrorKind::{InvalidData, UnexpectedEof};
+        match error {
+            redb::Error::Io(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => {
+                Self::Damaged(error.to_string())
+            }
+            redb::Error::Io(error) => Self::Disk(error),
+            redb::Error::Corrupted(what) => Self::Damaged(what),
+            redb::Error::RepairAborted => Self::Damaged("it was not written to its end".to_owned()),
+            other => Self::Unusable(other.to_string()),
+        }
+    }
+}
+
+/// Does something with redb, which may panic at a page that has changed since it was checked.
+pub(crate) fn guarded<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, DatabaseError> {
+    match catch_unwind(AssertUnwindSafe(work)) {
+        Ok(outcome) => outcome.map_err(DatabaseError::of),
+        Err(_) => Err(DatabaseError::Damaged("redb has panicked".to_owned())),
+    }
+}
+
+/// Opens a database at its last whole commit, or makes one in an empty file.
+pub(crate) fn open(file: Box<dyn DiskFile>) -> Result<Database, redb::Error> {
+    Ok(builder().create_with_backend(Backend(file))?)
+}
+
+/// Opens one that was closed, and writes nothing.
+pub(crate) fn open_to_read(file: Box<dyn DiskFile>) -> Result<ReadOnlyDatabase, redb::Error> {
+    Ok(builder().open_read_only_with_backend(Backend(file))?)
+}
+
+fn builder() -> Builder {
+    let mut builder = Builder::new();
+    builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
+    builder
+}
+
+#[derive(Debug)]
+struct Backend(Box<dyn DiskFile>);
+
+impl StorageBackend for Backend {
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.size()?)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read(offset, out)?)
+    }
+
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_size(length)?)
+    }
+
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync()?)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write(offset, bytes)?)
+    }
+}

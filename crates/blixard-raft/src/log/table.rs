@@ -1,0 +1,177 @@
+//! The log in redb.
+//!
+//! Owns the tables. Entries that come together share a row (a *run*), which makes them cheaper to write and
+//! to purge. Refuses to know what a record means.
+//!
+//! ```text
+//! log      index of a run's last entry ─► its records
+//! notes    NOTES + number of a slot ─► one record
+//! commits  how many there were
+//! ```
+
+use std::ops::Range;
+
+use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition};
+
+use super::engine::{EngineError, Slot, Write};
+use crate::database::{self, DatabaseError, guarded};
+use crate::disk::DiskFile;
+
+type Records = Vec<&'static [u8]>;
+type Rows<'t> = Table<'t, u64, Records>;
+
+const LOG: TableDefinition<'_, u64, Records> = TableDefinition::new("log");
+const NOTED: TableDefinition<'_, u64, Records> = TableDefinition::new("notes");
+const COMMITS: TableDefinition<'_, (), u64> = TableDefinition::new("commits");
+/// No index reaches it.
+pub(super) const NOTES: u64 = u64::MAX - 255;
+/// A run is read whole. redb rounds a row up to a power of two; this leaves room for the lengths.
+pub(super) const RUN_BYTES: usize = 62 * 1024;
+
+/// A [`Write`], in terms of keys.
+#[derive(Debug, Clone)]
+pub(super) enum Change<'w> {
+    Keep(u64, &'w [u8]),
+    Forget(Range<u64>),
+}
+
+impl<'w> From<&'w Write> for Change<'w> {
+    fn from(write: &'w Write) -> Self {
+        match write {
+            Write::Put { index, record } => Self::Keep(*index, record),
+            Write::Note { slot, record } => Self::Keep(key_of(*slot), record),
+            Write::TruncateFrom(index) => Self::Forget(*index..NOTES),
+            Write::PurgeTo(index) => Self::Forget(0..index + 1),
+        }
+    }
+}
+
+/// A log in a database.
+#[derive(Debug)]
+pub(super) struct LogTable(Database);
+
+impl LogTable {
+    /// Opens it, or makes it in an empty file.
+    pub(super) fn open(file: Box<dyn DiskFile>) -> Result<Self, DatabaseError> {
+        guarded(|| database::open(file).map(Self))
+    }
+
+    /// How many commits it has had.
+    pub(super) fn commits(&self) -> Result<u64, DatabaseError> {
+        guarded(|| match self.0.begin_read()?.open_table(COMMITS) {
+            Err(redb::TableError::TableDoesNotExist(_)) => Ok(0),
+            count => Ok(count?.get(())?.map_or(0, |count| count.value())),
+        })
+    }
+
+    fn reading<T: Default>(
+        &self,
+        table: TableDefinition<'_, u64, Records>,
+        read: impl FnOnce(&ReadOnlyTable<u64, Records>) -> Result<T, redb::Error>,
+    ) -> Result<T, EngineError> {
+        guarded(|| match self.0.begin_read()?.open_table(table) {
+            Err(redb::TableError::TableDoesNotExist(_)) => Ok(T::default()),
+            rows => read(&rows?),
+        })
+        .map_err(EngineError::Read)
+    }
+
+    /// Makes the changes, in order, durably, all or none.
+    pub(super) fn commit(&self, changes: &[Change<'_>]) -> Result<(), EngineError> {
+        let commits = self.commits().map_err(EngineError::Write)?;
+        guarded(|| {
+            let mut transaction = self.0.begin_write()?;
+            // Otherwise redb takes a last commit that is damaged for a torn one, and goes back to the one before.
+            transaction.set_two_phase_commit(true);
+            transaction.open_table(COMMITS)?.insert((), commits + 1)?;
+            change(&mut transaction.open_table(LOG)?, &mut transaction.open_table(NOTED)?, changes)?;
+            Ok(transaction.commit()?)
+        })
+        .map_err(EngineError::Write)
+    }
+
+    pub(super) fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError> {
+        self.reading(LOG, |rows| {
+            let mut found = Vec::new();
+            for row in rows.range(range.start..)? {
+                let (last, run) = row?;
+                let wanted = numbered(last.value(), run.value()).filter(|(index, _)| range.contains(index));
+                found
+                    .extend(wanted.take(limit - found.len()).map(|(index, record)| (index, record.to_vec())));
+                if found.len() == limit || last.value() + 1 >= range.end {
+                    break;
+                }
+            }
+            Ok(found)
+        })
+    }
+
+    pub(super) fn note(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError> {
+        self.reading(NOTED, |rows| Ok(rows.get(key_of(slot))?.map(|row| row.value().concat())))
+    }
+}
+
+/// Where a note is kept, in one row of numbers with the entries.
+pub(super) fn key_of(slot: Slot) -> u64 {
+    NOTES + u64::from(slot.number())
+}
+
+fn numbered(last: u64, run: Vec<&[u8]>) -> impl Iterator<Item = (u64, &[u8])> {
+    ((last + 1).saturating_sub(run.len() as u64)..).zip(run)
+}
+
+fn change(rows: &mut Rows<'_>, notes: &mut Rows<'_>, mut changes: &[Change<'_>]) -> Result<(), redb::Error> {
+    while let Some(change) = changes.first().cloned() {
+        let mut done = 1;
+        match change {
+            Change::Keep(key @ NOTES.., note) => drop(notes.insert(key, vec![note])?),
+            Change::Keep(index, _) => {
+                let run = run_from(index, changes);
+                done = run.len();
+                let end = index + done as u64;
+                forget(rows, index..end)?;
+                rows.insert(end - 1, run)?;
+            }
+            Change::Forget(range) => forget(rows, range)?,
+        }
+        changes = changes.get(done..).unwrap_or_default();
+    }
+    Ok(())
+}
+
+/// The first records, as far as they follow each other and fit into a row; the very first always does.
+fn run_from<'w>(first: u64, changes: &[Change<'w>]) -> Vec<&'w [u8]> {
+    let mut bytes = 0;
+    let run = (first..).zip(changes).map_while(|(next, change)| {
+        let Change::Keep(index, record) = *change else { return None };
+        bytes += record.len();
+        (index == next && (next == first || bytes <= RUN_BYTES)).then_some(record)
+    });
+    run.collect()
+}
+
+fn forget(rows: &mut Rows<'_>, range: Range<u64>) -> Result<(), redb::Error> {
+    // As with every append.
+    if rows.range(range.start..)?.next().transpose()?.is_none() {
+        return Ok(());
+    }
+    split_before(rows, range.start)?;
+    split_before(rows, range.end)?;
+    Ok(rows.retain_in(range, |_, _| false)?)
+}
+
+/// Makes sure that no run holds both this entry and the one before it.
+fn split_before(rows: &mut Rows<'_>, index: u64) -> Result<(), redb::Error> {
+    let row = rows.range(index..)?.next().transpose()?;
+    let copied = row.map(|(last, run)| (last.value(), run.value().into_iter().map(Vec::from).collect()));
+    let Some((last, run)): Option<(u64, Vec<Vec<u8>>)> = copied else { return Ok(()) };
+    let (mut before, mut after) = (Vec::new(), Vec::new());
+    for (number, record) in numbered(last, run.iter().map(Vec::as_slice).collect()) {
+        if number < index { &mut before } else { &mut after }.push(record);
+    }
+    if !before.is_empty() {
+        rows.insert(index - 1, before)?;
+        rows.insert(last, after)?;
+    }
+    Ok(())
+}

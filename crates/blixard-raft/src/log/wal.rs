@@ -1,0 +1,141 @@
+//! The write-ahead ring: frames of bytes, each durable with one write and one sync, on blocks that are there already.
+//!
+//! Owns telling a torn frame from a damaged one. A disk writes a sector whole or not at all, and every sector of the
+//! ring always has a checksum: one that is not written yet is of an earlier lap, and all else is damage. Refuses to know
+//! what is in a frame, and where it goes when the next lap begins. A sector, integers big endian:
+//!
+//! ```text
+//! CRC-32 of its number and the rest (4) │ lap (8) │ first sector of its frame (4) │ bytes of the frame (4) │ some of them
+//! ```
+
+use std::io;
+use std::ops::Range;
+
+use bytes::{Buf as _, BufMut as _};
+
+use crate::database::DatabaseError;
+use crate::disk::DiskFile;
+
+pub(super) const SECTOR: usize = 512;
+const CHECK: usize = 4;
+const CONTENT: usize = SECTOR - CHECK - 16;
+
+/// What all sectors of a frame say. Laps count from 1; the default is that of a blank sector.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Head {
+    lap: u64,
+    first: u32,
+    bytes: u32,
+}
+
+/// A ring that is open.
+#[derive(Debug)]
+pub(super) struct Wal {
+    file: Box<dyn DiskFile>,
+    sectors: u32,
+    lap: u64,
+    next: u32,
+}
+
+impl Wal {
+    /// Opens it, with the frames of this lap. A last one that is torn was never acknowledged, and is blanked.
+    pub(super) fn open(
+        file: Box<dyn DiskFile>,
+        sectors: u32,
+        lap: u64,
+    ) -> Result<(Self, Vec<Vec<u8>>), DatabaseError> {
+        let mut bytes = vec![0; sectors as usize * SECTOR];
+        file.read(0, &mut bytes)?;
+        let (mut frames, mut frame, mut next) = (Vec::new(), Vec::new(), 0);
+        let (mut ended, mut written, mut last) = (false, 0, 0);
+        for (number, sector) in (0..).zip(bytes.chunks(SECTOR)) {
+            let damaged =
+                |what| DatabaseError::Damaged(format!("sector {number} of its write-ahead ring {what}"));
+            match decode(number, sector) {
+                None if !ended => return Err(damaged("does not match its checksum")),
+                // No frame reaches it, but a torn one might later.
+                None => written = number + 1,
+                Some((head, _)) if head.lap < lap => ended = true,
+                Some((head, _)) if head.lap > lap => return Err(damaged("is newer than its database")),
+                Some((head, _)) if head.first != next => return Err(damaged("follows a write that is lost")),
+                Some((head, content)) => {
+                    written = number + 1;
+                    frame.extend_from_slice(content);
+                    if !ended && frame.len() >= head.bytes as usize {
+                        frame.truncate(head.bytes as usize);
+                        frames.push(std::mem::take(&mut frame));
+                        (last, next) = (next, written);
+                    }
+                }
+            }
+        }
+        // After a sync that has failed, the kernel shows what the disk lacks and takes it for written.
+        for (number, sector) in (0..next).zip(bytes.chunks(SECTOR)).skip(last as usize) {
+            file.write(offset(number), sector)?;
+        }
+        blank(file.as_ref(), next..written)?;
+        Ok((Self { file, sectors, lap, next }, frames))
+    }
+
+    /// Whether this lap has room for a frame.
+    pub(super) fn takes(&self, frame: &[u8]) -> bool {
+        frame.len().div_ceil(CONTENT) <= (self.sectors - self.next) as usize
+    }
+
+    /// Makes a frame durable that it [takes](Self::takes).
+    pub(super) fn append(&mut self, frame: &[u8]) -> io::Result<()> {
+        let bytes = u32::try_from(frame.len()).map_err(io::Error::other)?;
+        let head = Head { lap: self.lap, first: self.next, bytes };
+        let mut sectors = Vec::with_capacity(frame.len().div_ceil(CONTENT) * SECTOR);
+        for content in frame.chunks(CONTENT) {
+            sectors.extend_from_slice(&encode(self.next, head, content));
+            self.next += 1;
+        }
+        self.file.write(offset(head.first), &sectors)?;
+        self.file.sync()
+    }
+
+    /// All frames so far are durable elsewhere, and so is the number of the next lap.
+    pub(super) fn begin_lap(&mut self) {
+        self.lap += 1;
+        self.next = 0;
+    }
+}
+
+/// Makes sectors blank, durably.
+pub(super) fn blank(file: &dyn DiskFile, sectors: Range<u32>) -> io::Result<()> {
+    // One by one: Linux keeps a large write in large folios, which every later sync then walks.
+    for number in sectors {
+        file.write(offset(number), &encode(number, Head::default(), &[]))?;
+    }
+    file.sync()
+}
+
+/// Where a sector begins.
+pub(super) fn offset(sector: u32) -> u64 {
+    u64::from(sector) * SECTOR as u64
+}
+
+fn encode(number: u32, head: Head, content: &[u8]) -> [u8; SECTOR] {
+    let mut sector = [0; SECTOR];
+    let (mut check, rest) = sector.split_at_mut(CHECK);
+    let mut out = &mut *rest;
+    out.put_u64(head.lap);
+    out.put_u32(head.first);
+    out.put_u32(head.bytes);
+    out.put_slice(content);
+    check.put_u32(checksum(number, rest));
+    sector
+}
+
+fn decode(number: u32, mut sector: &[u8]) -> Option<(Head, &[u8])> {
+    let whole = sector.get_u32() == checksum(number, sector);
+    let head = Head { lap: sector.get_u64(), first: sector.get_u32(), bytes: sector.get_u32() };
+    whole.then_some((head, sector))
+}
+
+fn checksum(number: u32, bytes: &[u8]) -> u32 {
+    let mut check = crc32fast::Hasher::new_with_initial(number);
+    check.update(bytes);
+    check.finalize()
+}
