@@ -58,7 +58,7 @@ impl Standing {
     }
 }
 
-/// Those of the roots and their folders, each ending with `/`, that no generation of these vms accounts for.
+/// Those of the daemon's roots and their folders, each ending with `/`, that no generation of these vms accounts for.
 fn litter<'r>(roots: &'r str, vms: &Value) -> Vec<&'r str> {
     let mut needed = Vec::new();
     for vm in vms.as_array().into_iter().flatten() {
@@ -68,7 +68,8 @@ fn litter<'r>(roots: &'r str, vms: &Value) -> Vec<&'r str> {
             needed.push(format!("builds/{}/{name}/", generation["deployment"].as_str().unwrap_or_default()));
         }
     }
-    roots.lines().filter(|root| !needed.iter().any(|needed| needed.starts_with(root))).collect()
+    let ours = |root: &&str| matches!(root.split('/').next(), Some("builds" | "uploads" | "vms"));
+    roots.lines().filter(ours).filter(|root| !needed.iter().any(|needed| needed.starts_with(root))).collect()
 }
 
 #[cfg(test)]
@@ -76,7 +77,7 @@ mod tests {
     #[test]
     fn roots_of_an_unchanged_deployment_of_an_upload_and_of_a_deleted_vm_are_litter() {
         let vms = serde_json::json!([{ "vm": "t/a", "generations": [{ "number": 1, "deployment": "d" }] }]);
-        let roots = "builds/\nbuilds/d/t/a/\nbuilds/e/\nuploads/\nvms/t/\nvms/t/a/1/\nvms/t/b/";
+        let roots = "builds/\nbuilds/d/t/a/\nbuilds/e/\nuploads/\nvms/t/\nvms/t/a/1/\nvms/t/b/\nvms-of-mine/";
         assert_eq!(super::litter(roots, &vms), ["builds/e/", "uploads/", "vms/t/b/"]);
     }
 }
