@@ -233,9 +233,11 @@ impl RaftNode {
         let wait = self.0.raft.wait(Some(LAST_WORDS_LIMIT));
         let fatal = match wait.metrics(|now| now.running_state.is_err(), "its end").await {
             Err(WaitError::Timeout(..)) => return ProposeError::OutcomeUnknown,
-            ended => ended.ok().and_then(|last| last.running_state.err()).unwrap_or(Fatal::Stopped),
+            Ok(last) => last.running_state.err(),
+            // A panic is in no metrics; every call is told of it.
+            Err(WaitError::ShuttingDown) => self.0.raft.with_raft_state(|_| ()).await.err(),
         };
-        ProposeError::Stopped { reason: self.stopped(&fatal).reason }
+        ProposeError::Stopped { reason: self.stopped(&fatal.unwrap_or(Fatal::Stopped)).reason }
     }
 
     async fn read_point(&self, how: impl Into<LinearizerOption>) -> Result<LogPosition, LinearizeError> {

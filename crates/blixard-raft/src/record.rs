@@ -19,7 +19,7 @@ use openraft::vote::RaftLeaderId;
 use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id};
 
 /// The version of every record this program writes, and the only one it reads.
-const VERSION: u8 = 1;
+const VERSION: u8 = 2;
 const CHECK_BYTES: usize = 4;
 const HEAD_BYTES: usize = 2;
 

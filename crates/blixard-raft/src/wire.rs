@@ -1,4 +1,4 @@
-//! The bytes that nodes send each other, except for snapshots, which are checkpoint files.
+//! The bytes that nodes send each other, except for snapshots (`checkpoint/snapshot.rs`).
 //!
 //! Owns the form on the wire, so that nodes understand each other whatever version of openraft each
 //! was built with. Integers are big endian; a log id is term, index; an optional one begins with 0 or 1:

@@ -96,8 +96,8 @@ impl LogTable {
             for row in rows.range(range.start..)? {
                 let (last, run) = row?;
                 let wanted = numbered(last.value(), run.value()).filter(|(index, _)| range.contains(index));
-                found
-                    .extend(wanted.take(limit - found.len()).map(|(index, record)| (index, record.to_vec())));
+                let wanted = wanted.take(limit - found.len());
+                found.extend(wanted.map(|(index, record)| (index, record.to_vec())));
                 if found.len() == limit || last.value() + 1 >= range.end {
                     break;
                 }
@@ -111,7 +111,7 @@ impl LogTable {
     }
 }
 
-/// Where a note is kept, in one row of numbers with the entries.
+/// Where a note is kept, among the same keys as the entries.
 pub(super) fn key_of(slot: Slot) -> u64 {
     NOTES + u64::from(slot.number())
 }

@@ -68,5 +68,5 @@ fn a_record_of_another_version_is_named_as_such() {
     let mut record = encode_node(SLOT, 3);
     record[0] = VERSION + 1;
     let refused = decode_node(SLOT, &record).unwrap_err();
-    assert_eq!(refused.to_string(), "the record has format version 2, this program reads 1");
+    assert_eq!(refused.to_string(), "the record has format version 3, this program reads 2");
 }

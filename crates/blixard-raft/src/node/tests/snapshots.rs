@@ -12,7 +12,7 @@ use futures_util::{StreamExt as _, stream};
 use openraft::async_runtime::watch::WatchReceiver as _;
 
 use crate::checkpoint;
-use crate::testing::{Cluster, Recorder, until};
+use crate::testing::{Cluster, Files, Full, Recorder, until};
 use crate::types::{SnapshotMeta, Vote, log_id};
 use crate::wire::{self, Route};
 use crate::{RaftNode, RaftOptions};
@@ -133,9 +133,14 @@ struct Lone {
 
 impl Lone {
     async fn new() -> Self {
+        Self::on(&Files::default()).await
+    }
+
+    async fn on(files: &Files) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let machine = Recorder::new();
-        let options = RaftOptions::new(NodeId(3), directory.path());
+        let options =
+            RaftOptions { files: Arc::new(files.clone()), ..RaftOptions::new(NodeId(3), directory.path()) };
         let node = RaftNode::open(options, Arc::clone(&machine) as _).await.unwrap();
         let meta = SnapshotMeta { last_log_id: Some(log_id(5, 41)), ..SnapshotMeta::default() };
         let state = serde_json::to_vec(&[b"one".to_vec(), b"two".to_vec()]).unwrap();
@@ -234,5 +239,21 @@ async fn a_snapshot_of_a_deposed_leader_is_not_installed() {
     assert_eq!(lone.machine.commands(), [b"one", b"two"]);
     assert_eq!(fs::read_dir(lone.directory.path().join("checkpoints")).unwrap().count(), 1);
     until(&lone.node, |standing| standing.applied.is_some()).await;
+    lone.node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_snapshot_is_refused_until_there_is_room_for_its_checkpoint() {
+    let files = Files::default();
+    let lone = Lone::on(&files).await;
+    let filling = files.clone();
+    files.at_the_next_sync(move || filling.fill_up(Full::ToAll));
+
+    let refused = lone.take(pieces(&lone.file)).await;
+
+    assert!(matches!(refused, Err(PeerRefusal::Snapshot { .. })), "{refused:?}");
+    lone.assert_untouched();
+    files.clear_up();
+    lone.take(pieces(&lone.file)).await.unwrap();
     lone.node.shutdown().await;
 }
