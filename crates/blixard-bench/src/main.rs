@@ -22,10 +22,6 @@ mod writers;
 
 use clap::{Parser, Subcommand};
 
-/// As the daemon's.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Generated from `proto/`.
 #[allow(missing_docs, unreachable_pub, clippy::all, clippy::pedantic, reason = "generated code")]
 mod etcd {

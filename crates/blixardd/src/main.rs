@@ -30,10 +30,6 @@ use tracing_subscriber::EnvFilter;
 
 use crate::config::Config;
 
-/// What one thread allocates for a write, another frees; glibc's took a fifth of a busy server's time (ADR 0101).
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// The daemon of Blixard: evaluates, builds, places and runs microVMs.
 #[derive(Debug, Parser)]
 #[command(version)]
