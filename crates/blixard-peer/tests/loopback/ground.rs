@@ -36,7 +36,11 @@ impl OnLoopback {
     pub(crate) fn serve_on(&self, listener: TcpListener, endpoint: SharedPeerEndpoint) {
         let server = configure_server(Server::builder()).add_service(service(endpoint));
         self.0.lock().unwrap().spawn(async move {
-            server.serve_with_incoming(TcpListenerStream::new(listener)).await.unwrap();
+            // Only a server that could be shut down takes its connections with it.
+            server
+                .serve_with_incoming_shutdown(TcpListenerStream::new(listener), std::future::pending())
+                .await
+                .unwrap();
         });
     }
 }

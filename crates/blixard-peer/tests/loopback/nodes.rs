@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use blixard_core::ports::consensus::{
     ApplyHalt, Checkpoint, Consensus as _, ReplicatedMachine, RestoreError, Standing,
@@ -62,6 +63,9 @@ async fn start(number: u64, address: &str, directory: Arc<TempDir>) -> Running {
     let mut options = RaftOptions::new(NodeId(number), directory.path());
     options.peer = Peer { name: format!("node {number}"), address: address.clone() };
     options.transport = Arc::new(GrpcPeers::new(Channels::new(Arc::new(PlainDialer))));
+    // A sync on a busy disk must not cost the first leader its place while it lets the others in.
+    options.elections.timeout_min = Duration::from_secs(2);
+    options.elections.timeout_max = Duration::from_secs(4);
     options.checkpoint_every = 40;
     options.keep_entries = 0;
     let machine = Arc::new(Counter::default());
@@ -121,7 +125,7 @@ async fn three_nodes_over_grpc_outlive_their_leader_and_bring_it_back_by_a_snaps
     }
     nodes.insert(1, start(1, &address, directory).await);
 
-    let last = nodes[&2].node.standing().last_log;
+    let last = nodes.values().filter_map(|running| running.node.standing().applied).max();
     for running in nodes.values() {
         until(&running.node, |standing| standing.applied >= last).await;
     }

@@ -20,6 +20,8 @@ use crate::wait::{self, Seen};
 
 const LAB: &str = "/usr/local/bin/blixard-closure-lab";
 const ROOT: &str = "/nix/var/nix/gcroots/blixard/vms/default/lab/1";
+/// What the last fetch that was begun has said. A journal would come late, and have the fetches before it.
+const SAID: &str = "/run/fetch.said";
 const SERVES_LIMIT: Duration = Duration::from_mins(1);
 
 /// Hosts with the workbench, and a closure that the first has.
@@ -89,37 +91,52 @@ impl Lab {
         self.target()?.run(&["bash", "-c", &self.fetch_command(peers, options)])
     }
 
-    /// Begins a fetch as the unit `fetch`, whose progress is in its journal.
+    /// Begins a fetch in the background.
     fn fetch_beside(&self, peers: &[&str], options: &str) -> anyhow::Result<()> {
         let command = self.fetch_command(peers, &format!("--progress {options}"));
-        let run = format!("systemd-run --quiet --unit=fetch --property=RemainAfterExit=yes {command}");
+        let run = format!(
+            "systemctl stop fetch 2>/dev/null || true
+             : > {SAID}
+             systemd-run --quiet --collect --unit=fetch --property=StandardOutput=append:{SAID} {command}"
+        );
         self.target()?.shell(&run).map(drop)
+    }
+
+    fn said(&self) -> anyhow::Result<String> {
+        self.target()?.run_ok(&["cat", SAID])
+    }
+
+    /// Waits until the fetch that was begun has said such a line; gives all that it said.
+    fn await_line(&self, what: &str, wanted: impl Fn(&str) -> bool) -> anyhow::Result<String> {
+        wait::until(what, Duration::from_mins(5), || {
+            let said = self.said()?;
+            if said.lines().any(&wanted) {
+                return Ok(Seen::Done(said));
+            }
+            ensure!(!said.lines().any(is_the_end), "waited for {what}, and the fetch has ended: {said}");
+            Ok(Seen::Instead(said))
+        })
     }
 
     /// Waits until so many paths have landed.
     fn wait_for_paths(&self, paths: u32) -> anyhow::Result<()> {
-        let target = self.target()?;
-        wait::until(&format!("{paths} paths to land"), Duration::from_mins(2), || {
-            let said = target.run_ok(&["journalctl", "--unit=fetch", "--output=cat", "--no-pager"])?;
-            let landed = said.lines().filter_map(|line| line.split_once(" of ")?.0.parse::<u32>().ok()).max();
-            Ok(match landed {
-                Some(landed) if landed >= paths => Seen::Done(()),
-                _ => Seen::Instead(said),
-            })
-        })
+        let landed = |line: &str| line.split_once(" of ")?.0.parse::<u32>().ok();
+        self.await_line(&format!("{paths} paths to land"), |line| landed(line) >= Some(paths)).map(drop)
     }
 
-    /// Waits for the fetch that was begun; what it said.
+    /// Waits until the process of the fetch that was begun is gone; gives what it said.
     fn fetched(&self) -> anyhow::Result<String> {
-        let target = self.target()?;
-        let said = || target.run_ok(&["journalctl", "--unit=fetch", "--output=cat", "--no-pager"]);
-        wait::until("the fetch to end", Duration::from_mins(5), || {
-            let said = said()?;
-            let ended =
-                said.lines().any(|line| line.starts_with("fetched") || line.starts_with("not fetched"));
-            Ok(if ended { Seen::Done(()) } else { Seen::Instead(said) })
-        })?;
-        said()
+        self.await_line("the fetch to end", is_the_end)?;
+        self.await_no_process()?;
+        self.said()
+    }
+
+    /// An importer keeps its paths from collections for as long as it lives.
+    fn await_no_process(&self) -> anyhow::Result<()> {
+        wait::until("every process of the import to go", SERVES_LIMIT, || {
+            let left = self.target()?.shell("pgrep blixard-closure || true")?;
+            Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
+        })
     }
 
     /// The whole closure is valid on the target, with the right bytes.
@@ -152,4 +169,14 @@ impl Lab {
     fn forget(&self) -> anyhow::Result<()> {
         self.target()?.shell(&format!("rm -f {ROOT}; nix-store --gc >/dev/null 2>&1")).map(drop)
     }
+}
+
+/// Whether a fetch says by this line how it has ended.
+fn is_the_end(line: &str) -> bool {
+    line.starts_with("fetched") || line.starts_with("not fetched")
+}
+
+/// Sends a signal to all processes of a unit.
+fn signal(host: &Host, unit: &str, signal: &str) -> anyhow::Result<()> {
+    host.run_ok(&["systemctl", "kill", "--signal", signal, unit]).map(drop)
 }

@@ -25,11 +25,17 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     a_guest_boots(first)?;
 
     let ping = ["ping", "-c1", "-W2", second.name()];
-    first.run_ok(&ping)?;
+    // A port of the bridge forwards a moment after its link is up.
+    let reached = || {
+        wait::until("a ping to be answered", Duration::from_mins(1), || {
+            Ok(first.run_ok(&ping).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
+        })
+    };
+    reached()?;
     world.cut(second)?;
     first.run(&ping)?.refused()?;
     world.mend(second)?;
-    first.run_ok(&ping)?;
+    reached()?;
 
     a_crash_takes_everything_but_the_disk(first, second)?;
     second.shutdown()?;

@@ -103,9 +103,10 @@ async fn each_limit_ends_a_program(confinement: &dyn Confinement) -> Result<()> 
         ensure!(is_limit, "{script}: {result:?}");
     }
     let mut program = shell("echo begun >&2; sleep 1000");
-    program.limits.time_ms = 1_500;
+    // Making its sandbox is a part of this time.
+    program.limits.time_ms = 5_000;
     let (result, stderr) = run(confinement, program).await;
-    ensure!(matches!(result, Err(ConfinedError::Limit(LimitReached::Time(1_500)))), "{result:?}");
+    ensure!(matches!(result, Err(ConfinedError::Limit(LimitReached::Time(5_000)))), "{result:?}");
     ensure!(stderr == "begun\n", "stderr: {stderr:?}");
     Ok(())
 }

@@ -44,13 +44,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         ensure!(alone.stdout.contains(word), "{lie}: not for this reason: {said}");
         lab.is_absent().with_context(|| format!("after {lie}"))?;
 
-        let both = lab.fetch(&[&liar, &honest], "")?;
-        let said = both.unexpected("was not fetched from the honest peer");
-        ensure!(both.status.success(), "{lie}: {said}");
-        ensure!(
-            both.stderr.contains("sent something else"),
-            "{lie}: the journal does not name the peer: {said}"
-        );
+        // The honest one waits, or it might have sent everything before the liar is asked.
+        super::signal(source, "lab-7000", "STOP")?;
+        lab.fetch_beside(&[&liar, &honest], "")?;
+        lab.await_line("the liar to be named", |line| line.contains("sent something else")).context(lie)?;
+        super::signal(source, "lab-7000", "CONT")?;
+        let said = lab.fetched()?;
+        ensure!(said.contains("\nfetched"), "{lie}: it was not fetched from the honest peer: {said}");
         lab.is_whole().with_context(|| format!("after {lie} beside an honest peer"))?;
         lab.forget()?;
         source.run_ok(&["systemctl", "stop", &format!("lab-{number}")])?;

@@ -4,7 +4,6 @@ use anyhow::{Context as _, ensure};
 
 use super::{Lab, Made};
 use crate::scenario::{Context, Needs, Scenario};
-use crate::wait::{self, Seen};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "daemon_killed_mid_import",
@@ -21,11 +20,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let peer = Lab::serve(lab.source(0)?, 7000, "--rate 2000000")?;
     lab.fetch_beside(&[&peer], "")?;
     lab.wait_for_paths(10)?;
-    target.run_ok(&["systemctl", "kill", "--signal=KILL", "fetch"])?;
-    wait::until("every process of the import to go", super::SERVES_LIMIT, || {
-        let left = target.shell("pgrep blixard-closure || true")?;
-        Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
-    })?;
+    super::signal(target, "fetch", "KILL")?;
+    lab.await_no_process()?;
     let valid = target.shell("nix-store --dump-db | grep -c -- '-lab' || true")?;
     ensure!(valid.trim() == "0", "half a closure is registered");
     target.run_ok(&["nix-store", "--verify", "--check-contents"])?;

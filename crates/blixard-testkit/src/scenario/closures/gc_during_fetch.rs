@@ -19,7 +19,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     lab.fetch_beside(&[&peer], &format!("--root {ROOT}"))?;
     lab.wait_for_paths(2)?;
     let mut collections = 0;
-    while !target.run_ok(&["journalctl", "--unit=fetch", "--output=cat", "--no-pager"])?.contains("etched") {
+    while !lab.said()?.lines().any(super::is_the_end) {
         target.run_ok(&["nix-store", "--gc"])?;
         collections += 1;
     }

@@ -12,7 +12,7 @@ pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const SLOWLY: &str = "--rate 4000000";
+const SLOWLY: &str = "--rate 2000000";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let lab = Lab::start(context, 3, &Made { paths: 60, bytes: 24 << 20 })?;
@@ -26,14 +26,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     lab.is_whole()?;
 
     lab.forget()?;
-    lab.target()?.run_ok(&["systemctl", "stop", "fetch"])?;
-    lab.target()?.run_ok(&["journalctl", "--rotate", "--vacuum-time=1s"])?;
     lab.fetch_beside(&[&second], "")?;
     lab.wait_for_paths(5)?;
-    lab.source(1)?.run_ok(&["systemctl", "kill", "--signal=KILL", "lab-7000"])?;
+    // Held meanwhile: it gives a peer a few seconds, and a busy machine may need more to start one.
+    super::signal(lab.target()?, "fetch", "STOP")?;
+    super::signal(lab.source(1)?, "lab-7000", "KILL")?;
     // Its name is free once PID 1 has seen its end.
     lab.source(1)?.shell("systemctl stop lab-7000 2>/dev/null || true")?;
     Lab::serve(lab.source(1)?, 7000, "")?;
+    super::signal(lab.target()?, "fetch", "CONT")?;
     let said = lab.fetched()?;
     ensure!(said.contains("\nfetched"), "the closure was not fetched from the peer that came back: {said}");
     lab.is_whole()

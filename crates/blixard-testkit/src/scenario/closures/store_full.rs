@@ -32,7 +32,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(said.contains("No space left"), "the cause is not named: {said}");
     lab.is_absent()?;
 
-    target.shell("rm /nix/store/.filler; systemctl stop fetch")?;
+    target.shell("rm /nix/store/.filler")?;
     let fetched = lab.fetch(&[&peer], "")?;
     ensure!(fetched.status.success(), "{}", fetched.unexpected("does not go on with room"));
     lab.is_whole()

@@ -63,11 +63,15 @@ fn a_killed_caller(host: &Host) -> anyhow::Result<()> {
     prepare(host, "killed", "(head -c 1000000; exec sleep infinity)")?;
     begin(host, &prepared_deploy("killed"))?;
     wait::until("a part of the source to come", LIMIT, || {
-        let there = host.shell(&format!("find {ROOTS} {SPOOL} -mindepth 1 2>/dev/null || true"))?;
-        let both = there.contains(ROOTS) && there.contains("/source.nar");
+        // The daemon makes the file before the caller has begun to send.
+        let there = host.shell(&format!(
+            "find {ROOTS} {SPOOL} -mindepth 1 -size +0 2>/dev/null || true
+             pgrep --uid=carol --list-full --exact sleep || true"
+        ))?;
+        let stalls = [ROOTS, "/source.nar", "sleep infinity"].iter().all(|sign| there.contains(sign));
         let said = said(host)?;
         ensure!(!said.contains("exit "), "it has ended: {said}");
-        Ok(if both { Seen::Done(()) } else { Seen::Instead(there + &said) })
+        Ok(if stalls { Seen::Done(()) } else { Seen::Instead(there + &said) })
     })?;
     host.run_ok(&["pkill", "--signal=KILL", "--exact", "blixard"])?;
     nothing_is_kept(host)?;
