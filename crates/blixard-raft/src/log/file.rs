@@ -8,19 +8,25 @@
 mod layout;
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use super::engine::{EngineError, LogEngine, Slot, Write};
 use super::table::{Change, LogTable, NOTES, key_of};
-use super::wal::Wal;
+use super::wal::{self, Wal};
 use crate::database::DatabaseError;
 use crate::disk::DiskFile;
 
 /// 512 KiB: a thousand usual entries share a transaction, which is over in a few milliseconds.
 pub(crate) const WAL_SECTORS: u32 = 1024;
+
+/// A file is compacted if it is larger than so many rings (32 MiB), and so many times what it holds: only what a backlog
+/// has left is worth the time of a daemon that starts, whose lease runs meanwhile.
+const SPARSE_FROM_RINGS: u64 = 64;
+const SPARSE_FACTOR: u64 = 8;
 
 /// Records, by the table's keys.
 type Records = BTreeMap<u64, Bytes>;
@@ -38,9 +44,30 @@ pub(crate) struct LogFile {
 impl LogFile {
     /// Opens it, or makes it in an empty file, with a ring of so many sectors. All that is found is durable.
     pub(crate) fn open(file: Box<dyn DiskFile>, sectors: u32) -> Result<Self, DatabaseError> {
+        let file = Arc::from(file);
+        let mut log = Self::recover(&file, sectors)?;
+        let size = file.size()?;
+        if size <= SPARSE_FROM_RINGS * wal::offset(sectors)
+            || size <= SPARSE_FACTOR * log.table.used_bytes()?
+        {
+            return Ok(log);
+        }
+        match log.table.compact() {
+            // Moving pages needs room, too. redb is of no use after a write that failed.
+            Err(DatabaseError::Disk(error))
+                if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
+            {
+                drop(log);
+                Self::recover(&file, sectors)
+            }
+            compacted => compacted.map(|()| log),
+        }
+    }
+
+    fn recover(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Self, DatabaseError> {
         // A process that was killed leaves writes that are whole to a reader and not yet on the disk.
         file.sync()?;
-        let layout::Parts { sectors, ring, table } = layout::open(&file.into(), sectors)?;
+        let layout::Parts { sectors, ring, table } = layout::open(file, sectors)?;
         let (wal, frames) = Wal::open(ring, sectors, table.commits()? + 1)?;
         let mut recent = Records::new();
         for frame in frames {

@@ -11,7 +11,10 @@
 
 use std::ops::Range;
 
-use redb::{Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, Table, TableDefinition};
+use redb::{
+    CompactionMode, Database, ReadOnlyTable, ReadableDatabase as _, ReadableTable as _, Table,
+    TableDefinition,
+};
 
 use super::engine::{EngineError, Slot, Write};
 use crate::database::{self, DatabaseError, guarded};
@@ -62,6 +65,19 @@ impl LogTable {
             Err(redb::TableError::TableDoesNotExist(_)) => Ok(0),
             count => Ok(count?.get(())?.map_or(0, |count| count.value())),
         })
+    }
+
+    /// The bytes that it holds. Not its pages: after a crash those that the last commit has freed count as allocated.
+    pub(super) fn used_bytes(&self) -> Result<u64, DatabaseError> {
+        guarded(|| {
+            let stats = self.0.begin_write()?.stats()?;
+            Ok(stats.stored_bytes() + stats.metadata_bytes())
+        })
+    }
+
+    /// Moves its pages to the beginning of the file, and gives the rest back. Counts as no commit.
+    pub(super) fn compact(&mut self) -> Result<(), DatabaseError> {
+        guarded(|| Ok(self.0.compact(CompactionMode::Balanced).map(drop)?))
     }
 
     fn reading<T: Default>(

@@ -8,8 +8,7 @@
 //! One file, so that no copy or loss can take one part without the other.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crate::database::DatabaseError;
 use crate::disk::DiskFile;
@@ -92,15 +91,18 @@ struct Rest {
     file: Arc<dyn DiskFile>,
     begin: u64,
     /// Of all parts. Once the ring has failed redb writes no more either, as it would when it is closed.
-    failed: Arc<AtomicBool>,
+    /// With its kind: redb passes over a failed write-back, and reports the write after it.
+    failed: Arc<OnceLock<io::ErrorKind>>,
 }
 
 impl Rest {
     fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        if self.failed.load(Ordering::Relaxed) {
-            return Err(io::Error::other("an earlier write has failed"));
+        if let Some(kind) = self.failed.get() {
+            return Err(io::Error::new(*kind, "an earlier write has failed"));
         }
-        change().inspect_err(|_| self.failed.store(true, Ordering::Relaxed))
+        change().inspect_err(|error| {
+            self.failed.get_or_init(|| error.kind());
+        })
     }
 }
 

@@ -1,5 +1,7 @@
 //! Random writes against a model, with crashes at every step; and damage.
 
+mod room;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -122,19 +124,6 @@ fn a_log_is_what_was_written_whatever_was_and_whenever_it_is_opened_again() {
         let size = disk.size();
         assert!(size < 300 * 1024, "the file grows to {size} although it is purged");
     }
-}
-
-#[test]
-fn the_room_of_purged_entries_is_used_again_and_what_is_free_at_the_end_is_given_back() {
-    let disk = Disk::new();
-    let log = open(&disk).unwrap();
-    (0..200).for_each(|index| log.commit(&[put(index, 3000)]).unwrap());
-    let large = disk.size();
-    for index in 200..1000 {
-        log.commit(&[put(index, 3000), Write::PurgeTo(index - 2)]).unwrap();
-    }
-    assert!(disk.size() < large / 2, "{large} bytes have become {}", disk.size());
-    assert_eq!(indexes(&open(&disk.after_a_crash(Keep::Nothing)).unwrap()), [998, 999]);
 }
 
 #[test]

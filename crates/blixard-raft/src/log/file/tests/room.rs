@@ -1,0 +1,80 @@
+//! What becomes of the room of purged entries.
+
+use super::*;
+
+/// A log that was long, and has two entries in its table and one in its ring; and the size that it had.
+fn after_a_backlog(last: u64) -> (Disk, usize) {
+    let disk = Disk::new();
+    let log = open(&disk).unwrap();
+    (0..200).for_each(|index| log.commit(&[put(index, 3000)]).unwrap());
+    let large = disk.size();
+    for index in 200..last {
+        log.commit(&[put(index, 3000), Write::PurgeTo(index - 2)]).unwrap();
+    }
+    log.commit(&[put(last, 3000)]).unwrap();
+    (disk.after_a_crash(Keep::Nothing), large)
+}
+
+#[test]
+fn the_room_of_purged_entries_is_used_again_and_given_back_by_the_next_start() {
+    let (disk, large) = after_a_backlog(1000);
+    assert!(disk.size() < large / 2, "{large} bytes have become {}", disk.size());
+
+    assert_eq!(indexes(&open(&disk).unwrap()), [998, 999, 1000]);
+
+    assert!(disk.size() < large / 10, "{large} bytes have become {}", disk.size());
+    assert_eq!(indexes(&open(&disk.after_a_crash(Keep::Nothing)).unwrap()), [998, 999, 1000]);
+}
+
+#[test]
+fn a_loss_of_power_at_any_step_of_giving_room_back_takes_nothing() {
+    let (sparse, large) = after_a_backlog(201);
+    let model = Model::of(&open(&sparse.after_a_crash(Keep::Nothing)).unwrap());
+    for steps in 0.. {
+        let disk = sparse.after_a_crash(Keep::Nothing);
+        let done = open(&Failing { disk: disk.clone(), left: Arc::new(Mutex::new(steps)) }).is_ok();
+        for keep in [Keep::Nothing, Keep::Some(steps * 0x9e37_79b9 + 1)] {
+            assert!(Model::of(&open(&disk.after_a_crash(keep)).unwrap()).same(&model), "step {steps}");
+        }
+        if done {
+            return assert!(disk.size() < large / 10, "nothing was given back");
+        }
+    }
+}
+
+/// A full disk on which all free pages are holes: only the headers and the ring can be written.
+#[derive(Debug, Clone)]
+struct Holes(Disk);
+
+impl DiskFile for Holes {
+    fn size(&self) -> io::Result<u64> {
+        DiskFile::size(&self.0)
+    }
+
+    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.0.read(offset, out)
+    }
+
+    fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        if offset > DATABASE as u64 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.0.write(offset, bytes)
+    }
+
+    fn set_size(&self, size: u64) -> io::Result<()> {
+        self.0.set_size(size)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+}
+
+#[test]
+fn a_log_without_room_to_move_its_pages_opens_as_it_is() {
+    let (disk, _) = after_a_backlog(203);
+    let log = open(&Holes(disk)).unwrap();
+    log.commit(&[put(204, 100)]).unwrap();
+    assert_eq!(indexes(&log), [201, 202, 203, 204]);
+}
