@@ -6,10 +6,11 @@
 //! The state itself is in memory, in the machine.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use blixard_core::ports::consensus::{Checkpoint, ReplicatedMachine};
+use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine};
 use blixard_types::chain;
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
@@ -37,11 +38,20 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
+    /// A panic is a halt. It would end only the task that applies, which openraft does not watch: the node would
+    /// go on leading with half a command in its state.
+    fn apply_command(&self, id: LogId, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
+        let position = position(id);
+        catch_unwind(AssertUnwindSafe(|| self.replicated.apply(position, command))).unwrap_or_else(|_| {
+            Err(ApplyHalt { position, reason: "the state machine has panicked, which is a bug".to_owned() })
+        })
+    }
+
     fn apply_entry(&mut self, entry: Entry) -> Result<Reply, io::Error> {
         let id = entry.log_id;
         let reply = match entry.payload {
             EntryPayload::Blank => Reply::default(),
-            EntryPayload::Normal(command) => match self.replicated.apply(position(id), &command.0) {
+            EntryPayload::Normal(command) => match self.apply_command(id, &command.0) {
                 Ok(outcome) => {
                     self.upkeep.count(command.0.len());
                     Reply(outcome)

@@ -299,12 +299,7 @@ impl NetSnapshot<TypeConfig> for PeerClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let head = self.encode(&vote)?;
         let pieces = stream::iter([head]).chain(snapshot.snapshot.pieces()).boxed();
-        let sent = self.transport.send_snapshot(&self.peer, pieces).then(|answer| async {
-            if matches!(answer, Err(PeerError::Refused { .. })) {
-                tokio::time::sleep(AFTER_A_REFUSED_SNAPSHOT).await;
-            }
-            answer
-        });
+        let sent = self.transport.send_snapshot(&self.peer, pieces).then(rest_if_refused);
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
@@ -312,6 +307,14 @@ impl NetSnapshot<TypeConfig> for PeerClient {
         };
         Ok(SnapshotResponse::new(decode(answer)?))
     }
+}
+
+/// Holds a refusal back, and with it the next try.
+async fn rest_if_refused(answer: Result<Bytes, PeerError>) -> Result<Bytes, PeerError> {
+    if matches!(answer, Err(PeerError::Refused { .. })) {
+        tokio::time::sleep(AFTER_A_REFUSED_SNAPSHOT).await;
+    }
+    answer
 }
 
 #[cfg(test)]
@@ -336,6 +339,16 @@ mod tests {
         assert!(waits, "the peer is tried while openraft backs off");
         let tried = client.stream_append(stream::iter([request]), option()).now_or_never();
         assert!(matches!(tried, Some(Err(RPCError::Unreachable(_)))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_refused_snapshot_is_followed_by_a_rest() {
+        let (node, begun) = (NodeId(2), tokio::time::Instant::now());
+        rest_if_refused(Ok(Bytes::new())).await.unwrap();
+        rest_if_refused(Err(PeerError::Broken { node, reason: String::new() })).await.unwrap_err();
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+        rest_if_refused(Err(PeerError::Refused { node, reason: String::new() })).await.unwrap_err();
+        assert_eq!(begun.elapsed(), AFTER_A_REFUSED_SNAPSHOT);
     }
 
     #[tokio::test(start_paused = true)]

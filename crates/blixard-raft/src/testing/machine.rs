@@ -14,6 +14,8 @@ pub(crate) struct Recorder(Mutex<Vec<Vec<u8>>>);
 
 impl Recorder {
     pub(crate) const UNKNOWN: &[u8] = UNKNOWN;
+    /// The command at which it panics.
+    pub(crate) const BUG: &[u8] = b"a bug";
 
     pub(crate) fn new() -> Arc<Self> {
         Arc::default()
@@ -30,6 +32,7 @@ impl Recorder {
 
 impl ReplicatedMachine for Recorder {
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
+        assert_ne!(command, Self::BUG);
         if command == UNKNOWN {
             return Err(ApplyHalt { position, reason: "unknown command".to_owned() });
         }

@@ -43,6 +43,18 @@ async fn a_command_that_cannot_be_applied_stops_the_node_with_the_reason() {
 }
 
 #[tokio::test]
+async fn a_panic_while_a_command_is_applied_stops_the_node_and_its_proposer_is_told() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, _) = leader(options(directory.path())).await;
+
+    let told = reason(node.propose(Recorder::BUG.to_vec()).await);
+
+    assert!(told.contains("panic"), "{told}");
+    assert_eq!(node.standing().stopped, Some(told));
+    node.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_node_does_not_start_over_a_command_that_cannot_be_applied() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
