@@ -151,7 +151,10 @@ mod tests {
         let unheard = heard(&status, Until::At(9), LOOK_LONGEST).await.unwrap_err();
         assert!(matches!(unheard, HolderError::Unheard { until: Until::At(9) }), "{unheard}");
         std::fs::write(&status, "7-1 until 9").unwrap();
-        assert_eq!(heard(&status, Until::At(9), HEARS_WITHIN).await.unwrap(), LeaseName("7-1".into()));
+        assert_eq!(
+            heard(&status, Until::At(9), Duration::from_mins(1)).await.unwrap(),
+            LeaseName("7-1".into())
+        );
     }
 
     #[test]

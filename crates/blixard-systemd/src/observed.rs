@@ -24,6 +24,7 @@ const SERVICE: &str = "org.freedesktop.systemd1.Service";
 /// waitid(2): it has ended by itself.
 const CLD_EXITED: i32 = 1;
 const LOAD_STATE: &str = "LoadState";
+const ACTIVE_STATE: &str = "ActiveState";
 
 /// The properties of one unit.
 #[derive(Debug)]
@@ -31,10 +32,10 @@ pub(crate) struct UnitProperties(HashMap<&'static str, OwnedValue>);
 
 impl UnitProperties {
     /// Those that are read, each with its interface.
-    /// Whether it is loaded is read before the others and after them: it may come or go in between.
-    pub(crate) const READ: [(&'static str, &'static str); 13] = [
+    /// Whether it is loaded and active is read before the others and after them: that may change in between.
+    pub(crate) const READ: [(&'static str, &'static str); 14] = [
         (UNIT, LOAD_STATE),
-        (UNIT, "ActiveState"),
+        (UNIT, ACTIVE_STATE),
         (UNIT, "SubState"),
         (UNIT, "Job"),
         (SERVICE, "Result"),
@@ -45,8 +46,16 @@ impl UnitProperties {
         (SERVICE, "MainPID"),
         (SERVICE, "ControlGroup"),
         (SERVICE, "TimeoutStopUSec"),
+        (UNIT, ACTIVE_STATE),
         (UNIT, LOAD_STATE),
     ];
+
+    /// Whether what was read is of two states. "Inactive" from before a start and "no job" from after it would say
+    /// that a unit has ended which has just begun.
+    pub(crate) fn is_torn(read: &[(&'static str, OwnedValue)]) -> bool {
+        let mut states = read.iter().filter(|(name, _)| *name == ACTIVE_STATE);
+        states.next() != states.next_back()
+    }
 
     /// What was read of a unit; `None` if it was not there all the while. systemd answers for any name at all,
     /// with `not-found`.
@@ -85,7 +94,7 @@ impl UnitProperties {
 
     /// What the unit does.
     pub(crate) fn state(&self) -> UnitState {
-        let active = self.text("ActiveState").unwrap_or_default();
+        let active = self.text(ACTIVE_STATE).unwrap_or_default();
         match active.as_str() {
             "active" if self.text("SubState").as_deref() == Some("exited") => self.completed(),
             "active" | "reloading" | "refreshing" => UnitState::Active,
@@ -169,6 +178,19 @@ mod tests {
         assert_eq!(state("deactivating", "stop-sigterm", 7), UnitState::Deactivating);
         assert_eq!(state("failed", "failed", 0), ended);
         assert_eq!(state("inactive", "dead", 0), ended);
+    }
+
+    #[test]
+    fn a_start_between_the_reads_of_the_state_and_of_the_job_is_noticed() {
+        let started_at = |start: usize| {
+            let state =
+                |at| Value::from(if at < start { "inactive" } else { "active" }).try_to_owned().unwrap();
+            let read: Vec<_> =
+                (0..).zip(UnitProperties::READ).map(|(at, (_, name))| (name, state(at))).collect();
+            UnitProperties::is_torn(&read)
+        };
+        let job = UnitProperties::READ.iter().position(|(_, name)| *name == "Job").unwrap();
+        assert_eq!([0, job, usize::MAX].map(started_at), [false, true, false]);
     }
 
     #[test]

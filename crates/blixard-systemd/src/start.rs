@@ -117,8 +117,9 @@ async fn run_job(
         JobEnd::Result(result) => Ok(result),
         JobEnd::Unheard => {
             let unit = link.unit(name).await?;
-            let is_active = unit.is_some_and(|unit| unit.state() == UnitState::Active);
-            Ok(if is_active { DONE } else { "unknown" }.to_owned())
+            let has_begun =
+                unit.is_some_and(|unit| matches!(unit.state(), UnitState::Active | UnitState::Completed));
+            Ok(if has_begun { DONE } else { "unknown" }.to_owned())
         }
     }
 }

@@ -224,7 +224,12 @@ impl Link {
             let value: OwnedValue = self.call(SYSTEMD, path, PROPERTIES, "Get", &(interface, name)).await?;
             Ok::<_, CallError>((name, value))
         };
-        Ok(UnitProperties::new(try_join_all(UnitProperties::READ.map(read)).await?))
+        loop {
+            let found = try_join_all(UnitProperties::READ.map(read)).await?;
+            if !UnitProperties::is_torn(&found) {
+                return Ok(UnitProperties::new(found));
+            }
+        }
     }
 
     async fn call<B, R>(
