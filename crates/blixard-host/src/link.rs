@@ -24,6 +24,9 @@ const MESSAGES_QUEUED: usize = 256;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const RETRY_FIRST: Duration = Duration::from_millis(100);
+/// So many tries follow each other at that pace, two seconds of them: a pause that grows during an election would sleep
+/// through its end, and through the rest of a short lease.
+const EAGER_TRIES: u32 = 20;
 /// Well within a lease: a stream that is late is a host that is fenced.
 const RETRY_MAX: Duration = Duration::from_millis(500);
 
@@ -65,13 +68,13 @@ enum Ended {
 
 /// Keeps a stream to a server open for as long as the agent listens.
 pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: Arc<Notify>) {
-    let (mut pause, mut refused) = (RETRY_FIRST, false);
+    let (mut tries, mut refused) = (0, false);
     while !events.is_closed() {
         match attend(&*host.servers, host.gauge.as_deref(), &mut host.hello, &events, &lost).await {
-            Ended::Lost => (pause, refused) = (RETRY_FIRST, false),
+            Ended::Lost => (tries, refused) = (0, false),
             Ended::Moved => {
                 // Without a pause: the election has taken its part of the lease.
-                pause = RETRY_FIRST;
+                tries = 0;
                 continue;
             }
             Ended::NeverUp(reason) => tracing::warn!(%reason, "no stream to a server, trying again"),
@@ -90,8 +93,8 @@ pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: A
                 return;
             }
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
+        tokio::time::sleep(if tries < EAGER_TRIES { RETRY_FIRST } else { RETRY_MAX }).await;
+        tries = tries.saturating_add(1);
     }
 }
 
@@ -232,6 +235,29 @@ mod tests {
 
         fn moved(&self) -> BoxFuture<'_, ()> {
             Box::pin(self.1.notified())
+        }
+    }
+
+    /// Servers without a leader, which tell when they are asked.
+    struct Electing(mpsc::Sender<()>);
+
+    impl ServerAccess for Electing {
+        fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
+            Box::pin(self.0.send(()).map(|_| Err(AccessError { reason: "no leader".to_owned() })))
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn servers_are_asked_often_for_as_long_as_a_short_lease_lasts_and_less_often_then() {
+        let (folder, (asks, mut asked)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
+        let host =
+            Host { servers: Arc::new(Electing(asks)), ..crate::execute::tests::idle_host(folder.path()) };
+        let ((events, _heard), mut link) = (mpsc::channel(1), JoinSet::new());
+        link.spawn(run(host, events, Arc::default()));
+        let begun = tokio::time::Instant::now();
+        for due_ms in (0..=2000).step_by(100).chain([2500, 3000]) {
+            asked.recv().await.unwrap();
+            assert_eq!(begun.elapsed().as_millis(), due_ms);
         }
     }
 

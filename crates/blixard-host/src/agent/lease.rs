@@ -111,6 +111,8 @@ impl Agent {
             Err(refusal) => return tracing::warn!(%refusal, "a grant is not taken"),
         }
         (self.lease.pace, self.lease.lasts_ms) = (pace, lasts_ms);
+        // The next heartbeat was planned before this pace was known, and may be half a short lease away.
+        self.heartbeat_at = self.heartbeat_at.min(tokio::time::Instant::now() + self.lease.heartbeat_every());
         self.feed();
         let refused = std::mem::take(&mut self.refused);
         for vm in refused {

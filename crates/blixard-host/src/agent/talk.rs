@@ -122,11 +122,34 @@ fn name_the_cure(grant: &mut Grant, host: &str) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use blixard_core::assignment::{Assignment, AssignmentSet, Unreadable};
     use blixard_core::grant::Pace;
     use blixard_types::{Incarnation, Revision};
 
     use super::*;
+    use crate::execute::tests::idle_host;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_second_heartbeat_of_a_daemon_has_the_pace_of_its_first_grant() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut agent = Agent::new(idle_host(folder.path()), [].into(), Arc::default());
+        let (server, _heard) = tokio::sync::mpsc::channel(8);
+        agent.on_link(LinkEvent::Up(server));
+
+        agent.on_grant(Grant {
+            n: 1,
+            term: 1,
+            incarnation: Incarnation(1),
+            revision: Revision(1),
+            lease_ms: Some(2000),
+            pace: Pace { heartbeat_ms: 300, grace_ms: 500 },
+            content: GrantContent::Whole(AssignmentSet::default()),
+        });
+
+        assert_eq!((agent.heartbeat_at - Instant::now()).as_millis(), 300);
+    }
 
     #[test]
     fn a_host_that_is_too_old_for_a_vm_names_itself_and_the_cure() {

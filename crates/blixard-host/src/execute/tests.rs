@@ -89,6 +89,11 @@ pub(crate) fn hello() -> Hello {
     Hello { node: NodeId(1), daemon: DaemonId([1; 16]), boot: "boot".to_owned(), facts: facts() }
 }
 
+/// One that is given nothing to run.
+pub(crate) fn idle_host(folder: &Path) -> Host {
+    host(folder, &FakeVolumes::default(), &FakeUnits::new())
+}
+
 /// A host whose store has the runner of [`order`].
 fn host(folder: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
     let nix = FakeNix::new();
