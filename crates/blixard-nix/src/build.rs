@@ -23,6 +23,11 @@ const LISTS: [&str; 2] = ["Output paths:", "Last "];
 /// Pause between two looks at the disk. A fast one takes half a gigabyte in that time, and the reserve is larger.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
+/// `strerror(ENOSPC)`, in glibc and in musl. Nix removes what a failed builder wrote, so a look at the disk comes too late.
+const NO_SPACE: &str = "No space left on device";
+/// Lines at the end of a log that tell what a builder died of; `make` adds one for each of its levels.
+const LAST_WORDS: usize = 5;
+
 /// The confined client that asks nix-daemon to build, and what it asks for.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Client<'a> {
@@ -144,7 +149,12 @@ fn failure(said: &Interpreter) -> Option<BuildError> {
             return Some(BuildError::TimeLimit { drv, message: words(fault) });
         }
         let drv = fault.drv.as_ref()?;
-        Some(BuildError::Failed { drv: drv.to_string(), message: words(fault), log_tail: said.log_tail(drv) })
+        let (message, log_tail) = (words(fault), said.log_tail(drv));
+        let last = log_tail.iter().rev().take(LAST_WORDS).map(String::as_str);
+        if let Some(line) = last.chain(message.lines()).find(|line| line.contains(NO_SPACE)) {
+            return Some(BuildError::NoSpace { drv: drv.to_string(), said: line.trim().to_owned() });
+        }
+        Some(BuildError::Failed { drv: drv.to_string(), message, log_tail })
     })
 }
 

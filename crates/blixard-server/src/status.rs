@@ -307,6 +307,12 @@ pub(crate) fn build(error: &BuildError) -> Status {
             Status::resource_exhausted(chain(error)),
             "`blixard gc` on the builder removes what no vm needs; a server's log and the volumes of its vms need room, too",
         ),
+        BuildError::NoSpace { drv, .. } => with_hint(
+            Status::resource_exhausted(chain(error)),
+            &format!(
+                "`blixard gc` on the builder removes what no vm needs, and Nix's `build-dir` needs room, too; the whole log: `nix log {drv}`"
+            ),
+        ),
         BuildError::Command(error) => nix_command(error),
     }
 }

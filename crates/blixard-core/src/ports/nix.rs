@@ -309,6 +309,14 @@ pub enum BuildError {
         /// What it left.
         mib: u64,
     },
+    /// A builder found a disk full before it could be stopped: that of the store, or of the folder it builds in.
+    #[error("building {drv} failed for a full disk: {said}")]
+    NoSpace {
+        /// The derivation.
+        drv: String,
+        /// The line that says so.
+        said: String,
+    },
     /// The command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),

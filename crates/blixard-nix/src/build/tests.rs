@@ -62,3 +62,26 @@ fn a_client_asks_only_for_what_is_configured() {
     let more = BuildLimits { max_jobs: Some(4), cores: Some(2), ..limits };
     assert_eq!(settings(&more)[4..], ["--max-jobs", "4", "--cores", "2"]);
 }
+
+/// How the recorded failure is told if its builder has also printed this, so many lines before its end.
+fn with_line(line: &str, before_end: usize) -> String {
+    let recorded = include_str!("../internal_json/recorded/2.26.3/build-failed.log");
+    let printed = |record: &&str| record.contains(r#""id":343597383686,"type":101"#);
+    let after = recorded.lines().rev().filter(printed).nth(before_end).unwrap();
+    let added = format!(r#"@nix {{"action":"result","fields":["{line}"],"id":343597383686,"type":101}}"#);
+    told(&recorded.replace(after, &format!("{after}\n{added}")))
+}
+
+#[test]
+fn a_builder_that_dies_of_a_full_disk_is_told_of_by_that() {
+    for before_end in [0, 4] {
+        let told = with_line("cp: No space left on device", before_end);
+        assert!(told.starts_with("Some(NoSpace") && told.contains("cp: No space"), "{told}");
+    }
+}
+
+#[test]
+fn a_builder_that_speaks_of_a_full_disk_and_goes_on_has_failed_for_something_else() {
+    let told = with_line("test passed: No space left on device", 5);
+    assert!(told.contains("failed with exit code 3"), "{told}");
+}

@@ -113,16 +113,17 @@ fn refused(host: &Host, hostile: &str, vm: &str, words: &[&str]) -> anyhow::Resu
     Ok(())
 }
 
-/// No unit, no process of one, and no builder.
+/// No unit, no process of one, no builder, and not what it wrote, which nix-daemon removes after it.
 fn nothing_is_left(host: &Host) -> anyhow::Result<()> {
     let script = format!(
         "systemctl list-units --all --plain --no-legend '{UNITS}'
          if [ -d /sys/fs/cgroup/blixardbuild.slice ]; then
            find /sys/fs/cgroup/blixardbuild.slice -name cgroup.procs -exec cat {{}} + 2>/dev/null || true
          fi
+         [ $(($(stat -f -c '%a * %S' /nix/store) >> 20)) -ge 512 ] || echo the store is still full
          {BUILDERS}"
     );
-    wait::until("units, processes and builders to go", STOP_LIMIT, || {
+    wait::until("units, processes, builders and their files to go", STOP_LIMIT, || {
         let left = host.shell(&script)?;
         Ok(if left.trim().is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
     })

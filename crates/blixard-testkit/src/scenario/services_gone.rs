@@ -82,17 +82,28 @@ fn without_nix_daemon(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "deploy", &flake, "--take-over"]).context("taken back").map(drop)
 }
 
-/// Builds and sources go to a store with a megabyte of room.
+/// Whether the builder or the daemon is the first to notice, the exit code and the cure are the same.
 fn with_a_full_store(host: &Host) -> anyhow::Result<()> {
+    // More than a tmpfs has at all is refused before a page is taken: there is nothing for the daemon to see.
+    let at_once = "/usr/bin/fallocate --length 32M $out";
+    overfills(host, at_once, &["building /nix/store/", "No space left on device"])
+        .context("the builder notices")?;
+    let stubborn = "/usr/bin/head -c 32M /dev/zero > $out || /usr/bin/sleep infinity";
+    overfills(host, stubborn, &["the disk of the store has no more than"]).context("the daemon notices")
+}
+
+/// Runs a builder on a store with four megabytes of room.
+fn overfills(host: &Host, script: &str, says: &[&str]) -> anyhow::Result<()> {
     let before = Standing::of(host)?;
-    let big = "{ outputs = { self }: { microvms.big = derivation { name = \"microvm-big\"; system = \"x86_64-linux\"; \
-        builder = \"/bin/sh\"; args = [ \"-euc\" \"/usr/bin/mkdir -p $out/bin; /usr/bin/head -c 33554432 /dev/zero > $out/zeroes\" ]; } \
-        // { blixard = { schema = 1; resources = { vcpus = 1; memoryMib = 16; }; }; }; }; }";
-    host.write("/root/big/flake.nix", big, 0o644)?;
+    let big = r#"{ outputs = { self }: {
+      microvms.big = derivation { name = "microvm-big"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-euc" "SCRIPT" ]; }
+        // { blixard = { schema = 1; resources = { vcpus = 1; memoryMib = 16; }; }; };
+    }; }"#;
+    host.write("/root/big/flake.nix", &big.replace("SCRIPT", script), 0o644)?;
     host.shell(
         "mkdir -p /full; mount -t tmpfs -o size=4M tmpfs /full; mkdir /full/upper /full/work; \
          mount -t overlay overlay -o lowerdir=/nix/store,upperdir=/full/upper,workdir=/full/work /nix/store; \
-         systemctl restart nix-daemon.service",
+         systemctl reset-failed; systemctl restart nix-daemon.service",
     )?;
     let output = host.run(&["blixard", "deploy", "/root/big"]);
     host.shell(
@@ -100,9 +111,7 @@ fn with_a_full_store(host: &Host) -> anyhow::Result<()> {
     )?;
     // The database speaks of a source that was on the overlay.
     host.shell("nix-store --verify --check-contents --repair >/dev/null 2>&1 || nix-store --verify 2>/dev/null || true")?;
-    let expected =
-        Expected { code: 7, says: &["building /nix/store/", "No space left on device"], hint: "nix log" };
-    check(&output?, &expected)?;
+    check(&output?, &Expected { code: 6, says, hint: "`blixard gc`" })?;
     before.is_kept(host)
 }
 
