@@ -25,19 +25,16 @@ enum ConnectError {
 
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
-        let ConnectError::Socket { source, .. } = &error else {
-            return Self::new(ErrorKind::Unreachable, error);
-        };
-        match source.kind() {
-            io::ErrorKind::PermissionDenied => {
+        match &error {
+            ConnectError::Socket { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => {
                 let hint = "run as root or as a member of the group `blixard`";
                 Self::new(ErrorKind::Permission, error).hint(hint)
             }
-            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
+            // A daemon that is ending may still take a connection, and then say nothing.
+            ConnectError::Socket { .. } | ConnectError::Protocol { .. } => {
                 let hint = "is blixardd running here? `systemctl status blixardd`";
                 Self::new(ErrorKind::Unreachable, error).hint(hint)
             }
-            _ => Self::new(ErrorKind::Unreachable, error),
         }
     }
 }
