@@ -45,13 +45,15 @@ pub(crate) async fn prepare(host: Host, vm: VmId, wanted: Wanted, fetches: bool)
 
 async fn try_fetch(host: &Host, vm: &VmId, wanted: &Wanted) -> Result<(), String> {
     let Wanted { generation, closure, sources } = wanted;
+    let begun = host.clock.boot();
     let fetched = host.closures.fetch(closure.clone(), sources.clone(), progress(vm)).await;
+    let took_ms = host.clock.boot().since(begun);
     let held = fetched.map_err(|error| chain(&error))?;
     let rooted = keep(host, vm, *generation, &closure.root).await?;
     drop(held);
     match rooted {
         Rooted::Yes => {
-            tracing::info!(%vm, %generation, root = %closure.root, "fetched");
+            tracing::info!(%vm, %generation, root = %closure.root, took_ms, "fetched");
             Ok(())
         }
         Rooted::NotThere => Err("it was fetched and is not in the store".to_owned()),

@@ -157,7 +157,13 @@ impl Host {
     /// # Errors
     /// When the journal cannot be read.
     pub fn journal(&self, unit: &str) -> anyhow::Result<String> {
+        self.sync_journal()?;
         self.run_ok(&["journalctl", "--no-pager", "--output=short-precise", "--unit", unit])
+    }
+
+    /// Returns when all that was printed so far can be read: nobody who prints waits for journald.
+    pub(crate) fn sync_journal(&self) -> anyhow::Result<()> {
+        self.run_ok(&["journalctl", "--sync"]).map(drop)
     }
 
     /// As [`Self::shell`], for a look at folders that may go meanwhile: `find` fails then.

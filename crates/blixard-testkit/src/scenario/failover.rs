@@ -121,6 +121,13 @@ impl Trio {
         runs.next().with_context(|| format!("{vm} does not run"))
     }
 
+    /// The same, of a vm that was just started: the watch may learn of it later than the cluster.
+    fn await_run(&self, vm: &str) -> anyhow::Result<Span> {
+        wait::until(&format!("{vm} to be seen"), LIMIT, || {
+            Ok(self.run_of(vm).map_or_else(|error| Seen::Instead(error.to_string()), Seen::Done))
+        })
+    }
+
     /// Waits until a vm runs on another host than this one.
     fn await_elsewhere(&self, vm: &str, than: &str) -> anyhow::Result<Span> {
         wait::until(&format!("{vm} to run elsewhere than on {than}"), LIMIT, || {

@@ -57,6 +57,7 @@ impl Guest<'_> {
 
     /// How often its console has said this.
     pub(super) fn said(self, words: &str) -> anyhow::Result<usize> {
+        self.host.sync_journal()?;
         Ok(self.console()?.matches(words).count())
     }
 

@@ -151,7 +151,7 @@ fn a_dry_run_tells_and_changes_nothing(host: &Host, flake: &str, vms: &Vms) -> a
         anyhow::Ok(list.get("revision").cloned())
     };
     let before = revision(host)?;
-    host.run_ok(&["truncate", "--size=0", CALLS])?;
+    calls(host)?;
     let plan = host.run_ok(&["blixard", "deploy", "--dry-run", flake])?;
     for line in [
         "default/sleeper-1: unchanged, generation 1, stays on ",
@@ -159,7 +159,7 @@ fn a_dry_run_tells_and_changes_nothing(host: &Host, flake: &str, vms: &Vms) -> a
     ] {
         ensure!(plan.contains(line), "{line:?} is not planned:\n{plan}");
     }
-    let calls = host.run_ok(&["cat", CALLS])?;
+    let calls = calls(host)?;
     ensure!(!calls.contains("nix build"), "a dry run has built: {calls}");
     let gone = host.run_ok(&["blixard", "vm", "delete", "--dry-run", "sleeper-2"])?;
     ensure!(gone.contains("would be stopped on ") && gone.contains("generations 1"), "{gone}");
@@ -195,11 +195,26 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
 }
 
 fn deploy(host: &Host, flake: &str) -> anyhow::Result<Deployed> {
-    host.run_ok(&["truncate", "--size=0", CALLS])?;
+    calls(host)?;
     let output = host.run(&["blixard", "deploy", flake])?;
     ensure!(output.status.success(), output.unexpected("failed"));
-    let calls = host.run_ok(&["cat", CALLS])?.lines().map(str::to_owned).collect();
+    let calls = calls(host)?.lines().map(str::to_owned).collect();
     Ok(Deployed { said: output.stderr, calls })
+}
+
+/// What Nix was asked since the last look. A mark follows the calls through the pipe: once it is written down, they are.
+fn calls(host: &Host) -> anyhow::Result<String> {
+    host.shell(&format!("echo END >>{PIPE}"))?;
+    let calls = wait::until("the calls to be written down", SETTLE_LIMIT, || {
+        let calls = host.run_ok(&["cat", CALLS])?;
+        Ok(if calls.contains("END\n") {
+            Seen::Done(calls.replace("END\n", ""))
+        } else {
+            Seen::Instead(calls)
+        })
+    })?;
+    host.run_ok(&["truncate", "--size=0", CALLS])?;
+    Ok(calls)
 }
 
 fn running(host: &Host) -> anyhow::Result<Vms> {

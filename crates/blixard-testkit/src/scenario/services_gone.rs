@@ -152,8 +152,12 @@ fn with_a_bus_that_comes_back(host: &Host) -> anyhow::Result<()> {
         ended.contains("exit 0") && !ended.contains("error"),
         "on a new bus the deploy ended with:\n{ended}"
     );
-    let left = host.run_ok(&["systemctl", "list-units", "--all", "--plain", "--no-legend", EVALUATIONS])?;
-    ensure!(left.is_empty(), "an evaluation is left: {left}");
+    // The one that was abandoned is stopped beside the deploy, which does not wait for that.
+    wait::until("no evaluation to be left", LIMIT, || {
+        let left =
+            host.run_ok(&["systemctl", "list-units", "--all", "--plain", "--no-legend", EVALUATIONS])?;
+        Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
+    })?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-4"])?;
     forget(host)
 }

@@ -50,32 +50,15 @@ fn deploy(builder: &Host, generation: u64) -> anyhow::Result<()> {
     builder.run_ok(&["blixard", "deploy", &flake]).map(drop)
 }
 
+/// By the daemon's clock: journald stamps a line when it gets to it.
 fn comes_slowly(host: &Host, generation: u64) -> anyhow::Result<()> {
-    let argv = ["journalctl", "--unit=blixardd", "--output=short-unix", "--no-pager"];
-    let journal = host.run_ok(&argv)?;
-    let mut begun = None;
-    for line in journal.lines().filter(|line| line.contains("default/sleeper-1")) {
-        let at =
-            || -> anyhow::Result<f64> { Ok(line.split_whitespace().next().unwrap_or_default().parse()?) };
-        if line.contains(" fetching ") {
-            begun = begun.or(Some(at()?));
-        } else if line.contains(" fetched ") {
-            let begun = begun.take().with_context(|| format!("it was not seen to begin: {journal}"))?;
-            if line.contains(&format!("generation={generation} ")) {
-                return in_time(at()? - begun);
-            }
-        }
-    }
-    anyhow::bail!("generation {generation} was not fetched: {journal}")
-}
-
-#[allow(clippy::cast_precision_loss, reason = "some megabytes")]
-fn in_time(took: f64) -> anyhow::Result<()> {
-    let least = (BYTES - PIECE) as f64 / BYTES_PER_S as f64;
-    ensure!(
-        took >= least,
-        "{BYTES} bytes came in {took:.2} s; at {BYTES_PER_S} a second it takes {least:.2}"
-    );
+    let journal = host.journal("blixardd")?;
+    let fetched = format!(" fetched vm=default/sleeper-1 generation={generation} ");
+    let line = journal.lines().find(|line| line.contains(&fetched));
+    let took = line.and_then(|line| line.split_once("took_ms=")?.1.parse::<u64>().ok());
+    let took = took.with_context(|| format!("generation {generation} was not fetched: {journal}"))?;
+    let least = (BYTES - PIECE) * 1000 / BYTES_PER_S;
+    ensure!(took >= least, "{BYTES} bytes came in {took} ms; at {BYTES_PER_S} a second it takes {least}");
     Ok(())
 }
 

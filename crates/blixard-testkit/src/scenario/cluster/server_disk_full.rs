@@ -57,8 +57,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     last.shell(&format!("rm /var/lib/blixard/filler; {RESTART}")).context("there is room again")?;
     await_voters(first, hosts.len())?;
     let due = writers::stop(first)?;
-    for host in &hosts {
-        writers::check(&due, host)?;
-    }
-    await_equal_states(&hosts).map(drop)
+    await_equal_states(&hosts)?;
+    hosts.iter().try_for_each(|host| writers::check(&due, host))
 }

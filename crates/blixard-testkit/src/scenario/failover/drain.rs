@@ -157,7 +157,7 @@ fn what_has_no_place_stays_until_the_deadline(trio: &Trio, asked: &Host) -> anyh
 /// The host is there all the same: a person may err, and still nothing runs twice.
 fn what_ran_on_a_host_that_is_declared_lost_runs_elsewhere(trio: &Trio) -> anyhow::Result<()> {
     let vm = VMS[1];
-    let before = trio.run_of(vm)?;
+    let before = trio.await_run(vm)?;
     let host = trio.host(&before.host)?;
     let asked = trio.other_than(host)?;
     let refused = asked.run(&["blixard", "node", "lost", host.name()])?.refused()?;

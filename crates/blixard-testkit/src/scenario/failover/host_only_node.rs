@@ -180,6 +180,10 @@ fn a_new_server_is_found(
         let (gone, new) = (before.difference(&now).count(), now.difference(&before).count());
         Ok(if (gone, new) == (1, 1) { Seen::Done(()) } else { Seen::Instead(format!("{before:?} {now:?}")) })
     })?;
+    // A voter is shown as soon as the change begins. It is two entries, and a write is committed after what is before it.
+    for _ in 0..2 {
+        first.run_ok(&["blixard", "cluster", "token", "create"])?;
+    }
     // The new one, and one of the old ones, are all that is left.
     first.run_ok(&["systemctl", "stop", "blixardd"])?;
     host.run_ok(&["systemctl", "restart", "blixardd"])?;

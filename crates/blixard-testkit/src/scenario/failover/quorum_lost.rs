@@ -44,7 +44,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     await_voters(left, 1)?;
     for vm in VMS {
         await_healthy(left, vm)?;
-        let run = trio.run_of(vm)?;
+        let run = trio.await_run(vm)?;
         figure(SCENARIO.name, &format!("{vm} is active after its server was started"), begun, run.from);
         ensure!(run.from >= begun + QUARANTINE, "a lease could still have been held: {run:?}");
     }

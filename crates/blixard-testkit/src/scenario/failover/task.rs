@@ -116,9 +116,7 @@ fn on_three(context: &mut Context) -> anyhow::Result<()> {
         build_everywhere(host, Fixture::Tasks, &[name])?;
     }
     deploy(first, &fixture::prepare(first, Fixture::Tasks)?, name)?;
-    let run = wait::until("the task to be seen", LIMIT, || {
-        Ok(trio.run_of(name).map_or_else(|error| Seen::Instead(error.to_string()), Seen::Done))
-    })?;
+    let run = trio.await_run(name)?;
 
     // A drain leaves it to its end.
     let host = trio.host(&run.host)?.clone();
