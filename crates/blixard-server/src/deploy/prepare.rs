@@ -35,12 +35,33 @@ pub(super) async fn prepare(
     events: &Events,
 ) -> Result<Prepared, Status> {
     let builder = builder(server)?;
-    let (Recalled { vms, missing, configurations }, memory) =
-        admitted(server, builder, order, events).await?;
-    server.replica.read(|state| check_machine(state, order, &vms))?;
-    let built = build(builder.store.as_ref(), deployment, &vms, missing, events).await?;
-    let defined = define(server, builder, deployment, vms, &built).await?;
-    Ok(Prepared { defined, configurations, memory })
+    let store = builder.store.as_ref();
+    let mut first = true;
+    loop {
+        let (Recalled { vms, missing, configurations }, memory) =
+            admitted(server, builder, order, events).await?;
+        server.replica.read(|state| check_machine(state, order, &vms))?;
+        match build(store, deployment, &vms, missing, events).await {
+            Ok(built) => {
+                let defined = define(server, builder, deployment, vms, &built).await?;
+                return Ok(Prepared { defined, configurations, memory });
+            }
+            Err(_) if first && lost_a_derivation(store, &vms).await => {
+                tracing::info!("derivations were collected before they were built, evaluating again");
+                first = false;
+            }
+            Err(failed) => return Err(failed),
+        }
+    }
+}
+
+/// Whether a runner is missing and its derivation, too. Nothing keeps derivations between the end of their evaluation
+/// and the start of their build, and their names are not known before.
+async fn lost_a_derivation(store: &dyn NixStore, vms: &[AdmittedVm]) -> bool {
+    let paths = vms.iter().flat_map(|vm| [vm.out.clone(), vm.drv.clone()]).collect();
+    // If the store cannot say, the build's own error is the one to tell.
+    let missing: BTreeSet<StorePath> = store.missing(paths).await.into_iter().flatten().collect();
+    vms.iter().any(|vm| missing.contains(&vm.out) && missing.contains(&vm.drv))
 }
 
 pub(crate) fn builder(server: &Server) -> Result<&Builder, Status> {

@@ -101,7 +101,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let vms = one_guest_changes(host, flake, &vms)?;
     an_unrelated_file_changes(host, flake, &vms)?;
-    everything_has_been_collected(host, flake)
+    everything_has_been_collected(host, flake)?;
+    derivations_are_collected_before_their_build(host, flake)
 }
 
 /// Somebody has removed the builder's roots: what is built again is kept again, and no new generation.
@@ -191,6 +192,19 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
     let anew = deploy(host, flake)?;
     ensure!(anew.asked("nix eval") == 1, "derivations are there only after an evaluation: {:#?}", anew.calls);
     ensure!(running(host)?.len() == VMS as usize, "all vms run again");
+    Ok(())
+}
+
+/// The collector runs at the worst moment: when the daemon, after an evaluation, first asks which runners are there.
+fn derivations_are_collected_before_their_build(host: &Host, flake: &str) -> anyhow::Result<()> {
+    let collects = "case \"$*\" in *-microvm-*) mkdir /run/blixard/collected && nix-store --gc ;; esac >/dev/null 2>&1\nexec";
+    host.write("/usr/local/bin/collecting", recording("nix-store").replace("exec", collects), 0o755)?;
+    host.run_ok(&["mv", "/usr/local/bin/collecting", "/usr/local/bin/recorded-nix-store"])?;
+    host.write(&format!("{flake}/changed.nix"), "[ 2 3 ]\n", 0o644)?;
+    let changed = deploy(host, flake).context("with a collection between evaluation and build")?;
+    ensure!(changed.asked("nix eval") == 2, "it is evaluated once more: {:#?}", changed.calls);
+    let after = running(host)?;
+    ensure!(after.get("default/sleeper-3").is_some_and(|vm| vm.generations.len() == 2), "{after:?}");
     Ok(())
 }
 
