@@ -99,7 +99,7 @@ fn overfills(host: &Host, script: &str, says: &[&str]) -> anyhow::Result<()> {
       microvms.big = derivation { name = "microvm-big"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-euc" "SCRIPT" ]; }
         // { blixard = { schema = 1; resources = { vcpus = 1; memoryMib = 16; }; }; };
     }; }"#;
-    host.write("/root/big/flake.nix", &big.replace("SCRIPT", script), 0o644)?;
+    host.write("/root/big/flake.nix", big.replace("SCRIPT", script), 0o644)?;
     host.shell(
         "mkdir -p /full; mount -t tmpfs -o size=4M tmpfs /full; mkdir /full/upper /full/work; \
          mount -t overlay overlay -o lowerdir=/nix/store,upperdir=/full/upper,workdir=/full/work /nix/store; \
