@@ -9,6 +9,8 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use rustix::fs::{Advice, fadvise};
+
 /// A file that is read and written at offsets.
 pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Bytes of the file.
@@ -74,6 +76,10 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.0.sync_data()
+        // Linux keeps pages that it failed to write, and calls them clean: whoever recovers next would take them for
+        // durable. Without them it reads what the disk has.
+        self.0.sync_data().inspect_err(|_| {
+            fadvise(&self.0, 0, None, Advice::DontNeed).ok();
+        })
     }
 }

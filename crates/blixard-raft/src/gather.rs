@@ -1,6 +1,6 @@
 //! Proposals go to openraft in batches: those that come while one batch is being agreed make the next.
 //!
-//! Owns when a batch leaves. A round costs each server a transaction, a sync and some messages however few entries it
+//! Owns when a batch leaves. A round costs each server a write, a sync and some messages however few entries it
 //! has, and openraft begins one for whatever it finds. A proposal that finds nothing under way waits for nothing.
 //! Refuses to know what is proposed, and what its outcome means.
 

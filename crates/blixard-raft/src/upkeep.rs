@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use openraft::Raft;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use crate::log::LogEngine;
 use crate::machine::Machine;
@@ -85,9 +85,18 @@ impl Purge {
     }
 }
 
-/// Has it done, until the machine is gone.
-pub(crate) async fn follow(raft: Raft<TypeConfig, Machine>, mut due: mpsc::Receiver<Due>) {
-    while let Some(due) = due.recv().await {
+/// Has it done, until the machine is gone. A checkpoint is also due when the last one is `unreadable`: a follower that
+/// needs it would wait until the next, which on a quiet cluster is months away.
+pub(crate) async fn follow(
+    raft: Raft<TypeConfig, Machine>,
+    mut due: mpsc::Receiver<Due>,
+    unreadable: Arc<Notify>,
+) {
+    while let Some(due) = tokio::select! {
+        biased;
+        due = due.recv() => due,
+        () = unreadable.notified() => Some(Due::Checkpoint),
+    } {
         // Who has stopped needs neither.
         match due {
             Due::Checkpoint => drop(raft.trigger().snapshot().await),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use blixard_core::ports::BoxStream;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
+use tokio::sync::Notify;
 
 use super::{CheckpointError, file, snapshot};
 use crate::files::SharedFiles;
@@ -26,8 +27,15 @@ pub(crate) struct CheckpointBody {
     files: SharedFiles,
     offload: Offload,
     path: PathBuf,
-    /// There for a snapshot, not for a file of the store.
-    received: Option<Received>,
+    origin: Origin,
+}
+
+#[derive(Debug)]
+enum Origin {
+    /// A file of the store, and who hears if it cannot be read any more.
+    Store { unreadable: Arc<Notify> },
+    /// A snapshot.
+    Peer { _removed: Received },
 }
 
 /// A file that goes when this goes.
@@ -48,14 +56,19 @@ impl Drop for Received {
 
 impl CheckpointBody {
     /// A file of the store.
-    pub(super) fn stored(files: SharedFiles, offload: Offload, path: PathBuf) -> Self {
-        Self { files, offload, path, received: None }
+    pub(super) fn stored(
+        files: SharedFiles,
+        offload: Offload,
+        path: PathBuf,
+        unreadable: Arc<Notify>,
+    ) -> Self {
+        Self { files, offload, path, origin: Origin::Store { unreadable } }
     }
 
     /// A file that is being received.
     pub(super) fn received(files: SharedFiles, offload: Offload, path: PathBuf) -> Self {
         let received = Received(Arc::clone(&files), path.clone());
-        Self { files, offload, path, received: Some(received) }
+        Self { files, offload, path, origin: Origin::Peer { _removed: received } }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -68,8 +81,15 @@ impl CheckpointBody {
     }
 
     fn load(&self) -> Result<(SnapshotMeta, Vec<u8>), CheckpointError> {
-        let read = if self.received.is_some() { snapshot::read } else { file::read };
-        read(self.files.as_ref(), &self.path)
+        let (files, path) = (self.files.as_ref(), &self.path);
+        match &self.origin {
+            Origin::Peer { .. } => snapshot::read(files, path),
+            Origin::Store { unreadable } => file::read(files, path).inspect_err(|error| {
+                if !error.is_gone() {
+                    unreadable.notify_one();
+                }
+            }),
+        }
     }
 
     /// As a snapshot, in pieces. It is read, whole, when the first is asked for: a peer that is down is tried many times

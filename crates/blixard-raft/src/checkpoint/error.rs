@@ -108,6 +108,11 @@ impl CheckpointError {
         }
     }
 
+    /// Whether the file is not there, as when a newer one has replaced it.
+    pub(super) fn is_gone(&self) -> bool {
+        matches!(self, Self::Database { source: DatabaseError::Disk(source), .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+
     pub(crate) fn is_damage(&self) -> bool {
         matches!(
             self,

@@ -2,14 +2,16 @@
 //!
 //! Owns the rule that only the newest counts, and that the one before it goes only when the newest is
 //! durable. A damaged newest one is an error, not a reason to take an older: the log before it may
-//! be gone.
+//! be gone. While the node runs it has the state in memory, and writes such a one anew.
 
+use std::cmp;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use openraft::storage::Snapshot;
+use tokio::sync::Notify;
 
 use super::body::CheckpointBody;
 use super::{CheckpointError, file};
@@ -39,6 +41,7 @@ pub(crate) struct CheckpointStore {
     current: Mutex<Option<Current>>,
     /// How many were received, so that two at once do not share a name.
     received: AtomicU64,
+    unreadable: Arc<Notify>,
 }
 
 #[derive(Debug, Clone)]
@@ -77,6 +80,7 @@ impl CheckpointStore {
             writing: Mutex::new(()),
             current: Mutex::new(current),
             received: AtomicU64::new(0),
+            unreadable: Arc::default(),
         };
         Ok((store, loaded.map(|(checkpoint, _)| checkpoint)))
     }
@@ -85,7 +89,12 @@ impl CheckpointStore {
     /// removes the one before. Blocks for as long as the disk takes.
     pub(crate) fn save(&self, meta: SnapshotMeta, state: &[u8]) -> Result<CurrentSnapshot, CheckpointError> {
         let _one_at_a_time = self.begin_writing();
-        if let Some(current) = self.current().filter(|current| current.meta.last_log_id >= meta.last_log_id) {
+        let will_do = |current: &CurrentSnapshot| match current.meta.last_log_id.cmp(&meta.last_log_id) {
+            cmp::Ordering::Greater => true,
+            cmp::Ordering::Equal => file::read(self.files.as_ref(), current.snapshot.path()).is_ok(),
+            cmp::Ordering::Less => false,
+        };
+        if let Some(current) = self.current().filter(will_do) {
             return Ok(current);
         }
         let path = self.directory.join(name(&meta));
@@ -109,6 +118,11 @@ impl CheckpointStore {
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("received-{number}.{}", file::TEMPORARY));
         CheckpointBody::received(Arc::clone(&self.files), self.offload.clone(), path)
+    }
+
+    /// Is notified when the current one is needed and cannot be read.
+    pub(crate) fn unreadable(&self) -> Arc<Notify> {
+        Arc::clone(&self.unreadable)
     }
 
     pub(super) fn files(&self) -> SharedFiles {
@@ -137,6 +151,7 @@ impl CheckpointStore {
         let snapshot = self.snapshot(&saved);
         let before = self.lock().replace(saved);
         if let Some(before) = before
+            && before.path != snapshot.snapshot.path()
             && let Err(error) = self.files.remove(&before.path)
         {
             // Removed at the next start.
@@ -159,7 +174,8 @@ impl CheckpointStore {
 
     fn snapshot(&self, current: &Current) -> CurrentSnapshot {
         let path = current.path.clone();
-        let body = CheckpointBody::stored(Arc::clone(&self.files), self.offload.clone(), path);
+        let body =
+            CheckpointBody::stored(Arc::clone(&self.files), self.offload.clone(), path, self.unreadable());
         Snapshot { meta: current.meta.clone(), snapshot: body }
     }
 

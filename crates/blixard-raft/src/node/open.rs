@@ -9,7 +9,7 @@ use blixard_core::ports::consensus::{ReplicatedMachine, RestoreError};
 use futures_util::TryFutureExt as _;
 use openraft::Raft;
 use openraft::errors::Fatal;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::{Inner, NodeStopped, Proposals, RaftNode, Rest};
 use crate::alive;
@@ -147,10 +147,11 @@ pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
 async fn start(
     opening: impl Future<Output = Result<Started, Fatal<TypeConfig>>> + Send,
     due: mpsc::Receiver<Due>,
+    unreadable: Arc<Notify>,
 ) -> Result<(Started, Proposals), Fatal<TypeConfig>> {
     let raft = opening.await?;
     #[expect(clippy::disallowed_methods, reason = "it ends when the machine is gone")]
-    tokio::task::spawn(upkeep::follow(raft.clone(), due));
+    tokio::task::spawn(upkeep::follow(raft.clone(), due, unreadable));
     let core = raft.clone();
     let submit = move |commands| {
         let core = core.clone();
@@ -185,7 +186,8 @@ pub(super) async fn open(
     let checkpoints = Arc::clone(&machine.checkpoints);
     let (log, writer) = LogStore::start(found, stop.clone(), machine.alive.clone(), &offload)?;
     let tail = log.tail();
-    let start = start(Raft::new(node, Arc::new(config), network, log, machine), due);
+    let start =
+        start(Raft::new(node, Arc::new(config), network, log, machine), due, checkpoints.unreadable());
     let (raft, proposals) = match home.run(start).await.map_err(OpenError::Task)? {
         Ok(started) => started,
         Err(fatal) => {
@@ -298,6 +300,8 @@ impl Parts {
     ) -> Result<Self, OpenError> {
         let OnDisk { found, meta, checkpoints } = OnDisk::read(options, machine.as_ref(), disk)?;
         let (upkeep, due) = Upkeep::new(options, found.engine());
+        // A crash may have taken the last purge back.
+        upkeep.purge().after(meta.last_log_id);
         let machine = Machine {
             replicated: machine,
             checkpoints: Arc::new(checkpoints),

@@ -92,6 +92,10 @@ impl Cluster {
         &self.nodes[&number].disk
     }
 
+    pub(crate) fn directory(&self, number: u64) -> &std::path::Path {
+        self.nodes[&number].directory.path()
+    }
+
     pub(crate) fn machine(&self, number: u64) -> &Recorder {
         &self.nodes[&number].machine
     }

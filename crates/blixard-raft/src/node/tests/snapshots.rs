@@ -51,6 +51,50 @@ async fn a_follower_behind_the_purge_is_sent_a_snapshot_and_restarts_from_it() {
     cluster.shutdown().await;
 }
 
+#[tokio::test]
+async fn a_checkpoint_that_has_gone_bad_is_written_anew_for_the_follower_that_needs_it() {
+    let cluster = Cluster::with(often).await;
+    leave_behind(&cluster).await;
+    for number in [1, 2] {
+        // One of all that there is, so that none is under way and the new one has the same name.
+        let raft = cluster.node(number).raft();
+        cluster.agree(&[1, 2]).await;
+        while raft.metrics().borrow_watched().snapshot != raft.metrics().borrow_watched().last_applied {
+            raft.trigger().snapshot().await.unwrap();
+            tokio::task::yield_now().await;
+        }
+        for file in fs::read_dir(cluster.directory(number).join("checkpoints")).unwrap() {
+            fs::write(file.unwrap().path(), "rot").unwrap();
+        }
+    }
+
+    cluster.heal(3);
+
+    assert_eq!(cluster.agree(&ALL).await.len(), 100);
+    cluster.shutdown().await;
+}
+
+#[tokio::test]
+async fn what_a_checkpoint_covers_and_the_log_still_has_is_purged_at_the_next_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = |keep_entries| {
+        let options = RaftOptions { keep_entries, ..RaftOptions::new(NodeId(1), directory.path()) };
+        RaftNode::open(options, Recorder::new() as _)
+    };
+    let node = open(1000).await.unwrap();
+    super::lead(&node).await;
+    node.propose(b"one".to_vec()).await.unwrap();
+    node.raft().trigger().snapshot().await.unwrap();
+    let made = node.raft().wait(None).metrics(|now| now.snapshot.is_some(), "a checkpoint").await.unwrap();
+    assert_eq!(made.purged, None);
+    node.shutdown().await;
+
+    let node = open(0).await.unwrap();
+
+    node.raft().wait(None).metrics(|now| now.purged == made.snapshot, "purged").await.unwrap();
+    node.shutdown().await;
+}
+
 /// It answers heartbeats and votes, so that nobody takes it for dead.
 #[tokio::test]
 async fn a_follower_whose_disk_hangs_does_not_keep_the_log_of_its_leader_long() {
