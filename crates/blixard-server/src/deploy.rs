@@ -90,7 +90,7 @@ pub(crate) async fn run(
     let (deployed, unlisted) =
         deployed.map_err(|_| Status::internal("the server has lost sight of the deployment"))??;
     send(events, blixard_proto::accepted(deployment, &deployed)).await;
-    tell_kept_sizes(server, &deployed, events).await;
+    tell_kept_sizes(events, kept_sizes(server, &deployed)).await;
     prune::tell(events, unlisted).await;
     if let Some(memory) = memory {
         recall::remember(server, memory).await;
@@ -131,15 +131,18 @@ async fn accept(
     Ok((deployed, unlisted))
 }
 
-/// A flake that asks for less than a volume has, as after a commit that is taken back, is deployed all the same.
-async fn tell_kept_sizes(server: &Server, deployed: &[DeployedVm], events: &Events) {
-    let kept: Vec<KeptSize> = server.replica.read(|state| {
+fn kept_sizes(server: &Server, deployed: &[DeployedVm]) -> Vec<KeptSize> {
+    server.replica.read(|state| {
         let kept = |one: &DeployedVm| {
             let spec = state.target_spec(state.vms.get(&one.vm)?)?;
             Some(state.kept_sizes(&one.vm, spec))
         };
         deployed.iter().filter_map(kept).flatten().collect()
-    });
+    })
+}
+
+/// A flake that asks for less than a volume has, as after a commit that is taken back, is deployed all the same.
+async fn tell_kept_sizes(events: &Events, kept: Vec<KeptSize>) {
     for one in kept {
         let message = deploy_event::Message { text: one.to_string() };
         tell(events, deploy_event::Event::Message(message)).await;

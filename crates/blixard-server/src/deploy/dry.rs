@@ -12,7 +12,7 @@ use tonic::Status;
 use super::prepare::{admitted, builder, check_machine};
 use super::prune::Listed;
 use super::recall::Recalled;
-use super::{DeployOrder, Events, prune, send, tell};
+use super::{DeployOrder, Events, prune, send, tell, tell_kept_sizes};
 use crate::{Server, status};
 
 pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) -> Result<(), Status> {
@@ -25,6 +25,8 @@ pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) ->
     let unlisted = prune::foreseen(server, &order, &listed);
     let removed = unlisted.iter().filter(|one| one.removed).filter_map(|one| one.vm.parse().ok()).collect();
     let now = server.clock.wall();
+    let kept =
+        server.replica.read(|state| vms.iter().flat_map(|vm| state.kept_sizes(&vm.vm, &vm.spec)).collect());
     let planned = server.replica.read(|state| {
         check_machine(state, &order, &vms)?;
         let seen = preview(state, &order.id, (order.take_over, &removed), vms, now);
@@ -32,6 +34,7 @@ pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) ->
         Ok::<_, Status>(blixard_proto::planned(state, &seen, &builds))
     });
     send(events, planned?).await;
+    tell_kept_sizes(events, kept).await;
     prune::tell(events, unlisted).await;
     tell(events, Event::Finished(Finished { good: true })).await;
     Ok(())

@@ -88,9 +88,13 @@ fn found(asked: &Host) -> anyhow::Result<Found> {
 }
 
 fn deploy(asked: &Host, data_mib: u64) -> anyhow::Result<crate::process::Output> {
+    asked.run(&["blixard", "deploy", "--take-over", &flake_with(asked, data_mib)?])
+}
+
+fn flake_with(asked: &Host, data_mib: u64) -> anyhow::Result<String> {
     let flake = fixture::prepare(asked, Fixture::Volumes)?;
     asked.write(&format!("{flake}/sizes.nix"), format!("{{ data = {data_mib}; }}\n"), 0o644)?;
-    asked.run(&["blixard", "deploy", "--take-over", &flake])
+    Ok(flake)
 }
 
 /// The images are there, sparse, with their file systems, and the guest writes to them.
@@ -121,6 +125,8 @@ fn grows_and_does_not_shrink(asked: &Host, first: &Found) -> anyhow::Result<Foun
     let expected = Found { sectors: 24_576, ..first.clone() };
     ensure!(grown == expected, "the new generation finds {grown:?}, not {expected:?}");
     // A commit that is taken back is deployed, and the disk stays as it is.
+    let foreseen = asked.run(&["blixard", "deploy", "--dry-run", &flake_with(asked, 8)?])?;
+    ensure!(foreseen.stderr.contains("keeps its 12 MiB"), "{}", foreseen.unexpected("does not foresee it"));
     let taken_back = deploy(asked, 8)?;
     let said = format!("{}{}", taken_back.stdout, taken_back.stderr);
     ensure!(taken_back.status.success() && said.contains("keeps its 12 MiB"), "{said}");
