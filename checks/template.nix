@@ -12,7 +12,9 @@ let
   outputs = flake.outputs (
     builtins.intersectAttrs (builtins.functionArgs flake.outputs) {
       inherit nixpkgs microvm blixard;
-      self = outputs;
+      self = outputs // {
+        outPath = path;
+      };
     }
   );
 

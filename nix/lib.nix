@@ -42,8 +42,8 @@ in
   /**
     `apps.<system>.deploy` for a flake with microVMs: `apps = blixard.lib.deployApps self;`
 
-    It deploys the flake of the directory it is run in, so that a change needs no commit; arguments are passed on to
-    `blixard deploy`.
+    Arguments are passed on to `blixard deploy`. Run in the flake's own directory it deploys that directory, which is the same
+    source from change to change. Anywhere else it deploys the flake's copy in the store, and never the flake that is there.
   */
   deployApps =
     flake:
@@ -56,7 +56,15 @@ in
           nixpkgs.legacyPackages.${system}.writeShellApplication {
             name = "deploy";
             runtimeInputs = [ self.packages.${system}.blixard ];
-            text = ''exec blixard deploy "$@"'';
+            text = ''
+              # Upwards, as Nix looks for it.
+              folder=$PWD
+              while [[ -n $folder && ! -f $folder/flake.nix ]]; do folder=''${folder%/*}; done
+              if [[ ! -f $folder/flake.nix || $(<"$folder/flake.nix") != "$(<${flake}/flake.nix)" ]]; then
+                export BLIXARD_FLAKE=path:${flake}
+              fi
+              exec blixard deploy "$@"
+            '';
           }
         );
         meta.description = "Deploy the microVMs of this flake";

@@ -156,7 +156,7 @@ pub(crate) struct DeployArgs {
     /// A flake, as Nix writes it, and after `#` the one microVM that is wanted: `REF#NAME`,
     /// `REF#microvms.NAME`, or a guest of microvm.nix, `REF#nixosConfigurations.NAME`. Without `#`: all
     /// that the flake defines.
-    #[arg(value_name = "FLAKEREF", default_value = ".")]
+    #[arg(value_name = "FLAKEREF", env = "BLIXARD_FLAKE", hide_env_values = true, default_value = ".")]
     pub(crate) flake: FlakeReference,
     /// Take over microVMs that another flake has defined.
     #[arg(long)]

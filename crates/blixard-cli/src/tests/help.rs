@@ -84,6 +84,7 @@ async fn help_of_a_command_has_examples() {
       [FLAKEREF]
               A flake, as Nix writes it, and after `#` the one microVM that is wanted: `REF#NAME`, `REF#microvms.NAME`, or a guest of microvm.nix, `REF#nixosConfigurations.NAME`. Without `#`: all that the flake defines
               
+              [env: BLIXARD_FLAKE]
               [default: .]
 
     Options:

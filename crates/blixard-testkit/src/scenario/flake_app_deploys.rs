@@ -38,7 +38,20 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell(&format!("cd {FOLDER}/blixard && nix run .#deploy"))?;
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
     ensure!(hello.shutdowns()? == 1, "the guest was not asked to shut down: {}", hello.console()?);
-    host.run_ok(&["blixard", "vm", "delete", "hello"]).map(drop)
+    host.run_ok(&["blixard", "vm", "delete", "hello"])?;
+    deploys_its_own_flake_from_anywhere(host)
+}
+
+fn deploys_its_own_flake_from_anywhere(host: &Host) -> anyhow::Result<()> {
+    host.write("/root/other/flake.nix", "throw \"another flake is deployed\"\n", 0o644)?;
+    for folder in ["/root/other", "/"] {
+        let plan = host.shell(&format!("cd {folder} && nix run {FOLDER}/blixard#deploy -- --dry-run"))?;
+        ensure!(plan.contains("default/hello"), "in {folder}: {plan}");
+    }
+    let below = format!("cd {FOLDER}/blixard/docs && nix run ..#deploy -- --dry-run 2>&1");
+    let said = host.shell(&below)?;
+    ensure!(said.contains("locking .\n"), "its own folder is not deployed: {said}");
+    Ok(())
 }
 
 /// The unit and the configuration of the module, with the programs of this host.
