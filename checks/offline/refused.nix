@@ -74,8 +74,8 @@ in
     settings.cluster.listen = "[::]:7440";
   } "services.blixard.settings.cluster.advertise: other nodes cannot reach this one at [::]:7440";
   profile-of-leases = ofNode {
-    settings.fencing.profile = "quick";
-  } "services.blixard.settings.fencing.profile";
+    fencing.profile = "quick";
+  } "services.blixard.fencing.profile";
   label-of-a-number = ofNode {
     settings.node.labels.zone = 1;
   } "services.blixard.settings.node.labels.zone";

@@ -56,11 +56,11 @@ let
       "host"
     ];
     openFirewall = true;
+    fencing.profile = "fast";
     settings = {
       cluster.listen = "[::]:7440";
       cluster.advertise = "alpha.example.org:7440";
       node.labels.zone = "a";
-      fencing.profile = "fast";
       host.tenants = [ "shop" ];
       host.hypervisors = [ "qemu" ];
       host.shared_volumes.media = {
@@ -239,6 +239,12 @@ lib.mapAttrs (_: plain) {
               label = "zone";
               operator = "in";
               values = [ "a" ];
+            }
+          ];
+          preferences = [
+            {
+              label = "ssd";
+              operator = "exists";
             }
           ];
           antiAffinity.app = "web";

@@ -15,6 +15,11 @@ let
     "host"
     "builder"
   ];
+  profile = types.enum [
+    "fast"
+    "default"
+    "relaxed"
+  ];
   # Those that a spec can name.
   hypervisor = types.enum (lib.importJSON ../../docs/spec-v1.schema.json)."$defs".Hypervisor.enum;
 
@@ -77,6 +82,16 @@ in
       '';
     };
 
+    fencing.profile = mkOption {
+      type = types.nullOr profile;
+      default = null;
+      example = "relaxed";
+      description = ''
+        Times that go together: how long a host that is cut off may run its microVMs, when they are started elsewhere, and how soon servers
+        elect another leader. Give every server the same.
+      '';
+    };
+
     settings = mkOption {
       default = { };
       example = {
@@ -104,7 +119,7 @@ in
               example = {
                 zone = "a";
               };
-              description = "What constraints of microVMs can speak of. Names that begin with `blixard/` are Blixard's own.";
+              description = "What constraints and preferences of microVMs can speak of. Names that begin with `blixard/` are Blixard's own.";
             };
           };
           storage = table {
@@ -115,14 +130,12 @@ in
             group = key types.str "The group whose members may use it, beside root.";
           };
           fencing = table {
-            profile =
-              key
-                (types.enum [
-                  "fast"
-                  "default"
-                  "relaxed"
-                ])
-                "Times that go together: how long a host that is cut off may run its microVMs, and when they are started elsewhere.";
+            profile = mkOption {
+              type = types.nullOr profile;
+              default = cfg.fencing.profile;
+              defaultText = lib.literalExpression "config.services.blixard.fencing.profile";
+              description = "The times that count where the other keys say nothing.";
+            };
             heartbeat_ms = key types.ints.positive "The pause between two heartbeats of a host.";
             lease_ms = key types.ints.positive "How long a host may run its microVMs after its last heartbeat that was answered.";
             grace_ms = key types.ints.positive "How long the kernel may take to end everything then.";

@@ -48,6 +48,8 @@ struct Verdict {
 #[serde(rename_all = "camelCase")]
 struct Merit {
     points: i32,
+    /// Of them, for labels of the host that it prefers.
+    preference: i32,
     /// Of them, for affinities that are met.
     affinity: i32,
     /// Of them, for vms there that it is better placed away from.
@@ -91,6 +93,7 @@ impl From<node_verdict::Merit> for Merit {
     fn from(merit: node_verdict::Merit) -> Self {
         Self {
             points: merit.points,
+            preference: merit.preference,
             affinity: merit.affinity,
             anti_affinity: merit.anti_affinity,
             history: merit.history,
@@ -140,6 +143,7 @@ fn because(verdict: &Verdict) -> String {
     }
     let Some(merit) = &verdict.merit else { return "unknown".to_owned() };
     let of = [
+        (merit.preference, "has labels it prefers"),
         (merit.affinity, "near vms it likes"),
         (merit.anti_affinity, "near vms it avoids"),
         (merit.history, if merit.history < 0 { "failed there" } else { "was there last" }),

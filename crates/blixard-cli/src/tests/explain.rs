@@ -7,7 +7,8 @@ use super::daemon::{Daemon, Script};
 
 fn explained() -> ExplainVmResponse {
     let merit = Merit {
-        points: -5,
+        points: 15,
+        preference: 20,
         affinity: 10,
         anti_affinity: -20,
         history: 5,
@@ -50,7 +51,7 @@ async fn each_node_is_told_with_its_reasons() {
     Placed now, it would go to b.
 
     NODE            POINTS   FREE MEMORY   BECAUSE
-    b               -5       512 MiB       near vms it likes (+10), near vms it avoids (-20), was there last (+5), has its closure
+    b               15       512 MiB       has labels it prefers (+20), near vms it likes (+10), near vms it avoids (-20), was there last (+5), has its closure
     d               -50      0 MiB         failed there (-50)
     c               -        -             refused: is lost
     of-the-future   -        -             unknown
@@ -70,7 +71,8 @@ async fn each_node_is_told_with_its_reasons() {
           "nodeId": 2,
           "refusal": null,
           "merit": {
-            "points": -5,
+            "points": 15,
+            "preference": 20,
             "affinity": 10,
             "antiAffinity": -20,
             "history": 5,
@@ -84,6 +86,7 @@ async fn each_node_is_told_with_its_reasons() {
           "refusal": null,
           "merit": {
             "points": -50,
+            "preference": 0,
             "affinity": 0,
             "antiAffinity": 0,
             "history": -50,
@@ -132,7 +135,7 @@ async fn a_vm_that_runs_is_told_with_its_host() {
     Placed now, it would find no host.
 
     NODE            POINTS   FREE MEMORY   BECAUSE
-    b               -5       512 MiB       near vms it likes (+10), near vms it avoids (-20), was there last (+5), has its closure
+    b               15       512 MiB       has labels it prefers (+20), near vms it likes (+10), near vms it avoids (-20), was there last (+5), has its closure
     d               -50      0 MiB         failed there (-50)
     c               -        -             refused: is lost
     of-the-future   -        -             unknown

@@ -171,7 +171,7 @@ impl Planner {
         });
         let good = |node| gate.lets(node) && devices::are_free(&self.vms, node, &shape).is_ok();
         let room = |node| self.hosts.get(&node).filter(|_| good(node)).and_then(Host::room);
-        let points = score::points(&self.company, &shape, vm);
+        let points = score::points(state, &self.company, &shape, vm);
         let strategy = shape.requirement.strategy;
         let plain = order.best(strategy, takes, |node| points.contains_key(&node), room);
         let place = |node: NodeId| {
@@ -315,7 +315,7 @@ impl Planner {
         let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
         let capacity = session.ok_or(RefusalReason::NoSession)?.facts.capacity();
         let free_mib = Room { capacity, used: host.used }.free_mib();
-        let points = score::points(&self.company, shape, vm).remove(&node).unwrap_or_default();
+        let points = score::points(state, &self.company, shape, vm).remove(&node).unwrap_or_default();
         // Where nothing new is placed, it goes back only if no other host will do.
         let counts = if host.capacity.is_some() { points.total() } else { i32::MIN };
         let rank = Rank::new(shape.requirement.strategy, free_mib, node).with(counts);

@@ -4,7 +4,7 @@
 //! and how many at a time ([`crate::rebalance`]).
 //!
 //! A vm moves for one of three reasons, looked for in this order: its host is not what it requires any more; another
-//! host has more points by affinities; or its host is fuller than others. The last is greedy: of the vms on the
+//! host has more points by preferences and affinities; or its host is fuller than others. The last is greedy: of the vms on the
 //! fullest host the one is taken that leaves the fuller of the two hosts least full, until no move gains enough. A
 //! vm moves once at most, and goes where the scheduler would place it: the same choice, after the moves before it.
 
@@ -72,7 +72,7 @@ pub enum Because {
     /// It would not be placed there any more.
     #[error("its host {0}")]
     Unfit(RefusalReason),
-    /// More of its affinities are met elsewhere.
+    /// More of its preferences and affinities are met elsewhere.
     #[error("{there:+} points by affinities there, {here:+} here")]
     Company {
         /// Points where it is.
@@ -219,14 +219,14 @@ impl<'a> Rebalancer<'a> {
         gains.then_some((fuller, id, to, because))
     }
 
-    /// Where a vm would be placed if it had to leave its host, and its points by affinities here and there.
+    /// Where a vm would be placed if it had to leave its host, and the points that its spec gives here and there.
     fn prospect(&mut self, id: &VmId, from: NodeId) -> Option<Prospect> {
         let vm = leaving(self.state.vms.get(id)?, from);
         let shape = self.planner.shape_of(id)?;
         self.planner.aside(id, |planner| {
             let (to, _) = planner.choose(self.state, self.gate, id, &vm)?;
-            let points = score::points(planner.company(), &shape, &vm);
-            let of = |node| points.get(&node).map_or(0, |points| points.affinity + points.anti_affinity);
+            let points = score::points(self.state, planner.company(), &shape, &vm);
+            let of = |node| points.get(&node).map_or(0, |points| points.by_spec());
             (to != from).then(|| Prospect { to, here: of(from), there: of(to) })
         })
     }

@@ -1,5 +1,5 @@
 //! Which of the hosts that will do is better. Only a few have points for a vm: those with vms that its affinities
-//! speak of, and the one it was on last.
+//! speak of, and the one it was on last. All hosts are looked at only for a vm that has preferences.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +7,10 @@ use blixard_types::NodeId;
 
 use super::company::Company;
 use super::shape::Shape;
-use crate::state::{Run, Unplaced, Vm};
+use crate::state::{ClusterState, Run, Unplaced, Vm};
 
+/// For each preference that the host's labels meet.
+const PREFERENCE: i32 = 10;
 /// For each affinity that a vm there meets.
 const AFFINITY: i32 = 10;
 /// For each vm there that an anti-affinity speaks of.
@@ -25,6 +27,8 @@ const LEAVES: i32 = -50;
 /// Why a host is better or worse for a vm than others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Points {
+    /// Preferences that are met.
+    pub preference: i32,
     /// Affinities that are met.
     pub affinity: i32,
     /// Vms there that it is better placed away from.
@@ -37,13 +41,28 @@ impl Points {
     /// All together.
     #[must_use]
     pub fn total(self) -> i32 {
-        self.affinity.saturating_add(self.anti_affinity).saturating_add(self.history)
+        self.by_spec().saturating_add(self.history)
+    }
+
+    /// Those that its spec gives, wherever it has run.
+    pub(super) fn by_spec(self) -> i32 {
+        self.preference.saturating_add(self.affinity).saturating_add(self.anti_affinity)
     }
 }
 
 /// The points of the hosts that have any for this vm; all others have none.
-pub(super) fn points(company: &Company, shape: &Shape, vm: &Vm) -> BTreeMap<NodeId, Points> {
+pub(super) fn points(
+    state: &ClusterState,
+    company: &Company,
+    shape: &Shape,
+    vm: &Vm,
+) -> BTreeMap<NodeId, Points> {
     let mut points: BTreeMap<NodeId, Points> = BTreeMap::new();
+    for preference in &shape.preferences {
+        for (&node, _) in state.nodes.iter().filter(|(_, of)| preference.holds(of.label(&preference.label))) {
+            points.entry(node).or_default().preference += PREFERENCE;
+        }
+    }
     for peers in &shape.affinity {
         company.each(peers, |node, _| points.entry(node).or_default().affinity += AFFINITY);
     }

@@ -97,6 +97,7 @@ fn verdict_view(verdict: &Verdict) -> v1::NodeVerdict {
         Err(reason) => Shown::Refusal(reason.to_string()),
         Ok(merit) => Shown::Merit(Merit {
             points: merit.points.total(),
+            preference: merit.points.preference,
             affinity: merit.points.affinity,
             anti_affinity: merit.points.anti_affinity,
             history: merit.points.history,

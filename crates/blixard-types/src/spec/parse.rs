@@ -201,16 +201,20 @@ impl Spec {
     }
 
     fn check_labels(&self) -> Result<(), SpecError> {
-        for (at, constraint) in self.placement.constraints.iter().enumerate() {
-            use ConstraintOperator::{Absent, Exists, In, NotIn};
-            let fits = match constraint.operator {
-                In | NotIn => !constraint.values.is_empty(),
-                Exists | Absent => constraint.values.is_empty(),
-            };
-            if !fits {
-                let rule = "`in` and `not-in` take at least one value, `exists` and `absent` none";
-                let key = format!("placement.constraints[{at}].values");
-                return rule_broken(key, &constraint.values.join(" "), rule);
+        use ConstraintOperator::{Absent, Exists, In, NotIn};
+        let placement = &self.placement;
+        for (list, all) in [("constraints", &placement.constraints), ("preferences", &placement.preferences)]
+        {
+            for (at, constraint) in all.iter().enumerate() {
+                let fits = match constraint.operator {
+                    In | NotIn => !constraint.values.is_empty(),
+                    Exists | Absent => constraint.values.is_empty(),
+                };
+                if !fits {
+                    let rule = "`in` and `not-in` take at least one value, `exists` and `absent` none";
+                    let key = format!("placement.{list}[{at}].values");
+                    return rule_broken(key, &constraint.values.join(" "), rule);
+                }
             }
         }
         Ok(())

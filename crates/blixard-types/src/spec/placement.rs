@@ -13,6 +13,10 @@ pub struct Placement {
     pub on_partition: OnPartition,
     /// What must be true of the host.
     pub constraints: Vec<Constraint>,
+    /// What is better true of the host; a host of which it is not will do, too.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("default" = []))]
+    pub preferences: Vec<Constraint>,
     /// Labels of vms it is better placed beside.
     pub affinity: BTreeMap<String, String>,
     /// Labels of vms it is better placed away from.

@@ -73,6 +73,7 @@ fn a_bad_value_is_refused_with_its_key_and_the_rule() {
         ("volumes", json!([{ "name": "data", "image": "../data.img", "sizeMib": 1 }])),
         ("volumes", json!([{ "name": "data", "image": "data.img", "sizeMib": 0 }])),
         ("placement", json!({ "constraints": [{ "label": "zone", "operator": "in" }] })),
+        ("placement", json!({ "preferences": [{ "label": "zone", "operator": "in" }] })),
     ] {
         table += &format!("{pointer} = {value}\n    {}\n", refused(&with(pointer, value.clone())));
     }
@@ -131,6 +132,8 @@ fn a_bad_value_is_refused_with_its_key_and_the_rule() {
         volumes[0].sizeMib: 0 is out of range, allowed is 1 to 1073741824
     placement = {"constraints":[{"label":"zone","operator":"in"}]}
         placement.constraints[0].values: "" is not allowed: `in` and `not-in` take at least one value, `exists` and `absent` none
+    placement = {"preferences":[{"label":"zone","operator":"in"}]}
+        placement.preferences[0].values: "" is not allowed: `in` and `not-in` take at least one value, `exists` and `absent` none
     "#);
 }
 

@@ -152,7 +152,7 @@ impl Planner {
     ) -> Option<NodeId> {
         let good = |node: &NodeId| *node != from && self.would_do(state, *node, shape);
         let later = self.hosts.range((Excluded(from), Unbounded)).chain(self.hosts.range(..from));
-        let points = score::points(&self.company, shape, vm);
+        let points = score::points(state, &self.company, shape, vm);
         let near = later.map(|(&node, _)| node).filter(good).take(LOOKED_AT);
         let beside = points.keys().copied().filter(good);
         near.chain(beside).max_by_key(|node| {

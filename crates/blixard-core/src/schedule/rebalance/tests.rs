@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use blixard_types::Spec;
-use blixard_types::spec::{Constraint, ConstraintOperator, VolumeKind};
+use blixard_types::spec::{Constraint, ConstraintOperator, LABEL_NODE, VolumeKind};
 use proptest::prelude::*;
 
 use super::*;
@@ -104,6 +104,25 @@ fn vms_that_avoid_each_other_part_and_one_that_likes_another_follows() {
     default/cache n1 -> n2: +10 points by affinities there, +0 here
     default/web-1 n1 -> n2: +0 points by affinities there, -10 here
     n1 3 % -> 1 %; n2 1 % -> 3 %;
+    ");
+}
+
+#[test]
+fn a_vm_goes_to_a_host_that_it_prefers_and_does_not_leave_it_for_room() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    let prefers = |memory_mib| {
+        let mut spec = spec(memory_mib);
+        let (label, operator, values) =
+            (LABEL_NODE.to_owned(), ConstraintOperator::In, vec!["n2".to_owned()]);
+        spec.placement.preferences = vec![Constraint { label, operator, values }];
+        spec
+    };
+    runs(&mut cluster, "a", 1, prefers(100));
+    runs(&mut cluster, "b", 2, prefers(400));
+    runs(&mut cluster, "c", 2, prefers(400));
+    insta::assert_snapshot!(shown(&cluster), @"
+    default/a n1 -> n2: +10 points by affinities there, +0 here
+    n1 10 % -> 0 %; n2 80 % -> 90 %;
     ");
 }
 

@@ -34,6 +34,11 @@ fn text(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
+fn constraint(label: &str, operator: ConstraintOperator, values: &[&str]) -> Constraint {
+    let values = values.iter().map(|value| (*value).to_owned()).collect();
+    Constraint { label: label.to_owned(), operator, values }
+}
+
 /// A spec of 100 MiB, changed.
 fn wants(change: impl FnOnce(&mut Spec)) -> Spec {
     let mut spec = spec(100);
@@ -80,11 +85,6 @@ fn terms_and_labels_of_a_host_are_kept() {
         with_terms(1000, |terms| terms.labels = text(&[("zone", "a")])),
         facts(1000),
     ]);
-    let constraint = |label: &str, operator, values: &[&str]| Constraint {
-        label: label.to_owned(),
-        operator,
-        values: values.iter().map(|value| (*value).to_owned()).collect(),
-    };
     cluster.deploy(
         "web",
         "a",
@@ -98,7 +98,7 @@ fn terms_and_labels_of_a_host_are_kept() {
     );
     insta::assert_snapshot!(told(&cluster, "web"), @"
     best Some(5)
-    n5: Points { affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n1: does not allow qemu
     n2: takes no vms of the tenant default
     n3: does not meet: label zone in [a, c]
@@ -188,10 +188,36 @@ fn vms_go_to_those_they_like_and_away_from_those_they_do_not() {
     insta::assert_snapshot!(map(&cluster), @"apart:2 near-3:3 near-any:1 near-none:2 web-1:1 web-2:2 web-3:3 web-4:1");
     insta::assert_snapshot!(told(&cluster, "web-2"), @"
     best Some(2)
-    n2: Points { affinity: 0, anti_affinity: 0, history: 5 }, 700 free
-    n3: Points { affinity: 0, anti_affinity: -10, history: 0 }, 600 free
-    n1: Points { affinity: 0, anti_affinity: -20, history: 0 }, 700 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 5 }, 700 free
+    n3: Points { preference: 0, affinity: 0, anti_affinity: -10, history: 0 }, 600 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: -20, history: 0 }, 700 free
     ");
+}
+
+#[test]
+fn vms_go_to_hosts_whose_labels_they_prefer_and_elsewhere_when_those_are_full() {
+    let mut cluster = hosts([
+        with_terms(1000, |terms| terms.labels = text(&[("old", "")])),
+        with_terms(100, |terms| terms.labels = text(&[("disk", "ssd")])),
+        with_terms(100, |terms| terms.labels = text(&[("disk", "hdd")])),
+    ]);
+    let choosy = || {
+        wants(|spec| {
+            spec.placement.preferences = vec![
+                constraint("disk", ConstraintOperator::In, &["ssd"]),
+                constraint("old", ConstraintOperator::Absent, &[]),
+            ];
+        })
+    };
+    cluster.deploy("a", "a", choosy());
+    insta::assert_snapshot!(told(&cluster, "a"), @"
+    best Some(2)
+    n2: Points { preference: 20, affinity: 0, anti_affinity: 0, history: 0 }, 100 free
+    n3: Points { preference: 10, affinity: 0, anti_affinity: 0, history: 0 }, 100 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    ");
+    place_each(&mut cluster, &["b", "c"].map(|name| (name, choosy())));
+    insta::assert_snapshot!(map(&cluster), @"a:2 b:3 c:1");
 }
 
 #[test]
@@ -202,17 +228,17 @@ fn a_vm_comes_back_to_its_host_unless_it_has_failed_there() {
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     insta::assert_snapshot!(told(&cluster, "web"), @"
     best Some(1)
-    n1: Points { affinity: 0, anti_affinity: 0, history: 5 }, 1000 free
-    n2: Points { affinity: 0, anti_affinity: 0, history: 0 }, 2000 free
-    n3: Points { affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 5 }, 1000 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 2000 free
+    n3: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     ");
     cluster.ok(place("web", 2, 2));
     cluster.ok(report(2, "web", 2, failed(1, "boom")));
     insta::assert_snapshot!(told(&cluster, "web"), @"
     best Some(1)
-    n1: Points { affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
-    n3: Points { affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
-    n2: Points { affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
+    n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n3: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
     ");
     // With nowhere else to go it is tried there again.
     cluster.deploy("web", "a", spec(1500));
@@ -220,7 +246,7 @@ fn a_vm_comes_back_to_its_host_unless_it_has_failed_there() {
     cluster.ok(report(2, "web", 3, failed(2, "boom")));
     insta::assert_snapshot!(told(&cluster, "web"), @"
     best Some(2)
-    n2: Points { affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
+    n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
     n1: needs 1500 MiB of memory, 1000 free
     n3: needs 1500 MiB of memory, 1000 free
     ");
@@ -273,7 +299,7 @@ fn a_vm_is_where_its_host_shares_what_it_asks_for() {
     cluster.deploy("web", "a", shares("/srv/work"));
     insta::assert_snapshot!(told(&cluster, "web"), @"
     best Some(5)
-    n5: Points { affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
+    n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n1: does not let vms share /srv/work: `shared_directories` of its configuration does not name it
     n2: does not let vms share /srv/work: `shared_directories` of its configuration does not name it
     n3: shares /srv/work with vms that only read it: set `readOnly` of the share, or `writable` on the host
