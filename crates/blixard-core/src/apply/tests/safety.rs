@@ -297,14 +297,6 @@ impl Witness {
         };
         let open: BTreeMap<_, _> = state.vms.iter().filter_map(placed).collect();
         assert_eq!(open, self.open, "placements end by a report only");
-        for node in state.nodes.keys() {
-            // One that leaves because of what it is to run next does not run that there.
-            let here = |vm: &&crate::state::Vm| vm.run.host() == Some(*node) && vm.wanted_there();
-            let of = state.vms.values().filter(here);
-            let taken = |vm: &crate::state::Vm| state.specs[&vm.generations[&vm.target].spec].resources;
-            let memory: u64 = of.clone().map(|vm| taken(vm).memory_mib).sum();
-            assert!(memory <= MEMORY_MIB, "{node} is overbooked: {memory} MiB");
-        }
         let mut used = BTreeSet::new();
         for (vm, of) in &state.vms {
             assert!((1..=GENERATIONS_KEPT).contains(&of.generations.len()));
@@ -317,6 +309,28 @@ impl Witness {
         self.check_members(state);
         assert!(state.events.iter().count() <= EVENTS_KEPT);
         assert!(state.events.iter().is_sorted_by_key(|event| event.revision));
+    }
+}
+
+/// No command overbooks a host. One that says it runs what it was not let start, as these do, is believed (ADR 0093): it
+/// may have too much by that, and is given no more.
+fn check_room(before: &ClusterState, command: &Command, after: &ClusterState) {
+    // One may even name a generation before it is deployed, which counts from then on.
+    let named = |state: &ClusterState, id: &VmId| {
+        let vm = state.vms.get(id)?;
+        Some(vm.generations.contains_key(&vm.run.generation()?))
+    };
+    let comes_true = |id| named(before, id) == Some(false) && named(after, id) == Some(true);
+    let is_fact = matches!(command, Command::Report { report: VmReport::Running { .. }, .. })
+        || after.vms.keys().any(comes_true);
+    for &node in after.nodes.keys() {
+        let limit = if is_fact { after } else { before }.usage(node).memory_mib.max(MEMORY_MIB);
+        // One that leaves because of what it is to run next does not run that there.
+        let here = after.vms.values().filter(|vm| vm.run.host() == Some(node) && vm.wanted_there());
+        let next = here.map(|vm| after.specs[&vm.generations[&vm.target].spec].resources.memory_mib).sum();
+        let taken = after.usage(node).memory_mib;
+        assert!(taken >= next, "{node} is to run {next} MiB, and {taken} are counted");
+        assert!(taken <= limit, "{node} is overbooked: {taken} MiB");
     }
 }
 
@@ -384,6 +398,7 @@ fn run(ops: &[Op]) {
         }
         witness.forget_deleted(&cluster.state);
         witness.check(&cluster.state);
+        check_room(&state, &command, &cluster.state);
         last = Some((command, outcome));
     }
     assert_eq!(cluster.state, twin.state);
