@@ -44,6 +44,8 @@ pub struct Planner {
     /// What generations ask for, by the digest of the spec and the platform.
     shapes: BTreeMap<Sha256Hash, BTreeMap<String, Arc<Shape>>>,
     orders: Orders,
+    /// The hosts whose place in the orders is not that of their load any more.
+    unsorted: BTreeSet<NodeId>,
     company: Company,
     /// The vms that the last plan has placed here and the state may not have.
     tentative: Vec<VmId>,
@@ -161,6 +163,7 @@ impl Planner {
             let good = self.verdict(state, gate, pin.node, &shape, &tie).is_ok();
             return good.then_some((pin.node, tie.new));
         }
+        self.sort();
         let takes = shape.takes.and(tie.new);
         let rank_of =
             |hosts: &BTreeMap<NodeId, Host>, node: NodeId| rank(hosts, state, &shape.requirement, node);
@@ -179,7 +182,9 @@ impl Planner {
             let points = points.get(&node).map_or(0, |points| points.total());
             Some(order.get(node)?.with(points))
         };
-        let beside = points.keys().filter_map(|&node| place(node));
+        // Points come before room: one with less than none is no match for a host without any.
+        let beside = points.iter().filter(|(_, points)| plain.is_none() || points.total() >= 0);
+        let beside = beside.filter_map(|(&node, _)| place(node));
         let Some(best) = beside.chain(plain).max() else {
             let home = tie.home.filter(|&node| self.verdict(state, gate, node, &shape, &tie).is_ok());
             return home.map(|node| (node, tie.new));
@@ -322,15 +327,21 @@ impl Planner {
         Ok((rank, Merit { points, free_mib, closure: vm.closure_at(node) }))
     }
 
-    /// A host's place in each order after something came or went there.
+    /// Something came or went there. Between two choices that happens several times to one host.
     fn load_changed(&mut self, node: NodeId) {
-        let Some(host) = self.hosts.get(&node) else { return };
-        let Some(room) = host.room() else { return };
-        self.orders.update(|requirement, order| {
-            if order.get(node).is_some() {
-                order.set(node, Some(Rank::new(requirement.strategy, room.free_mib(), node)));
-            }
-        });
+        self.unsorted.insert(node);
+    }
+
+    /// Puts the hosts whose load has changed at their place in each order.
+    fn sort(&mut self) {
+        while let Some(node) = self.unsorted.pop_first() {
+            let Some(room) = self.hosts.get(&node).and_then(Host::room) else { continue };
+            self.orders.update(|requirement, order| {
+                if order.get(node).is_some() {
+                    order.set(node, Some(Rank::new(requirement.strategy, room.free_mib(), node)));
+                }
+            });
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::schedule::choose::Order;
 use crate::schedule::shape::Requirement;
 
-/// Orders kept. Each is put right whenever something comes to a host or goes; making one anew takes as long as
+/// Orders kept. Each is put right for every host where something came or went; making one anew takes as long as
 /// looking at every host.
 const ORDERS_KEPT: usize = 64;
 
