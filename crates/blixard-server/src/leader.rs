@@ -25,7 +25,7 @@ use crate::Server;
 
 /// Placements decided and proposed together. Enough to fill a group commit, few enough for one round to be short:
 /// entries and grants wait while it is decided.
-const PLACEMENTS_PER_ROUND: usize = 256;
+const PLACEMENTS_PER_ROUND: usize = 64;
 
 /// Runs for as long as the consensus node does.
 pub async fn run(server: Server) {
