@@ -16,7 +16,7 @@ use crate::fixture::{
 };
 use crate::state::{
     ClusterState, Departure, Desired, EVENTS_KEPT, EventKind, GENERATIONS_KEPT, HealthStatus, Node,
-    PeerStanding, Role, Run, VmReport,
+    PeerStanding, Restart, Role, Run, VmReport,
 };
 
 const VMS: [&str; 3] = ["web", "db", "a/web"];
@@ -321,8 +321,17 @@ fn check_room(before: &ClusterState, command: &Command, after: &ClusterState) {
         Some(vm.generations.contains_key(&vm.run.generation()?))
     };
     let comes_true = |id| named(before, id) == Some(false) && named(after, id) == Some(true);
-    let is_fact = matches!(command, Command::Report { report: VmReport::Running { .. }, .. })
-        || after.vms.keys().any(comes_true);
+    // What it says of a generation that it may start is held to the limit: that may end in a rollback.
+    let unasked = match command {
+        Command::Report { vm, report: VmReport::Running { generation, .. }, .. } => {
+            before.vms.get(vm).is_some_and(|of| {
+                let wanted = *generation == of.target && of.restart != Restart::Leaves;
+                !wanted && of.run.generation() != Some(*generation)
+            })
+        }
+        _ => false,
+    };
+    let is_fact = unasked || after.vms.keys().any(comes_true);
     for &node in after.nodes.keys() {
         let limit = if is_fact { after } else { before }.usage(node).memory_mib.max(MEMORY_MIB);
         // One that leaves because of what it is to run next does not run that there.
