@@ -10,12 +10,15 @@ mod cluster;
 mod daemon_restart_adopts;
 pub mod failover;
 mod flake_app_deploys;
+mod flakes;
 mod garbage;
 mod gc;
 mod gc_all_nodes;
 mod guest;
 mod hostile_evaluation;
+mod installation;
 mod local_flake_upload;
+mod migration;
 mod nix_adapter;
 mod nix_evaluates;
 mod nixos_tests;
@@ -103,7 +106,15 @@ const ONE_BY_ONE: &[Scenario] = &[
 
 /// Every scenario. One that is in no list is dead code, which the compiler reports.
 pub fn all() -> impl Iterator<Item = Scenario> {
-    [ONE_BY_ONE, cluster::SCENARIOS, failover::SCENARIOS].into_iter().flatten().copied()
+    let groups = [
+        ONE_BY_ONE,
+        flakes::SCENARIOS,
+        migration::SCENARIOS,
+        installation::SCENARIOS,
+        cluster::SCENARIOS,
+        failover::SCENARIOS,
+    ];
+    groups.into_iter().flatten().copied()
 }
 
 /// The scenarios of these names; all of them if there are no names.
