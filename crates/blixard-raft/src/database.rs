@@ -22,7 +22,15 @@ pub enum DatabaseError {
     /// It is not what was written.
     #[error("it is damaged: {0}")]
     Damaged(String),
-    /// It is of another version, or has failed before.
+    /// A newer release wrote it.
+    #[error("it has format version {found}, this program reads {supported}")]
+    Newer {
+        /// The version in the file.
+        found: u8,
+        /// The version that this program reads.
+        supported: u8,
+    },
+    /// It is of an older version, or has failed before.
     #[error("{0}")]
     Unusable(String),
 }

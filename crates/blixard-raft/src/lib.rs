@@ -21,6 +21,7 @@ mod disk;
 mod files;
 mod gather;
 mod home;
+mod json;
 mod log;
 mod machine;
 mod members;

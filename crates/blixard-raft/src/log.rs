@@ -18,7 +18,7 @@ mod writer;
 pub use engine::EngineError;
 pub(crate) use engine::LogEngine;
 pub use extend::ExtendError;
-pub(crate) use file::{LogFile, WAL_SECTORS};
+pub(crate) use file::{LogFile, WAL_SECTORS, newer_version};
 pub use store::LogOpenError;
 pub(crate) use store::{FoundLog, LogStore};
 pub(crate) use tail::Tail;

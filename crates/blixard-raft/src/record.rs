@@ -16,7 +16,8 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 
-use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id};
+use crate::json;
+use crate::types::{Cmd, Entry, LogId, Vote, log_id};
 
 /// The version of every record this program writes, and the only one it reads.
 const VERSION: u8 = 2;
@@ -29,6 +30,7 @@ const MEMBERSHIP: u8 = 2;
 const VOTE: u8 = 3;
 const LOG_ID: u8 = 4;
 const NODE: u8 = 5;
+const LAST_KIND: u8 = NODE;
 
 /// A record that cannot be what this program wrote.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +61,19 @@ pub enum BadRecord {
     Membership(#[source] serde_json::Error),
 }
 
+impl BadRecord {
+    /// Whether a newer release wrote the record. Kinds and memberships are read after the checksum has matched, so
+    /// unknown ones are not damage.
+    pub(crate) const fn is_newer(&self) -> bool {
+        match *self {
+            Self::Version { found } => found > VERSION,
+            Self::Kind { found } => found > LAST_KIND,
+            Self::Membership(_) => true,
+            Self::Short { .. } | Self::Checksum => false,
+        }
+    }
+}
+
 /// Encodes an entry for its index.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, BadRecord> {
     let term = entry.log_id.leader_id.term;
@@ -67,7 +82,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, BadRecord> {
         EntryPayload::Blank => Ok(seal(&place, BLANK, &[&term.to_be_bytes()])),
         EntryPayload::Normal(command) => Ok(seal(&place, COMMAND, &[&term.to_be_bytes(), &command.0])),
         EntryPayload::Membership(membership) => {
-            let json = serde_json::to_vec(membership).map_err(BadRecord::Membership)?;
+            let json = json::encode_membership(membership).map_err(BadRecord::Membership)?;
             Ok(seal(&place, MEMBERSHIP, &[&term.to_be_bytes(), &json]))
         }
     }
@@ -81,8 +96,7 @@ pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Entry, BadRecord
         BLANK => EntryPayload::Blank,
         COMMAND => EntryPayload::Normal(Cmd(Bytes::copy_from_slice(payload))),
         MEMBERSHIP => {
-            let membership: Membership = serde_json::from_slice(payload).map_err(BadRecord::Membership)?;
-            EntryPayload::Membership(membership)
+            EntryPayload::Membership(json::decode_membership(payload).map_err(BadRecord::Membership)?)
         }
         found => return Err(BadRecord::Kind { found }),
     };

@@ -236,7 +236,7 @@ fn put_entry(entry: &Entry, out: &mut Vec<u8>) -> Result<(), BadMessage> {
         EntryPayload::Blank => put(BLANK, &[]),
         EntryPayload::Normal(command) => put(COMMAND, &command.0),
         EntryPayload::Membership(membership) => {
-            put(MEMBERSHIP, &serde_json::to_vec(membership).map_err(BadMessage::Membership)?);
+            put(MEMBERSHIP, &crate::json::encode_membership(membership).map_err(BadMessage::Membership)?);
         }
     }
     Ok(())
@@ -253,9 +253,9 @@ fn get_entry(index: u64, bytes: &mut Bytes) -> Result<Entry, BadMessage> {
     let payload = match kind {
         BLANK => EntryPayload::Blank,
         COMMAND => EntryPayload::Normal(Cmd(payload)),
-        MEMBERSHIP => {
-            EntryPayload::Membership(serde_json::from_slice(&payload).map_err(BadMessage::Membership)?)
-        }
+        MEMBERSHIP => EntryPayload::Membership(
+            crate::json::decode_membership(&payload).map_err(BadMessage::Membership)?,
+        ),
         found => return Err(BadMessage::Kind { what: "an entry", found }),
     };
     Ok(Entry { log_id: log_id(term, index), payload })

@@ -50,6 +50,25 @@ struct Head {
     state: StateHead,
 }
 
+/// Read on its own, because another version may have any other fields.
+#[derive(Deserialize)]
+struct Versioned {
+    version: u32,
+}
+
+fn unsupported_version(found: u32) -> RestoreError {
+    let advice = if found > CHECKPOINT_VERSION {
+        "; a newer version of Blixard wrote it, so upgrade this server"
+    } else {
+        ""
+    };
+    RestoreError {
+        reason: format!(
+            "its state has format version {found}, this program reads {CHECKPOINT_VERSION}{advice}"
+        ),
+    }
+}
+
 #[derive(Deserialize)]
 struct StateHead {
     #[serde(default)]
@@ -113,7 +132,11 @@ impl Replica {
 impl ReplicatedMachine for Replica {
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
         let halt = |reason: String| ApplyHalt { position, reason };
-        let envelope = decode_envelope(command).map_err(|error| halt(error.to_string()))?;
+        let envelope = decode_envelope(command).map_err(|error| {
+            halt(format!(
+                "{error}; if a newer version of Blixard has run in this cluster, upgrade this server"
+            ))
+        })?;
         self.digests.check(&envelope, self.known).map_err(halt)?;
         let outcome = {
             let mut state = self.state.write().map_err(|_| halt("an earlier command panicked".to_owned()))?;
@@ -145,12 +168,17 @@ impl ReplicatedMachine for Replica {
     fn restore(&self, checkpoint: &[u8]) -> Result<(), RestoreError> {
         let refuse = |reason: String| RestoreError { reason };
         let file: CheckpointFile = serde_json::from_slice(checkpoint).map_err(|error| {
+            if let Ok(Versioned { version }) = serde_json::from_slice(checkpoint)
+                && version != CHECKPOINT_VERSION
+            {
+                return unsupported_version(version);
+            }
             let head = serde_json::from_slice::<Head>(checkpoint);
             let unknown = head.ok().and_then(|head| self.known.check(head.state.rules).err());
             refuse(unknown.map_or_else(|| error.to_string(), |unknown| unknown.to_string()))
         })?;
         if file.version != CHECKPOINT_VERSION {
-            return Err(refuse(format!("version {} is unknown", file.version)));
+            return Err(unsupported_version(file.version));
         }
         self.known.check(file.state.rules).map_err(|unknown| refuse(unknown.to_string()))?;
         {

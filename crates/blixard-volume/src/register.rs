@@ -30,7 +30,26 @@ pub(crate) enum Kind {
     Ephemeral,
 }
 
+/// The format version of an entry. Entries of version 1 have no `version` key.
+const VERSION: u32 = 1;
+
 impl Entry {
+    fn parse(text: &str) -> Result<Self, Error> {
+        /// Read first, because another version may have other fields.
+        #[derive(Deserialize)]
+        struct Versioned {
+            version: Option<u32>,
+        }
+
+        match serde_json::from_str::<Versioned>(text)?.version {
+            Some(found) if found > VERSION => Err(Error::other(format!(
+                "it was written by a newer version of Blixard (format version {found}, this program reads \
+                 {VERSION}). The volume is not damaged: install the newer version again"
+            ))),
+            _ => Ok(serde_json::from_str(text)?),
+        }
+    }
+
     /// That of an image that is ours.
     pub(crate) fn of(image: &VolumeImage) -> Option<Self> {
         let (kind, life) = match image.origin {
@@ -72,7 +91,7 @@ impl Register {
             // A file that was being written when the power went.
             let Some(name) = name else { continue };
             let text = fs::read_to_string(&path).map_err(refused("read", &path))?;
-            let entry = serde_json::from_str(&text).map_err(Error::other).map_err(refused("read", &path))?;
+            let entry = Entry::parse(&text).map_err(refused("read", &path))?;
             entries.insert(name, entry);
         }
         Ok(Self { folder, entries })

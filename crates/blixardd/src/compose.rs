@@ -23,6 +23,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::ClusterError;
 use crate::config::Config;
+use crate::file::NEWER_DATA_HINT;
 use crate::identity::{IdentityError, prepare_data_dir};
 use crate::incoming::make_room;
 use crate::join::JoinError;
@@ -71,6 +72,9 @@ pub(crate) enum RunError {
         #[source]
         cause: OpenError,
     },
+    /// A newer release wrote the log or a checkpoint.
+    #[error("the replicated log was written by a newer version of Blixard. {NEWER_DATA_HINT}")]
+    Newer(#[source] OpenError),
     /// The log, later.
     #[error("the consensus node has stopped")]
     Stopped(#[from] NodeStopped),
@@ -104,7 +108,7 @@ impl RunError {
     /// Whether starting again cannot help before somebody has done something.
     pub(crate) fn is_final(&self) -> bool {
         match self {
-            Self::Token(_) | Self::Damaged { .. } => true,
+            Self::Token(_) | Self::Damaged { .. } | Self::Newer(_) => true,
             Self::Join(error) => error.is_final(),
             Self::Identity(error) => error.is_final(),
             _ => false,

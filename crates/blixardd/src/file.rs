@@ -1,28 +1,39 @@
 //! Small files of the data directory: JSON, for root alone, whole or not there.
 
+use std::cmp::Ordering;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
-/// Reads one, if it is there. The caller says which version of it this program knows, and where it says its own.
-pub(crate) fn read<T: DeserializeOwned>(
-    path: &Path,
-    version: u32,
-    of: impl Fn(&T) -> u32,
-) -> io::Result<Option<T>> {
+/// The advice for data in a newer format.
+pub(crate) const NEWER_DATA_HINT: &str =
+    "The data is not damaged: install the newer version again, and do not remove the node or its data";
+
+/// Reads the file if it exists and has this format version.
+pub(crate) fn read<T: DeserializeOwned>(path: &Path, version: u32) -> io::Result<Option<T>> {
+    /// Read first, because another version may have other fields.
+    #[derive(Deserialize)]
+    struct Versioned {
+        version: u32,
+    }
+
     let text = match fs::read_to_string(path) {
         Ok(text) => text,
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(cause) => return Err(cause),
     };
-    let file: T = serde_json::from_str(&text)?;
-    match of(&file) {
-        found if found == version => Ok(Some(file)),
-        found => Err(io::Error::other(format!("version {found} is unknown"))),
+    let found = serde_json::from_str::<Versioned>(&text)?.version;
+    match found.cmp(&version) {
+        Ordering::Equal => Ok(Some(serde_json::from_str(&text)?)),
+        Ordering::Greater => Err(io::Error::other(format!(
+            "it was written by a newer version of Blixard (format version {found}, this program reads {version}). \
+             {NEWER_DATA_HINT}"
+        ))),
+        Ordering::Less => Err(io::Error::other(format!("version {found} is unknown"))),
     }
 }
 

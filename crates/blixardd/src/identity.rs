@@ -34,7 +34,7 @@ impl NodeFile {
     /// Reads it, if it is there.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(NODE_FILE);
-        let found = file::read(&path, Self::VERSION, |found: &Self| found.version);
+        let found = file::read(&path, Self::VERSION);
         found.map_err(IdentityError::node_file("read", &path))
     }
 

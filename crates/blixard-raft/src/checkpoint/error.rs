@@ -113,13 +113,17 @@ impl CheckpointError {
         matches!(self, Self::Database { source: DatabaseError::Disk(source), .. } if source.kind() == io::ErrorKind::NotFound)
     }
 
+    /// Whether a newer release wrote the checkpoint. The header is parsed after its checksum has matched.
+    pub(crate) const fn is_newer(&self) -> bool {
+        matches!(*self, Self::Version { found, .. } if found > VERSION) || matches!(self, Self::Header { .. })
+    }
+
     pub(crate) fn is_damage(&self) -> bool {
         matches!(
             self,
             Self::Foreign { .. }
                 | Self::Torn { .. }
                 | Self::Checksum { .. }
-                | Self::Header { .. }
                 | Self::Database { source: DatabaseError::Damaged(_), .. }
         )
     }

@@ -10,6 +10,7 @@ use super::{CheckpointError, VERSION};
 use crate::database::{self, guarded};
 use crate::disk::DiskFile;
 use crate::files::Files;
+use crate::json;
 use crate::types::SnapshotMeta;
 
 /// One row: the version of the format, and as JSON the last log id and the membership that the state covers.
@@ -41,7 +42,7 @@ pub(super) fn write(
     state: &[u8],
 ) -> Result<(), CheckpointError> {
     let failed = |source| CheckpointError::Write { path: path.to_owned(), source };
-    let header = serde_json::to_vec(meta).map_err(|e| failed(e.into()))?;
+    let header = json::encode_header(meta).map_err(|e| failed(e.into()))?;
     let directory = path.parent().unwrap_or(Path::new("."));
     let temporary = path.with_extension(TEMPORARY);
     let write = || {
@@ -92,7 +93,7 @@ pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Vec<
     });
     let path = path.to_owned();
     match found {
-        Ok(Some((VERSION, header))) => match serde_json::from_slice(&header) {
+        Ok(Some((VERSION, header))) => match json::decode_header(&header) {
             Ok(meta) => Ok((meta, state)),
             Err(source) => Err(CheckpointError::Header { path, source }),
         },

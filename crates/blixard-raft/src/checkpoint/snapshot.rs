@@ -17,6 +17,7 @@ use sha2::{Digest, Sha256};
 
 use super::{CheckpointError, VERSION};
 use crate::files::Files;
+use crate::json;
 use crate::types::SnapshotMeta;
 
 const MAGIC: [u8; 8] = *b"BLXCKPT\n";
@@ -45,7 +46,7 @@ impl Lengths {
 
 /// All that is sent before the state.
 pub(super) fn head(meta: &SnapshotMeta, state: &[u8]) -> io::Result<Vec<u8>> {
-    let header = serde_json::to_vec(meta)?;
+    let header = json::encode_header(meta)?;
     let header_length = u32::try_from(header.len()).map_err(io::Error::other)?;
     let lengths = Lengths { header: header_length, state: state.len() as u64 }.encode();
     Ok([lengths.as_slice(), &digest(&lengths, &header, state), &header].concat())
@@ -94,8 +95,7 @@ fn scan(
     if digest.finalize().as_slice() != stated {
         return Err(CheckpointError::Checksum { path: path.to_owned() });
     }
-    serde_json::from_slice(&header)
-        .map_err(|source| CheckpointError::Header { path: path.to_owned(), source })
+    json::decode_header(&header).map_err(|source| CheckpointError::Header { path: path.to_owned(), source })
 }
 
 /// Checks what a file says of itself against how long it is.

@@ -20,6 +20,8 @@ use super::wal::{self, Wal};
 use crate::database::DatabaseError;
 use crate::disk::DiskFile;
 
+pub(crate) use layout::newer_version;
+
 /// 512 KiB: a thousand usual entries share a transaction, which is over in a few milliseconds.
 pub(crate) const WAL_SECTORS: u32 = 1024;
 

@@ -35,7 +35,7 @@ pub enum LogOpenError {
     #[error("the log's engine failed")]
     Engine(#[from] EngineError),
     /// An entry is not what was written.
-    #[error("the log's entry {index} is bad")]
+    #[error("cannot read log entry {index}")]
     BadEntry {
         /// Its index.
         index: u64,
@@ -44,7 +44,7 @@ pub enum LogOpenError {
         source: BadRecord,
     },
     /// A note is not what was written.
-    #[error("the log's note `{slot}` is bad")]
+    #[error("cannot read the log's `{slot}` record")]
     BadNote {
         /// Which note.
         slot: &'static str,
@@ -75,7 +75,11 @@ pub enum LogOpenError {
 
 impl LogOpenError {
     pub(crate) fn is_damage(&self) -> bool {
-        matches!(self, Self::BadEntry { .. } | Self::BadNote { .. } | Self::Hole { .. })
+        matches!(self, Self::BadEntry { .. } | Self::BadNote { .. } | Self::Hole { .. }) && !self.is_newer()
+    }
+
+    pub(crate) const fn is_newer(&self) -> bool {
+        matches!(self, Self::BadEntry { source, .. } | Self::BadNote { source, .. } if source.is_newer())
     }
 }
 

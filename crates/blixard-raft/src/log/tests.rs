@@ -275,7 +275,7 @@ fn a_bad_entry_is_found_when_the_log_is_opened() {
 
     let refused = open(&written(&[first, second])).unwrap_err();
 
-    assert_eq!(refused.to_string(), "the log's entry 1 is bad");
+    assert_eq!(refused.to_string(), "cannot read log entry 1");
 }
 
 #[test]
@@ -284,7 +284,7 @@ fn a_bad_note_is_found_when_the_log_is_opened() {
 
     let refused = open(&written(&[vote])).unwrap_err();
 
-    assert_eq!(refused.to_string(), "the log's note `vote` is bad");
+    assert_eq!(refused.to_string(), "cannot read the log's `vote` record");
 }
 
 #[test]

@@ -121,6 +121,17 @@ impl OpenError {
             _ => false,
         }
     }
+
+    /// Whether a newer release wrote the data. It is intact, and that release can open it.
+    #[must_use]
+    pub const fn is_newer(&self) -> bool {
+        match self {
+            Self::Database { source, .. } => matches!(source, DatabaseError::Newer { .. }),
+            Self::Log(error) => error.is_newer(),
+            Self::Checkpoint(error) => error.is_newer(),
+            _ => false,
+        }
+    }
 }
 
 fn reach(checkpoint: Option<u64>) -> String {
@@ -264,7 +275,13 @@ impl OnDisk {
         let file = disk(&path)?;
         let checkpoints = directory.join(CHECKPOINT_DIRECTORY);
         let (checkpoints, newest) =
-            CheckpointStore::open(files.clone(), options.offload.clone(), &checkpoints)?;
+            CheckpointStore::open(files.clone(), options.offload.clone(), &checkpoints).map_err(|error| {
+                match crate::log::newer_version(file.as_ref()) {
+                    // Checkpoints beside a newer log may have any format, so their error means nothing.
+                    Some(source) => OpenError::Database { path: path.clone(), source },
+                    None => error.into(),
+                }
+            })?;
         // Only now: what a crash has left of a checkpoint may have taken all room.
         let log = LogFile::open(file, options.wal_sectors);
         let engine = Arc::new(log.map_err(|source| OpenError::Database { path, source })?);

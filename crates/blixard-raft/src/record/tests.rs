@@ -1,4 +1,5 @@
 use super::*;
+use crate::types::Membership;
 
 const SLOT: &str = "slot";
 
@@ -69,4 +70,24 @@ fn a_record_of_another_version_is_named_as_such() {
     record[0] = VERSION + 1;
     let refused = decode_node(SLOT, &record).unwrap_err();
     assert_eq!(refused.to_string(), "the record has format version 3, this program reads 2");
+}
+
+#[test]
+fn records_of_a_newer_release_are_not_damage() {
+    let place = 7_u64.to_be_bytes();
+    let term = 1_u64.to_be_bytes();
+    let mut newer_version = seal(&place, BLANK, &[&term]);
+    newer_version[0] = VERSION + 1;
+    let newer_kind = seal(&place, LAST_KIND + 1, &[&term]);
+    let newer_membership = seal(&place, MEMBERSHIP, &[&term, br#"{"voters":[1]}"#]);
+    let error = |record: &[u8]| crate::LogOpenError::BadEntry {
+        index: 7,
+        source: decode_entry(7, record).unwrap_err(),
+    };
+    for record in [newer_version, newer_kind, newer_membership] {
+        let error = error(&record);
+        assert!(error.is_newer() && !error.is_damage(), "{error:?}");
+    }
+    let zeroed = error(&[0; 20]);
+    assert!(zeroed.is_damage() && !zeroed.is_newer(), "{zeroed:?}");
 }

@@ -79,6 +79,12 @@ fn a_checkpoint_that_cannot_be_read_leaves_the_state_as_it_was() {
     assert_eq!(replica.read(ClusterState::clone), before);
 }
 
+#[test]
+fn checkpoint_of_a_newer_format_is_reported_as_newer() {
+    let error = Replica::default().restore(br#"{"version":2,"tables":[]}"#).unwrap_err();
+    assert!(error.reason.contains("format version 2, this program reads 1; a newer version"), "{error}");
+}
+
 /// Commands that each leave their mark; the one at index 4 differs by `wish`.
 fn marks(replica: &Replica, wish: &str) {
     let command = |index: u64, vm: &str| {

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use blixard_core::ports::consensus::Consensus;
-use blixard_raft::{NodeStopped, Place, RaftNode, RaftOptions};
+use blixard_raft::{NodeStopped, OpenError, Place, RaftNode, RaftOptions};
 use blixard_server::Replica;
 use blixard_types::NodeId;
 use futures_util::StreamExt;
@@ -82,12 +82,8 @@ pub(super) async fn open(
         // Nobody hears that this server lives, and to say so wakes it: as seldom as is allowed.
         options.elections.heartbeat = options.elections.timeout_min * 9 / 10;
     }
-    let raft = RaftNode::open(options, machine).await.map_err(|cause| match cause {
-        damaged if damaged.is_damage() => {
-            RunError::Damaged { cure: cure_for_a_lost_log(node, &config.storage.data_dir), cause: damaged }
-        }
-        other => other.into(),
-    })?;
+    let opened = RaftNode::open(options, machine).await;
+    let raft = opened.map_err(|cause| explain(cause, node, &config.storage.data_dir))?;
     tracing::info!("the log is open");
     if let Err(error) = mark(&config.storage.data_dir) {
         tracing::warn!(%error, "it cannot be noted that this server has a log; the next start tries again");
@@ -103,6 +99,17 @@ pub(super) async fn open(
         lead(&raft).await?;
     }
     Ok(raft)
+}
+
+/// Adds the advice that fits the error. Only damage may lead an operator to discard the data.
+fn explain(cause: OpenError, node: NodeId, data_dir: &Path) -> RunError {
+    if cause.is_newer() {
+        RunError::Newer(cause)
+    } else if cause.is_damage() {
+        RunError::Damaged { cure: cure_for_a_lost_log(node, data_dir), cause }
+    } else {
+        cause.into()
+    }
 }
 
 /// Makes sure that this node is in a cluster, of its own if in no other, and says whether it is alone there.
@@ -139,6 +146,9 @@ pub(super) async fn lead(raft: &RaftNode) -> Result<(), RunError> {
     }
     Err(NodeStopped { reason: "it ended before it led".to_owned() }.into())
 }
+
+#[cfg(test)]
+mod released_data;
 
 #[cfg(test)]
 mod tests {

@@ -78,7 +78,7 @@ impl Book {
     /// Opens what is there.
     pub(crate) fn open(data_dir: &Path, member: &NodeFile) -> Result<Self, BookError> {
         let path = data_dir.join(FILE);
-        let kept = file::read(&path, VERSION, |kept: &OnDisk| kept.version).map_err(step("read", &path))?;
+        let kept = file::read::<OnDisk>(&path, VERSION).map_err(step("read", &path))?;
         let directory = kept.map(|kept| kept.directory);
         let digest =
             directory.as_ref().map(|directory| directory_to(directory).1.0.to_vec()).unwrap_or_default();

@@ -16,6 +16,7 @@ use crate::log::table::LogTable;
 use crate::log::wal;
 
 const MAGIC: [u8; 7] = *b"blxlog\0";
+/// Also covers the file format of redb, here and in checkpoints: redb reports a newer format of its own as corruption.
 const VERSION: u8 = 3;
 const HEADER_BYTES: u64 = 4096;
 const BEING_MADE: u32 = 0;
@@ -74,11 +75,18 @@ fn ring_sectors(file: &dyn DiskFile) -> Result<u32, DatabaseError> {
     let sectors = u32::from_be_bytes([first, second, third, fourth]);
     if header(sectors) == found || (matches!(size, 0 | HEADER_BYTES) && found == [0; 16]) {
         Ok(sectors)
-    } else if magic == MAGIC && version != VERSION {
+    } else if magic == MAGIC && version > VERSION {
+        Err(DatabaseError::Newer { found: version, supported: VERSION })
+    } else if magic == MAGIC && version < VERSION {
         Err(DatabaseError::Unusable(format!("it has format version {version}, this program reads {VERSION}")))
     } else {
         Err(damaged("it does not begin as a log does"))
     }
+}
+
+/// The error for a log whose header has a newer format version, if it has one.
+pub(crate) fn newer_version(file: &dyn DiskFile) -> Option<DatabaseError> {
+    ring_sectors(file).err().filter(|error| matches!(error, DatabaseError::Newer { .. }))
 }
 
 fn damaged(what: &str) -> DatabaseError {

@@ -3,7 +3,6 @@
 //! When this fails after a change of `apply`, or of what is in the state, then servers with the change and servers
 //! without it have different states: do not accept the new digests. Count `RULES.newest` up, ask `state.rules` where
 //! the change is made, let these digests be as they are, and add the same log by the new rules (docs/ARCHITECTURE.md).
-//! Before the first release nobody has a log to keep: until then a change that is meant renews the digests of rules 1.
 
 use std::fmt::Write as _;
 

@@ -1,0 +1,134 @@
+//! Opens the data directories in `testdata`, which released versions wrote, and the same data marked as newer.
+
+use std::os::unix::fs::FileExt as _;
+
+use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
+use blixard_core::state::{ClusterState, Desired, Made};
+use blixard_types::{Epoch, VmId, VolumeName};
+use blixard_volume::DiskVolumes;
+use tempfile::TempDir;
+
+use super::*;
+use crate::servers::Book;
+
+/// As `blixard cluster status --digest` of the release printed it.
+const DIGEST: &str = "ec9776df393c12fa4cd081743ecb93695eb45f8327c8d3d39a04e6d800b83ece";
+const CLUSTER: &str = "930c5dc2d8c7789e7aef5951870b9fea";
+const SERVER: NodeId = NodeId(2);
+
+fn copy_of(node: &str) -> TempDir {
+    fn copy(from: &Path, to: &Path) {
+        fs::create_dir_all(to).unwrap();
+        for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+            if entry.path().is_dir() {
+                copy(&entry.path(), &to.join(entry.file_name()));
+            } else {
+                fs::write(to.join(entry.file_name()), fs::read(entry.path()).unwrap()).unwrap();
+            }
+        }
+    }
+    let directory = tempfile::tempdir().unwrap();
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/format-1").join(node), directory.path());
+    directory
+}
+
+fn vm(name: &str) -> VmId {
+    format!("default/{name}").parse().unwrap()
+}
+
+/// The error with all of its causes.
+fn report(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+}
+
+/// Prepares the local volume of `db` for a start, with an image that has data in it.
+async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError> {
+    let home = data_dir.join("vms/default/db");
+    fs::create_dir_all(&home).unwrap();
+    fs::write(home.join("data.img"), vec![7; 4 << 20]).unwrap();
+    let image = VolumeImage {
+        name: "data".parse().unwrap(),
+        image: "data.img".to_owned(),
+        size_mib: 4,
+        origin: ImageOrigin::Local { life: Epoch(1), made: Made::Made },
+        fs_type: None,
+        label: None,
+    };
+    DiskVolumes::new(data_dir).prepare(vm("db"), None, vec![image]).await
+}
+
+#[tokio::test]
+async fn log_and_checkpoint_give_the_state_that_the_release_had() {
+    let data_dir = copy_of("server");
+    let member = NodeFile::read(data_dir.path()).unwrap().unwrap();
+    assert_eq!((member.node, member.cluster.to_string().as_str()), (SERVER, CLUSTER));
+
+    let replica = Arc::new(Replica::default());
+    let raft = RaftNode::open(RaftOptions::new(SERVER, data_dir.path()), replica.clone()).await.unwrap();
+    lead(&raft).await.unwrap();
+    assert!(is_alone(&raft, SERVER));
+    raft.shutdown().await;
+
+    let state = replica.read(ClusterState::clone);
+    assert_eq!(state.nodes.keys().collect::<Vec<_>>(), [&SERVER, &NodeId(3)]);
+    assert_eq!(state.vms.keys().collect::<Vec<_>>(), [&vm("db"), &vm("idle"), &vm("web")]);
+    assert_eq!(state.vms[&vm("web")].generations.len(), 3);
+    assert_eq!(state.vms[&vm("idle")].desired, Desired::Stopped);
+    assert_eq!(replica.digest_now().1, format!("sha256:{DIGEST}").parse().unwrap());
+}
+
+#[tokio::test]
+async fn volume_register_still_owns_its_image() {
+    let data_dir = copy_of("server");
+    assert_eq!(prepare_volume(data_dir.path()).await.unwrap(), []);
+    assert!(fs::read(data_dir.path().join("vms/default/db/data.img")).unwrap() == vec![7; 4 << 20]);
+}
+
+#[test]
+fn host_reads_its_identity_and_node_list() {
+    let data_dir = copy_of("host");
+    let member = NodeFile::read(data_dir.path()).unwrap().unwrap();
+    assert_eq!(member.node, NodeId(3));
+    let book = Book::open(data_dir.path(), &member).unwrap();
+    assert!(book.is_server(SERVER) && !book.is_server(member.node));
+}
+
+#[tokio::test]
+async fn newer_log_is_reported_as_newer_and_left_unchanged() {
+    let data_dir = copy_of("server");
+    let path = data_dir.path().join(LOG);
+    // The version follows the seven bytes of the magic number.
+    File::options().write(true).open(&path).unwrap().write_all_at(&[200], 7).unwrap();
+    let written = fs::read(&path).unwrap();
+    for unreadable_checkpoint in [false, true] {
+        if unreadable_checkpoint {
+            let checkpoint = fs::read_dir(data_dir.path().join("checkpoints")).unwrap().next().unwrap();
+            fs::write(checkpoint.unwrap().path(), "a future format").unwrap();
+        }
+        let opened =
+            RaftNode::open(RaftOptions::new(SERVER, data_dir.path()), Arc::new(Replica::default())).await;
+        let error = explain(opened.err().unwrap(), SERVER, data_dir.path());
+        let text = report(&error);
+        assert!(text.contains("newer version of Blixard") && text.contains("format version 200"), "{text}");
+        assert!(error.is_final() && !text.contains("blixard node remove"), "{text}");
+        assert!(fs::read(&path).unwrap() == written);
+    }
+}
+
+#[tokio::test]
+async fn newer_json_files_are_reported_as_newer() {
+    let data_dir = copy_of("server");
+    let path = data_dir.path();
+    let member = NodeFile::read(path).unwrap().unwrap();
+    for file in ["node.json", "directory.json", "volumes/default/db/data.json"] {
+        fs::write(path.join(file), r#"{"version": 2, "aNewField": true}"#).unwrap();
+    }
+    for text in [
+        report(&NodeFile::read(path).unwrap_err()),
+        report(&Book::open(path, &member).unwrap_err()),
+        report(&prepare_volume(path).await.unwrap_err()),
+    ] {
+        assert!(text.contains("newer version of Blixard (format version 2, this program reads 1)"), "{text}");
+    }
+}
