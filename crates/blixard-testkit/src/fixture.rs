@@ -41,6 +41,10 @@ pub enum Fixture {
     PlainMicrovmNix,
     /// Each profile of Blixard, which needs what [`crate::beside`] brings.
     Profiles,
+    /// `web`, a guest with real systemd and nginx. [`crate::web_guest`] prepares a host for it.
+    RealGuest,
+    /// Tasks that run the worker profile's unit under real systemd. Needs what [`crate::beside`] brings.
+    GuestUnits,
     /// A flake without microVMs.
     Empty,
 }
@@ -61,6 +65,8 @@ impl Fixture {
             Self::Hostile => "hostile",
             Self::PlainMicrovmNix => "plain-microvm-nix",
             Self::Profiles => "profiles",
+            Self::RealGuest => "real-guest",
+            Self::GuestUnits => "guest-units",
             Self::Empty => "empty",
         }
     }
@@ -97,6 +103,8 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
         | Fixture::Hostile
         | Fixture::PlainMicrovmNix
         | Fixture::Profiles
+        | Fixture::RealGuest
+        | Fixture::GuestUnits
         | Fixture::Empty => {}
     }
     Ok(there)

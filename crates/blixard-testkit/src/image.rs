@@ -8,6 +8,7 @@ mod machine;
 mod recipe;
 
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
@@ -22,7 +23,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// The image of the present recipe; built if there is none yet, which takes about 40 s and a Debian
+    /// The image of the present recipe; built if there is none yet, which takes about a minute and a Debian
     /// mirror. Installs the Debian packages that this machine lacks for it, and says so through `say`.
     ///
     /// # Errors
@@ -52,16 +53,20 @@ impl Image {
 fn build(folder: &Path, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     let unfinished = folder.with_extension("unfinished");
     let log = folder.with_extension("log");
-    say(&format!("building the test host image (about 40 s; log: {})", log.display()));
-    let (built, elapsed) = wait::timed(|| {
-        let mut argv = recipe::mmdebstrap();
-        argv.push(unfinished.display().to_string());
-        argv.push(recipe::MIRROR.to_owned());
+    say(&format!("building the test host image (about a minute; log: {})", log.display()));
+    let mirror = machine::debian_mirror()?;
+    let mut log = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
+    let mut bootstrap = |mut argv: Vec<String>, target: &Path| {
+        argv.extend([target.display().to_string(), mirror.clone()]);
         let output = process::capture(&argv, "mmdebstrap", &[])?;
-        fs::write(&log, format!("{}{}", output.stdout, output.stderr))?;
-        output
-            .ok()
-            .with_context(|| format!("the image cannot be built; is {} within reach?", recipe::MIRROR))?;
+        write!(log, "{}{}", output.stdout, output.stderr)?;
+        output.ok().with_context(|| format!("cannot build the image; is the mirror {mirror} reachable?"))
+    };
+    let (built, elapsed) = wait::timed(|| {
+        bootstrap(recipe::mmdebstrap(), &unfinished)?;
+        let guest_root = unfinished.join(recipe::GUEST_ROOT);
+        fs::create_dir_all(guest_root.parent().unwrap_or(&unfinished))?;
+        bootstrap(recipe::mmdebstrap_guest(), &guest_root)?;
         recipe::finish(&unfinished)
     });
     built?;

@@ -21,8 +21,10 @@ pub mod fixture;
 pub mod host;
 pub mod image;
 mod process;
+pub mod release;
 pub mod scenario;
 pub mod wait;
+pub mod web_guest;
 mod workspace;
 pub mod world;
 

@@ -26,6 +26,7 @@ mod no_capacity;
 mod orphan_cleanup;
 mod plain_microvm_nix;
 mod profiles_boot;
+mod real_guest;
 mod runner;
 mod second_deploy_is_free;
 mod services_gone;
@@ -68,6 +69,8 @@ pub enum Needs {
     TestHosts,
     /// That, and the programs of Blixard and the tests of its adapters, built.
     Blixard,
+    /// That, and the programs of the last release, built.
+    Release,
 }
 
 /// Those that share nothing, cheapest first.
@@ -77,6 +80,8 @@ const ONE_BY_ONE: &[Scenario] = &[
     second_deploy_is_free::SCENARIO,
     daemon_restart_adopts::SCENARIO,
     vm_lifecycle::SCENARIO,
+    real_guest::SCENARIO,
+    real_guest::UNITS,
     no_capacity::SCENARIO,
     orphan_cleanup::SCENARIO,
     hostile_evaluation::SCENARIO,

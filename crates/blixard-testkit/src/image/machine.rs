@@ -65,6 +65,26 @@ pub(super) fn install_missing(say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The Debian mirror that apt uses on this machine.
+pub(super) fn debian_mirror() -> anyhow::Result<String> {
+    // apt knows which of its sources is Debian's main archive from the release files that it has downloaded.
+    let lookup = || {
+        let argv = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Origin: Debian", "Label: Debian"];
+        process::run(&argv).map(|uris| first_mirror(&uris))
+    };
+    if let Some(mirror) = lookup()? {
+        return Ok(mirror);
+    }
+    process::run(&["apt-get", "update"]).context("cannot fetch Debian's package lists")?;
+    lookup()?.context("apt has no source for Debian's main archive; add one to /etc/apt/sources.list")
+}
+
+/// apt prints local URIs as `mirror+file:/path`, and mmdebstrap takes only an argument with `://` for a URI.
+fn first_mirror(uris: &str) -> Option<String> {
+    let uri = uris.lines().next()?.trim_end_matches('/');
+    Some(if uri.contains("://") { uri.to_owned() } else { uri.replacen(":/", ":///", 1) })
+}
+
 fn is_installed(program: &str) -> bool {
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"]
         .iter()
@@ -73,7 +93,15 @@ fn is_installed(program: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::is_debian;
+    use super::{first_mirror, is_debian};
+
+    #[test]
+    fn mirror_is_the_first_uri_that_apt_prints() {
+        let mirror = |uris| first_mirror(uris).unwrap();
+        assert_eq!(mirror("http://a.example/debian/\nhttp://b.example/debian/\n"), "http://a.example/debian");
+        assert_eq!(mirror("mirror+file:/etc/apt/debian.list/\n"), "mirror+file:///etc/apt/debian.list");
+        assert_eq!(first_mirror(""), None);
+    }
 
     #[test]
     fn only_a_recent_debian_will_do() {

@@ -9,14 +9,11 @@ use std::path::Path;
 use anyhow::Context as _;
 use sha2::{Digest as _, Sha256};
 
-/// Where the packages come from.
-pub(super) const MIRROR: &str = "http://deb.debian.org/debian";
-
 const SUITE: &str = "trixie";
 /// Names another release of Debian: `sid` has a Nix and a systemd about as new as those of NixOS.
 const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
-const PACKAGES: [&str; 24] = [
+const PACKAGES: [&str; 25] = [
     "systemd",
     "systemd-sysv",
     "dbus",
@@ -45,6 +42,7 @@ const PACKAGES: [&str; 24] = [
     "qemu-system-x86",
     "linux-image-cloud-amd64",
     "zstd",
+    "erofs-utils",
     // What serves directories of a host to guests.
     "virtiofsd",
 ];
@@ -101,6 +99,30 @@ dd if=$kernel bs=1M iflag=skip_bytes,count_bytes status=none \
   skip=$(( ($(field 497 1) + 1) * 512 + $(field 584 4) )) count=$(( $(field 588 4) - 4 )) | zstd -d > /usr/lib/vmlinux
 chmod 644 /usr/lib/vmlinux'"#;
 
+/// Where the image has the root file system of guests with systemd: `checks/fixtures/real-guest` makes their disks of it.
+pub(super) const GUEST_ROOT: &str = "usr/lib/testhost/guest-root.tar";
+
+const GUEST_PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,nginx-light,iproute2";
+
+/// Masks the units that only slow an emulated boot down, and removes files that no guest reads.
+const TRIM_GUEST: &str = r#"cd "$1"
+for unit in getty.target getty@.service serial-getty@.service ldconfig.service systemd-hwdb-update.service \
+  systemd-journal-catalog-update.service systemd-firstboot.service systemd-sysusers.service dpkg-db-backup.timer; do
+  ln -sf /dev/null "etc/systemd/system/$unit"
+done
+rm -rf etc/hostname etc/resolv.conf usr/share/doc usr/share/info usr/share/locale usr/share/man"#;
+
+/// The command that makes [`GUEST_ROOT`], without its last two arguments: the file and the mirror.
+pub(super) fn mmdebstrap_guest() -> Vec<String> {
+    vec![
+        "mmdebstrap".to_owned(),
+        "--variant=essential".to_owned(),
+        format!("--include={GUEST_PACKAGES}"),
+        format!("--customize-hook={TRIM_GUEST}"),
+        SUITE.to_owned(),
+    ]
+}
+
 /// The command that makes the image, but for its last arguments: folder and mirror.
 pub(super) fn mmdebstrap() -> Vec<String> {
     let mut argv = vec![
@@ -133,7 +155,7 @@ pub(super) fn finish(root: &Path) -> anyhow::Result<()> {
 
 /// What names the image: sixteen hex digits of the hash of all of the above.
 pub(super) fn digest() -> String {
-    let recipe = format!("{MIRROR} {:?} {FILES:?} {LINKS:?}", mmdebstrap());
+    let recipe = format!("{:?} {:?} {FILES:?} {LINKS:?}", mmdebstrap(), mmdebstrap_guest());
     let mut name = data_encoding::HEXLOWER.encode(&Sha256::digest(recipe));
     name.truncate(16);
     name

@@ -23,6 +23,7 @@ mod quorum_lost;
 mod rebalance;
 mod story;
 mod task;
+mod upgrade_from_released;
 mod volume_sticks;
 mod watch;
 
@@ -57,6 +58,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     quorum_lost::SCENARIO,
     one_becomes_three::SCENARIO,
     task::SCENARIO,
+    upgrade_from_released::SCENARIO,
 ];
 
 /// How long anything may take on a machine that does much else: an emulated guest needs a minute to boot there, and some of

@@ -1,0 +1,94 @@
+//! The last release of Blixard, built from this repository's history for upgrade tests.
+//!
+//! Owns `target/release-<commit>`, which caches the source and the programs.
+
+use std::fs;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+
+use crate::host::Host;
+use crate::{Workspace, process};
+
+/// The released commit.
+pub const COMMIT: &str = "538a8f1aae360bfc177952eb535af4e4701df484";
+
+const PROGRAMS: [&str; 3] = ["blixardd", "blixard", "blixard-lease"];
+
+/// The release's units, relative to its source.
+const UNITS: [(&str, &str); 4] = [
+    ("crates/blixardd/systemd", "blixardd.service"),
+    ("crates/blixardd/systemd", "blixard-drain.service"),
+    ("crates/blixard-lease/systemd", "blixard-lease.service"),
+    ("crates/blixard-lease/systemd", "blixard-fence.service"),
+];
+
+/// A release that has been built.
+#[derive(Debug)]
+pub struct Release {
+    directory: PathBuf,
+}
+
+impl Release {
+    /// Builds the release unless it is cached. The first build takes minutes.
+    pub fn build(workspace: &Workspace) -> anyhow::Result<Self> {
+        let release = Self { directory: workspace.target().join(format!("release-{COMMIT}")) };
+        if !release.directory.join("bin").exists() {
+            release.extract(workspace)?;
+            release.compile()?;
+        }
+        Ok(release)
+    }
+
+    fn path(&self, relative: &str) -> String {
+        self.directory.join(relative).display().to_string()
+    }
+
+    fn extract(&self, workspace: &Workspace) -> anyhow::Result<()> {
+        let (archive, source) = (self.path("source.tar"), self.path("source"));
+        fs::create_dir_all(&source).with_context(|| format!("cannot create {source}"))?;
+        let repository = workspace.root().display().to_string();
+        process::run(&["git", "-C", &repository, "archive", "--output", &archive, COMMIT]).with_context(|| {
+            format!("cannot export the released commit {COMMIT}; in a shallow clone, run `git fetch --unshallow`")
+        })?;
+        process::run(&["tar", "--extract", "--file", &archive, "--directory", &source]).map(drop)
+    }
+
+    fn compile(&self) -> anyhow::Result<()> {
+        let (manifest, target) = (self.path("source/Cargo.toml"), self.path("target"));
+        let packages = ["-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease"];
+        let build = ["cargo", "build", "--locked", "--manifest-path", &manifest, "--target-dir", &target];
+        process::run(&[&["env", "CARGO_INCREMENTAL=0"][..], &build, &packages].concat())?;
+        // `bin` marks a finished build, so it appears atomically.
+        let staging = self.directory.join("bin.new");
+        fs::create_dir_all(&staging)?;
+        for program in PROGRAMS {
+            fs::copy(self.directory.join("target/debug").join(program), staging.join(program))?;
+        }
+        fs::rename(&staging, self.directory.join("bin"))?;
+        fs::remove_dir_all(&target).with_context(|| format!("cannot remove {target}"))
+    }
+
+    /// The release's `blixard` command.
+    pub fn cli(&self) -> PathBuf {
+        self.directory.join("bin/blixard")
+    }
+
+    /// Installs the release's programs and units on a host, and starts them.
+    pub fn install(&self, host: &Host, config: &str) -> anyhow::Result<()> {
+        for program in PROGRAMS {
+            host.copy_in(
+                &self.directory.join("bin").join(program),
+                &format!("/usr/local/bin/{program}"),
+                0o755,
+            )?;
+        }
+        for (directory, unit) in UNITS {
+            let file = self.directory.join("source").join(directory).join(unit);
+            host.copy_in(&file, &format!("/etc/systemd/system/{unit}"), 0o644)?;
+        }
+        host.write("/etc/blixard/blixardd.toml", config, 0o644)?;
+        host.shell("systemctl daemon-reload; systemctl enable --now blixardd.service blixard-drain.service")
+            .map(drop)
+    }
+}

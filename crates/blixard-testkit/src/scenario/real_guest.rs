@@ -1,0 +1,67 @@
+//! Guests with real systemd, booted from one erofs image.
+
+use anyhow::ensure;
+
+use super::guest::{Guest, field};
+use super::{Context, Needs, Scenario};
+use crate::fixture::{self, Fixture};
+use crate::{beside, web_guest};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "real_guest",
+    shows: "a guest with systemd and nginx deploys from a git flake, serves its page, shuts down cleanly and is updated",
+    needs: Needs::Blixard,
+    run: web_server,
+};
+
+pub(super) const UNITS: Scenario = Scenario {
+    name: "real_guest_units",
+    shows: "the worker profile's unit runs under real systemd in a microvm.nix runner, and reports success or failure",
+    needs: Needs::Blixard,
+    run: generated_units,
+};
+
+fn web_server(context: &mut Context) -> anyhow::Result<()> {
+    let host = &context.host()?;
+    let flake = web_guest::prepare(host, &context.binaries()?)?;
+    let guest = Guest { host, name: "web" };
+
+    // No waiting after `deploy`: it must not return before the health check passes.
+    host.run_ok(&["blixard", "deploy", &flake])?;
+    let page = host.run_ok(&web_guest::FETCH_PAGE)?;
+    ensure!(page.contains("Server: nginx") && page.contains("Hello from nginx in a microVM"), "{page}");
+
+    host.write(&format!("{flake}/index.html"), "The second generation\n", 0o644)?;
+    web_guest::commit(host, &flake)?;
+    host.run_ok(&["blixard", "deploy", &flake])?;
+    let page = host.run_ok(&web_guest::FETCH_PAGE)?;
+    ensure!(page.contains("The second generation"), "{page}");
+    ensure!(field(&guest.shown()?, "runningGeneration") == 2, "{}", guest.shown()?);
+    let stops = guest.said("reboot: Restarting system")?;
+    ensure!(stops == 1, "systemd did not shut the first generation down: {}", guest.console()?);
+    Ok(())
+}
+
+fn generated_units(context: &mut Context) -> anyhow::Result<()> {
+    let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
+    let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
+    let host = &context.host()?;
+    beside::make_account(host)?;
+    host.install_blixard(&context.binaries()?)?;
+    beside::prepare(host, &lib, &microvm)?;
+    beside::prepare_ours(host)?;
+    let flake = fixture::prepare(host, Fixture::GuestUnits)?;
+    host.run_ok(&["nix", "flake", "lock", &flake])?;
+
+    let passes = Guest { host, name: "passes" };
+    host.run_ok(&["blixard", "deploy", &format!("{flake}#passes")])?;
+    passes.await_status("succeeded")?;
+    let runs = passes.said("PID 1 is systemd, in 0::/system.slice/blixard-worker.service")?;
+    ensure!(runs == 1, "the script ran {runs} times as a unit: {}", passes.console()?);
+
+    let fails = Guest { host, name: "fails" };
+    host.run_ok(&["blixard", "deploy", &format!("{flake}#fails")])?;
+    fails.await_status("failed")?;
+    ensure!(fails.said("the task has started")? == 1, "it failed before its script: {}", fails.console()?);
+    Ok(())
+}
