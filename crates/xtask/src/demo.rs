@@ -1,21 +1,16 @@
-//! `demo`: what Blixard does, on this machine, in a minute.
+//! `demo`: deploys a web server in a microVM on a test host, and fetches its page.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::ensure;
-use blixard_testkit::Workspace;
-use blixard_testkit::fixture::{self, Fixture};
 use blixard_testkit::host::{Binaries, Host};
 use blixard_testkit::image::Image;
-use blixard_testkit::wait::{self, Seen};
 use blixard_testkit::world::{Lifetime, World};
+use blixard_testkit::{Workspace, web_guest};
 
 use crate::{step, testhost};
 
-const GUEST_LIMIT: Duration = Duration::from_secs(90);
-
-/// Deploys the two guests of the fixture on a test host, and shows that they run.
+/// Runs the demo, and leaves the test host up if `keep` is set.
 pub(crate) fn demo(keep: bool) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     step::build_blixard(&workspace)?;
@@ -36,14 +31,13 @@ pub(crate) fn demo(keep: bool) -> anyhow::Result<ExitCode> {
 }
 
 fn show(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
-    step::step("installing Blixard on it", || host.install_blixard(binaries))?;
-    let flake = fixture::prepare(host, Fixture::Guests)?;
+    let flake = step::step("installing Blixard on it", || web_guest::prepare(host, binaries))?;
+    step::say(
+        "deploying a guest with systemd and nginx; it is emulated, so it takes about half a minute to boot",
+    );
     type_in(host, &["blixard", "deploy", &flake])?;
     type_in(host, &["blixard", "vm", "list"])?;
-    for vm in ["hello", "world"] {
-        println!("{}", line_of(host, vm)?);
-    }
-    Ok(())
+    type_in(host, &web_guest::FETCH_PAGE)
 }
 
 /// Runs a command as a user would, on this terminal.
@@ -53,16 +47,4 @@ fn type_in(host: &Host, argv: &[&str]) -> anyhow::Result<()> {
     let status = host.attach(argv)?;
     ensure!(status.success(), "`{shown}` failed on the test host ({status})");
     Ok(())
-}
-
-/// The guest's own line, once it has said it.
-fn line_of(host: &Host, vm: &str) -> anyhow::Result<String> {
-    wait::until(&format!("{vm} to say that it booted"), GUEST_LIMIT, || {
-        let log = host.run_ok(&["blixard", "vm", "logs", vm])?;
-        let line = log.lines().find(|line| line.contains(&format!("blixard-guest {vm} ")));
-        Ok(match line {
-            Some(line) => Seen::Done(line.to_owned()),
-            None => Seen::Instead(log),
-        })
-    })
 }

@@ -43,8 +43,12 @@ enum Command {
     Fix,
     /// Check the rules of this project alone: headers, lengths, layers, tests, manifests
     Tidy,
-    /// Run every test, then every end-to-end scenario (as root)
-    Test,
+    /// Run every unit test, then the end-to-end scenarios of the main paths (as root)
+    Test {
+        /// Also run the long scenarios: fault injection, upgrade and packaging
+        #[arg(long)]
+        all: bool,
+    },
     /// Run end-to-end scenarios on test hosts (as root); all of them without a name
     E2e {
         /// Names of scenarios
@@ -68,7 +72,7 @@ enum Command {
     /// Test hosts that stay up, to try things on (as root)
     #[command(subcommand)]
     Testhost(testhost::Command),
-    /// Deploy two microVMs on a test host while you watch (as root)
+    /// Deploy a microVM with nginx on a test host and fetch its page (as root)
     Demo {
         /// Leave the host up at the end
         #[arg(long)]
@@ -91,7 +95,7 @@ fn main() -> ExitCode {
         Command::Verify => verify::verify(),
         Command::Fix => verify::fix(),
         Command::Tidy => verify::tidy(),
-        Command::Test => suite::test(),
+        Command::Test { all } => suite::test(all),
         Command::E2e { list: true, .. } => Ok(suite::list()),
         Command::E2e { scenarios, ready: true, .. } => suite::e2e_here(&scenarios),
         Command::E2e { scenarios, jobs, .. } => suite::e2e(&scenarios, jobs),

@@ -1,6 +1,6 @@
 //! One step of a command: say what is done, run it, say how long it took.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use anyhow::Context as _;
@@ -29,17 +29,30 @@ pub(crate) fn cargo(
 ) -> anyhow::Result<()> {
     let shown = format!("cargo {}", arguments.join(" "));
     step(&shown, || {
-        // The cargo that runs this tool; plain `cargo` when it is started by hand.
-        let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let status = Command::new(cargo)
+        let status = cargo_command(workspace)
             .args(arguments)
             .envs(environment.iter().copied())
-            .current_dir(workspace.root())
             .status()
             .with_context(|| format!("cannot start `{shown}`"))?;
         anyhow::ensure!(status.success(), "`{shown}` failed ({status})");
         Ok(())
     })
+}
+
+/// The cargo that runs this tool, or plain `cargo` when the tool was started by hand.
+pub(crate) fn cargo_command(workspace: &Workspace) -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.current_dir(workspace.root());
+    command
+}
+
+/// Runs a command that must succeed and returns its standard output. Its standard error goes to the terminal.
+pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
+    let program = command.get_program().display().to_string();
+    let output =
+        command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start {program}"))?;
+    anyhow::ensure!(output.status.success(), "{program} failed ({})", output.status);
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// Builds the programs as they ship, which takes minutes.

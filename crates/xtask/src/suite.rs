@@ -5,6 +5,7 @@ use std::process::{Command, ExitCode};
 use anyhow::Context as _;
 use blixard_testkit::Workspace;
 use blixard_testkit::image::Image;
+use blixard_testkit::release::Release;
 use blixard_testkit::scenario::{self, Needs, Scenario};
 
 use crate::{lanes, step};
@@ -12,8 +13,12 @@ use crate::{lanes, step};
 /// More than these have not been tried together; their hosts share one kernel and its locks.
 const MOST_LANES: usize = 4;
 
-/// Runs the tests of every crate, then every scenario.
-pub(crate) fn test() -> anyhow::Result<ExitCode> {
+/// The scenarios that only `test --all` runs: fault injection, and others that take minutes. A scenario that is not
+/// listed here runs in CI.
+const LONG: &[&str] = &["upgrade_from_released"];
+
+/// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
+pub(crate) fn test(all: bool) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     let tests = if has_nextest() {
         let run = step::cargo(&workspace, &["nextest", "run", "--workspace", "--no-fail-fast"], &[]);
@@ -23,12 +28,16 @@ pub(crate) fn test() -> anyhow::Result<ExitCode> {
         step::say("cargo-nextest is not installed: `cargo test` does as well");
         step::cargo(&workspace, &["test", "--workspace", "--no-fail-fast"], &[])
     };
-    let scenarios = run_scenarios(&workspace, &scenario::all().collect::<Vec<_>>(), lanes());
+    let scenarios = run_scenarios(&workspace, &selection(all), lanes());
     match (tests, scenarios) {
         (Ok(()), scenarios) => scenarios,
         (Err(tests), Ok(_)) => Err(tests),
         (Err(tests), Err(scenarios)) => anyhow::bail!("{tests:#}\nand {scenarios:#}"),
     }
+}
+
+fn selection(all: bool) -> Vec<Scenario> {
+    scenario::all().filter(|scenario| all || !LONG.contains(&scenario.name)).collect()
 }
 
 /// Runs simulations.
@@ -60,7 +69,8 @@ fn lanes() -> usize {
 /// Lists the scenarios.
 pub(crate) fn list() -> ExitCode {
     for scenario in scenario::all() {
-        println!("{:<24} {}", scenario.name, scenario.shows);
+        let suite = if LONG.contains(&scenario.name) { "--all" } else { "" };
+        println!("{:<28} {suite:<5} {}", scenario.name, scenario.shows);
     }
     ExitCode::SUCCESS
 }
@@ -70,6 +80,10 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
     if scenarios.iter().any(|scenario| scenario.needs != Needs::TestHosts) {
         step::build_for_scenarios(workspace)?;
     }
+    // Before any scenario starts: a compiler beside them would make leases expire.
+    if scenarios.iter().any(|scenario| scenario.needs == Needs::Release) {
+        step::step("building the last release", || Release::build(workspace))?;
+    }
     let tally = lanes::run(workspace, &image, scenarios, lanes);
     anyhow::ensure!(tally.failed == 0, "{} of the end-to-end scenarios failed; see FAIL above", tally.failed);
     Ok(ExitCode::SUCCESS)
@@ -78,4 +92,25 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
 fn has_nextest() -> bool {
     let output = Command::new("cargo-nextest").args(["nextest", "--version"]).output();
     output.is_ok_and(|output| output.status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_scenarios_exist() {
+        let names: Vec<String> = LONG.iter().map(ToString::to_string).collect();
+        scenario::select(&names).unwrap();
+    }
+
+    #[test]
+    fn default_suite_has_a_deployment_and_a_failover() {
+        let names: Vec<&str> = selection(false).iter().map(|scenario| scenario.name).collect();
+        assert!(
+            ["real_guest", "real_flakes", "host_killed"].iter().all(|name| names.contains(name)),
+            "{names:?}"
+        );
+        assert_eq!(selection(true).len(), names.len() + LONG.len());
+    }
 }

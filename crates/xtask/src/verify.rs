@@ -1,6 +1,9 @@
 //! `verify`, `fix` and `tidy`: what can be known of the source without running it.
 
-use std::process::ExitCode;
+mod documented_tests;
+mod linters;
+
+use std::process::{Command, ExitCode};
 
 use blixard_testkit::Workspace;
 
@@ -14,8 +17,10 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
     let failures: Vec<String> = [
         step::step("tidy", || tidy::check_workspace(workspace.root())),
         cargo(&["fmt", "--all", "--check"], &[]),
+        step::step("Python, shell and workflow linters", || linters::check(&workspace)),
         cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"], &[]),
         cargo(&["doc", "--workspace", "--no-deps"], &[("RUSTDOCFLAGS", "-D warnings")]),
+        step::step("tests named in the docs", || documented_tests::check(&workspace)),
     ]
     .into_iter()
     .filter_map(Result::err)
@@ -29,6 +34,14 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
         "not verified:\n{}\nhint: `cargo xtask fix` mends format and simple lints",
         failures.join("\n")
     )
+}
+
+/// The files that git tracks or would track, relative to the root of the workspace.
+fn project_files(workspace: &Workspace) -> anyhow::Result<Vec<String>> {
+    let mut git = Command::new("git");
+    git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).current_dir(workspace.root());
+    let listing = step::output(&mut git)?;
+    Ok(listing.split('\0').filter(|path| workspace.root().join(path).is_file()).map(str::to_owned).collect())
 }
 
 /// Mends what a machine can mend.
