@@ -170,6 +170,15 @@ pub(crate) struct DeployArgs {
     /// Print what the builds print.
     #[arg(short = 'L', long)]
     pub(crate) print_build_logs: bool,
+    /// Use FLAKEREF for the input INPUT, without changing flake.lock. May be repeated.
+    #[arg(long, num_args = 2, value_names = ["INPUT", "FLAKEREF"])]
+    pub(crate) override_input: Vec<String>,
+    /// Print the stack trace if the evaluation fails.
+    #[arg(long)]
+    pub(crate) show_trace: bool,
+    /// Always refused. It is parsed so that the error can give the reason.
+    #[arg(long, hide = true)]
+    pub(crate) impure: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -55,7 +55,9 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, Failure> {
         }
     });
     // The name is required by HTTP/2 and means nothing on a Unix socket.
-    let channel = Endpoint::from_static("http://blixardd").connect_with_connector(connector).await;
+    let endpoint = Endpoint::from_static("http://blixardd");
+    // An older daemon does not shorten its errors, which travel in headers.
+    let channel = endpoint.http2_max_header_list_size(4 << 20).connect_with_connector(connector).await;
     channel.map_err(|source| ConnectError::Protocol { path: path(), source }.into())
 }
 

@@ -16,6 +16,8 @@ use crate::output::{lines, one_line};
 pub(crate) enum ErrorKind {
     /// A fault of this program, or something nobody foresaw.
     Internal,
+    /// The command line is invalid.
+    Usage,
     /// The daemon cannot be reached, or cannot answer now.
     Unreachable,
     /// The caller may not do this.
@@ -37,7 +39,8 @@ impl ErrorKind {
     pub(crate) const fn exit_code(self) -> u8 {
         match self {
             Self::Internal => 1,
-            // 2 is clap's, for a command line that cannot be understood.
+            // clap uses the same code.
+            Self::Usage => 2,
             Self::Unreachable => 3,
             Self::Permission => 4,
             Self::NotFound => 5,
@@ -73,6 +76,19 @@ impl Failure {
         self
     }
 
+    /// Replaces all hints with a more specific one.
+    #[must_use]
+    pub(crate) fn only_hint(mut self, hint: String) -> Self {
+        self.hints = vec![hint];
+        self
+    }
+
+    /// Makes this error the cause of another one.
+    #[must_use]
+    pub(crate) fn context(self, message: String) -> Self {
+        Self { error: Box::new(Context { message, source: self.error }), ..self }
+    }
+
     /// Adds where it is, as `file:line:column`.
     #[must_use]
     pub(crate) fn at(mut self, place: String) -> Self {
@@ -104,6 +120,13 @@ impl Failure {
 /// The text of an error may come from Nix or from a daemon, and have lines.
 fn printable(error: &dyn Error) -> String {
     lines(&error.to_string()).collect::<Vec<_>>().join("\n")
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Context {
+    message: String,
+    source: Box<dyn Error>,
 }
 
 /// The result is there, and cannot be written.

@@ -4,13 +4,16 @@
 //! sources. Refuses to
 //! know: its outputs; evaluating is the builder's.
 
+mod input;
 mod lock;
+mod missing_file;
 mod nix;
 mod reference;
 mod source;
 mod tree;
 
-pub(crate) use nix::{LockedFlake, Nix};
+pub(crate) use input::Input;
+pub(crate) use missing_file::missing_file_hint;
+pub(crate) use nix::{LockOptions, LockedFlake, Nix};
 pub(crate) use reference::{FlakeReference, Selection};
-pub(crate) use source::LocalInput;
 pub(crate) use tree::{local_tree, position_text};

@@ -11,6 +11,7 @@ use blixard_core::ports::nix::{BuildError, NixCommandError, ProgressSink};
 use blixard_types::{STORE_DIR, StorePath};
 
 use crate::batches::batches;
+use crate::caches::Caches;
 use crate::cli::BuildLimits;
 use crate::command::{Cell, NixCommand};
 use crate::inbox::SpaceOf;
@@ -34,6 +35,7 @@ pub(crate) struct Client<'a> {
     pub(crate) nix: &'a Path,
     pub(crate) cell: &'a Cell,
     pub(crate) limits: &'a BuildLimits,
+    pub(crate) caches: &'a Caches,
     /// How large the file system of a folder is.
     pub(crate) space: SpaceOf,
 }
@@ -64,6 +66,7 @@ async fn build_batch(
     let command = NixCommand::new(client.nix, "build")
         .args(["build", "--no-link", "--keep-going"])
         .args(settings(client.limits))
+        .args(client.caches.arguments())
         .args(["--extra-experimental-features", "nix-command flakes"])
         .args(["--log-format", "internal-json"])
         .args(drvs.iter().map(|drv| format!("{drv}^*")));
@@ -87,7 +90,7 @@ async fn build_batch(
 }
 
 /// Nix holds builders to no size, and servers and guests write to the same disk.
-async fn disk_runs_out(space: SpaceOf) -> Space {
+pub(crate) async fn disk_runs_out(space: SpaceOf) -> Space {
     loop {
         // What cannot be measured stops no build.
         if let Ok(space) = space(Path::new(STORE_DIR))
@@ -100,7 +103,7 @@ async fn disk_runs_out(space: SpaceOf) -> Space {
 }
 
 /// Those of Nix's settings that a client which nix-daemon does not trust may choose.
-fn settings(limits: &BuildLimits) -> Vec<String> {
+pub(crate) fn settings(limits: &BuildLimits) -> Vec<String> {
     let mut settings = vec![
         "--timeout".to_owned(),
         limits.timeout_s.to_string(),

@@ -17,9 +17,11 @@ use blixard_core::ports::sources::{ContentSource, IncomingSource, SourceInbox, T
 use blixard_types::{Manifest, Sha256Hash, StorePath};
 
 use crate::build::Client;
+use crate::caches::Caches;
 use crate::command::{Cell, STDOUT_MAX};
-use crate::evaluate::Evaluation;
+use crate::evaluate::{Evaluation, FlakeCall};
 use crate::inbox::{Inbox, space};
+use crate::inputs::Fetcher;
 use crate::query::StoreQueries;
 use crate::roots::RootsFolder;
 use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
@@ -70,6 +72,10 @@ pub struct EvaluationLimits {
     pub memory_max: u64,
     /// What it prints, in bytes: its result, and its messages.
     pub output_max: u64,
+    /// Whether it may build a derivation and read the output.
+    pub allow_import_from_derivation: bool,
+    /// Whether it has a network.
+    pub allow_network: bool,
 }
 
 /// What the builds of one deployment may take. Memory is a matter of nix-daemon's own unit.
@@ -95,7 +101,13 @@ impl Default for SourceLimits {
 
 impl Default for EvaluationLimits {
     fn default() -> Self {
-        Self { time_s: 300, memory_max: 4096 << 20, output_max: 16 << 20 }
+        Self {
+            time_s: 300,
+            memory_max: 4096 << 20,
+            output_max: 16 << 20,
+            allow_import_from_derivation: true,
+            allow_network: false,
+        }
     }
 }
 
@@ -135,6 +147,7 @@ pub struct NixCli {
     inbox: Arc<Inbox>,
     fetching: Cell,
     evaluation: Cell,
+    evaluation_limits: EvaluationLimits,
     client: Cell,
     builds: BuildLimits,
 }
@@ -170,13 +183,15 @@ impl NixCli {
             conf: None,
             limits,
         };
+        let network = if options.evaluation.allow_network { Network::Host } else { Network::None };
         Self {
             inbox: Inbox::new(options.nix.clone(), options.uploads, options.sources.upload_max),
             nix: options.nix,
             nix_store: options.nix_store,
             roots: RootsFolder::new(options.roots),
             fetching: Cell { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
-            evaluation: cell("evaluate", Network::None, evaluation),
+            evaluation: cell("evaluate", network, evaluation),
+            evaluation_limits: options.evaluation,
             client: cell("build", Network::None, client),
             builds: options.builds,
         }
@@ -190,6 +205,21 @@ impl NixCli {
     fn queries(&self) -> StoreQueries<'_> {
         StoreQueries::new(&self.nix_store)
     }
+
+    async fn flake_call(&self, source: LockedSource) -> Result<FlakeCall, NixCommandError> {
+        let lock_hash = match &source.lock {
+            Some(lock) => Some(self.queries().nar_hash(lock).await?),
+            None => None,
+        };
+        Ok(FlakeCall {
+            inputs: inputs::of(&source),
+            source,
+            lock_hash,
+            limits: self.evaluation_limits.clone(),
+            builds: self.builds.clone(),
+            caches: Caches::of_machine(&self.nix).await,
+        })
+    }
 }
 
 impl FlakeEvaluator for NixCli {
@@ -200,13 +230,27 @@ impl FlakeEvaluator for NixCli {
         progress: ProgressSink,
     ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
         Box::pin(async move {
-            inputs::provide(&self.nix, &self.fetching, self.queries(), &source, &progress).await?;
-            Evaluation::new(&self.nix, &self.evaluation, &source).run(selection, &progress).await
+            let call = self.flake_call(source).await?;
+            let progress = evaluate::filtered(progress, call.caches.clone());
+            let mut fetcher = Fetcher::new(&self.nix, &self.fetching, self.queries());
+            // Each input is fetched at most once, so the loop ends.
+            let mut unfetched = call.inputs.clone();
+            loop {
+                let evaluation = Evaluation::new(&self.nix, &self.evaluation, &call);
+                let result = evaluation.run(selection.clone(), &progress).await;
+                let Err(EvaluateError::MissingInput { path, .. }) = &result else { return result };
+                let Some(at) = unfetched.iter().position(|input| input.path == *path) else { return result };
+                fetcher.fetch(&unfetched.swap_remove(at), &progress).await?;
+            }
         })
     }
 
+    fn input_paths(&self, source: &LockedSource) -> Vec<StorePath> {
+        inputs::of(source).into_iter().map(|input| input.path).collect()
+    }
+
     fn fingerprint(&self) -> Sha256Hash {
-        evaluate::fingerprint()
+        evaluate::fingerprint(&self.evaluation_limits)
     }
 }
 
@@ -218,8 +262,11 @@ impl SourceInbox for NixCli {
 
 impl NixStore for NixCli {
     fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> BoxFuture<'_, Result<(), BuildError>> {
-        let client = Client { nix: &self.nix, cell: &self.client, limits: &self.builds, space };
-        Box::pin(async move { build::build(client, self.queries(), drvs, &progress).await })
+        Box::pin(async move {
+            let caches = &Caches::of_machine(&self.nix).await;
+            let client = Client { nix: &self.nix, cell: &self.client, limits: &self.builds, caches, space };
+            build::build(client, self.queries(), drvs, &progress).await
+        })
     }
 
     fn missing(&self, paths: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<StorePath>, NixCommandError>> {

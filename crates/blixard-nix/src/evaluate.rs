@@ -3,7 +3,9 @@
 //! Owns: how many of them share a process, and who is to blame when one fails. Refuses to know: what a
 //! spec says.
 
+mod call;
 mod expression;
+mod messages;
 mod outcome;
 mod printed;
 
@@ -12,19 +14,22 @@ use std::time::Duration;
 
 use blixard_core::ports::confined::LimitReached;
 use blixard_core::ports::nix::{
-    EvaluateError, Evaluated, EvaluatedVm, FlakeOutput, LockedSource, NixCommandError, NixProgress,
+    BuildError, EvaluateError, Evaluated, EvaluatedVm, FlakeOutput, NixCommandError, NixProgress,
     ProgressSink, Selection,
 };
-use blixard_types::Sha256Hash;
-use tokio::sync::OnceCell;
+use tokio::sync::{Notify, OnceCell};
 
 use crate::batches::batches;
-use crate::command::{Cell, NixCommand};
+use crate::build::disk_runs_out;
+use crate::command::Cell;
+use crate::inbox::space;
 use crate::internal_json::Interpreter;
 use crate::outputs;
-use crate::reference::{flake_reference, lock_arguments};
 use expression::{CONFIGURATIONS, Wanted, describing, naming};
-use outcome::{Culprit, NOTHING_SAID};
+use outcome::{Culprit, NOTHING_SAID, Search};
+
+pub(crate) use call::{FlakeCall, fingerprint};
+pub(crate) use messages::filtered;
 
 /// How many failing vms are told of in one go. What many have in common is seen in a few.
 const CULPRITS_MAX: usize = 5;
@@ -32,34 +37,12 @@ const CULPRITS_MAX: usize = 5;
 /// How long the search for them may take. By then the flake is known to fail.
 const BLAME_MAX: Duration = Duration::from_secs(30);
 
-/// What a result depends on beside the source: settings that make it pure. A flake may ask for settings;
-/// as root they would be ours.
-const SETTINGS: [&str; 9] = [
-    "--option",
-    "allow-import-from-derivation",
-    "false",
-    "--option",
-    "accept-flake-config",
-    "false",
-    "--option",
-    "pure-eval",
-    "true",
-];
-
-/// A hash of what this module asks Nix, whatever the source. Nix's own version is no part of it: a pure
-/// evaluation that another version gives otherwise is as good as it was.
-pub(crate) fn fingerprint() -> Sha256Hash {
-    let settings = SETTINGS.join("\n");
-    Sha256Hash::of(format!("{settings}\n{}\n{CONFIGURATIONS}", describing(None)).as_bytes())
-}
-
 /// Evaluates the selected vms of one source.
 #[derive(Debug)]
 pub(crate) struct Evaluation<'a> {
     nix: &'a Path,
     cell: &'a Cell,
-    source: &'a LockedSource,
-    reference: String,
+    call: &'a FlakeCall,
     /// The names of all configurations, if the flake can list them. Told by the process that is asked for all vms, or else
     /// by one of its own.
     configurations: OnceCell<Option<Vec<String>>>,
@@ -79,6 +62,8 @@ enum Failure {
     Flake(Interpreter),
     /// Something else is.
     Command(NixCommandError),
+    /// The builder lacks an input or disk space.
+    Builder(EvaluateError),
 }
 
 /// Why there are no vms.
@@ -97,10 +82,8 @@ impl From<EvaluateError> for Stopped {
 }
 
 impl<'a> Evaluation<'a> {
-    pub(crate) fn new(nix: &'a Path, cell: &'a Cell, source: &'a LockedSource) -> Self {
-        // A fragment of one dot is all outputs.
-        let reference = format!("{}#.", flake_reference(source));
-        Self { nix, cell, source, reference, configurations: OnceCell::new() }
+    pub(crate) fn new(nix: &'a Path, cell: &'a Cell, call: &'a FlakeCall) -> Self {
+        Self { nix, cell, call, configurations: OnceCell::new() }
     }
 
     /// The vms, sorted by attribute.
@@ -264,6 +247,7 @@ impl<'a> Evaluation<'a> {
                 Ok(vms)
             }
             Err(Failure::Command(error)) => Err(command_error(error).into()),
+            Err(Failure::Builder(error)) => Err(error.into()),
             Err(Failure::Flake(said)) => Err(Stopped::Refused(wanted.map(<[Wanted]>::to_vec), said)),
         }
     }
@@ -272,32 +256,31 @@ impl<'a> Evaluation<'a> {
     /// it is over, what is known is told.
     async fn blame(&self, wanted: Option<Vec<Wanted>>, said: &Interpreter) -> EvaluateError {
         let limit = BLAME_MAX.min(Duration::from_millis(self.cell.limits.time_ms));
-        let mut culprits = Vec::new();
-        let searched = tokio::time::timeout(limit, self.search(wanted, &mut culprits)).await;
+        let mut found = Search::default();
+        let searched = tokio::time::timeout(limit, self.search(wanted, &mut found)).await;
         if let Ok(Err(error @ EvaluateError::Failed { .. })) = searched {
             // The flake itself cannot be read.
             return error;
         }
-        if culprits.is_empty() {
+        if found.culprits.is_empty() {
             // Each succeeds by itself, or takes too long; what Nix said of all of them is all there is to say.
-            culprits.extend(Culprit::new(None, said, self.source));
+            found =
+                Search { culprits: Culprit::new(None, said, self.call).into_iter().collect(), unchecked: 0 };
         }
-        outcome::failed(culprits, said)
+        outcome::failed(found, said)
     }
 
     /// Evaluates each vm by itself, until some have failed.
-    async fn search(
-        &self,
-        wanted: Option<Vec<Wanted>>,
-        culprits: &mut Vec<Culprit>,
-    ) -> Result<(), EvaluateError> {
+    async fn search(&self, wanted: Option<Vec<Wanted>>, found: &mut Search) -> Result<(), EvaluateError> {
         let wanted = match wanted {
             Some(wanted) => wanted,
             None => self.list().await?,
         };
+        found.unchecked = wanted.len();
         for one in &wanted {
-            culprits.extend(self.alone(one).await?);
-            if culprits.len() >= CULPRITS_MAX {
+            found.culprits.extend(self.alone(one).await?);
+            found.unchecked -= 1;
+            if found.culprits.len() >= CULPRITS_MAX {
                 break;
             }
         }
@@ -310,8 +293,9 @@ impl<'a> Evaluation<'a> {
         match self.print(&apply, Trace::Full, &silent()).await {
             Ok(_) => Ok(None),
             Err(Failure::Command(error)) => Err(command_error(error)),
+            Err(Failure::Builder(error)) => Err(error),
             Err(Failure::Flake(said)) => {
-                let culprit = Culprit::new(Some(wanted.attribute()), &said, self.source);
+                let culprit = Culprit::new(Some(wanted.attribute()), &said, self.call);
                 match culprit {
                     Some(culprit) => Ok(Some(culprit)),
                     None => self.alone_without_trace(wanted).await.map(Some),
@@ -326,13 +310,14 @@ impl<'a> Evaluation<'a> {
         let apply = describing(Some(std::slice::from_ref(wanted)));
         let attribute = wanted.attribute();
         match self.print(&apply, Trace::Short, &silent()).await {
-            Err(Failure::Flake(said)) => Ok(Culprit::new(Some(attribute.clone()), &said, self.source)
+            Err(Failure::Flake(said)) => Ok(Culprit::new(Some(attribute.clone()), &said, self.call)
                 .unwrap_or_else(|| Culprit::unexplained(attribute))),
             // What it says without its frames has no word of the flake: its name is all that is known.
             Err(Failure::Command(NixCommandError::Failed { .. })) | Ok(_) => {
                 Ok(Culprit::unexplained(attribute))
             }
             Err(Failure::Command(error)) => Err(command_error(error)),
+            Err(Failure::Builder(error)) => Err(error),
         }
     }
 
@@ -341,27 +326,42 @@ impl<'a> Evaluation<'a> {
         match self.print(&naming(), Trace::Full, &silent()).await {
             Ok(json) => printed::names(&json),
             Err(Failure::Command(error)) => Err(command_error(error)),
+            Err(Failure::Builder(error)) => Err(error),
             Err(Failure::Flake(said)) => {
-                let culprit = Culprit::new(None, &said, self.source);
-                Err(outcome::failed(culprit.into_iter().collect(), &said))
+                let culprit = Culprit::new(None, &said, self.call);
+                Err(outcome::failed(Search { culprits: culprit.into_iter().collect(), unchecked: 0 }, &said))
             }
         }
     }
 
     /// Runs the process; gives its JSON.
     async fn print(&self, apply: &str, trace: Trace, progress: &ProgressSink) -> Result<Vec<u8>, Failure> {
-        let command = self.command(apply, trace);
+        let command = self.call.command(self.nix, apply, trace);
         let mut said = Interpreter::default();
-        let finished = command
-            .run_confined(self.cell, |line| {
-                if let Some(told) = said.line(line) {
-                    progress(told);
+        let build_started = Notify::new();
+        let running = command.run_confined(self.cell, |line| {
+            if let Some(told) = said.line(line) {
+                if matches!(told, NixProgress::BuildStarted { .. }) {
+                    build_started.notify_one();
                 }
-            })
-            .await
-            .map_err(Failure::Command)?;
+                progress(told);
+            }
+        });
+        // Builds for import-from-derivation must leave the same reserve as other builds.
+        let disk_full = async {
+            build_started.notified().await;
+            BuildError::DiskFull { mib: disk_runs_out(space).await.free >> 20 }
+        };
+        let finished = tokio::select! {
+            finished = running => finished.map_err(Failure::Command)?,
+            error = disk_full => return Err(Failure::Builder(EvaluateError::Build(error))),
+        };
         if finished.status.success() {
             return Ok(finished.stdout);
+        }
+        let message = said.last_words();
+        if let Some(input) = self.call.inputs.iter().find(|input| input.is_reported_missing(&message)) {
+            return Err(Failure::Builder(input.missing("it is not in the store")));
         }
         // Code 1 and 102 are Nix's own. Without a word of explanation, or killed, it is not the flake's fault.
         if finished.status.code().is_none() || (said.faults().is_empty() && trace == Trace::Short) {
@@ -370,22 +370,6 @@ impl<'a> Evaluation<'a> {
             return Err(Failure::Command(command.failed(format!("{}: {words}", finished.status))));
         }
         Err(Failure::Flake(said))
-    }
-
-    fn command(&self, apply: &str, trace: Trace) -> NixCommand {
-        let command = NixCommand::new(self.nix, "eval")
-            .args(["eval", "--json", &self.reference, "--apply", apply])
-            .args(["--extra-experimental-features", "nix-command flakes"])
-            .args(["--log-format", "internal-json"])
-            .args(["--no-write-lock-file", "--no-eval-cache"])
-            .args(lock_arguments(self.source))
-            .args(SETTINGS)
-            // There is no network where it runs.
-            .args(["--offline"]);
-        match trace {
-            Trace::Short => command,
-            Trace::Full => command.args(["--show-trace"]),
-        }
     }
 }
 

@@ -1,74 +1,109 @@
-//! Fetches the locked inputs of a flake that the store lacks.
+//! The locked inputs of a flake, and fetching one of them.
 //!
-//! Owns: which inputs a lock file names, and the one process that has a network. Refuses to know: what a
-//! flake does with its inputs; evaluation finds them in the store by their hashes.
+//! Like Nix, the builder fetches an input only when the evaluation needs it. The evaluation stops at the first missing
+//! input, a separate process with a network fetches that input, and the evaluation starts again.
 
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::{Component, Path};
+use std::time::Duration;
 
 use blixard_core::ports::confined::LimitReached;
 use blixard_core::ports::nix::{EvaluateError, LockedSource, NixCommandError, NixProgress, ProgressSink};
-use blixard_types::{STORE_DIR, Sha256Hash, StorePath};
+use blixard_types::{STORE_DIR, Sha256Hash, StorePath, nix_string};
 use rustix::fs::{CWD, Mode, OFlags, openat};
-use serde_json::Value;
+use serde_json::{Map, Value};
+use tokio::time::{Instant, timeout};
 
 use crate::command::{Cell, NixCommand};
 use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
-use crate::reference::{flake_reference, lock_arguments};
 
 /// Lock files have some hundred bytes for each input.
 const LOCK_MAX: u64 = 16 << 20;
 
-/// Has every locked input in the store, by fetching if need be.
-pub(crate) async fn provide(
-    nix: &Path,
-    cell: &Cell,
-    queries: StoreQueries<'_>,
-    source: &LockedSource,
-    progress: &ProgressSink,
-) -> Result<(), EvaluateError> {
-    let lock = read_lock(source);
-    // A lock file that cannot be read is the evaluation's to complain of.
-    let Some(lock) = lock.ok().and_then(|lock| serde_json::from_slice::<Value>(&lock).ok()) else {
-        return Ok(());
-    };
-    let missing = queries.missing(locked_inputs(&lock)).await?;
-    if missing.is_empty() {
-        return Ok(());
-    }
-    if let Some(conf) = &cell.conf {
-        check_readable(conf)?;
-    }
-    progress(NixProgress::Fetching { inputs: missing.len() as u64 });
-    fetch(nix, cell, source, progress).await
+/// `evaluate/outputs.nix` reports a missing input by failing to download a file below this directory, which does not exist.
+pub(crate) const MISSING_INPUT_URL: &str = "/blixard-missing-input/";
+
+/// Keys of a lock entry that describe the tree without being needed to fetch it. The NAR hash alone verifies the result.
+const DESCRIPTIVE_KEYS: [&str; 5] = ["dir", "lastModified", "revCount", "dirtyRev", "dirtyShortRev"];
+
+/// An entry of a lock file that has a store path of its own.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct LockedInput {
+    /// The key of the entry.
+    name: String,
+    pub(crate) path: StorePath,
+    /// The argument for `builtins.fetchTree`.
+    tree: Map<String, Value>,
 }
 
-/// Where the inputs of a lock file are in the store, each once. Those within the flake's own tree have no place
-/// of their own.
-fn locked_inputs(lock: &Value) -> Vec<StorePath> {
-    let nodes = lock.get("nodes").and_then(Value::as_object);
-    let path = |node: &Value| {
+impl LockedInput {
+    fn parse(name: &str, node: &Value) -> Option<Self> {
+        // A relative input is part of its parent's tree.
         if node.get("parent").is_some() {
             return None;
         }
-        let hash = node.get("locked")?.get("narHash")?.as_str()?;
-        StorePath::of_source(hash.parse::<Sha256Hash>().ok()?).ok()
-    };
-    let mut paths: Vec<StorePath> =
-        nodes.into_iter().flat_map(|nodes| nodes.values()).filter_map(path).collect();
-    paths.sort_unstable();
-    paths.dedup();
-    paths
+        let mut tree = node.get("locked")?.as_object()?.clone();
+        let path = StorePath::of_source(tree.get("narHash")?.as_str()?.parse().ok()?).ok()?;
+        tree.retain(|key, _| !DESCRIPTIVE_KEYS.contains(&key.as_str()) && !key.starts_with("__"));
+        Some(Self { name: name.to_owned(), path, tree })
+    }
+
+    fn text(&self, key: &str) -> &str {
+        self.tree.get(key).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// Whether this error message of an evaluation reports that the store lacks this input.
+    pub(crate) fn is_reported_missing(&self, message: &str) -> bool {
+        let mut url = MISSING_INPUT_URL.to_owned();
+        for byte in Sha256Hash::of(self.text("narHash").as_bytes()).0 {
+            // Writing to a String cannot fail.
+            let _ = write!(url, "{byte:02x}");
+        }
+        message.contains(&url)
+    }
+
+    pub(crate) fn missing(&self, reason: impl Into<String>) -> EvaluateError {
+        EvaluateError::MissingInput {
+            name: self.name.clone(),
+            path: self.path.clone(),
+            reason: reason.into(),
+        }
+    }
+
+    fn is_on_callers_machine(&self) -> bool {
+        self.text("type") == "path" || self.text("url").starts_with("file:")
+    }
 }
 
-/// Reads the flake's lock file. What is in the tree is a stranger's: no link in it is followed.
+/// The inputs of a flake. Empty if the lock file is absent or invalid; the evaluation reports the latter.
+pub(crate) fn of(source: &LockedSource) -> Vec<LockedInput> {
+    let lock = read_lock(source).ok().and_then(|lock| serde_json::from_slice(&lock).ok());
+    lock.as_ref().map(locked_inputs).unwrap_or_default()
+}
+
+/// One input for each store path.
+fn locked_inputs(lock: &Value) -> Vec<LockedInput> {
+    let nodes = lock.get("nodes").and_then(Value::as_object).into_iter().flatten();
+    let mut paths = BTreeSet::new();
+    let inputs = nodes.filter_map(|(name, node)| LockedInput::parse(name, node));
+    inputs.filter(|input| paths.insert(input.path.clone())).collect()
+}
+
 fn read_lock(source: &LockedSource) -> io::Result<Vec<u8>> {
     match &source.lock {
         Some(lock) => read_below(Path::new(STORE_DIR), Path::new(lock.basename())),
-        None => read_below(source.path.as_path(), &Path::new(&source.subdir).join("flake.lock")),
+        None => read_within(source.path.as_path(), &Path::new(&source.subdir).join("flake.lock")),
     }
+}
+
+/// Reads a file of an untrusted tree. Symbolic links must stay inside the tree, because the daemon runs as root.
+fn read_within(tree: &Path, file: &Path) -> io::Result<Vec<u8>> {
+    let resolved = tree.join(file).canonicalize()?;
+    read_below(tree, resolved.strip_prefix(tree).map_err(io::Error::other)?)
 }
 
 /// Opens one name after another, because `openat2`, which could do it at once, is refused to a service with
@@ -106,33 +141,64 @@ fn check_readable(conf: &Path) -> Result<(), EvaluateError> {
     Err(EvaluateError::Fetch { message: format!("the builder cannot read {}: {reason}", conf.display()) })
 }
 
-async fn fetch(
-    nix: &Path,
-    cell: &Cell,
-    source: &LockedSource,
-    progress: &ProgressSink,
-) -> Result<(), EvaluateError> {
-    let command = NixCommand::new(nix, "flake archive")
-        .args(["flake", "archive", &flake_reference(source)])
-        .args(["--extra-experimental-features", "nix-command flakes"])
-        .args(["--log-format", "internal-json", "--no-write-lock-file"])
-        .args(lock_arguments(source))
-        // A flake may ask for settings.
-        .args(["--option", "accept-flake-config", "false"]);
-    let mut said = Interpreter::default();
-    let finished = command
-        .run_confined(cell, |line| {
-            if let Some(told @ NixProgress::Message { .. }) = said.line(line) {
-                progress(told);
-            }
-        })
-        .await
-        .map_err(stopped)?;
-    if finished.status.success() {
-        return Ok(());
+/// Fetches inputs for one evaluation, within one time limit for all of them.
+pub(crate) struct Fetcher<'a> {
+    nix: &'a Path,
+    cell: &'a Cell,
+    queries: StoreQueries<'a>,
+    time_left: Duration,
+}
+
+impl<'a> Fetcher<'a> {
+    pub(crate) fn new(nix: &'a Path, cell: &'a Cell, queries: StoreQueries<'a>) -> Self {
+        Self { nix, cell, queries, time_left: Duration::from_millis(cell.limits.time_ms) }
     }
-    let words = said.faults().first().map_or_else(|| said.last_words(), |fault| fault.message.clone());
-    Err(EvaluateError::Fetch { message: words })
+
+    /// Puts the input into the store, from a binary cache or from its origin.
+    pub(crate) async fn fetch(
+        &mut self,
+        input: &LockedInput,
+        progress: &ProgressSink,
+    ) -> Result<(), EvaluateError> {
+        if let Some(conf) = &self.cell.conf {
+            check_readable(conf)?;
+        }
+        progress(NixProgress::Fetching { inputs: 1 });
+        let started = Instant::now();
+        let fetched = timeout(self.time_left, self.substitute_or_download(input)).await;
+        self.time_left = self.time_left.saturating_sub(started.elapsed());
+        fetched.map_err(|_| EvaluateError::FetchTimeLimit { seconds: self.cell.limits.time_ms / 1000 })?
+    }
+
+    async fn substitute_or_download(&self, input: &LockedInput) -> Result<(), EvaluateError> {
+        self.run("build", &["--no-link", input.path.as_str()]).await?;
+        if self.queries.has(&input.path).await? {
+            return Ok(());
+        }
+        if input.is_on_callers_machine() {
+            return Err(input.missing("it is a path on the caller's machine"));
+        }
+        let tree = nix_string(&Value::Object(input.tree.clone()).to_string());
+        // Nix 2.35 copies a tree to the store only if the result refers to it.
+        let expression = format!("(builtins.fetchTree (builtins.fromJSON {tree})).outPath");
+        let output = self.run("eval", &["--json", "--expr", &expression]).await?;
+        if self.queries.has(&input.path).await? { Ok(()) } else { Err(input.missing(output.last_words())) }
+    }
+
+    /// Ignores the exit status, because the store shows whether the command worked. Warnings are not passed on either: a
+    /// failure is normal for a private input.
+    async fn run(&self, verb: &str, arguments: &[&str]) -> Result<Interpreter, EvaluateError> {
+        let command = NixCommand::new(self.nix, verb)
+            .args([verb])
+            .args(arguments)
+            .args(["--extra-experimental-features", "nix-command flakes"])
+            .args(["--log-format", "internal-json"])
+            // The caller can still upload the input, so an unreachable server should fail soon.
+            .args(["--option", "connect-timeout", "15", "--option", "download-attempts", "2"]);
+        let mut output = Interpreter::default();
+        command.run_confined(self.cell, |line| drop(output.line(line))).await.map_err(stopped)?;
+        Ok(output)
+    }
 }
 
 fn stopped(error: NixCommandError) -> EvaluateError {

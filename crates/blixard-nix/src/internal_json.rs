@@ -46,6 +46,8 @@ const ACTIVITIES_MAX: usize = 10_000;
 pub(crate) struct Fault {
     /// What it said, without colours and trace.
     pub(crate) message: String,
+    /// The whole error with its stack frames, without colours.
+    pub(crate) trace: String,
     /// The derivation that it speaks of, if any.
     pub(crate) drv: Option<StorePath>,
     /// The positions in files that it names, the innermost last.
@@ -174,9 +176,7 @@ impl Interpreter {
         if message.level > LEVEL_WARN {
             return None;
         }
-        // `flake.cc`: said when the lock in memory is not the one in the file.
-        let unlocked = text.contains("not writing modified lock file of flake");
-        Some(if unlocked { NixProgress::Unlocked { text } } else { NixProgress::Message { text } })
+        Some(NixProgress::Message { text })
     }
 
     fn fault(&mut self, fault: Fault) {
@@ -205,7 +205,8 @@ fn fault(message: &record::Message, text: &str) -> Fault {
         message.raw_msg.as_deref().map_or_else(|| text.trim_start_matches("error:").to_owned(), clean);
     let mut positions = text::positions(text);
     positions.extend(text::position_of(message));
-    Fault { message: words.trim().to_owned(), drv: text::first_derivation(&words), positions }
+    let trace = text.trim_start_matches("error:").trim_start_matches('\n').to_owned();
+    Fault { message: words.trim().to_owned(), trace, drv: text::first_derivation(&words), positions }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 
 mod batches;
 mod build;
+mod caches;
 mod cli;
 mod closure;
 mod command;
@@ -17,7 +18,6 @@ mod inputs;
 mod internal_json;
 mod outputs;
 mod query;
-mod reference;
 mod root_name;
 mod roots;
 

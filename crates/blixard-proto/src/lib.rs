@@ -7,8 +7,10 @@
 
 mod convert;
 pub mod hint;
+pub mod missing_input;
 pub mod position;
 pub mod principal;
+pub mod status_limit;
 
 /// Generated from `proto/blixard/v1`.
 #[allow(

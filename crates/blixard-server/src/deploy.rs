@@ -49,6 +49,7 @@ pub(crate) struct DeployOrder {
     pub(crate) take_over: TakeOver,
     pub(crate) effect: Effect,
     pub(crate) unlisted: Unlisted,
+    pub(crate) show_trace: bool,
 }
 
 /// Whether a deployment is made or only foreseen.
@@ -75,6 +76,7 @@ pub(crate) async fn run(
     order: DeployOrder,
     events: &Events,
 ) -> Result<(), Status> {
+    let _input_roots = prepare::root_inputs(server, builds, &order).await?;
     if order.effect == Effect::DryRun {
         return dry::run(server, order, events).await;
     }
@@ -168,9 +170,7 @@ fn sink(events: &Events) -> ProgressSink {
             NixProgress::BuildStarted { drv } => Event::BuildStarted(BuildStarted { drv }),
             NixProgress::BuildLog { drv, line } => Event::BuildLog(BuildLog { drv, line }),
             NixProgress::Fetching { inputs } => Event::Fetching(Fetching { inputs }),
-            NixProgress::Message { text } | NixProgress::Unlocked { text } => {
-                Event::Message(Message { text })
-            }
+            NixProgress::Message { text } => Event::Message(Message { text }),
         };
         let _ = events.try_send(DeployEvent { event: Some(event) });
     })

@@ -37,7 +37,7 @@ pub use leader::leases::LeaseDesk;
 pub use proposer::{ProposeFailure, Proposer};
 pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
-pub use service::{CallingNode, Services, ShownCertificate, StoreOfHost, StoreService};
+pub use service::{Bounded, CallingNode, Services, ShownCertificate, StoreOfHost, StoreService};
 pub use service::{services, store_of_host, store_service};
 
 /// What a server is made of.

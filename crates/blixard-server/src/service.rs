@@ -1,5 +1,6 @@
 //! The gRPC services of a server. A handler decodes, asks or proposes, and maps; it decides nothing.
 
+mod bounded;
 mod cluster;
 pub(crate) mod console;
 mod deploy;
@@ -36,6 +37,7 @@ use crate::roots::BuildsInFlight;
 use crate::service::console::ConsoleAccess;
 use crate::status;
 
+pub use bounded::Bounded;
 pub use peer::{CallingNode, ShownCertificate};
 pub(crate) use peer::{certify, no_key};
 pub use store::{StoreOfHost, store_of_host};
@@ -43,53 +45,54 @@ pub use store::{StoreOfHost, store_of_host};
 /// A stream of answers.
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// The services of one server.
+/// The services of one server. `host` and `join` are not [`Bounded`]: their errors contain only validated names.
 #[derive(Clone)]
 pub struct Services {
     /// The cluster and its nodes.
-    pub cluster: ClusterServiceServer<cluster::ClusterApi>,
+    pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
     /// Deployments.
-    pub deploy: DeployServiceServer<deploy::DeployApi>,
+    pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
     /// Host agents.
     pub host: HostServiceServer<host::HostApi>,
     /// Machines that would join.
     pub join: JoinServiceServer<join::JoinApi>,
     /// Other nodes.
-    pub peer: PeerServiceServer<peer::PeerApi>,
+    pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
     /// Where vms are that run already.
-    pub placement: PlacementServiceServer<placement::PlacementApi>,
+    pub placement: Bounded<PlacementServiceServer<placement::PlacementApi>>,
     /// Vms.
-    pub vm: VmServiceServer<vm::VmApi>,
+    pub vm: Bounded<VmServiceServer<vm::VmApi>>,
     /// Volumes.
-    pub volume: VolumeServiceServer<volume::VolumeApi>,
+    pub volume: Bounded<VolumeServiceServer<volume::VolumeApi>>,
 }
 
 /// Makes the service of this node's store.
 #[must_use]
 pub fn store_service<T: NixStore + GarbageCollector>(server: &Server, store: Arc<T>) -> StoreService {
-    StoreServiceServer::new(store::StoreApi { server: server.clone(), store: store::OwnStore::new(store) })
+    let api = store::StoreApi { server: server.clone(), store: store::OwnStore::new(store) };
+    Bounded(StoreServiceServer::new(api))
 }
 
 /// The service of a node's store.
-pub type StoreService = StoreServiceServer<store::StoreApi>;
+pub type StoreService = Bounded<StoreServiceServer<store::StoreApi>>;
 
 /// Makes the services of a server.
 #[must_use]
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
     Services {
-        cluster: ClusterServiceServer::new(cluster::ClusterApi { server: server.clone() }),
-        deploy: DeployServiceServer::new(deploy::DeployApi {
+        cluster: Bounded(ClusterServiceServer::new(cluster::ClusterApi { server: server.clone() })),
+        deploy: Bounded(DeployServiceServer::new(deploy::DeployApi {
             server: server.clone(),
             builds,
             builders: deploy::BuildersElsewhere::default(),
-        }),
+        })),
         host: HostServiceServer::new(host::HostApi { server: server.clone() }),
         join: JoinServiceServer::new(join::JoinApi { server: server.clone() }),
-        peer: PeerServiceServer::new(peer::PeerApi { server: server.clone() }),
-        placement: PlacementServiceServer::new(placement::PlacementApi { server: server.clone() }),
-        volume: VolumeServiceServer::new(volume::VolumeApi { server: server.clone() }),
-        vm: VmServiceServer::new(vm::VmApi { server, consoles }),
+        peer: Bounded(PeerServiceServer::new(peer::PeerApi { server: server.clone() })),
+        placement: Bounded(PlacementServiceServer::new(placement::PlacementApi { server: server.clone() })),
+        volume: Bounded(VolumeServiceServer::new(volume::VolumeApi { server: server.clone() })),
+        vm: Bounded(VmServiceServer::new(vm::VmApi { server, consoles })),
     }
 }
 

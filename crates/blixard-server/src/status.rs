@@ -6,9 +6,12 @@ use std::fmt::Write as _;
 
 use blixard_core::apply::{MembershipRejection, Rejection, VolumeRejection};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
-use blixard_core::ports::nix::{BuildError, ClosureError, EvaluateError, NixCommandError, RootError};
+use blixard_core::ports::nix::{
+    BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
+};
 use blixard_core::ports::sources::TakeError;
 use blixard_proto::hint::with_hint;
+use blixard_proto::missing_input::with_missing_input;
 use blixard_proto::position::with_position;
 use blixard_types::chain;
 use tonic::Status;
@@ -216,10 +219,8 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         EvaluateError::NoSuchVm { .. } => {
             with_hint(Status::invalid_argument(text), "`nix flake show` lists the outputs there are")
         }
-        EvaluateError::Failed { position, .. } => {
-            let hint =
-                "`nix eval .#microvms.NAME.drvPath --show-trace` in the flake shows how it came to that";
-            let status = with_hint(Status::invalid_argument(text), hint);
+        EvaluateError::Failed { position, restriction, .. } => {
+            let status = with_hint(Status::invalid_argument(text), evaluation_hint(*restriction));
             match position {
                 Some(at) => with_position(status, at),
                 None => status,
@@ -227,7 +228,7 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         }
         EvaluateError::TimeLimit { .. } => with_hint(
             Status::resource_exhausted(text),
-            "does the flake loop? if it needs longer, raise `evaluation.time_limit_s` in the builder's blixardd.toml",
+            "does the flake loop? if it needs longer, for example to build a derivation that it imports, raise `evaluation.time_limit_s` in the builder's blixardd.toml",
         ),
         EvaluateError::MemoryLimit { .. } => with_hint(
             Status::resource_exhausted(text),
@@ -237,16 +238,35 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
             Status::resource_exhausted(text),
             "if its vms need more words, raise `evaluation.output_max_mib` in the builder's blixardd.toml",
         ),
-        EvaluateError::Fetch { .. } => with_hint(
-            Status::aborted(text),
-            "the builder fetches them and must reach them; `access-tokens` for private ones are in the file that `sources.nix_conf_file` in its blixardd.toml names",
-        ),
+        EvaluateError::MissingInput { path, .. } => {
+            let hint = "a current `blixard deploy` fetches the input with your credentials and uploads it; upgrade blixard";
+            with_missing_input(with_hint(Status::aborted(text), hint), path)
+        }
+        EvaluateError::Build(error) => build(error),
+        EvaluateError::Fetch { .. } => {
+            with_hint(Status::aborted(text), "check `sources.nix_conf_file` in the builder's blixardd.toml")
+        }
         EvaluateError::FetchTimeLimit { .. } => with_hint(
             Status::resource_exhausted(text),
             "if they take longer, raise `sources.fetch_time_limit_s` in the builder's blixardd.toml",
         ),
         EvaluateError::Malformed { .. } => Status::invalid_argument(text),
         EvaluateError::Command(error) => nix_command(error),
+    }
+}
+
+fn evaluation_hint(restriction: Option<Restriction>) -> &'static str {
+    match restriction {
+        None => "`blixard deploy --show-trace` prints the trace of the evaluation",
+        Some(Restriction::ImportFromDerivation) => {
+            "the builder forbids import from derivation; set `evaluation.allow_import_from_derivation = true` in its blixardd.toml, or commit the generated file"
+        }
+        Some(Restriction::Network) => {
+            "the builder evaluates without a network and without your files or credentials; declare this source as a flake input (`flake = false` if it is not a flake), or, for a public source, set `evaluation.allow_network = true` in the builder's blixardd.toml"
+        }
+        Some(Restriction::Purity) => {
+            "Blixard evaluates in pure mode and has no `--impure`; move the file or value into the flake, or declare it as a flake input"
+        }
     }
 }
 

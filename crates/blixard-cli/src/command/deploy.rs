@@ -12,19 +12,21 @@ mod progress;
 mod unlisted;
 mod upload;
 
-use std::path::Path;
 use std::pin::Pin;
 
+use blixard_proto::missing_input::missing_input_of;
 use blixard_proto::position::position_of;
 use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::{DeployEvent, DeployRequest};
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
-use super::{Notes, Session, request_id};
+use super::{Session, request_id};
 use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::flake::{Nix, Selection, local_tree, position_text};
-use crate::output::{Format, count, json, lines};
+use crate::flake::{
+    Input, LockOptions, LockedFlake, Nix, Selection, local_tree, missing_file_hint, position_text,
+};
+use crate::output::{Format, count, json, lines, one_line};
 use progress::{Ending, Progress};
 pub(crate) use unlisted::Unlisted;
 
@@ -37,6 +39,10 @@ enum DeployError {
     NotRemoved(Vec<String>),
     #[error("--prune needs the whole flake: what is missing in a part of it may be in the rest")]
     PartOfFlake,
+    #[error(
+        "--impure is not supported: the builder evaluates the flake in pure mode, without your files and environment, and the cluster caches the result"
+    )]
+    Impure,
     #[error("the daemon went away before the deployment had ended")]
     Lost,
     #[error("interrupted")]
@@ -54,18 +60,17 @@ pub(super) async fn run(
             Failure::new(ErrorKind::Refused, DeployError::PartOfFlake).hint("leave out `#` and the name")
         );
     }
+    if args.impure {
+        let hint = "move the file or value into the flake, or pass it as an input: `--override-input INPUT path:/DIRECTORY`";
+        return Err(Failure::new(ErrorKind::Usage, DeployError::Impure).hint(hint));
+    }
     session.notes.line(format_args!("locking {}", args.flake.flake));
-    let locked = nix.lock(&args.flake.flake)?;
+    let options = LockOptions { overrides: &args.override_input, show_trace: args.show_trace };
+    let locked = nix.lock(&args.flake.flake, options)?;
     lines(&locked.warnings).for_each(|line| session.notes.line(line));
-    if locked.is_incomplete() {
+    if locked.is_incomplete() && args.override_input.is_empty() {
         session.notes.line("hint: `nix flake lock` pins the inputs, so that every deployment gets the same");
     }
-    let mut interrupt = interrupt;
-    let held = tokio::select! {
-        held = upload::upload(session, &locked) => held?,
-        () = interrupt.as_mut() => return Err(interrupted(&Progress::new("", false))),
-    };
-    let tree = local_tree(&locked.source.id);
     let mut progress = Progress::new(&locked.source.path, args.print_build_logs);
     let (attributes, configurations) = match args.flake.selection {
         Selection::All => (Vec::new(), Vec::new()),
@@ -80,16 +85,14 @@ pub(super) async fn run(
         take_over: args.take_over,
         dry_run: args.dry_run,
         prune: args.prune,
+        show_trace: args.show_trace,
     };
-    let answer = session.deployments().deploy(request).await;
-    let mut events = answer.map_err(|status| failed(status, &progress, tree.as_deref()))?.into_inner();
     let good = tokio::select! {
         // An end that is there already is told, interrupted or not.
         biased;
-        good = follow(&mut session.notes, &mut events, &mut progress, tree.as_deref()) => Some(good?),
+        good = deploy(session, &locked, request, &mut progress) => Some(good?),
         () = interrupt => None,
     };
-    drop(held);
     locked.nix.forget();
     if let Some(planned) = progress.planned() {
         return plan::write(session, planned, progress.unlisted());
@@ -109,24 +112,53 @@ fn interrupted(progress: &Progress) -> Failure {
     }
 }
 
-/// Tells every event; whether all is well comes back with the last.
-async fn follow(
-    notes: &mut Notes<'_>,
-    events: &mut Streaming<DeployEvent>,
+/// Uploads the flake and deploys it. Uploads each input that the builder reports as missing, and tries again.
+async fn deploy(
+    session: &mut Session<'_>,
+    flake: &LockedFlake,
+    request: DeployRequest,
     progress: &mut Progress,
-    tree: Option<&Path>,
 ) -> Result<bool, Failure> {
+    // The builder keeps the uploads for as long as their calls are open.
+    let mut held = vec![upload::upload_flake(session, flake).await?];
+    // Only inputs of the lock file are sent, and each of them once.
+    let mut unsent: Vec<&Input> = flake.inputs.iter().collect();
     loop {
-        let event = match events.message().await {
-            Ok(Some(DeployEvent { event: Some(Event::Finished(finished)) })) => return Ok(finished.good),
-            Ok(Some(event)) => event,
+        let status = match follow(session, request.clone(), progress).await {
+            Ok(Some(good)) => return Ok(good),
             Ok(None) => return Err(with_whereabouts(lost(), progress)),
-            Err(status) => return Err(failed(status, progress, tree)),
+            Err(status) => status,
         };
-        if let Some(event) = event.event {
-            progress.tell(notes, event);
+        let missing = missing_input_of(&status);
+        let Some(at) = unsent.iter().position(|input| Some(&input.path) == missing.as_ref()) else {
+            return Err(failed(status, progress, flake));
+        };
+        let input = unsent.swap_remove(at);
+        let name = one_line(&input.name);
+        session.notes.line(format_args!("the builder cannot fetch the input `{name}`; fetching it here"));
+        flake
+            .nix
+            .realise(input)
+            .map_err(|error| Failure::from(error).context(status.message().to_owned()))?;
+        held.push(upload::upload_input(session, flake, input).await?);
+    }
+}
+
+/// Makes one `Deploy` call and prints its events. Returns whether all VMs are well, or `None` if the stream ends early.
+async fn follow(
+    session: &mut Session<'_>,
+    request: DeployRequest,
+    progress: &mut Progress,
+) -> Result<Option<bool>, Status> {
+    let mut events = session.deployments().deploy(request).await?.into_inner();
+    while let Some(DeployEvent { event }) = events.message().await? {
+        match event {
+            Some(Event::Finished(finished)) => return Ok(Some(finished.good)),
+            Some(event) => progress.tell(&mut session.notes, event),
+            None => {}
         }
     }
+    Ok(None)
 }
 
 fn lost() -> Failure {
@@ -135,12 +167,20 @@ fn lost() -> Failure {
 
 /// What the daemon refuses before it has accepted is the flake's fault where it says so: an evaluation
 /// that fails is an invalid argument, a build that fails is an abort.
-fn failed(status: Status, progress: &Progress, tree: Option<&Path>) -> Failure {
+fn failed(status: Status, progress: &Progress, flake: &LockedFlake) -> Failure {
     let of_flake = matches!(status.code(), Code::InvalidArgument | Code::Aborted);
     let position = position_of(&status);
+    let hint = match status.code() {
+        Code::InvalidArgument => missing_file_hint(status.message(), flake),
+        _ => missing_input_of(&status)
+            .map(|_| "the input did not stay on the builder; deploy again".to_owned()),
+    };
     let mut failure = Failure::from(status);
     if let Some(position) = position {
-        failure = failure.at(position_text(&position, tree));
+        failure = failure.at(position_text(&position, local_tree(&flake.source.id).as_deref()));
+    }
+    if let Some(hint) = hint {
+        failure = failure.only_hint(one_line(&hint));
     }
     if of_flake && !progress.is_accepted() {
         failure.kind = ErrorKind::Flake;

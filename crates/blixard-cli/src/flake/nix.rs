@@ -8,13 +8,15 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use blixard_proto::v1::FlakeSource;
-use blixard_types::{HashError, Sha256Hash, StorePath, StorePathError, nix_string};
+use blixard_types::{HashError, Sha256Hash, StorePath, StorePathError};
 use bytes::{Bytes, BytesMut};
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::io::AsyncReadExt as _;
 
+use super::input::{Input, entries_without_hash, fetch_expression, inputs};
 use super::lock::LockFile;
-use super::source::{LocalInput, Metadata};
+use super::source::Metadata;
 use super::tree::{in_tree, tree_of};
 use crate::error::{ErrorKind, Failure};
 use crate::output::lines;
@@ -35,16 +37,25 @@ pub(crate) struct Nix {
     folder: Option<PathBuf>,
     /// The root of another store than the machine's.
     store: Option<PathBuf>,
+    /// Whether this is Determinate Nix with `lazy-trees`, which neither copies nor hashes a fetched tree.
+    has_lazy_trees: bool,
+}
+
+/// Options of `blixard deploy` that Nix gets when it locks the flake.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LockOptions<'a> {
+    /// The values of `--override-input`: input and flake reference, alternating.
+    pub(crate) overrides: &'a [String],
+    pub(crate) show_trace: bool,
 }
 
 /// A flake whose source has its place in a store; [`LockedFlake::realise`] has it there.
 #[derive(Debug)]
 pub(crate) struct LockedFlake {
     pub(crate) source: FlakeSource,
-    /// What its lock file would be, if that lacks inputs.
+    /// What its lock file would be, if that lacks inputs or hashes, or if inputs are overridden.
     pub(crate) lock: Option<LockFile>,
-    /// What only this machine has of its inputs.
-    pub(crate) inputs: Vec<LocalInput>,
+    pub(crate) inputs: Vec<Input>,
     /// What Nix had to say: a dirty tree, a lock file that is out of date.
     pub(crate) warnings: String,
     /// What Nix may have read the source by: the reference as it was given, or, if the flake asks for submodules or LFS
@@ -66,10 +77,8 @@ impl LockedFlake {
         if self.nix.run("nix-store", &["--check-validity", "--print-invalid", path])?.stdout.is_empty() {
             return Ok(());
         }
-        let [features, which] = FEATURES;
         for reference in &self.references {
-            let told = self.nix.run("nix", &[features, which, "flake", "prefetch", "--json", reference])?;
-            if parse::<Prefetched>("nix flake prefetch --json", &told.stdout)?.store_path == path {
+            if self.nix.prefetch(reference)?.store_path == path {
                 return Ok(());
             }
         }
@@ -81,6 +90,7 @@ impl LockedFlake {
 #[serde(rename_all = "camelCase")]
 struct Prefetched {
     store_path: String,
+    hash: Option<String>,
 }
 
 fn says_incomplete(stderr: &str) -> bool {
@@ -94,6 +104,8 @@ pub(crate) enum LockError {
     Start { program: &'static str, source: io::Error },
     #[error("`{command}` failed\n{}", told(stderr))]
     Failed { command: String, stderr: String },
+    #[error("Nix cannot fetch it on this machine either\n{}", told(stderr))]
+    Fetch { stderr: String },
     #[error("`{command}` printed something unexpected")]
     Json { command: &'static str, source: serde_json::Error },
     #[error("`{command}` cannot be read")]
@@ -102,7 +114,7 @@ pub(crate) enum LockError {
     Path(#[source] StorePathError),
     #[error("Nix gave a hash that is none")]
     Hash(#[source] HashError),
-    #[error("Nix has put a local input of the flake at {found}, not {wanted}")]
+    #[error("Nix has put an input of the flake at {found}, not {wanted}")]
     Moved { found: String, wanted: StorePath },
     #[error("the flake has changed while it was read")]
     Changed,
@@ -117,6 +129,12 @@ impl From<LockError> for Failure {
                 Some("Nix is needed where `blixard deploy` runs; is it in the PATH?")
             }
             LockError::Failed { stderr, .. } => hint_for(stderr),
+            LockError::Fetch { stderr } if stderr.contains("mismatch") => Some(
+                "the input has changed since it was locked; `nix flake update INPUT` locks its new content",
+            ),
+            LockError::Fetch { .. } => Some(
+                "check the input's URL and your credentials (SSH key, netrc, `access-tokens`), or replace it with `--override-input`",
+            ),
             LockError::Moved { .. } => Some("`nix flake update` locks its inputs anew"),
             LockError::Changed => Some("nothing was sent; deploy again"),
             _ => None,
@@ -183,72 +201,120 @@ fn says_barred(stderr: &str) -> bool {
 impl Nix {
     /// The programs in PATH.
     pub(crate) const fn in_path() -> Self {
-        Self { folder: None, store: None }
+        Self { folder: None, store: None, has_lazy_trees: false }
     }
 
     /// The programs in a folder.
     #[cfg(test)]
     pub(crate) const fn in_folder(folder: PathBuf) -> Self {
-        Self { folder: Some(folder), store: None }
+        Self { folder: Some(folder), store: None, has_lazy_trees: false }
     }
 
     /// Locks a flake with the machine's store; with one of the user's own where the machine's is
     /// for others. Writes no lock file.
-    pub(crate) fn lock(&self, flake: &str) -> Result<LockedFlake, LockError> {
-        match (self.lock_in_store(flake), own_store()) {
+    pub(crate) fn lock(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
+        match (self.lock_in_store(flake, options), own_store()) {
             (Err(error), Some(store)) if is_barred(&error) && self.store.is_none() => {
-                Self { folder: self.folder.clone(), store: Some(store) }.lock_in_store(flake)
+                Self { store: Some(store), ..self.clone() }.lock_in_store(flake, options)
             }
             (result, _) => result,
         }
     }
 
-    fn lock_in_store(&self, flake: &str) -> Result<LockedFlake, LockError> {
+    fn lock_in_store(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
+        let asked = self.metadata(flake, options)?;
+        let mut metadata: Metadata = parse("nix flake metadata --json", &asked.stdout)?;
+        let lacks_hashes = !entries_without_hash(&mut metadata.locks).is_empty();
+        let nix = Self { has_lazy_trees: metadata.path.is_none() || lacks_hashes, ..self.clone() };
+        nix.add_hashes(&mut metadata.locks);
+        let references = metadata.references(flake);
+        let (path, hash) = nix.locate(&metadata, references.first().map_or(flake, String::as_str))?;
+        let inputs = inputs(&metadata.locks);
+        let is_modified = says_incomplete(&asked.stderr);
+        let lock = (is_modified || lacks_hashes).then(|| LockFile::of(&metadata.locks)).transpose()?;
+        let mut source = metadata.into_source(&path, hash);
+        source.lock = lock.as_ref().map(|lock| lock.path.to_string());
+        if is_modified {
+            // Nix hides the revision if it evaluates with a lock file that is not the one of that revision.
+            (source.rev, source.rev_count) = (None, None);
+        }
+        Ok(LockedFlake { source, lock, inputs, warnings: asked.stderr, references, nix })
+    }
+
+    fn metadata(&self, flake: &str, options: LockOptions<'_>) -> Result<Printed, LockError> {
+        let [features, which] = FEATURES;
+        let mut words = vec![features, which, "flake", "metadata", "--json", "--no-write-lock-file", flake];
+        for pair in options.overrides.chunks(2) {
+            words.push("--override-input");
+            words.extend(pair.iter().map(String::as_str));
+        }
+        words.extend(options.show_trace.then_some("--show-trace"));
         // Reading a flake is enough to find that it cannot be read.
-        let of_user = |error| match (error, tree_of(flake)) {
+        self.run("nix", &words).map_err(|error| match (error, tree_of(flake)) {
             (LockError::Failed { command, stderr }, Some(tree)) => {
                 LockError::Failed { command, stderr: in_tree(&stderr, &tree) }
             }
             (error, _) => error,
+        })
+    }
+
+    /// The store path and the NAR hash of the flake's tree.
+    fn locate(&self, metadata: &Metadata, reference: &str) -> Result<(StorePath, Sha256Hash), LockError> {
+        let (path, hash) = match &metadata.path {
+            Some(path) => (path.clone(), metadata.locked.nar_hash.clone()),
+            None => self.prefetch(reference).map(|tree| (tree.store_path, tree.hash))?,
         };
-        let [features, which] = FEATURES;
-        let words = [features, which, "flake", "metadata", "--json", "--no-write-lock-file", flake];
-        let asked = self.run("nix", &words).map_err(of_user)?;
-        let metadata: Metadata = parse("nix flake metadata --json", &asked.stdout)?;
-        let path: StorePath = metadata.path.parse().map_err(LockError::Path)?;
-        let hash = match &metadata.locked.nar_hash {
-            Some(hash) => hash.clone(),
+        let path: StorePath = path.parse().map_err(LockError::Path)?;
+        let hash = match hash {
+            Some(hash) => hash,
             // Nothing that is not locked has one.
             None => self.run("nix-store", &["--query", "--hash", path.as_str()])?.stdout,
         };
-        let hash: Sha256Hash = hash.trim().parse().map_err(LockError::Hash)?;
-        let inputs = metadata.local_inputs();
-        let lock = says_incomplete(&asked.stderr).then(|| LockFile::of(&metadata.locks)).transpose()?;
-        let references = std::iter::once(flake.to_owned()).chain(metadata.url.clone()).collect();
-        let mut source = metadata.into_source(hash);
-        source.lock = lock.as_ref().map(|lock| lock.path.to_string());
-        Ok(LockedFlake { source, lock, inputs, warnings: asked.stderr, references, nix: self.clone() })
+        Ok((path, hash.trim().parse().map_err(LockError::Hash)?))
     }
 
-    /// Puts local inputs into the store, where they are as they were locked.
-    pub(crate) fn realise(&self, inputs: &[&LocalInput]) -> Result<(), LockError> {
-        if inputs.is_empty() {
+    fn prefetch(&self, reference: &str) -> Result<Prefetched, LockError> {
+        let [features, which] = FEATURES;
+        let printed = self.run("nix", &[features, which, "flake", "prefetch", "--json", reference])?;
+        parse("nix flake prefetch --json", &printed.stdout)
+    }
+
+    /// Adds the NAR hashes that a lock file lacks, because the builder finds inputs by them. An input that cannot be
+    /// fetched stays without one, which is an error only if the evaluation needs it.
+    fn add_hashes(&self, locks: &mut Value) {
+        for locked in entries_without_hash(locks) {
+            if let Ok(hash) = self.evaluate(&format!("{}.narHash", fetch_expression(locked))) {
+                locked.insert("narHash".to_owned(), hash.into());
+            }
+        }
+    }
+
+    /// Puts an input into the store. Like Nix, it prefers the store and the binary caches to the input's origin.
+    pub(crate) fn realise(&self, input: &Input) -> Result<(), LockError> {
+        if self.run("nix-store", &["--realise", input.path.as_str()]).is_ok() {
             return Ok(());
         }
-        let trees: Vec<_> = inputs.iter().map(|input| &input.tree).collect();
-        let trees = serde_json::to_string(&trees)
-            .map_err(|source| LockError::Json { command: "nix flake metadata --json", source })?;
-        // With their context: from 2.35 on, Nix copies only the trees that the result refers to.
-        let expression = format!(
-            "builtins.map (tree: (builtins.fetchTree tree).outPath) (builtins.fromJSON {})",
-            nix_string(&trees)
-        );
+        // Nix 2.35 copies a tree to the store only if the result refers to it.
+        let found = self.evaluate(&format!("{}.outPath", input.fetch))?;
+        if found == input.path.as_str() {
+            Ok(())
+        } else {
+            Err(LockError::Moved { found, wanted: input.path.clone() })
+        }
+    }
+
+    /// Evaluates a call of `builtins.fetchTree` to a string. No code of the flake runs here.
+    fn evaluate(&self, expression: &str) -> Result<String, LockError> {
         let [features, which] = FEATURES;
-        let told = self.run("nix", &[features, which, "eval", "--json", "--expr", &expression])?;
-        let found: Vec<String> = parse("nix eval --json", &told.stdout)?;
-        match found.into_iter().zip(inputs).find(|(found, input)| found != input.path.as_str()) {
-            None => Ok(()),
-            Some((found, input)) => Err(LockError::Moved { found, wanted: input.path.clone() }),
+        // Pure mode refuses a git tree with uncommitted changes.
+        let mut words = vec![features, which, "eval", "--json", "--impure", "--expr", expression];
+        if self.has_lazy_trees {
+            words.extend(["--option", "lazy-trees", "false"]);
+        }
+        match self.run("nix", &words) {
+            Ok(printed) => parse("nix eval --json", &printed.stdout),
+            Err(LockError::Failed { stderr, .. }) => Err(LockError::Fetch { stderr }),
+            Err(error) => Err(error),
         }
     }
 
@@ -281,7 +347,7 @@ impl Nix {
         command
     }
 
-    fn run(&self, program: &'static str, args: &[&str]) -> Result<Printed, LockError> {
+    pub(super) fn run(&self, program: &'static str, args: &[&str]) -> Result<Printed, LockError> {
         let output = self.command(program, args).output();
         let output = output.map_err(|source| LockError::Start { program, source })?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -337,7 +403,7 @@ fn shown(program: &str, args: &[&str]) -> String {
     std::iter::once(program).chain(words).collect::<Vec<_>>().join(" ")
 }
 
-struct Printed {
+pub(super) struct Printed {
     stdout: String,
     stderr: String,
 }

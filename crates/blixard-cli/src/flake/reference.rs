@@ -34,6 +34,10 @@ pub(crate) enum ReferenceError {
         "`#{0}` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them"
     )]
     Fragment(String),
+    #[error(
+        "a flake reference cannot begin with `-`, and options are not passed on to Nix. The builder evaluates in pure mode; `--override-input` and `--show-trace` are options of `blixard deploy` itself"
+    )]
+    Option,
     #[error("{0}")]
     Name(NameError),
 }
@@ -42,6 +46,9 @@ impl FromStr for FlakeReference {
     type Err = ReferenceError;
 
     fn from_str(text: &str) -> Result<Self, ReferenceError> {
+        if text.starts_with('-') {
+            return Err(ReferenceError::Option);
+        }
         let (flake, fragment) = text.split_once('#').unwrap_or((text, ""));
         // As Nix has it: `#hello` is `.#hello`.
         let flake = if flake.is_empty() { "." } else { flake };
@@ -84,6 +91,12 @@ mod tests {
         check(".#microvms.hello", ".", Some("hello"));
         check(".?dir=vms#hello", ".?dir=vms", Some("hello"));
         check("github:owner/infra/main#web-1", "github:owner/infra/main", Some("web-1"));
+    }
+
+    #[test]
+    fn an_option_of_nix_is_not_a_flake() {
+        assert_eq!("--impure".parse::<FlakeReference>(), Err(ReferenceError::Option));
+        check("./-x", "./-x", None);
     }
 
     #[test]

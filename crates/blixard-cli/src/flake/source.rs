@@ -1,14 +1,12 @@
 //! What Nix says of a locked flake, and the id that stays the same from commit to commit.
 //!
-//! Owns: the part of `nix flake metadata --json` that is needed, the id made of it, and which of the inputs
-//! only the caller has. Pure. Refuses to know: how Nix is asked.
+//! Owns: the part of `nix flake metadata --json` that is needed, and the id made of it.
+//! Pure. Refuses to know: how Nix is asked.
 
-use std::path::Path;
-
-use blixard_proto::v1::FlakeSource;
+use blixard_proto::v1::{FlakeSource, GitTree};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::Deserialize;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 /// Query keys that change from commit to commit, or that say how to fetch and not what.
 const PASSING: [&str; 8] =
@@ -40,23 +38,13 @@ pub(super) struct Metadata {
     /// `original_url` with registry names looked up.
     resolved_url: Option<String>,
     /// What that was locked to.
-    pub(super) url: Option<String>,
-    /// Where the tree is in a store that has it.
-    pub(super) path: String,
+    url: Option<String>,
+    /// Where the tree is in a store that has it. Determinate Nix leaves it out with `lazy-trees`.
+    pub(super) path: Option<String>,
     pub(super) locked: Locked,
     /// Its lock file, or what that would be.
     #[serde(default)]
     pub(super) locks: Value,
-}
-
-/// A locked input that lies on the caller's machine.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct LocalInput {
-    /// Where it is in a store that has it.
-    pub(crate) path: StorePath,
-    pub(crate) nar_hash: Sha256Hash,
-    /// What `builtins.fetchTree` takes.
-    pub(super) tree: Map<String, Value>,
 }
 
 /// What the flake was locked to. A tree with uncommitted changes has neither `rev` nor `revCount`.
@@ -68,55 +56,43 @@ pub(super) struct Locked {
     rev: Option<String>,
     rev_count: Option<u64>,
     last_modified: Option<u64>,
+    dirty_rev: Option<String>,
+    #[serde(default, rename = "type")]
+    kind: String,
+    #[serde(default)]
+    submodules: bool,
+    #[serde(default)]
+    lfs: bool,
 }
 
 impl Metadata {
-    /// The inputs that a builder elsewhere cannot fetch. Those within the flake's own tree come with it.
-    pub(super) fn local_inputs(&self) -> Vec<LocalInput> {
-        let mut inputs: Vec<LocalInput> = Vec::new();
-        for input in self
-            .locks
-            .get("nodes")
-            .and_then(Value::as_object)
-            .into_iter()
-            .flat_map(Map::values)
-            .filter_map(local_input)
-        {
-            if !inputs.iter().any(|other| other.path == input.path) {
-                inputs.push(input);
-            }
+    /// The references that may give the flake's tree, the likelier one first. The locked reference differs from the
+    /// given one if the flake itself asks for submodules or Git LFS.
+    pub(super) fn references(&self, given: &str) -> Vec<String> {
+        let mut references: Vec<String> = std::iter::once(given.to_owned()).chain(self.url.clone()).collect();
+        let is_added = |is_on: bool, key: &str| is_on && !given.contains(key);
+        if is_added(self.locked.submodules, "submodules=") || is_added(self.locked.lfs, "lfs=") {
+            references.reverse();
         }
-        inputs
+        references
     }
 
     /// The source as the daemon wants it.
-    pub(super) fn into_source(self, nar_hash: Sha256Hash) -> FlakeSource {
+    pub(super) fn into_source(self, path: &StorePath, nar_hash: Sha256Hash) -> FlakeSource {
         let url = self.resolved_url.unwrap_or(self.original_url);
+        let Locked { kind, dir, rev, rev_count, last_modified, dirty_rev, submodules, .. } = self.locked;
         FlakeSource {
             id: source_id(&url),
-            path: self.path,
+            path: path.to_string(),
             nar_hash: nar_hash.to_string(),
-            subdir: self.locked.dir.unwrap_or_default(),
-            rev: self.locked.rev,
-            rev_count: self.locked.rev_count,
-            last_modified: self.locked.last_modified,
+            subdir: dir.unwrap_or_default(),
+            rev,
+            rev_count,
+            last_modified,
             lock: None,
+            git: (kind == "git").then_some(GitTree { dirty_rev, submodules }),
         }
     }
-}
-
-fn local_input(node: &Value) -> Option<LocalInput> {
-    let mut tree = node.get("locked")?.as_object()?.clone();
-    let text = |key: &str| tree.get(key).and_then(Value::as_str);
-    let local = match text("type")? {
-        "path" => Path::new(text("path")?).is_absolute() && node.get("parent").is_none(),
-        _ => text("url")?.starts_with("file:"),
-    };
-    let nar_hash: Sha256Hash = text("narHash")?.parse().ok()?;
-    let path = StorePath::of_source(nar_hash).ok()?;
-    // Where the flake is in the tree is no matter of the tree; nor is Nix's own mark.
-    tree.retain(|key, _| key != "dir" && !key.starts_with("__"));
-    local.then_some(LocalInput { path, nar_hash, tree })
 }
 
 /// The stable id of a flake: its URL without what changes from commit to commit, without secrets, and

@@ -116,6 +116,12 @@ async fn help_of_a_command_has_examples() {
       -L, --print-build-logs
               Print what the builds print
 
+          --override-input <INPUT> <FLAKEREF>
+              Use FLAKEREF for the input INPUT, without changing flake.lock. May be repeated
+
+          --show-trace
+              Print the stack trace if the evaluation fails
+
       -h, --help
               Print help (see a summary with '-h')
 

@@ -32,6 +32,12 @@ async fn the_flake_is_locked_by_the_caller_and_handed_over() {
             1795466744,
         ),
         lock: None,
+        git: Some(
+            GitTree {
+                dirty_rev: None,
+                submodules: false,
+            },
+        ),
     }
     "#);
 }
@@ -142,4 +148,59 @@ async fn output_of_nix_that_is_not_understood_is_no_panic() {
     caused by: path is outside the configured store directory
     --- exit 7
     "#);
+}
+
+#[tokio::test]
+async fn an_override_reaches_nix_and_hides_the_revision() {
+    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
+    let nix = FakeNix::new();
+    nix.complains("metadata", "warning: not writing modified lock file of flake 'path:/x':\n");
+    let words = "deploy --override-input a ./a --show-trace --override-input b/c github:o/c";
+    let ran = blixard(&daemon.socket(), &nix.nix(), words).await;
+    assert!(ran.code == 0 && !ran.err.contains("hint"), "{ran}");
+    let options = " . --override-input a ./a --override-input b/c github:o/c --show-trace\n";
+    assert!(nix.asked().ends_with(options), "{}", nix.asked());
+    let asked = daemon.asked();
+    assert!(asked.contains(" rev: None") && asked.contains("lock: Some("), "{asked}");
+}
+
+#[tokio::test]
+async fn impure_is_refused_before_nix_runs() {
+    let nix = FakeNix::new();
+    for words in ["--impure", ". --impure", "-- --impure"] {
+        let ran = deploy(all_well(), &nix, words).await;
+        assert!(ran.code == 2 && ran.err.contains("in pure mode"), "{ran}");
+    }
+    assert_eq!(nix.asked(), "");
+}
+
+/// The fields are those that `CmdFlakeMetadata` of Determinate Nix 3 prints with `lazy-trees` and `lazy-locks`: no
+/// `path`, and no `narHash` for the flake or its input.
+#[tokio::test]
+async fn lazy_trees_and_lazy_locks_are_resolved_by_the_caller() {
+    let (path, hash) = (
+        "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source",
+        "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=",
+    );
+    let rev = "bd2177b39202014038211550309ff8ca4c103437";
+    let metadata = serde_json::json!({
+        "originalUrl": "git+file:///infra",
+        "locked": { "type": "git", "url": "file:///infra", "rev": rev },
+        "locks": { "root": "root", "version": 7, "nodes": {
+            "root": { "inputs": { "lib": "lib" } },
+            "lib": { "locked": { "type": "git", "url": "file:///lib", "rev": rev } },
+        } },
+    });
+    let nix = FakeNix::new();
+    nix.says("metadata", &metadata.to_string());
+    nix.says("prefetch", &serde_json::json!({ "storePath": path, "hash": hash }).to_string());
+    nix.says("--json", r#""sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=""#);
+    let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
+    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
+    assert_eq!(ran.code, 0, "{ran}");
+    assert!(nix.asked().contains(".narHash --option lazy-trees false\n"), "{}", nix.asked());
+    let asked = daemon.asked();
+    for expected in [path, hash, rev, "lock: Some(", "nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source\n"] {
+        assert!(asked.contains(expected), "{expected}: {asked}");
+    }
 }

@@ -1,5 +1,6 @@
 //! `blixard deploy`: how sources come to the builder.
 
+use blixard_proto::missing_input::with_missing_input;
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};
@@ -15,7 +16,7 @@ fn with_inputs() -> FakeNix {
     let nix = FakeNix::new();
     let nodes = r#""nodes":{"lib":{"locked":{"__final":true,"dir":"nix","lastModified":1,"narHash":"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=","path":"/home/me/$lib","type":"path"}},"far":{"locked":{"narHash":"sha256-47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=","type":"github"}},"sub":{"locked":{"narHash":"sha256-47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=","path":"./sub","type":"path"},"parent":[]},"#;
     nix.says("metadata", &METADATA.replace(r#""nodes":{"#, nodes));
-    nix.says("--json", &format!(r#"["{LOCAL}"]"#));
+    nix.says("--json", &format!(r#""{LOCAL}""#));
     nix
 }
 
@@ -46,7 +47,8 @@ async fn what_the_builder_lacks_is_sent_whole_and_in_its_order() {
     assert!(ran.err.contains(&format!("uploading {OWN}\n")), "{ran}");
     insta::assert_snapshot!(nix.asked(), @r#"
     nix --extra-experimental-features nix-command flakes flake metadata --json --no-write-lock-file .
-    nix --extra-experimental-features nix-command flakes eval --json --expr builtins.map (tree: (builtins.fetchTree tree).outPath) (builtins.fromJSON "[{\"lastModified\":1,\"narHash\":\"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=\",\"path\":\"/home/me/\$lib\",\"type\":\"path\"}]")
+    nix-store --realise /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
+    nix --extra-experimental-features nix-command flakes eval --json --impure --expr (builtins.fetchTree (builtins.fromJSON "{\"narHash\":\"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=\",\"path\":\"/home/me/\$lib\",\"type\":\"path\"}")).outPath
     nix-store --check-validity --print-invalid /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
     nix --extra-experimental-features nix-command flakes store dump-path /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
     nix --extra-experimental-features nix-command flakes store dump-path /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
@@ -85,18 +87,46 @@ async fn a_source_that_nix_cannot_print_ends_the_deployment() {
     assert!(!asked.contains("deploy"), "{asked}");
 }
 
+/// Deploys with a builder that always reports this input as missing.
+async fn deploy_without(path: &str, nix: &FakeNix) -> (Ran, String) {
+    let status = Status::aborted("the builder cannot fetch the input: HTTP error 401");
+    let events = vec![Err(with_missing_input(status, &path.parse().unwrap()))];
+    let daemon = Daemon::start(Script { events, ..Script::default() });
+    let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
+    (ran, daemon.asked())
+}
+
 #[tokio::test]
 async fn a_local_input_that_is_not_what_was_locked_is_not_sent() {
     let nix = with_inputs();
-    nix.says("--json", &format!(r#"["{OWN}"]"#));
-    let (ran, _) = deploy(Script { wanted: vec![LOCAL.to_owned()], ..Script::default() }, &nix).await;
+    nix.says("--json", &format!(r#""{OWN}""#));
+    let (ran, asked) = deploy_without(LOCAL, &nix).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
-    error: Nix has put a local input of the flake at /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source, not /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
+    the builder cannot fetch the input `lib`; fetching it here
+    error: the builder cannot fetch the input: HTTP error 401
+    caused by: Nix has put an input of the flake at /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source, not /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
     hint: `nix flake update` locks its inputs anew
     --- exit 7
     ");
+    assert_eq!(asked.matches("upload of").count(), 1, "{asked}");
+}
+
+#[tokio::test]
+async fn a_missing_input_is_offered_once() {
+    let (ran, asked) = deploy_without(LOCAL, &with_inputs()).await;
+    assert_eq!(ran.code, 7, "{ran}");
+    assert_eq!(asked.matches(&format!("upload of {LOCAL}\n")).count(), 1, "{asked}");
+    assert_eq!(asked.matches("deploy [").count(), 2, "{asked}");
+}
+
+#[tokio::test]
+async fn a_missing_path_outside_the_lock_file_is_not_offered() {
+    let other = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-source";
+    let (ran, asked) = deploy_without(other, &with_inputs()).await;
+    assert_eq!(ran.code, 7, "{ran}");
+    assert!(!asked.contains(other), "{asked}");
 }
 
 #[tokio::test]

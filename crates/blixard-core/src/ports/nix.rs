@@ -1,5 +1,7 @@
 //! Nix: evaluating a flake, building, and what the local store holds.
 
+mod vm_errors;
+
 use std::sync::Arc;
 
 use blixard_types::{Manifest, ManifestError, Sha256Hash, StorePath};
@@ -7,6 +9,8 @@ use serde_json::Value;
 
 use super::BoxFuture;
 use super::confined::LimitReached;
+
+pub use vm_errors::group_vm_errors;
 
 /// A flake source that is in the local store, locked by content.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +29,17 @@ pub struct LockedSource {
     pub subdir: String,
     /// A lock file in the local store that is used instead of the one in the tree, which lacks inputs.
     pub lock: Option<StorePath>,
+    /// Present if the caller's Nix read the flake with its git fetcher.
+    pub git: Option<GitTree>,
+}
+
+/// Attributes of `self` that only a flake in a git repository has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GitTree {
+    /// `self.dirtyRev`: the checked-out commit with the suffix `-dirty`, if there are uncommitted changes.
+    pub dirty_rev: Option<String>,
+    /// `self.submodules`.
+    pub submodules: bool,
 }
 
 /// Which vms of a flake are wanted.
@@ -97,11 +112,6 @@ pub enum NixProgress {
         /// The line, without colours.
         line: String,
     },
-    /// The flake's lock file lacks inputs: what it gives depends on more than its source.
-    Unlocked {
-        /// The text, without colours.
-        text: String,
-    },
     /// Inputs that are locked but not in the store are being fetched.
     Fetching {
         /// How many.
@@ -128,6 +138,17 @@ pub struct SourcePosition {
     pub column: u64,
 }
 
+/// A rule of the builder that made an evaluation fail.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Restriction {
+    /// The flake reads the output of a derivation, and the builder forbids that.
+    ImportFromDerivation,
+    /// The flake calls a builtin fetcher, and the evaluation has no network.
+    Network,
+    /// The flake needs `--impure`.
+    Purity,
+}
+
 /// Why a flake gave no vms.
 #[derive(Debug, thiserror::Error)]
 pub enum EvaluateError {
@@ -149,7 +170,24 @@ pub enum EvaluateError {
         message: String,
         /// Where.
         position: Option<SourcePosition>,
+        /// The first error with its stack frames, as `--show-trace` prints it. May be empty.
+        trace: String,
+        /// The rule that caused the first error, if any.
+        restriction: Option<Restriction>,
     },
+    /// The evaluation needs a locked input that the builder lacks and cannot fetch. The caller can upload it.
+    #[error("the builder cannot fetch the input `{name}`: {reason}")]
+    MissingInput {
+        /// The input's key in the lock file.
+        name: String,
+        /// The store path that its NAR hash determines.
+        path: StorePath,
+        /// The error of the fetch.
+        reason: String,
+    },
+    /// A build for import-from-derivation was stopped.
+    #[error(transparent)]
+    Build(BuildError),
     /// It took too long.
     #[error("the evaluation was stopped: it took longer than {seconds} s")]
     TimeLimit {
@@ -170,7 +208,7 @@ pub enum EvaluateError {
         /// The limit.
         mib: u64,
     },
-    /// A locked input is not in the store, and could not be fetched.
+    /// The builder is not set up to fetch inputs.
     #[error("the flake's inputs could not be fetched: {message}")]
     Fetch {
         /// What Nix said, without colours and trace.
@@ -271,6 +309,10 @@ pub trait FlakeEvaluator: Send + Sync + 'static {
         selection: Selection,
         progress: ProgressSink,
     ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>>;
+
+    /// The store paths of the flake's locked inputs, whether or not the store has them. Empty if the lock file
+    /// cannot be read.
+    fn input_paths(&self, source: &LockedSource) -> Vec<StorePath>;
 
     /// A hash of everything in the evaluator that a result depends on: the expression, the settings.
     fn fingerprint(&self) -> Sha256Hash;

@@ -51,6 +51,11 @@ impl EvaluationKey {
             put(&mut text, "lock");
             put(&mut text, lock.as_str());
         }
+        if let Some(git) = &source.git {
+            put(&mut text, "git");
+            put_option(&mut text, git.dirty_rev.as_deref());
+            text.push(u8::from(git.submodules));
+        }
         let (kind, names) = match selection {
             Selection::All => (0, &[][..]),
             Selection::Named(names) => (1, names.as_slice()),

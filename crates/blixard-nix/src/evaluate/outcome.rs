@@ -2,47 +2,85 @@
 //!
 //! Owns: which of several errors and positions is told. Refuses to know: processes.
 
-use blixard_core::ports::nix::{EvaluateError, LockedSource, SourcePosition};
+use blixard_core::ports::nix::{EvaluateError, LockedSource, Restriction, SourcePosition, group_vm_errors};
 
+use super::FlakeCall;
 use crate::internal_json::{Fault, Interpreter};
 
 /// Stands where Nix gave no words.
 pub(super) const NOTHING_SAID: &str = "it gave no reason";
 
 /// A vm that cannot be evaluated, or the flake itself, and why.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Culprit {
     attribute: Option<String>,
     message: String,
     position: Option<SourcePosition>,
+    trace: String,
+    restriction: Option<Restriction>,
+}
+
+/// The result of evaluating VMs one by one.
+#[derive(Debug, Default)]
+pub(super) struct Search {
+    pub(super) culprits: Vec<Culprit>,
+    /// VMs that the search did not reach.
+    pub(super) unchecked: usize,
 }
 
 impl Culprit {
     /// `None` if Nix reported no error.
-    pub(super) fn new(attribute: Option<String>, said: &Interpreter, source: &LockedSource) -> Option<Self> {
+    pub(super) fn new(attribute: Option<String>, said: &Interpreter, call: &FlakeCall) -> Option<Self> {
         let fault = said.faults().last()?;
-        Some(Self { attribute, message: fault.message.clone(), position: position_in(fault, source) })
+        Some(Self {
+            attribute,
+            message: fault.message.clone(),
+            position: position_in(fault, &call.source),
+            trace: fault.trace.clone(),
+            restriction: restriction(fault),
+        })
     }
 
     pub(super) fn unexplained(attribute: String) -> Self {
-        Self { attribute: Some(attribute), message: NOTHING_SAID.to_owned(), position: None }
-    }
-
-    fn words(&self) -> String {
-        match &self.attribute {
-            Some(attribute) => format!("{attribute}: {}", self.message),
-            None => self.message.clone(),
-        }
+        Self { attribute: Some(attribute), message: NOTHING_SAID.to_owned(), ..Self::default() }
     }
 }
 
-/// The error that tells of all of them, one a line, with the first one's position.
-pub(super) fn failed(culprits: Vec<Culprit>, said: &Interpreter) -> EvaluateError {
-    let words: Vec<String> = culprits.iter().map(Culprit::words).collect();
-    let message = if words.is_empty() { said.last_words() } else { words.join("\n") };
+/// The error for all culprits, with the position and the trace of the first.
+pub(super) fn failed(Search { culprits, unchecked }: Search, said: &Interpreter) -> EvaluateError {
+    let of_vms = culprits.iter().filter_map(|one| Some((one.attribute.clone()?, one.message.clone())));
+    let grouped = group_vm_errors(of_vms);
+    let first = culprits.into_iter().next().unwrap_or_default();
+    let message = [grouped, first.message, said.last_words()].into_iter().find(|text| !text.is_empty());
+    let message = message.unwrap_or_else(|| NOTHING_SAID.to_owned());
+    let message = match unchecked {
+        0 => message,
+        1 => format!("{message}\n1 more VM was not checked"),
+        _ => format!("{message}\n{unchecked} more VMs were not checked"),
+    };
     EvaluateError::Failed {
-        message: if message.is_empty() { NOTHING_SAID.to_owned() } else { message },
-        position: culprits.into_iter().next().and_then(|culprit| culprit.position),
+        message,
+        position: first.position,
+        trace: first.trace,
+        restriction: first.restriction,
+    }
+}
+
+/// Nix has no error codes, so this matches its messages.
+fn restriction(fault: &Fault) -> Option<Restriction> {
+    const FETCH_FRAMES: [&str; 3] =
+        ["while fetching ", "while calling the 'fetch", "while calling the 'getFlake'"];
+    let says = |text| fault.message.contains(text);
+    let innermost_frame = fault.trace.lines().rfind(|line| line.trim_start().starts_with("… "));
+    if says("'allow-import-from-derivation' is disabled") {
+        Some(Restriction::ImportFromDerivation)
+    } else if says("pure evaluation mode") || says("--impure") || says("attribute 'currentSystem' missing") {
+        Some(Restriction::Purity)
+    } else {
+        let is_fetch =
+            innermost_frame.is_some_and(|frame| FETCH_FRAMES.iter().any(|text| frame.contains(text)));
+        // A hash mismatch means that the download worked.
+        (is_fetch && !says("mismatch")).then_some(Restriction::Network)
     }
 }
 

@@ -6,9 +6,9 @@ use blixard_core::ports::nix::{EvaluateError, FlakeOutput, LockedSource, NixComm
 use blixard_testkit::fake::confined::ChildProcesses;
 
 use super::expression::{Wanted, describing};
-use super::outcome::{Culprit, failed};
+use super::outcome::{Culprit, Search, failed};
 use super::printed;
-use super::{Evaluation, Stopped, Trace, command_error, silent};
+use super::{Evaluation, FlakeCall, Stopped, Trace, command_error, silent};
 use crate::command::{Cell, Line};
 use crate::internal_json::Interpreter;
 
@@ -16,8 +16,8 @@ const VM: &str = r#""output":"microvms","name":"web","system":"x86_64-linux","sp
 const DRV: &str = "/nix/store/6fvigk1lfrkq0yn3v9063brlvscc31k6-web.drv";
 const OUT: &str = "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-web";
 
-fn source() -> LockedSource {
-    LockedSource {
+fn source() -> FlakeCall {
+    let source = LockedSource {
         path: "/nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source".parse().unwrap(),
         nar_hash: "sha256-JcVylkfjfT3hOFFcHEV27GpDYe3yqaH57CxXhDw9FXo=".parse().unwrap(),
         rev: None,
@@ -25,7 +25,10 @@ fn source() -> LockedSource {
         last_modified: None,
         subdir: String::new(),
         lock: None,
-    }
+        git: None,
+    };
+    let (limits, builds, caches) = Default::default();
+    FlakeCall { source, lock_hash: None, inputs: Vec::new(), limits, builds, caches }
 }
 
 fn cell() -> Cell {
@@ -55,8 +58,8 @@ fn said(lines: &str) -> Interpreter {
 fn told(attribute: &str, lines: &str) -> String {
     let said = said(lines);
     let culprit = Culprit::new(Some(wanted(attribute).attribute()), &said, &source());
-    match failed(culprit.into_iter().collect(), &said) {
-        EvaluateError::Failed { message, position: Some(at) } => {
+    match failed(Search { culprits: culprit.into_iter().collect(), unchecked: 0 }, &said) {
+        EvaluateError::Failed { message, position: Some(at), .. } => {
             format!("{message}\nat {}:{}:{}", at.file, at.line, at.column)
         }
         other => format!("{other:?}"),
@@ -71,42 +74,33 @@ fn read(drv: &str, out: &str) -> String {
     }
 }
 
+/// The arguments after the two expressions.
+fn options(call: &FlakeCall) -> String {
+    let command = format!("{:?}", call.command(Path::new("nix"), "f", Trace::Short));
+    let options = command.split_once(r#""--apply", "f", "#).unwrap().1.split_once(']').unwrap().0;
+    options.replace(['"', ','], "")
+}
+
 #[test]
 fn the_command_is_pure_and_takes_nothing_from_the_flake() {
-    let source = source();
-    let cell = cell();
-    let command = Evaluation::new(Path::new("nix"), &cell, &source).command("f", Trace::Short);
-    insta::assert_debug_snapshot!(command, @r#"
-    NixCommand {
-        program: "nix",
-        arguments: [
-            "eval",
-            "--json",
-            "path:/nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source?narHash=sha256-JcVylkfjfT3hOFFcHEV27GpDYe3yqaH57CxXhDw9FXo%3D#.",
-            "--apply",
-            "f",
-            "--extra-experimental-features",
-            "nix-command flakes",
-            "--log-format",
-            "internal-json",
-            "--no-write-lock-file",
-            "--no-eval-cache",
-            "--option",
-            "allow-import-from-derivation",
-            "false",
-            "--option",
-            "accept-flake-config",
-            "false",
-            "--option",
-            "pure-eval",
-            "true",
-            "--offline",
-        ],
-        label: "nix eval",
-        stdout_max: 67108864,
-        by_daemon: false,
-    }
-    "#);
+    insta::assert_snapshot!(options(&source()), @"--extra-experimental-features nix-command flakes --log-format internal-json --option allow-import-from-derivation true --option accept-flake-config false --option pure-eval true --timeout 14400 --max-silent-time 3600 --option substitute true --offline");
+}
+
+#[test]
+fn forbidding_import_from_derivation_invalidates_cached_results() {
+    let mut call = source();
+    let allowed = super::fingerprint(&call.limits);
+    call.limits.allow_import_from_derivation = false;
+    assert!(options(&call).contains("allow-import-from-derivation false"));
+    assert_ne!(super::fingerprint(&call.limits), allowed);
+}
+
+#[test]
+fn attributes_of_self_are_data_and_never_code() {
+    let mut call = source();
+    call.source.subdir = "${abort 1}\"".to_owned();
+    let command = format!("{:?}", call.command(Path::new("nix"), "f", Trace::Short));
+    assert!(command.contains(r#"\\${abort 1}\\\\\\\""#), "{command}");
 }
 
 #[test]

@@ -20,18 +20,19 @@ fn inputs_are_found_by_their_hashes_each_once_and_without_those_of_the_own_tree(
             "odd": { "locked": { "narHash": "sha512-x" } },
         },
     });
-    assert_eq!(locked_inputs(&lock), [ITS_PATH.parse().unwrap()]);
+    let paths: Vec<String> = locked_inputs(&lock).iter().map(|input| input.path.to_string()).collect();
+    assert_eq!(paths, [ITS_PATH]);
     for other in [json!(null), json!([]), json!({ "nodes": 3 }), json!({ "nodes": { "a": [] } })] {
         assert_eq!(locked_inputs(&other), [], "{other}");
     }
 }
 
 fn read(tree: &Path, subdir: &str) -> io::Result<Vec<u8>> {
-    read_below(tree, &Path::new(subdir).join("flake.lock"))
+    read_within(tree, &Path::new(subdir).join("flake.lock"))
 }
 
 #[test]
-fn a_lock_file_is_read_from_the_flakes_folder_and_through_no_link() {
+fn a_lock_file_is_read_from_the_flakes_folder_and_never_from_outside_the_tree() {
     let tree = tempfile::tempdir().unwrap();
     let here = tree.path();
     std::fs::create_dir_all(here.join("a/b")).unwrap();
@@ -44,7 +45,8 @@ fn a_lock_file_is_read_from_the_flakes_folder_and_through_no_link() {
     symlink(secret.path(), here.join("out")).unwrap();
     symlink(secret.path().join("flake.lock"), here.join("flake.lock")).unwrap();
     symlink("a", here.join("alias")).unwrap();
-    for subdir in ["out", "", "alias/b", "../"] {
+    assert_eq!(read(here, "alias/b").unwrap(), b"{}");
+    for subdir in ["out", "", "../"] {
         assert!(read(here, subdir).is_err(), "{subdir:?}");
     }
 }

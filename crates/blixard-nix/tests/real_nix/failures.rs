@@ -7,7 +7,7 @@ use super::fixture::{Trial, silent};
 /// Message and position of a failed evaluation.
 async fn failure(trial: &Trial, source: &LockedSource, selection: Selection) -> String {
     match trial.evaluate(source, selection).await {
-        Err(EvaluateError::Failed { message, position: Some(at) }) => {
+        Err(EvaluateError::Failed { message, position: Some(at), .. }) => {
             format!("{message}\nat {}:{}", at.file, at.line)
         }
         other => format!("{other:?}"),

@@ -42,11 +42,14 @@ impl Trial {
     }
 
     pub(crate) fn with_roots(folder: tempfile::TempDir, roots: std::path::PathBuf) -> Option<Self> {
+        Self::with_options(folder, NixCliOptions { roots, ..NixCliOptions::default() })
+    }
+
+    pub(crate) fn with_options(folder: tempfile::TempDir, options: NixCliOptions) -> Option<Self> {
         if !is_there("nix") || !is_there("nix-store") {
             eprintln!("SKIPPED: nix and nix-store are not in PATH");
             return None;
         }
-        let options = NixCliOptions { roots, ..NixCliOptions::default() };
         let salt = folder.path().display().to_string();
         let confinement: Arc<dyn Confinement> = Arc::new(ChildProcesses);
         Some(Self { nix: NixCli::new(options, &confinement), folder, salt })
@@ -130,5 +133,6 @@ fn add_to_store(name: &str, tree: &std::path::Path, subdir: &str) -> LockedSourc
         last_modified: None,
         subdir: subdir.to_owned(),
         lock: None,
+        git: None,
     }
 }

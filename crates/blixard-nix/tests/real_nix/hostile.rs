@@ -72,8 +72,10 @@ async fn a_runner_that_its_derivation_does_not_make_is_refused() {
 }
 
 #[tokio::test]
-async fn nothing_is_built_to_evaluate() {
-    let Some(trial) = Trial::new() else { return };
+async fn nothing_is_built_to_evaluate_if_that_is_forbidden() {
+    let mut options = blixard_nix::NixCliOptions::default();
+    options.evaluation.allow_import_from_derivation = false;
+    let Some(trial) = Trial::with_options(tempfile::tempdir().unwrap(), options) else { return };
     let source = trial.flake(r#"{ web = import (make "code" "echo 5 > $out"); }"#);
     let error = trial.evaluate(&source, Selection::All).await.unwrap_err();
     assert!(error.to_string().contains("allow-import-from-derivation"), "{error}");

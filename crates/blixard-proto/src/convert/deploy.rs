@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_core::command::{DeployedVm, VmChange};
-use blixard_core::ports::nix::LockedSource;
+use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sources::ContentSource;
 use blixard_core::preview::{Fate, VmPreview};
 use blixard_core::rollout::Stage;
@@ -22,10 +22,14 @@ pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertEr
     if !source.subdir.is_empty() && !source.subdir.split('/').all(plain) {
         return Err(ConvertError::of("source.subdir", "must be a folder within the source"));
     }
-    let hex =
-        |rev: &String| (40..=64).contains(&rev.len()) && rev.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let hex = |rev: &str| (40..=64).contains(&rev.len()) && rev.bytes().all(|byte| byte.is_ascii_hexdigit());
     if source.rev.as_ref().is_some_and(|rev| !hex(rev)) {
         return Err(ConvertError::of("source.rev", "must be a commit hash"));
+    }
+    let git = source.git.clone().map(|git| GitTree { dirty_rev: git.dirty_rev, submodules: git.submodules });
+    let dirty_rev = git.as_ref().and_then(|git| git.dirty_rev.as_deref());
+    if dirty_rev.is_some_and(|rev| !rev.strip_suffix("-dirty").is_some_and(hex)) {
+        return Err(ConvertError::of("source.git.dirty_rev", "must be a commit hash followed by -dirty"));
     }
     Ok(LockedSource {
         path: store_path("source.path", &source.path)?,
@@ -35,6 +39,7 @@ pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertEr
         last_modified: source.last_modified,
         subdir: source.subdir.clone(),
         lock: source.lock.as_ref().map(|lock| store_path("source.lock", lock)).transpose()?,
+        git,
     })
 }
 

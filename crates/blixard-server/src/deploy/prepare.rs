@@ -1,23 +1,22 @@
 //! From a locked flake to vms that can be proposed: evaluated, admitted, built, listed, rooted.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use blixard_core::admission::{AdmissionError, AdmittedVm, admit};
 use blixard_core::command::{RememberEvaluation, TakeOver};
-use blixard_core::ports::nix::{Evaluated, NixProgress, NixStore, ProgressSink};
+use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
 use blixard_core::preview;
-use blixard_core::roots::build_root;
+use blixard_core::roots::{build_root, upload_root};
 use blixard_core::state::{ClusterState, EvaluationKey};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{self, Building, Evaluating, Event};
-use blixard_types::{DeploymentId, StorePath};
+use blixard_types::{DeploymentId, StorePath, UploadId};
 use tonic::Status;
 
 use super::define::{Defined, define};
 use super::recall::{self, Recalled, recall};
 use super::{DeployOrder, Events, sink, size, tell};
+use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::{Builder, Server, status};
 
 /// Vms that can be proposed, and what is worth remembering of how they came to be.
@@ -53,6 +52,25 @@ pub(super) async fn prepare(
             Err(failed) => return Err(failed),
         }
     }
+}
+
+/// Adds a garbage collector root for each locked input, including the inputs that are not fetched yet. The roots are
+/// removed when the guard is dropped.
+pub(super) async fn root_inputs(
+    server: &Server,
+    in_flight: &BuildsInFlight,
+    order: &DeployOrder,
+) -> Result<Option<UploadGuard>, Status> {
+    let builder = builder(server)?;
+    let paths = builder.evaluator.input_paths(&order.source);
+    if paths.is_empty() {
+        return Ok(None);
+    }
+    let id = UploadId(server.entropy.id());
+    let guard = in_flight.begin_upload(id);
+    let roots = paths.into_iter().map(|path| (upload_root(id, &path), path)).collect();
+    builder.store.reserve_roots(roots).await.map_err(|error| status::root(&error))?;
+    Ok(Some(guard))
 }
 
 /// Whether a runner is missing and its derivation, too. Nothing keeps derivations between the end of their evaluation
@@ -142,16 +160,12 @@ async fn evaluate(
     check_lock(builder, order).await?;
     tell(events, Event::Evaluating(Evaluating {})).await;
     let (source, selection) = (order.source.clone(), order.selection.clone());
-    // With inputs that are locked nowhere, the next evaluation may give something else.
-    let unlocked = Arc::new(AtomicBool::new(false));
-    let (heard, passed_on) = (Arc::clone(&unlocked), sink(events));
-    let listening: ProgressSink = Arc::new(move |progress| {
-        if matches!(progress, NixProgress::Unlocked { .. }) {
-            heard.store(true, Ordering::Relaxed);
-        }
-        passed_on(progress);
-    });
-    let evaluated = builder.evaluator.evaluate(source, selection, listening).await;
+    let evaluated = builder.evaluator.evaluate(source, selection, sink(events)).await;
+    if let Err(EvaluateError::Failed { trace, .. }) = &evaluated
+        && order.show_trace
+    {
+        tell(events, Event::Message(deploy_event::Message { text: trace.clone() })).await;
+    }
     let Evaluated { vms: evaluated, configurations } = evaluated.map_err(|error| status::evaluate(&error))?;
     if evaluated.is_empty() {
         let hint = "a flake for Blixard has outputs `microvms.<name>`; the README shows a first one";
@@ -159,17 +173,21 @@ async fn evaluate(
     }
     let attributes = evaluated.iter().map(|vm| vm.attribute.clone()).collect();
     let vms = admit(evaluated).map_err(|problems| refused(&problems))?;
-    let locked = !unlocked.load(Ordering::Relaxed);
-    let memory = if locked { recall::memory(key, attributes, configurations.clone(), &vms) } else { None };
+    let memory = recall::memory(key, attributes, configurations.clone(), &vms);
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     let missing = builder.store.missing(outs).await.map_err(|error| status::nix_command(&error))?;
     Ok((Recalled { vms, missing: missing.into_iter().collect(), configurations }, memory))
 }
 
 fn refused(problems: &[AdmissionError]) -> Status {
-    let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+    let errors = problems.iter().map(|error| {
+        // An admission error is displayed as `ATTRIBUTE: PROBLEM`.
+        let (whole, problem) = (error.to_string(), error.problem.to_string());
+        let attribute = whole.strip_suffix(&format!(": {problem}")).unwrap_or(&error.attribute);
+        (attribute.to_owned(), problem)
+    });
     let hint = "docs/spec-v1.schema.json describes every key of `blixard`";
-    with_hint(Status::invalid_argument(lines.join("\n")), hint)
+    with_hint(Status::invalid_argument(group_vm_errors(errors)), hint)
 }
 
 /// Builds what is missing, and gives what that was. Before that everything has its root: a build may take hours, and a
@@ -197,6 +215,8 @@ async fn build(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, Selection};
     use blixard_testkit::fake::nix::{FakeFlake, FakeNix, FakeVm};
     use blixard_types::Spec;

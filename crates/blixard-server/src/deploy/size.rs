@@ -65,6 +65,7 @@ mod tests {
             last_modified: None,
             subdir: String::new(),
             lock: None,
+            git: None,
         };
         DeployOrder {
             request: RequestId([5; 16]),
@@ -75,6 +76,7 @@ mod tests {
             take_over: TakeOver::Refuse,
             effect: Effect::DryRun,
             unlisted: Unlisted::Keep,
+            show_trace: false,
         }
     }
 

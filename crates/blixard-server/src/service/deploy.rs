@@ -183,6 +183,7 @@ fn order(request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, S
         take_over: if request.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         effect: if request.dry_run { Effect::DryRun } else { Effect::Real },
         unlisted: if request.prune { Unlisted::Remove } else { Unlisted::Keep },
+        show_trace: request.show_trace,
     })
 }
 

@@ -111,6 +111,7 @@ impl FakeNix {
             last_modified: None,
             subdir: String::new(),
             lock: None,
+            git: None,
         }
     }
 
@@ -166,7 +167,12 @@ impl State {
             Some(FakeFlake::Vms(vms)) => vms.clone(),
             Some(FakeFlake::NoMicrovms) | None => return Err(EvaluateError::NoMicrovms),
             Some(FakeFlake::Fails { message, position }) => {
-                return Err(EvaluateError::Failed { message: message.clone(), position: position.clone() });
+                return Err(EvaluateError::Failed {
+                    message: message.clone(),
+                    position: position.clone(),
+                    trace: String::new(),
+                    restriction: None,
+                });
             }
         };
         let configurations = vms.iter().filter(|fake| fake.vm.output == FlakeOutput::Configurations);
@@ -231,6 +237,11 @@ impl FlakeEvaluator for FakeNix {
         _progress: ProgressSink,
     ) -> BoxFuture<'_, Result<Evaluated, EvaluateError>> {
         ready(self.state().evaluate(&source.path, selection))
+    }
+
+    /// A fake flake has no inputs.
+    fn input_paths(&self, _source: &LockedSource) -> Vec<StorePath> {
+        Vec::new()
     }
 
     fn fingerprint(&self) -> Sha256Hash {

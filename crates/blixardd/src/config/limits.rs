@@ -35,6 +35,10 @@ pub(crate) struct Evaluation {
     pub(crate) output_max_mib: u64,
     /// The system user that evaluates and asks for builds; if absent, one for each time.
     pub(crate) user: Option<String>,
+    /// Whether an evaluation may build a derivation and read its output.
+    pub(crate) allow_import_from_derivation: bool,
+    /// Whether an evaluation has a network, for builtin fetchers such as `builtins.fetchGit`.
+    pub(crate) allow_network: bool,
 }
 
 /// `[builder]`: what builds may take.
@@ -61,7 +65,14 @@ impl Default for Sources {
 
 impl Default for Evaluation {
     fn default() -> Self {
-        Self { time_limit_s: 300, memory_max_mib: 4096, output_max_mib: 16, user: None }
+        Self {
+            time_limit_s: 300,
+            memory_max_mib: 4096,
+            output_max_mib: 16,
+            user: None,
+            allow_import_from_derivation: true,
+            allow_network: false,
+        }
     }
 }
 
@@ -100,6 +111,8 @@ impl Evaluation {
             time_s: self.time_limit_s,
             memory_max: self.memory_max_mib << 20,
             output_max: self.output_max_mib << 20,
+            allow_import_from_derivation: self.allow_import_from_derivation,
+            allow_network: self.allow_network,
         }
     }
 

@@ -18,7 +18,7 @@ use tonic::{Status, Streaming};
 
 use super::super::{Notes, Session};
 use crate::error::{ErrorKind, Failure};
-use crate::flake::{LocalInput, LockedFlake};
+use crate::flake::{Input, LockedFlake};
 
 /// Pieces that wait to be sent: the next is read while one is on its way.
 const PIECES_QUEUED: usize = 4;
@@ -29,47 +29,78 @@ pub(super) struct Held {
     _answers: Streaming<UploadResponse>,
 }
 
-/// Sends what the builder lacks of a flake.
-pub(super) async fn upload(session: &mut Session<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
-    let mut client = session.deployments();
-    let (parts, queue) = mpsc::channel(PIECES_QUEUED);
-    let mut upload = Upload { parts, notes: &mut session.notes, flake };
-    let offer = offer(flake);
-    let offered: BTreeSet<String> = offer.sources.iter().map(|source| source.path.clone()).collect();
-    // The queue is empty: nobody has to read it yet.
-    upload.send(Part::Offer(offer)).await;
-    let mut answers = client.upload(ReceiverStream::new(queue)).await?.into_inner();
-    let Event::Wanted(wanted) = answer(&mut answers).await? else {
-        return Err(unexpected().into());
-    };
-    // A builder that could name any path would read whatever else is in this machine's store.
-    if let Some(path) = wanted.paths.iter().find(|path| !offered.contains(*path)) {
-        let error =
-            std::io::Error::other(format!("the builder asks for {path}, which is no part of the flake"));
-        return Err(
-            Failure::new(ErrorKind::Refused, error).hint("nothing was sent; is the builder to be trusted?")
-        );
+/// Sends the parts of a flake that the builder lacks and can never fetch: its source, its lock file and its local inputs.
+pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
+    let own = OfferedSource { path: flake.source.path.clone(), nar_hash: flake.source.nar_hash.clone() };
+    let lock = flake.lock.iter().map(|lock| offered(&lock.path, &lock.nar_hash));
+    let inputs = flake.inputs.iter().filter(|input| input.is_local);
+    let inputs = inputs.map(|input| offered(&input.path, &input.nar_hash));
+    let mut sources: Vec<OfferedSource> = std::iter::once(own).chain(lock).chain(inputs).collect();
+    loop {
+        let call = Call::begin(session, sources.clone()).await?;
+        let is_wanted = |input: &&Input| call.wanted.iter().any(|path| path == input.path.as_str());
+        let unavailable =
+            flake.inputs.iter().filter(is_wanted).filter(|input| flake.nix.realise(input).is_err());
+        let unavailable: Vec<&str> = unavailable.map(|input| input.path.as_str()).collect();
+        if unavailable.is_empty() {
+            if call.wanted.contains(&flake.source.path) {
+                flake.realise()?;
+            }
+            return call.send(&mut session.notes, flake).await;
+        }
+        // The flake may not use them. If it does, the builder asks for them later.
+        sources.retain(|source| !unavailable.contains(&source.path.as_str()));
     }
-    let is_wanted = |input: &&LocalInput| wanted.paths.iter().any(|path| path == input.path.as_str());
-    flake.nix.realise(&flake.inputs.iter().filter(is_wanted).collect::<Vec<_>>())?;
-    if wanted.paths.contains(&flake.source.path) {
-        flake.realise()?;
-    }
-    for path in &wanted.paths {
-        upload.source(path, &mut answers).await?;
-    }
-    Ok(Held { _parts: upload.parts, _answers: answers })
 }
 
-fn offer(flake: &LockedFlake) -> Offer {
-    let own = OfferedSource { path: flake.source.path.clone(), nar_hash: flake.source.nar_hash.clone() };
-    let of = |path: &StorePath, hash: &Sha256Hash| OfferedSource {
-        path: path.to_string(),
-        nar_hash: hash.to_string(),
-    };
-    let lock = flake.lock.iter().map(|lock| of(&lock.path, &lock.nar_hash));
-    let inputs = flake.inputs.iter().map(|input| of(&input.path, &input.nar_hash));
-    Offer { sources: std::iter::once(own).chain(lock).chain(inputs).collect() }
+/// Sends one input, which must be in the caller's store.
+pub(super) async fn upload_input(
+    session: &mut Session<'_>,
+    flake: &LockedFlake,
+    input: &Input,
+) -> Result<Held, Failure> {
+    let call = Call::begin(session, vec![offered(&input.path, &input.nar_hash)]).await?;
+    call.send(&mut session.notes, flake).await
+}
+
+fn offered(path: &StorePath, hash: &Sha256Hash) -> OfferedSource {
+    OfferedSource { path: path.to_string(), nar_hash: hash.to_string() }
+}
+
+/// An `Upload` call whose offer the builder has answered.
+struct Call {
+    parts: mpsc::Sender<UploadRequest>,
+    answers: Streaming<UploadResponse>,
+    wanted: Vec<String>,
+}
+
+impl Call {
+    async fn begin(session: &mut Session<'_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
+        let (parts, queue) = mpsc::channel(PIECES_QUEUED);
+        let offered: BTreeSet<String> = sources.iter().map(|source| source.path.clone()).collect();
+        // The queue is empty and its receiver is still here, so this cannot fail.
+        let _ = parts.send(UploadRequest { part: Some(Part::Offer(Offer { sources })) }).await;
+        let mut answers = session.deployments().upload(ReceiverStream::new(queue)).await?.into_inner();
+        let Event::Wanted(wanted) = answer(&mut answers).await? else {
+            return Err(unexpected().into());
+        };
+        // A builder that could name any path would read whatever else is in this machine's store.
+        if let Some(path) = wanted.paths.iter().find(|path| !offered.contains(*path)) {
+            let error =
+                std::io::Error::other(format!("the builder asks for {path}, which is no part of the flake"));
+            return Err(Failure::new(ErrorKind::Refused, error)
+                .hint("nothing was sent; is the builder to be trusted?"));
+        }
+        Ok(Self { parts, answers, wanted: wanted.paths })
+    }
+
+    async fn send(mut self, notes: &mut Notes<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
+        let mut upload = Upload { parts: self.parts, notes, flake };
+        for path in &self.wanted {
+            upload.source(path, &mut self.answers).await?;
+        }
+        Ok(Held { _parts: upload.parts, _answers: self.answers })
+    }
 }
 
 struct Upload<'a, 'n> {

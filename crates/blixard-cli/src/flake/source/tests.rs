@@ -64,7 +64,8 @@ fn what_only_the_server_understands_tells_flakes_apart_and_no_secret() {
 
 fn source(json: &str) -> FlakeSource {
     let metadata: Metadata = serde_json::from_str(json).unwrap();
-    metadata.into_source(Sha256Hash([0; 32]))
+    let path = metadata.path.as_ref().unwrap().parse().unwrap();
+    metadata.into_source(&path, Sha256Hash([0; 32]))
 }
 
 #[test]
@@ -85,6 +86,12 @@ fn a_clean_git_tree_has_a_revision() {
             1795466744,
         ),
         lock: None,
+        git: Some(
+            GitTree {
+                dirty_rev: None,
+                submodules: false,
+            },
+        ),
     }
     "#);
 }
@@ -105,6 +112,14 @@ fn a_tree_with_uncommitted_changes_has_none() {
             1795466744,
         ),
         lock: None,
+        git: Some(
+            GitTree {
+                dirty_rev: Some(
+                    "bd2177b39202014038211550309ff8ca4c103437-dirty",
+                ),
+                submodules: false,
+            },
+        ),
     }
     "#);
 }
@@ -125,12 +140,13 @@ fn a_plain_folder_has_a_time_only() {
             1795466744,
         ),
         lock: None,
+        git: None,
     }
     "#);
 }
 
 #[test]
 fn a_registry_name_is_looked_up() {
-    let json = r#"{"originalUrl":"flake:infra","resolvedUrl":"github:owner/infra","path":"/nix/store/x","locked":{"lastModified":1}}"#;
+    let json = r#"{"originalUrl":"flake:infra","resolvedUrl":"github:owner/infra","path":"/nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source","locked":{"lastModified":1}}"#;
     assert_eq!(source(json).id, "github:owner/infra");
 }

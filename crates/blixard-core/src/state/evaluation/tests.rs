@@ -10,6 +10,7 @@ fn source() -> LockedSource {
         last_modified: Some(12),
         subdir: String::new(),
         lock: None,
+        git: None,
     }
 }
 
@@ -25,7 +26,14 @@ fn named(names: &[&str]) -> EvaluationKey {
 #[test]
 fn whatever_a_flake_can_read_of_itself_makes_another_key() {
     let own = source();
+    let git = |dirty_rev: Option<&str>, submodules| {
+        Some(crate::ports::nix::GitTree { dirty_rev: dirty_rev.map(str::to_owned), submodules })
+    };
     let others = [
+        LockedSource { git: git(None, false), ..own.clone() },
+        LockedSource { git: git(None, true), ..own.clone() },
+        LockedSource { git: git(Some("1-dirty"), false), ..own.clone() },
+        LockedSource { git: git(Some("2-dirty"), false), ..own.clone() },
         LockedSource { path: store_path("other"), ..own.clone() },
         LockedSource { nar_hash: Sha256Hash::of(b"other"), ..own.clone() },
         LockedSource { rev: Some("12".to_owned()), ..own.clone() },

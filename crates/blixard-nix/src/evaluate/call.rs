@@ -1,0 +1,101 @@
+//! The `nix eval` command line for one flake.
+//!
+//! The same source gives the same command on every node, so that a result can be cached for the cluster.
+
+use std::path::Path;
+
+use blixard_core::ports::nix::LockedSource;
+use blixard_types::{Sha256Hash, StorePath, nix_string};
+use serde_json::{Map, Value, json};
+
+use super::Trace;
+use super::expression::{CONFIGURATIONS, describing};
+use crate::caches::Caches;
+use crate::cli::{BuildLimits, EvaluationLimits};
+use crate::command::NixCommand;
+use crate::inputs::{LockedInput, MISSING_INPUT_URL};
+
+const OUTPUTS: &str = include_str!("outputs.nix");
+
+/// Prefix of the trace in which `outputs.nix` reports the substituters of the flake's `nixConfig`.
+pub(super) const SUBSTITUTERS_TRACE: &str = "blixard-nix-config-substituters: ";
+
+/// A flake, and the builder's settings for evaluating it.
+#[derive(Debug)]
+pub(crate) struct FlakeCall {
+    pub(crate) source: LockedSource,
+    /// The NAR hash of `source.lock`.
+    pub(crate) lock_hash: Option<Sha256Hash>,
+    pub(crate) inputs: Vec<LockedInput>,
+    pub(crate) limits: EvaluationLimits,
+    /// For import-from-derivation, like `caches`.
+    pub(crate) builds: BuildLimits,
+    pub(crate) caches: Caches,
+}
+
+/// A hash of the expressions and settings that a result depends on, apart from the source. It leaves out the version of
+/// Nix, because a result from another version remains valid.
+pub(crate) fn fingerprint(limits: &EvaluationLimits) -> Sha256Hash {
+    let (settings, network) = (settings(limits).join("\n"), limits.allow_network);
+    let text = format!("{settings}\n{network}\n{OUTPUTS}\n{}\n{CONFIGURATIONS}", describing(None));
+    Sha256Hash::of(text.as_bytes())
+}
+
+fn settings(limits: &EvaluationLimits) -> [&'static str; 9] {
+    let import = if limits.allow_import_from_derivation { "true" } else { "false" };
+    [
+        "--option",
+        "allow-import-from-derivation",
+        import,
+        "--option",
+        "accept-flake-config",
+        "false",
+        "--option",
+        "pure-eval",
+        "true",
+    ]
+}
+
+impl FlakeCall {
+    /// The command that applies a function to the flake's outputs and prints the result as JSON.
+    pub(super) fn command(&self, nix: &Path, apply: &str, trace: Trace) -> NixCommand {
+        let expression =
+            format!("({OUTPUTS}) (builtins.fromJSON {})", nix_string(&self.arguments().to_string()));
+        NixCommand::new(nix, "eval")
+            .args(["eval", "--json", "--expr", &expression, "--apply", apply])
+            .args(["--extra-experimental-features", "nix-command flakes"])
+            .args(["--log-format", "internal-json"])
+            .args(settings(&self.limits))
+            .args(crate::build::settings(&self.builds))
+            .args(self.caches.arguments())
+            // Without a network, a download should fail without retries.
+            .args((!self.limits.allow_network).then_some("--offline"))
+            .args((trace == Trace::Full).then_some("--show-trace"))
+    }
+
+    /// The argument of `outputs.nix`.
+    pub(super) fn arguments(&self) -> Value {
+        let LockedSource { path, nar_hash, rev, rev_count, last_modified, subdir, git, lock: _ } =
+            &self.source;
+        let attributes = [
+            ("type", json!(if git.is_some() { "git" } else { "path" })),
+            ("narHash", json!(nar_hash.to_string())),
+            ("dir", json!(subdir)),
+            ("rev", json!(rev)),
+            ("revCount", json!(rev_count)),
+            ("lastModified", json!(last_modified)),
+            ("dirtyRev", json!(git.as_ref().and_then(|git| git.dirty_rev.as_ref()))),
+            ("submodules", json!(git.as_ref().map(|git| git.submodules))),
+        ];
+        let present = attributes.into_iter().filter(|(_, value)| !value.is_null());
+        let own: Map<String, Value> = present.map(|(key, value)| (key.to_owned(), value)).collect();
+        let is_content_addressed = StorePath::of_source(*nar_hash).as_ref() == Ok(path);
+        json!({
+            "self": own,
+            "otherPath": (!is_content_addressed).then_some(path.as_str()),
+            "lockHash": self.lock_hash.map(|hash| hash.to_string()),
+            "missingInputUrl": format!("file://{MISSING_INPUT_URL}"),
+            "substitutersTrace": SUBSTITUTERS_TRACE,
+        })
+    }
+}

@@ -1,0 +1,58 @@
+//! Filters the progress of an evaluation that may run in several processes.
+//!
+//! Each process repeats the warnings and traces of the one before it. The caller should see them once.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use blixard_core::ports::nix::{NixProgress, ProgressSink};
+use blixard_types::Sha256Hash;
+
+use super::call::SUBSTITUTERS_TRACE;
+use crate::caches::Caches;
+
+/// Distinct messages that are remembered. A flake can print millions.
+const REMEMBERED_MAX: usize = 1000;
+
+/// Drops repeated messages, and turns the report of the flake's substituters into a warning.
+pub(crate) fn filtered(progress: ProgressSink, caches: Caches) -> ProgressSink {
+    let seen = Mutex::new(BTreeSet::new());
+    let is_new = move |text: &String| {
+        let hash = Sha256Hash::of(text.as_bytes());
+        let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
+        if seen.len() < REMEMBERED_MAX { seen.insert(hash) } else { !seen.contains(&hash) }
+    };
+    Arc::new(move |event| match event {
+        NixProgress::Message { text } => {
+            let requested =
+                text.strip_prefix("trace: ").and_then(|rest| rest.strip_prefix(SUBSTITUTERS_TRACE));
+            let text = match requested {
+                Some(requested) => caches.warning(requested),
+                None => Some(text),
+            };
+            if let Some(text) = text.filter(&is_new) {
+                progress(NixProgress::Message { text });
+            }
+        }
+        // Nix reports this whenever it looks for a store path.
+        NixProgress::Builds { expected: 0, .. } => {}
+        other => progress(other),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_message_is_passed_on_once() {
+        let received = Arc::new(Mutex::new(Vec::new()));
+        let log = Arc::clone(&received);
+        let sink = filtered(Arc::new(move |event| log.lock().unwrap().push(event)), Caches::default());
+        let message = |text: &str| NixProgress::Message { text: text.to_owned() };
+        for text in ["trace: a", "trace: b", "trace: a"] {
+            sink(message(text));
+        }
+        assert_eq!(*received.lock().unwrap(), [message("trace: a"), message("trace: b")]);
+    }
+}

@@ -1,0 +1,22 @@
+//! Names, in a gRPC status, the flake input that the builder needs from the caller.
+
+use blixard_types::StorePath;
+use tonic::Status;
+
+const KEY: &str = "blixard-missing-input";
+
+/// Adds the store path of the input to a status.
+#[must_use]
+pub fn with_missing_input(mut status: Status, path: &StorePath) -> Status {
+    // A store path is printable ASCII, so it is always a valid value.
+    if let Ok(value) = path.as_str().parse() {
+        status.metadata_mut().insert(KEY, value);
+    }
+    status
+}
+
+/// The store path of the input that the caller should upload, if the status names one.
+#[must_use]
+pub fn missing_input_of(status: &Status) -> Option<StorePath> {
+    status.metadata().get(KEY)?.to_str().ok()?.parse().ok()
+}
