@@ -14,6 +14,11 @@ with subtest("a flake is deployed and its guest is healthy"):
 with subtest("the guest answers over the bridge"):
     machine.succeed("curl --fail http://10.79.0.2/healthz | grep healthy")
 
+with subtest("an impure deployment is refused, and a failed evaluation has a trace"):
+    assert "pure mode" in machine.fail("blixard deploy /root/infra --impure 2>&1")
+    machine.succeed("mkdir /root/broken && echo '{ outputs = _: { microvms.a = throw \"typo\"; }; }' > /root/broken/flake.nix")
+    assert "while calling the 'throw' builtin" in machine.fail("blixard deploy /root/broken --show-trace 2>&1")
+
 with subtest("a restart of the daemon does not touch the guest"):
     unit = "blixard-vm-default-web-run.service"
     before = machine.succeed(f"systemctl show --value --property=MainPID {unit}")
