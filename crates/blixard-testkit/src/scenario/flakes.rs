@@ -1,5 +1,22 @@
 //! Scenarios with flakes that use the features described in the Nix manual.
+//!
+//! The cases are commands that a user types, so they are a shell script.
 
-use super::Scenario;
+use super::{Context, Needs, Scenario};
 
-pub(super) const SCENARIOS: &[Scenario] = &[];
+pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
+    name: "real_flakes",
+    shows: "a flake gives the derivation that Nix gives, or an error with the cause and the way out",
+    needs: Needs::Blixard,
+    run,
+}];
+
+const SCRIPT: &str = include_str!("flakes/real_flakes.sh");
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let host = &context.host()?;
+    host.install_blixard(&context.binaries()?)?;
+    host.write("/root/real_flakes.sh", SCRIPT, 0o755)?;
+    let limit = std::time::Duration::from_mins(10);
+    host.run_within(limit, &["/root/real_flakes.sh"], &[])?.ok().map(drop)
+}

@@ -105,13 +105,15 @@ fn a_remote_input_that_is_gone(host: &Host) -> anyhow::Result<()> {
         "mkdir gone; cd gone; cp /tmp/flake.nix .; nix flake lock --store ~/.cache/blixard/store 2>/dev/null",
     )?;
     stop_serving(host)?;
+    // The owner could otherwise upload her own copy.
+    owner_ok(host, "nix-store --store ~/.cache/blixard/store --gc --quiet; rm -rf ~/.cache/nix")?;
     let refused = owner(host, "blixard deploy ./gone")?;
-    let says = &["the flake's inputs could not be fetched", "more.tar.gz"];
-    check(&refused, &Expected { code: 7, says, hint: "the builder fetches them" })?;
+    let says = &["the builder cannot fetch the input `lib`", "on this machine either", "more.tar.gz"];
+    check(&refused, &Expected { code: 7, says, hint: "your credentials" })?;
     // Another file under the same name is not what was locked.
     host.shell("echo other > /tmp/lib/lib/file; tar -C /tmp/lib -czf /srv/www/more.tar.gz lib")?;
     serve(host)?;
     let refused = owner(host, "blixard deploy ./gone")?;
-    check(&refused, &Expected { code: 7, says: &["could not be fetched", "mismatch"], hint: "" })?;
+    check(&refused, &Expected { code: 7, says: &["cannot fetch the input `lib`", "mismatch"], hint: "" })?;
     stop_serving(host)
 }
