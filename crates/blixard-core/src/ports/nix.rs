@@ -1,5 +1,6 @@
 //! Nix: evaluating a flake, building, and what the local store holds.
 
+mod restriction;
 mod vm_errors;
 
 use std::sync::Arc;
@@ -10,6 +11,7 @@ use serde_json::Value;
 use super::BoxFuture;
 use super::confined::LimitReached;
 
+pub use restriction::Restriction;
 pub use vm_errors::group_vm_errors;
 
 /// A flake source that is in the local store, locked by content.
@@ -136,17 +138,6 @@ pub struct SourcePosition {
     pub line: u64,
     /// The column, from 1.
     pub column: u64,
-}
-
-/// A rule of the builder that made an evaluation fail.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Restriction {
-    /// The flake reads the output of a derivation, and the builder forbids that.
-    ImportFromDerivation,
-    /// The flake calls a builtin fetcher, and the evaluation has no network.
-    Network,
-    /// The flake needs `--impure`.
-    Purity,
 }
 
 /// Why a flake gave no vms.
