@@ -12,6 +12,7 @@
 //!                            executes P, what starts every vm, if epoch E is not over by the file M, and
 //!                            U holds now: `lease=NAME`, `kept` (needs none), `alone` (there was none yet)
 //! blixard-lease serve V S…   serves directories to a guest by the virtiofsd V (blixard-vm-*-fs.service)
+//! blixard-lease confine P A… executes P so that it cannot create setuid or setgid files; only `serve` calls this
 //! blixard-lease check        whether the lease of the environment is held now
 //! blixard-lease tell ORDER   gives the holder an order, as the daemon does
 //! ```
@@ -21,6 +22,8 @@ mod guard;
 mod hold;
 mod notify;
 mod serve;
+#[cfg(target_arch = "x86_64")]
+mod setgid;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -69,6 +72,11 @@ fn main() -> ExitCode {
         ["serve", program, shares @ ..] => {
             let Err(error) = serve::serve(program, shares);
             complain(&error, ExitCode::FAILURE)
+        }
+        #[cfg(target_arch = "x86_64")]
+        [setgid::CONFINE, program, arguments @ ..] => {
+            let Err(error) = setgid::confine(program, arguments);
+            complain(&format_args!("cannot execute {program}: {error}"), ExitCode::FAILURE)
         }
         ["check"] => {
             let lease = LeaseName(std::env::var(ENV_LEASE).unwrap_or_default());

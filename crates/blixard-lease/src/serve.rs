@@ -17,6 +17,8 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 
 use crate::notify;
+#[cfg(target_arch = "x86_64")]
+use crate::setgid::run as run_confined;
 
 /// Why nothing is served, or nothing any more.
 #[derive(Debug, thiserror::Error)]
@@ -66,16 +68,29 @@ struct Served {
     listener: UnixListener,
 }
 
+/// Runs a command to its end, with a socket as its standard input.
+type Run = fn(&mut Command, OwnedFd) -> io::Result<ExitStatus>;
+
+fn run_directly(command: &mut Command, socket: OwnedFd) -> io::Result<ExitStatus> {
+    command.stdin(Stdio::from(socket)).status()
+}
+
+// On other architectures the unit always has `RestrictSUIDSGID=`.
+#[cfg(not(target_arch = "x86_64"))]
+use run_directly as run_confined;
+
 /// Serves until something goes wrong.
 pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeError> {
     let (shares, []) = words.as_chunks() else { return Err(ServeError::Words) };
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;
     notify::say_and_wait("READY=1");
+    // A unit with a writable share has no `RestrictSUIDSGID=` (blixard-systemd/src/files.rs).
+    let run: Run = if served.iter().any(|one| one.writable) { run_confined } else { run_directly };
     let (failed, failure) = mpsc::channel();
     for one in served {
         let (failed, program) = (failed.clone(), program.to_owned());
         std::thread::spawn(move || {
-            let Err(error) = serve_one(&program, &one);
+            let Err(error) = serve_one(&program, &one, run);
             // Who listens is gone only when this process is.
             let _ = failed.send(error);
         });
@@ -107,11 +122,11 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
 }
 
 /// One hypervisor after another.
-fn serve_one(program: &str, served: &Served) -> Result<Infallible, ServeError> {
+fn serve_one(program: &str, served: &Served, run: Run) -> Result<Infallible, ServeError> {
     let failed = |cause| ServeError::Execute { program: program.to_owned(), cause };
     loop {
         let socket: OwnedFd = served.listener.try_clone().map_err(failed)?.into();
-        let status = command(program, served).stdin(Stdio::from(socket)).status().map_err(failed)?;
+        let status = run(&mut command(program, served), socket).map_err(failed)?;
         if !status.success() {
             return Err(ServeError::Failed { directory: served.directory.clone(), status });
         }

@@ -29,6 +29,9 @@ const CAPABILITIES: [u32; 8] = [
     21, // CAP_SYS_ADMIN
 ];
 
+/// `CAP_SYS_PTRACE`, with which `blixard-lease serve` looks at the descriptors of virtiofsd. virtiofsd does not get it.
+const TRACE_CAPABILITY: u64 = 1 << 19;
+
 /// What ties a run unit to the one that serves it files.
 pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     let Some(files) = &unit.files else { return Vec::new() };
@@ -54,6 +57,10 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
     let writable = files.writable.iter().map(|directory| format!("-{directory}"));
     let writable = std::iter::once(unit.working_directory.clone()).chain(writable);
     let capabilities = CAPABILITIES.iter().fold(0_u64, |all, capability| all | 1 << capability);
+    // `RestrictSUIDSGID=` also refuses setgid directories. For writable shares, `blixard-lease serve` replaces it with a
+    // filter that allows only those (blixard-lease/src/setgid.rs).
+    let has_own_filter = cfg!(target_arch = "x86_64") && !files.writable.is_empty();
+    let capabilities = if has_own_filter { capabilities | TRACE_CAPABILITY } else { capabilities };
     all.extend([
         ("SyslogIdentifier", files.name.to_string().into()),
         ("Type", "notify".into()),
@@ -75,7 +82,9 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
         ("ProtectKernelModules", true.into()),
         ("ProtectControlGroups", true.into()),
         // What a guest writes is no program that makes others of the host root.
-        ("RestrictSUIDSGID", true.into()),
+        ("RestrictSUIDSGID", (!has_own_filter).into()),
+        // That filter knows only the native system calls.
+        ("SystemCallArchitectures", vec!["native".to_owned()].into()),
     ]);
     Ok(all)
 }
