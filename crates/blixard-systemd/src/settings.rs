@@ -75,6 +75,8 @@ pub(crate) fn stop_settings(ask: &GracefulStop) -> Vec<Setting> {
         ("SyslogIdentifier", ask.name.to_string().into()),
         ("WorkingDirectory", ask.working_directory.clone().into()),
         ("ReadWritePaths", writable.into()),
+        // Shares the hypervisor's private /tmp and /var/tmp, where its control socket may be.
+        ("JoinsNamespaceOf", vec![ask.run.to_string()].into()),
         ("Type", "oneshot".into()),
         ("CollectMode", "inactive-or-failed".into()),
         ("KillMode", "control-group".into()),

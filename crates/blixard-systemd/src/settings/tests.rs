@@ -74,6 +74,7 @@ fn the_unit_that_asks_a_guest_is_as_confined_as_the_hypervisor() {
     SyslogIdentifier = "blixard-vm-acme-web\\x2d1-stop.service"
     WorkingDirectory = "/var/lib/blixard/vms/acme/web-1"
     ReadWritePaths = ["/var/lib/blixard/vms/acme/web-1", "/run/blixard-vms/acme/web-1"]
+    JoinsNamespaceOf = ["blixard-vm-acme-web\\x2d1-run.service"]
     Type = "oneshot"
     CollectMode = "inactive-or-failed"
     KillMode = "control-group"
