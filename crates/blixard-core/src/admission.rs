@@ -9,6 +9,7 @@ use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, Share, Sh
 use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
 use serde_json::Value;
 
+use crate::microvm_nix;
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 
 /// How long a spec's JSON may be. A host is told the specs of all of its vms in one message: at this size 2,000 fit into the
@@ -35,14 +36,46 @@ pub struct AdmittedVm {
 
 /// Why a vm cannot be deployed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}.{}: {problem}", output.name(), shown(attribute))]
+#[error("{}: {problem}", self.location())]
 pub struct AdmissionError {
     /// The flake's output.
     pub output: FlakeOutput,
-    /// The attribute under that.
+    /// The attribute under that, or under `microvm.vms` of the host.
     pub attribute: String,
+    /// The configuration that declares the VM in its `microvm.vms`.
+    pub host: Option<String>,
     /// What is wrong.
     pub problem: AdmissionProblem,
+}
+
+impl AdmissionError {
+    /// Where to read more about the problem.
+    #[must_use]
+    pub const fn hint(&self) -> &'static str {
+        match self.problem {
+            AdmissionProblem::MicrovmOption(_) => {
+                "docs/guide/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
+            }
+            _ => "docs/spec-v1.schema.json describes every key of `blixard`",
+        }
+    }
+
+    fn location(&self) -> String {
+        let parent = parent_of(self.output, self.host.as_deref());
+        // The problem quotes the name already.
+        if self.output == FlakeOutput::Configurations && matches!(self.problem, AdmissionProblem::Name(_)) {
+            return parent;
+        }
+        format!("{parent}.{}", shown(&self.attribute))
+    }
+}
+
+/// The attribute set that contains a VM.
+fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
+    match host {
+        Some(host) => format!("{}.{}: microvm.vms", output.name(), shown(host)),
+        None => output.name().to_owned(),
+    }
 }
 
 /// The key as it stands in the flake; what is wrong with the whole has none.
@@ -95,6 +128,9 @@ pub enum AdmissionProblem {
         /// The size of the spec.
         whole: usize,
     },
+    /// An option of a microvm.nix guest is refused. The text begins with the option's name.
+    #[error("{0}")]
+    MicrovmOption(String),
     /// Two attributes give the same vm.
     #[error("{other} is the vm {vm} already")]
     SameVm {
@@ -113,6 +149,25 @@ pub enum AdmissionProblem {
     },
 }
 
+impl AdmissionProblem {
+    /// The same problem in the terms of microvm.nix, for a spec that was converted from its options.
+    fn into_microvm_option(self) -> Self {
+        let (key, problem) = match &self {
+            Self::Spec(error) => (error.key.as_str(), error.problem.to_string()),
+            Self::Unsupported { key, what } => (*key, format!("{what} are not supported by this version")),
+            Self::TooLarge { key, .. } => {
+                let problem =
+                    format!("too many entries: a VM's description is limited to {SPEC_MAX_BYTES} bytes");
+                return Self::MicrovmOption(format!("microvm.{key}: {problem}"));
+            }
+            Self::Claimed { claim: Claim::VsockCid(_), .. } => ("vsockCid", self.to_string()),
+            Self::Claimed { .. } => return Self::MicrovmOption(format!("microvm.interfaces: {self}")),
+            Self::Name(_) | Self::NoSpec | Self::SameVm { .. } | Self::MicrovmOption(_) => return self,
+        };
+        Self::MicrovmOption(microvm_nix::describe(key, &problem))
+    }
+}
+
 /// Checks what a flake gave.
 ///
 /// # Errors
@@ -121,15 +176,27 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<AdmittedVm>, Vec<Admissi
     let mut admitted = Vec::new();
     let mut problems = Vec::new();
     let mut seen = Seen::default();
-    for vm in evaluated {
+    for mut vm in evaluated {
         let (output, attribute) = (vm.output, vm.attribute.clone());
-        let name = format!("{}.{}", output.name(), shown(&attribute));
-        match admit_one(vm).and_then(|vm| seen.take_in(name, vm)) {
+        let (host, refusals) = match output {
+            FlakeOutput::Microvms => (None, None),
+            FlakeOutput::Configurations => {
+                (microvm_nix::declaring_host(&vm.spec), microvm_nix::take_refusals(&mut vm.spec))
+            }
+        };
+        let converted = refusals.is_some();
+        let name = format!("{}.{}", parent_of(output, host.as_deref()), shown(&attribute));
+        let checked = match refusals.filter(|refusals| !refusals.is_empty()) {
+            Some(refusals) => Err(refusals.into_iter().map(AdmissionProblem::MicrovmOption).collect()),
+            None => admit_one(vm).and_then(|vm| seen.take_in(name, vm)),
+        };
+        match checked {
             Ok(vm) => admitted.push(vm),
             Err(found) => problems.extend(found.into_iter().map(|problem| AdmissionError {
                 output,
                 attribute: attribute.clone(),
-                problem,
+                host: host.clone(),
+                problem: if converted { problem.into_microvm_option() } else { problem },
             })),
         }
     }

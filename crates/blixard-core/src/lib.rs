@@ -23,6 +23,7 @@ pub mod grant;
 mod layout;
 pub mod lease;
 pub mod membership;
+pub mod microvm_nix;
 mod moving;
 pub mod ports;
 pub mod preview;

@@ -10,6 +10,7 @@ use blixard_types::{ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestI
 use crate::admission::AdmittedVm;
 use crate::apply::Rejection;
 use crate::command::{Command, Deploy, DeployedVm, Envelope, Outcome, TakeOver, VmChange, VmDefinition};
+use crate::microvm_nix::LABEL_DECLARED_IN;
 use crate::ports::UnixMillis;
 use crate::principal::Principal;
 use crate::schedule::{Planner, SchedulePlan, WaitingOn};
@@ -92,7 +93,7 @@ pub fn preview(
 pub enum Absence {
     /// The flake does not define it any more.
     Gone,
-    /// A configuration of the flake has its name, by which it may have been deployed.
+    /// A configuration of the flake has its name, or declared it in `microvm.vms`. It may have been deployed that way.
     Configuration,
     /// It may be a configuration, too: which ones there are the flake cannot say.
     Unknown,
@@ -111,12 +112,16 @@ pub fn unlisted(
         let own = vm.source == *source && other_machine(state, vm, (source, by)).is_none();
         own && vm.deletion == Deletion::Keep && !listed.contains(id)
     };
-    let absence = |id: &VmId| match configurations {
-        None => Absence::Unknown,
-        Some(names) if names.iter().any(|name| name == id.name().as_str()) => Absence::Configuration,
-        Some(_) => Absence::Gone,
+    let absence = |id: &VmId, vm: &Vm| {
+        let host = state.target_spec(vm).and_then(|spec| spec.labels.get(LABEL_DECLARED_IN));
+        let defines = |name: &String| name == id.name().as_str() || Some(name) == host;
+        match configurations {
+            None => Absence::Unknown,
+            Some(names) if names.iter().any(defines) => Absence::Configuration,
+            Some(_) => Absence::Gone,
+        }
     };
-    state.vms.iter().filter(is_left).map(|(id, _)| (id.clone(), absence(id))).collect()
+    state.vms.iter().filter(is_left).map(|(id, vm)| (id.clone(), absence(id, vm))).collect()
 }
 
 /// Whether a flake at a path may replace these vms: another machine may have another one there.

@@ -4,7 +4,8 @@
 # derivations are written to the store all the same.
 #
 # A vm is `microvms.NAME`, or a guest of microvm.nix, `nixosConfigurations.NAME`, if it is asked for as that or
-# listed in `blixard.microvmNix`. No other configuration is looked at: each costs a second.
+# listed in `blixard.microvmNix`. No other configuration is looked at: each costs a second. A configuration
+# that is a microvm.nix host stands for the guests in its `microvm.vms`.
 {
   # null for all, or what to look for: { output = null or "microvms" or "nixosConfigurations"; name = "…"; }
   ask,
@@ -34,29 +35,101 @@ let
     { output, name }: if output == "microvms" then microvms ? ${name} else configurations ? ${name};
   missing = builtins.filter (vm: !(isThere vm)) asked;
 
-  description =
+  description = vm: runner: spec: {
+    inherit (vm) output name;
+    inherit (runner) system;
+    inherit spec;
+    drv = builtins.unsafeDiscardStringContext runner.drvPath;
+    out = builtins.unsafeDiscardStringContext runner.outPath;
+  };
+
+  # The VMs that one attribute stands for. Errors do not name the attribute: the caller adds it.
+  descriptions =
     vm@{ output, name }:
     let
-      runner = if output == "microvms" then microvms.${name} else machine.runner;
-      machine = plain name configurations.${name};
+      machine = configurations.${name};
     in
-    vm
-    // {
-      inherit (runner) system;
-      drv = builtins.unsafeDiscardStringContext runner.drvPath;
-      out = builtins.unsafeDiscardStringContext runner.outPath;
-      spec = if output == "microvms" then runner.blixard or null else machine.spec;
-    };
+    if output == "microvms" then
+      [ (description vm microvms.${name} (microvms.${name}.blixard or null)) ]
+    else if isHost machine then
+      guestsOf name machine.config.microvm.vms
+    else if isGuest machine then
+      [ (description vm machine.config.microvm.declaredRunner (specOf name machine.config)) ]
+    else
+      throw "not a microvm.nix guest (no `microvm.declaredRunner`) and not a host with guests (no `microvm.vms`); a guest imports microvm.nixosModules.microvm";
 
-  # A guest of microvm.nix: its runner, and the spec that its configuration amounts to. With Blixard's own
-  # module in it, the spec is the one of that module.
-  plain =
-    name: machine:
+  isGuest = machine: machine ? config.microvm.declaredRunner;
+  # A host may import the guest module too, and then sets `microvm.guest.enable = false`.
+  isHost =
+    machine:
+    (!(isGuest machine) || !(machine.config.microvm.guest.enable or true))
+    && (machine.config.microvm.vms or { }) != { };
+
+  # A deployment starts its VMs, so it leaves out the guests that the host would not start either.
+  guestsOf =
+    host: vms:
     let
-      inherit (machine) config;
-      inherit (config) microvm;
+      starts =
+        name:
+        (vms.${name}.autostart or true)
+        || builtins.trace "microvm.vms.${name} is not deployed: it has `autostart = false`" false;
+      names = builtins.filter starts (builtins.attrNames vms);
+      guest =
+        name:
+        let
+          vm = vms.${name};
+          # The same order as in the host module of microvm.nix.
+          machine =
+            if (vm.flake or null) != null then
+              vm.flake.nixosConfigurations.${name} or null
+            else if (vm.evaluatedConfig or null) != null then
+              vm.evaluatedConfig
+            else
+              vm.config or null;
+          spec = specOf name machine.config;
+          # `LABEL_DECLARED_IN` in blixard-core/src/microvm_nix.rs.
+          labels = (spec.labels or { }) // {
+            "blixard/declared-in" = host;
+          };
+        in
+        if isGuest machine then
+          description (of "nixosConfigurations" name) machine.config.microvm.declaredRunner (
+            spec // { inherit labels; }
+          )
+        else
+          throw "microvm.vms.${name}: no guest configuration; set its `config`, `evaluatedConfig` or `flake`";
+    in
+    if names == [ ] then
+      throw "microvm.vms: every guest has `autostart = false`; set it to true for the guests to deploy"
+    else
+      map guest names;
+
+  # With Blixard's guest module, the spec is the one of that module.
+  specOf = name: config: config.blixard.vm.spec or (convert name config.microvm);
+
+  isAbsolute = path: builtins.substring 0 1 path == "/";
+  isBelow =
+    directory: path: builtins.substring 0 (builtins.stringLength directory + 1) path == "${directory}/";
+  # The same path without `.` and without repeated or trailing slashes. `..` stays, and is refused later.
+  normalize =
+    given:
+    let
+      path = builtins.unsafeDiscardStringContext (toString given);
+      isPart = part: builtins.isString part && part != "" && part != ".";
+      parts = builtins.filter isPart (builtins.split "/" path);
+    in
+    if parts == [ ] then
+      path
+    else
+      (if isAbsolute path then "/" else "") + builtins.concatStringsSep "/" parts;
+
+  # Converts the `microvm` options of a guest to a spec. Lists keep their order, so that an error in the spec can
+  # be traced back to its option. Admission removes the key `microvmNix` (blixard-core/src/microvm_nix.rs): it marks
+  # the spec as converted, and lists the refused options that a spec cannot express.
+  convert =
+    name: microvm:
+    let
       runner = microvm.declaredRunner;
-      bad = what: throw "nixosConfigurations.${name}: ${what}";
 
       interface =
         {
@@ -65,14 +138,11 @@ let
           mac,
           ...
         }:
-        if type == "bridge" then
-          bad "microvm.interfaces: ${id} has the type \"bridge\", for which QEMU would need root; use \"tap\", and the bridge of `host.bridge` in blixardd.toml"
-        else
-          {
-            kind = type;
-            inherit id mac;
-            multiQueue = type == "tap" && (runner.tapMultiQueue or false);
-          };
+        {
+          kind = type;
+          inherit id mac;
+          multiQueue = type == "tap" && (runner.tapMultiQueue or false);
+        };
 
       # The last part of a path, as a name of the schema: lower-case letters, digits and `-`.
       nameOf =
@@ -89,28 +159,25 @@ let
           autoCreate ? true,
           fsType ? "ext4",
           label ? null,
-          mkfsExtraArgs ? [ ],
-          imageType ? "raw",
           ...
         }@volume:
-        # What microvm.nix does not make is there already, where whoever runs the hosts has put it.
-        if !autoCreate then
-          {
-            name = nameOf image;
-            inherit image;
-            sizeMib = 1;
-            kind = "shared";
-          }
-        else if mkfsExtraArgs != [ ] then
-          bad "microvm.volumes: ${image} has `mkfsExtraArgs`; Blixard makes the file system on the host, and takes `fsType` and `label` only"
-        else if imageType != "raw" then
-          bad "microvm.volumes: ${image} is a ${imageType}; Blixard makes raw images only, so set `autoCreate = false` and make it yourself"
-        else
-          {
-            name = nameOf image;
-            inherit image label fsType;
-            sizeMib = volume.size;
-          };
+        {
+          name = nameOf image;
+          image = normalize image;
+        }
+        // (
+          if autoCreate then
+            {
+              inherit label fsType;
+              sizeMib = volume.size;
+            }
+          else
+            # microvm.nix does not create this image, so the operator of the hosts provides it.
+            {
+              sizeMib = 1;
+              kind = "shared";
+            }
+        );
 
       share =
         {
@@ -119,26 +186,103 @@ let
           proto,
           readOnly ? false,
           socket ? null,
+          ...
+        }:
+        {
+          inherit tag;
+          source = normalize source;
+          protocol = proto;
+        }
+        // (if readOnly then { inherit readOnly; } else { })
+        // (
+          if proto == "virtiofs" then { socket = if socket == null then null else normalize socket; } else { }
+        );
+
+      refuse = condition: message: if condition then [ message ] else [ ];
+      refuseEach =
+        option: check:
+        builtins.concatLists (
+          builtins.genList (
+            at:
+            map (message: "microvm.${option}[${toString at}].${message}") (
+              check (builtins.elemAt microvm.${option} at)
+            )
+          ) (builtins.length microvm.${option})
+        );
+
+      interfaceRefusals =
+        { type, id, ... }:
+        refuse (type == "bridge")
+          "type: ${id} has the type \"bridge\", for which QEMU needs root; use \"tap\", and name the bridge in `host.bridge` of blixardd.toml";
+
+      volumeRefusals =
+        {
+          image,
+          autoCreate ? true,
+          mkfsExtraArgs ? [ ],
+          imageType ? "raw",
+          ...
+        }:
+        let
+          shared = "set `autoCreate = false` and name an existing image in `host.shared_volumes` of blixardd.toml";
+        in
+        refuse (autoCreate && isAbsolute (toString image))
+          "image: \"${toString image}\" is an absolute path, but Blixard creates images only in the VM's directory; use the relative name \"${baseNameOf image}\" (`blixard volume import VM:${nameOf image} FILE` adopts the existing disk), or ${shared}"
+        ++
+          refuse (autoCreate && mkfsExtraArgs != [ ])
+            "mkfsExtraArgs: not supported, because mkfs runs as root on the host; remove it (`blixard volume import` adopts a disk that you formatted yourself)"
+        ++
+          refuse (autoCreate && imageType != "raw")
+            "imageType: Blixard creates raw images only, not ${imageType}; use \"raw\" (`qemu-img convert -O raw` converts a disk), or ${shared}";
+
+      shareRefusals =
+        {
+          source,
+          proto,
           extraArgs ? [ ],
           ...
         }:
-        if proto == "virtiofs" && extraArgs ++ (microvm.virtiofsd.extraArgs or [ ]) != [ ] then
-          bad "microvm.shares: ${tag} has `extraArgs` for virtiofsd, which is the host's, runs as root, and takes arguments of Blixard only"
-        else
-          {
-            inherit tag;
-            source = builtins.unsafeDiscardStringContext (toString source);
-            protocol = proto;
-          }
-          // (if readOnly then { inherit readOnly; } else { })
-          // (if proto == "virtiofs" then { inherit socket; } else { });
+        refuse (!(isAbsolute (toString source)))
+          "source: \"${toString source}\" is a relative path, but Blixard shares only directories that the host lists; use an absolute path and add it to `host.shared_directories` of blixardd.toml, or keep the data on a volume (`microvm.volumes`)"
+        ++ refuse (
+          proto == "virtiofs" && extraArgs != [ ]
+        ) "extraArgs: not supported, because the host's virtiofsd runs as root; remove it";
 
-      device =
+      deviceRefusals =
         { bus, path, ... }:
-        if bus == "pci" then
-          path
-        else
-          bad "microvm.devices: ${path} is a USB device, which Blixard does not hand over by itself; name its controller, which is a PCI device";
+        refuse (bus != "pci")
+          "bus: ${path} is a USB device, which Blixard cannot pass through; pass its USB controller, which is a PCI device";
+
+      # The hypervisor can write only to its temporary directories, the VM's own directories and its 9p shares.
+      socket = if (microvm.socket or null) == null then "" else normalize microvm.socket;
+      socketDirectories = [
+        "/tmp"
+        "/var/tmp"
+        "/dev/shm"
+      ]
+      ++ map (one: normalize one.source) (
+        builtins.filter (one: one.proto == "9p" && !(one.readOnly or false)) microvm.shares
+      );
+      socketIsUsable =
+        !(isAbsolute socket)
+        || builtins.any (directory: isBelow directory socket) socketDirectories
+        || builtins.replaceStrings [ "vms/default/${name}/" ] [ "" ] socket != socket;
+
+      refusals =
+        refuseEach "interfaces" interfaceRefusals
+        ++ refuseEach "volumes" volumeRefusals
+        ++ refuseEach "shares" shareRefusals
+        ++ refuseEach "devices" deviceRefusals
+        ++
+          refuse
+            (
+              builtins.any (one: one.proto == "virtiofs") microvm.shares
+              && (microvm.virtiofsd.extraArgs or [ ]) != [ ]
+            )
+            "microvm.virtiofsd.extraArgs: not supported, because the host's virtiofsd runs as root; remove it"
+        ++
+          refuse (!socketIsUsable)
+            "microvm.socket: the hypervisor cannot write to \"${socket}\"; remove the option, or use a relative name such as \"control.sock\"";
 
       kvm =
         if microvm.hypervisor != "qemu" || (microvm.cpu or null) == null then
@@ -183,17 +327,11 @@ let
         volumes = map volume microvm.volumes;
         shares = map share microvm.shares;
         vsockCid = microvm.vsock.cid or null;
-        devices = map device microvm.devices;
+        devices = map (device: device.path) microvm.devices;
         credentials = builtins.mapAttrs (_: toString) (microvm.credentialFiles or { });
       };
     in
-    if !(machine ? config.microvm.declaredRunner) then
-      bad "it is no guest of microvm.nix: it has no `microvm.declaredRunner`; import microvm.nixosModules.microvm"
-    else
-      {
-        inherit runner;
-        spec = config.blixard.vm.spec or derived;
-      };
+    (if refusals == [ ] then derived else { }) // { microvmNix = { inherit refusals; }; };
 
   provides = outputs ? microvms || outputs ? blixard.microvmNix || ask != null;
 in
@@ -207,7 +345,7 @@ in
     if missing != [ ] then
       [ ]
     else if describe then
-      map description asked
+      builtins.concatMap descriptions asked
     else
       asked;
 }

@@ -209,3 +209,74 @@ fn the_same_vm_twice_is_refused() {
     let other = spec(&json!({ "tenant": "shop" }));
     assert!(admit(vec![evaluated("web", spec(&json!({}))), evaluated("web", other)]).is_ok());
 }
+
+/// A guest as `evaluate.nix` converts it from its `microvm` options.
+fn converted(attribute: &str, keys: &Value) -> EvaluatedVm {
+    let mut spec = spec(&json!({ "microvmNix": { "refusals": [] } }));
+    spec.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    EvaluatedVm { output: FlakeOutput::Configurations, ..evaluated(attribute, spec) }
+}
+
+#[test]
+fn conversion_marker_is_not_part_of_the_admitted_spec() {
+    let admitted = admit(vec![converted("web", &json!({}))]).unwrap();
+    assert_eq!(admitted[0].spec, Spec::minimal(1, 128));
+    let outside = refused("web", &json!({ "microvmNix": { "refusals": [] } }));
+    assert!(outside.starts_with("microvms.web: blixard.microvmNix: unknown field"), "{outside}");
+}
+
+#[test]
+fn converted_guest_is_refused_by_its_microvm_option() {
+    let volume = |name, size| json!({ "volumes": [{ "name": name, "image": "a.img", "sizeMib": size }] });
+    let share = |source, protocol, socket| json!({ "shares": [{ "tag": "s", "source": source, "protocol": protocol, "socket": socket }] });
+    let cases = [
+        json!({ "resources": { "vcpus": 0, "memoryMib": 128 } }),
+        json!({ "resources": { "vcpus": 1, "memoryMib": 8 } }),
+        json!({ "hypervisor": "crosvm" }),
+        json!({ "vsockCid": 2 }),
+        json!({ "interfaces": [{ "kind": "macvtap", "id": "vm-a", "mac": "02:00:00:00:00:01" }] }),
+        json!({ "interfaces": [{ "kind": "tap", "id": "vm-a", "mac": "01:00:00:00:00:01" }] }),
+        volume("a+b", 1),
+        volume("a", 0),
+        share("/home/films", "9p", "s.sock"),
+        share("/srv", "virtiofs", "/run/s.sock"),
+        json!({ "devices": ["01:00.0"] }),
+        json!({ "credentials": { "key": "/run/secrets/key" } }),
+        json!({ "microvmNix": { "refusals": ["microvm.socket: first", "microvm.shares[0].source: second"] } }),
+    ];
+    let text: Vec<_> = cases.iter().map(|keys| problems(vec![converted("web", keys)])).collect();
+    insta::assert_snapshot!(text.join("\n"), @r#"
+    nixosConfigurations.web: microvm.vcpu: 0 is out of range, allowed is 1 to 1024
+    nixosConfigurations.web: microvm.mem: 8 is out of range, allowed is 16 to 16777216
+    nixosConfigurations.web: microvm.hypervisor: guests under crosvm are not supported by this version; use another one, such as "qemu" or "cloud-hypervisor"
+    nixosConfigurations.web: microvm.vsock.cid: 2 is out of range, allowed is 3 to 4294967294
+    nixosConfigurations.web: microvm.interfaces: macvtap interfaces are not supported by this version; use the type "tap" or "user"
+    nixosConfigurations.web: microvm.interfaces[0].mac: "01:00:00:00:00:01" is not allowed: expected a unicast address as in 02:00:00:00:00:01
+    nixosConfigurations.web: microvm.volumes[0].image: "a+b" is not allowed: expected lower-case letters, digits and `-`; the volume is named after the file, so rename the file
+    nixosConfigurations.web: microvm.volumes[0].size: 0 is out of range, allowed is 1 to 1073741824
+    nixosConfigurations.web: microvm.shares: shares by 9p below /home, /root, /run/user, /tmp or /var/tmp (virtiofs serves them) are not supported by this version; set `proto = "virtiofs"`
+    nixosConfigurations.web: microvm.shares[0].socket: "/run/s.sock" is not allowed: virtiofs needs the name of a socket in the vm's own directory, as in `store.sock`
+    nixosConfigurations.web: microvm.devices[0].path: "01:00.0" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
+    nixosConfigurations.web: microvm.credentialFiles: "/run/secrets/key" is not allowed: expected a file below the host's directory of the tenant's credentials, as in `web/key`: no absolute path, no `..`, and no `.cred` at its end; import blixard.nixosModules.guest and use its `credentials` option
+    nixosConfigurations.web: microvm.socket: first
+    nixosConfigurations.web: microvm.shares[0].source: second
+    "#);
+}
+
+#[test]
+fn guest_of_a_host_is_named_once_by_its_place_in_microvm_vms() {
+    let keys = json!({ "labels": { "blixard/declared-in": "server" }, "vsockCid": 3 });
+    let guests = ["db", "wiki", "My_VM"].map(|name| converted(name, &keys));
+    insta::assert_snapshot!(problems(guests.to_vec()), @r#"
+    nixosConfigurations.server: microvm.vms.wiki: microvm.vsock.cid: the vsock context id 3 is claimed by nixosConfigurations.server: microvm.vms.db already
+    nixosConfigurations.server: microvm.vms: the vm name "My_VM" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    "#);
+}
+
+#[test]
+fn hint_for_a_converted_guest_names_the_migration_guide() {
+    let keys = json!({ "vsockCid": 2 });
+    let hints = [converted("web", &keys), evaluated("db", spec(&keys))];
+    let hints: Vec<_> = admit(hints.to_vec()).unwrap_err().iter().map(AdmissionError::hint).collect();
+    assert!(hints[0].contains("plain-microvm-nix.md") && hints[1].contains("schema.json"), "{hints:?}");
+}

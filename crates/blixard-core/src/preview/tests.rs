@@ -211,3 +211,16 @@ fn a_vm_that_another_flake_has_taken_over_does_not_go_with_its_old_one() {
     assert!(matches!(refused, Rejection::OtherSource { .. }), "{refused}");
     cluster.ok(left(SOURCE));
 }
+
+#[test]
+fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
+    let mut cluster = with_web();
+    let labels = [(LABEL_DECLARED_IN.to_owned(), "server".to_owned())].into();
+    cluster.deploy("wiki", "a", blixard_types::Spec { labels, ..spec(100) });
+    let left = |configuration: &str| {
+        let (source, listed) = (SOURCE.parse().unwrap(), [vm("web")].into());
+        unlisted(&cluster.state, (&source, None), &listed, Some(&[configuration.to_owned()]))
+    };
+    assert_eq!(left("server"), [(vm("wiki"), Absence::Configuration)]);
+    assert_eq!(left("laptop"), [(vm("wiki"), Absence::Gone)]);
+}

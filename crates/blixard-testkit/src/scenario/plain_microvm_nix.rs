@@ -135,7 +135,7 @@ fn what_cannot_be_is_refused(host: &Host) -> anyhow::Result<()> {
             "the interface vm-web, which vm default/twin claims, belongs to vm default/web",
             "blixard vm delete",
         ),
-        ("alpha", 7, "nixosConfigurations.alpha: it is no guest of microvm.nix", ""),
+        ("alpha", 7, "nixosConfigurations.alpha: not a microvm.nix guest", ""),
         ("bridged", 7, "vm-bridged has the type \"bridge\"", ""),
         ("nobody", 7, "no output `nixosConfigurations.nobody`", "nix flake show"),
     ];

@@ -1,0 +1,52 @@
+//! Specs that `evaluate.nix` converted from the options of a microvm.nix guest.
+//!
+//! The author of such a guest never wrote a spec, so an error has to name the `microvm.*` option that the value came
+//! from. The conversion keeps the order of lists, so an index in the spec is also the index in the option.
+
+use serde_json::Value;
+
+/// Label of a guest from `microvm.vms`. Its value is the name of the host in `nixosConfigurations`.
+pub const LABEL_DECLARED_IN: &str = "blixard/declared-in";
+
+/// The key that marks a spec as converted. It is not part of the schema.
+const MARKER: &str = "microvmNix";
+
+/// Removes the marker from a converted spec, and returns the options that the conversion refused. Returns `None` if
+/// the spec was not converted.
+pub(crate) fn take_refusals(spec: &mut Value) -> Option<Vec<String>> {
+    let marker = spec.as_object_mut()?.remove(MARKER)?;
+    let refusals = marker.get("refusals").and_then(Value::as_array).into_iter().flatten();
+    Some(refusals.filter_map(Value::as_str).map(str::to_owned).collect())
+}
+
+/// The host in whose `microvm.vms` the guest is declared.
+pub(crate) fn declaring_host(spec: &Value) -> Option<String> {
+    Some(spec.get("labels")?.get(LABEL_DECLARED_IN)?.as_str()?.to_owned())
+}
+
+/// Describes a problem with a key of a converted spec: the option, the problem, and the fix where the problem does
+/// not imply it.
+pub(crate) fn describe(key: &str, problem: &str) -> String {
+    let (head, field) = key.split_once('.').unwrap_or((key, ""));
+    let list = head.split_once('[').map_or(head, |(list, _)| list);
+    let of_item = |field: &str| format!("{head}.{field}");
+    let (option, fix) = match (list, field) {
+        ("resources", "vcpus") => ("vcpu".to_owned(), ""),
+        ("resources", _) => ("mem".to_owned(), ""),
+        ("vsockCid", _) => ("vsock.cid".to_owned(), ""),
+        ("hypervisor", _) => (key.to_owned(), "; use another one, such as \"qemu\" or \"cloud-hypervisor\""),
+        ("credentials", _) => (
+            "credentialFiles".to_owned(),
+            "; import blixard.nixosModules.guest and use its `credentials` option",
+        ),
+        ("interfaces", "") => (key.to_owned(), "; use the type \"tap\" or \"user\""),
+        ("interfaces", "kind") => (of_item("type"), ""),
+        ("volumes", "name") => (of_item("image"), "; the volume is named after the file, so rename the file"),
+        ("volumes", "sizeMib") => (of_item("size"), ""),
+        ("shares", "") if head == list => (key.to_owned(), "; set `proto = \"virtiofs\"`"),
+        ("shares", "protocol") => (of_item("proto"), ""),
+        ("devices", _) if head != list => (of_item("path"), ""),
+        _ => (key.to_owned(), ""),
+    };
+    format!("microvm.{option}: {problem}{fix}")
+}
