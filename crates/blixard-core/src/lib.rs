@@ -20,6 +20,7 @@ mod fixture;
 pub mod garbage;
 pub mod giving_up;
 pub mod grant;
+pub mod kill;
 mod layout;
 pub mod lease;
 pub mod membership;

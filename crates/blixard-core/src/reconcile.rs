@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::{Epoch, GenerationNumber, VmId, VolumeName};
 
 use crate::assignment::{Assignment, AssignmentSet, Intent, RunIntent, Wanted};
+use crate::kill::{self, TOLD_TO_STOP};
 use crate::ports::BootMillis;
 use crate::ports::units::{GracefulStop, ObservedUnit, UnitState};
 use crate::state::VmReport;
@@ -94,10 +95,9 @@ pub enum Exit {
     Hindered,
     /// It was to run once, and has done so.
     Succeeded,
+    /// It was asked to shut down, did not, and was killed.
+    Killed,
 }
-
-/// In place of a generation where a vm was told to stop.
-const TOLD_TO_STOP: GenerationNumber = GenerationNumber(0);
 
 impl Ended {
     fn as_told(epoch: Epoch) -> Self {
@@ -139,6 +139,7 @@ impl Ended {
 
     fn last_word(&self) -> VmReport {
         match self.exit {
+            Exit::Killed => VmReport::Failed { generation: TOLD_TO_STOP, reason: self.reason.clone() },
             _ if self.was_told() => VmReport::Stopped,
             Exit::Succeeded => VmReport::Succeeded { generation: self.generation },
             Exit::Failed => VmReport::Failed { generation: self.generation, reason: self.reason.clone() },
@@ -248,6 +249,19 @@ pub enum StopCause {
     Replaced,
     /// It has ended by itself or is told to: make sure of it, and remember why.
     Ended(Ended),
+}
+
+impl StopCause {
+    /// The same stop, after the guest did not shut down on request.
+    #[must_use]
+    pub fn killed(self, cause: &str) -> Self {
+        match self {
+            Self::Ended(ended) if ended.was_told() => {
+                Self::Ended(Ended { exit: Exit::Killed, reason: kill::reason(cause), ..ended })
+            }
+            other => other,
+        }
+    }
 }
 
 /// The next step of every vm.
@@ -362,7 +376,9 @@ fn step(
     let ended = memory.ended.as_ref().filter(|ended| ended.epoch == epoch);
     match (&assignment.intent, unit, ended) {
         (_, Some(_), Some(_)) => Step::Do(Action::Stop(StopCause::Withdrawn)),
-        (Intent::Stop, None, Some(_)) => report(memory, epoch, VmReport::Stopped, None),
+        (Intent::Stop, None, Some(ended)) if ended.exit != Exit::Killed => {
+            report(memory, epoch, VmReport::Stopped, None)
+        }
         (Intent::Stop, _, None) => Step::Do(stop(epoch, unit, StopCause::Ended(Ended::as_told(epoch)))),
         (_, None, Some(ended)) => report(memory, epoch, ended.last_word(), None),
         (_, _, None) if memory.fenced == Some(epoch) => {

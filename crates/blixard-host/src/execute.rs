@@ -311,11 +311,18 @@ pub(crate) async fn shutdown(
     since: UnixMillis,
 ) -> Done {
     tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "asking the guest to shut down");
-    match host.units.shutdown(ask).await {
-        Ok(Asked::Ended) => tracing::info!(%vm, "the guest has shut down"),
-        Ok(Asked::Runs { reason }) => tracing::warn!(%vm, reason, "the guest is killed"),
-        Err(error) => tracing::warn!(%vm, error = chain(&error), "the guest cannot be asked and is killed"),
-    }
+    let kill_cause = match host.units.shutdown(ask).await {
+        Ok(Asked::Ended) => None,
+        Ok(Asked::Runs { reason }) => Some(reason),
+        Err(error) => Some(chain(&error)),
+    };
+    let cause = if let Some(reason) = kill_cause {
+        tracing::warn!(%vm, reason, "the guest is killed");
+        cause.killed(&reason)
+    } else {
+        tracing::info!(%vm, "the guest has shut down");
+        cause
+    };
     stop(host, vm, cause, since).await
 }
 

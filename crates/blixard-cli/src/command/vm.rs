@@ -14,7 +14,7 @@ use super::{Session, call, millis, request_id, waiting_call};
 use crate::args::{ChangeArgs, ListArgs, StaleArg};
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, History, ReadAt, Vm, Vms};
-use crate::output::{Format, set_in, text};
+use crate::output::{Format, one_line, set_in, text};
 
 /// How long `vm start` waits: placing, fetching and booting a small guest takes seconds.
 const START_WAIT: Duration = Duration::from_mins(2);
@@ -171,6 +171,10 @@ fn changed(
         }
         _ => answer.status == i32::from(VmStatus::Healthy),
     };
+    if !answer.kill_reason.is_empty() {
+        let reason = one_line(&answer.kill_reason);
+        session.notes.line(format_args!("warning: {} was {reason}", answer.vm));
+    }
     let vm = Vm::from(answer);
     let done = there || args.no_wait;
     let written = match session.format {

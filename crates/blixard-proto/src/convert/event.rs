@@ -79,7 +79,8 @@ fn what_happened(event: &Event) -> v1::Event {
         EventKind::Stopped { vm: id, epoch } => run("stopped", id, *epoch),
         EventKind::Succeeded { vm: id, epoch } => run("succeeded", id, *epoch),
         EventKind::Failed { vm: id, epoch, reason } => {
-            v1::Event { detail: reason.clone(), ..run("failed", id, *epoch) }
+            let kind = event.kind.kill_reason().map_or("failed", |_| "stopped");
+            v1::Event { detail: reason.clone(), ..run(kind, id, *epoch) }
         }
         EventKind::HostLost { vm: id, epoch } => run("host-lost", id, *epoch),
         EventKind::NodeDeclaredLost { node: id } => node("node-declared-lost", *id),

@@ -64,6 +64,7 @@ pub fn vm_view(
         wishes: vm.wishes,
         closure_on: whereabouts.nodes.iter().filter_map(name).collect(),
         closure_alone: whereabouts.alone.map(|why| why.to_string()).unwrap_or_default(),
+        kill_reason: vm.kill_reason().unwrap_or_default().to_owned(),
     })
 }
 
@@ -185,9 +186,11 @@ fn status(state: &ClusterState, (id, vm): (&VmId, &Vm), waiting: Option<&Waiting
             }
             HealthStatus::Unhealthy { reason } => (VmStatus::Unhealthy, reason.clone()),
         },
-        Run::Unplaced { .. } if !wanted => (VmStatus::Stopped, nothing),
+        Run::Unplaced { .. } if !wanted => {
+            (VmStatus::Stopped, vm.kill_reason().unwrap_or_default().to_owned())
+        }
         Run::Unplaced { .. } if vm.is_done() => (VmStatus::Succeeded, nothing),
-        Run::Unplaced { why: Unplaced::Failed { reason, .. } } => {
+        Run::Unplaced { why: Unplaced::Failed { reason, .. } } if vm.kill_reason().is_none() => {
             let next = waiting.map(|waiting| format!("{waiting}: ")).unwrap_or_default();
             (VmStatus::Failed, next + reason)
         }

@@ -7,15 +7,15 @@ use std::sync::Arc;
 use blixard_core::command::Command;
 use blixard_core::schedule;
 use blixard_core::schedule::explain::explain;
-use blixard_core::state::Vm as VmState;
 use blixard_core::state::{ClusterState, Desired, Files, HealthStatus, Phase, Restart, Run, Unplaced};
+use blixard_core::state::{EventKind, Vm as VmState};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::vm_service_server::VmService;
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse};
 use blixard_proto::v1::{GetVmRequest, ListVmsRequest, ListVmsResponse};
 use blixard_proto::v1::{LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm};
 use blixard_proto::{explanation_view, random_id, vm_id, vm_view};
-use blixard_types::{NodeId, RequestId, TenantName, VmId};
+use blixard_types::{NodeId, RequestId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
@@ -79,7 +79,7 @@ fn no_console(vm: &VmId, host: &str, status: Status) -> Status {
 fn settled(vm: &VmState, desired: Desired) -> bool {
     match (&vm.run, desired) {
         (Run::Unplaced { why }, Desired::Running) => {
-            matches!(why, Unplaced::Failed { .. } | Unplaced::Succeeded { .. })
+            matches!(why, Unplaced::Failed { .. } | Unplaced::Succeeded { .. }) && vm.kill_reason().is_none()
         }
         (Run::Placed { phase: Phase::Running { health, .. }, .. }, Desired::Running) => {
             *health != HealthStatus::Pending
@@ -87,6 +87,13 @@ fn settled(vm: &VmState, desired: Desired) -> bool {
         (run, Desired::Stopped) => run.host().is_none(),
         (Run::Placed { .. }, Desired::Running) => false,
     }
+}
+
+/// Why the guest was killed after this revision; empty if it was not.
+fn kill_since(state: &ClusterState, vm: &VmId, revision: Revision) -> String {
+    let recent = state.events.iter().rev().take_while(|event| event.revision > revision);
+    let mut ends = recent.filter(|event| matches!(&event.kind, EventKind::Failed { vm: of, .. } if of == vm));
+    ends.find_map(|event| event.kind.kill_reason()).unwrap_or_default().to_owned()
 }
 
 /// The node that keeps what the vm has left, if it has ever run.
@@ -163,13 +170,15 @@ impl VmService for VmApi {
         let id = RequestId(random_id("request_id", &request.request_id)?);
         let epoch = |state: &ClusterState| state.vms.get(&vm).map(|vm| vm.last_epoch);
         let before = self.server.replica.read(epoch);
+        let requested = self.server.replica.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for((id, by), command).await?;
         // The run that was there ends with its epoch; what counts is the one that comes after it.
         let runs_anew = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_anew(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
-        self.view(&vm).map(Response::new)
+        let kill_reason = self.server.replica.read(|state| kill_since(state, &vm, requested));
+        Ok(Response::new(Vm { kill_reason, ..self.view(&vm)? }))
     }
 
     async fn delete(&self, request: Request<DeleteVmRequest>) -> Result<Response<DeleteVmResponse>, Status> {

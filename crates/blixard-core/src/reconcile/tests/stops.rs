@@ -73,3 +73,16 @@ fn a_start_goes_on_while_it_is_wanted_and_is_given_up_when_it_is_not() {
         check(other, Some(unit(1, 2, UnitState::Activating)), busy.clone(), "start no more");
     }
 }
+
+#[test]
+fn killed_guest_is_reported_with_the_cause() {
+    let cause = StopCause::Ended(Ended::as_told(Epoch(1))).killed("timeout");
+    let StopCause::Ended(ended) = cause else { panic!("{cause:?}") };
+    let memory = VmMemory { ended: Some(ended), ..nothing() };
+    let report = failed(0, "killed without a clean shutdown: timeout");
+    // A VM that is started again during the stop is granted to run at the epoch that has ended.
+    for assignment in [stop(1), run(1, 1)] {
+        let next = step(Some(&assignment), None, &memory, BootMillis(0));
+        assert!(matches!(&next, Step::Do(Action::Report { report: sent, .. }) if *sent == report));
+    }
+}
