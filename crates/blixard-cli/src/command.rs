@@ -9,6 +9,7 @@ mod deploy;
 mod events;
 mod explain;
 mod gc;
+mod import;
 mod logs;
 mod node;
 mod notes;
@@ -67,6 +68,7 @@ pub(crate) async fn run(cli: Cli, world: &mut World<'_>) -> Result<(), Failure> 
         Command::Volume(VolumeCommand::List { tenant, stale }) => {
             volume::list(&mut session, tenant, stale.stale).await
         }
+        Command::Volume(VolumeCommand::Import(args)) => import::run(&mut session, &args).await,
         Command::Volume(VolumeCommand::Delete(args)) => volume::delete(&mut session, &args).await,
         Command::Volume(VolumeCommand::Forget(args)) => volume::forget(&mut session, &args).await,
         Command::Node(NodeCommand::List { stale }) => node::list(&mut session, stale.stale).await,

@@ -14,6 +14,7 @@ mod fetch;
 mod files;
 mod give_up;
 mod home;
+pub mod import;
 mod last_words;
 mod link;
 mod memory;

@@ -3,8 +3,9 @@
 //! Whatever runs there can put links and files of its own into it, and we are root: every step goes through an
 //! open directory, follows no link, and touches plain files with one name only.
 
-use std::fs::{DirBuilder, metadata};
+use std::fs::{DirBuilder, File, metadata};
 use std::io::{Error, ErrorKind};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
 use std::path::Path;
 
@@ -13,9 +14,9 @@ use blixard_types::VmId;
 use blixard_types::spec::OwnNumber;
 use rustix::fd::{AsFd as _, OwnedFd};
 use rustix::fs::{
-    AtFlags, CWD, FileType, Gid, IFlags, Mode, OFlags, RenameFlags, Uid, fchmod, fchown, fstat, fsync,
-    ftruncate, ioctl_getflags, ioctl_setflags, mkdirat, openat, readlinkat, renameat_with, statat, symlinkat,
-    unlinkat,
+    AtFlags, CWD, Dir, FileType, Gid, IFlags, Mode, OFlags, RenameFlags, Uid, fchmod, fchown, fstat, fsync,
+    ftruncate, ioctl_getflags, ioctl_setflags, linkat, mkdirat, openat, readlinkat, renameat_with, statat,
+    symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 
@@ -200,7 +201,7 @@ impl Home {
     pub(crate) fn remove_link(&self, image: &str) -> Result<(), VolumeError> {
         let (Some(folder), name) = self.place(image)? else { return Ok(()) };
         let Ok(target) = readlinkat(&folder, name, Vec::new()) else { return Ok(()) };
-        tracing::warn!(image, ?target, "a link gives way to a new, empty volume; what it led to stays");
+        tracing::warn!(image, ?target, "a link gives way to a local volume; what it led to stays");
         unlink(&folder, name).map_err(self.refused("remove", image))
     }
 
@@ -217,6 +218,51 @@ impl Home {
             Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(self.refused("set aside", image)(error)),
         }
+    }
+
+    /// The absolute path of a file in this directory.
+    pub(crate) fn path_of(&self, image: &str) -> String {
+        format!("{}/{image}", self.path)
+    }
+
+    /// The names directly in this directory.
+    pub(crate) fn names(&self) -> Result<Vec<String>, VolumeError> {
+        let entries = Dir::read_from(&self.folder).map_err(self.refused("list", ""))?;
+        let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        names.collect::<Result<_, Errno>>().map_err(self.refused("list", ""))
+    }
+
+    /// Creates a sparse file without a name. The kernel removes it when it is closed, also after a crash.
+    pub(crate) fn create_unnamed(&self, size: u64) -> Result<File, VolumeError> {
+        let refused = self.refused("create a file in", "");
+        let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
+        let file = openat(&self.folder, ".", flags, PRIVATE_FILE).map_err(&refused)?;
+        without_copies(&file);
+        ftruncate(&file, size).map_err(&refused)?;
+        Ok(file.into())
+    }
+
+    /// Gives a name directly in this directory to a file from [`Self::create_unnamed`]. Fails if the name is taken.
+    pub(crate) fn give_name(&self, file: &File, name: &str) -> Result<(), VolumeError> {
+        let source = format!("/proc/self/fd/{}", file.as_raw_fd());
+        let linked = linkat(CWD, source, &self.folder, name, AtFlags::SYMLINK_FOLLOW);
+        linked.and_then(|()| fsync(&self.folder)).map_err(self.refused("create", name))?;
+        // The directory itself may be new, and so may those of its tenant and of all VMs.
+        for above in Path::new(&self.path).ancestors().skip(1).take(3) {
+            let synced =
+                openat(CWD, above, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).and_then(fsync);
+            synced.map_err(self.refused("create", name))?;
+        }
+        Ok(())
+    }
+
+    /// Renames a file, and creates the directories of its new name. Fails if that name is taken.
+    pub(crate) fn rename(&self, from: &str, to: &str, owner: Option<Owner>) -> Result<(), VolumeError> {
+        let refused = self.refused("rename", from);
+        let (Some(old_folder), old_name) = self.place(from)? else { return Err(refused(Errno::NOENT)) };
+        let (folder, name) = self.make_place(to, owner)?;
+        renameat_with(&old_folder, old_name, &folder, name, RenameFlags::NOREPLACE).map_err(&refused)?;
+        fsync(&folder).and_then(|()| fsync(&old_folder)).map_err(&refused)
     }
 
     /// Has an image's name lead to what whoever runs the host has put elsewhere.

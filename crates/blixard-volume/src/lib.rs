@@ -6,6 +6,8 @@
 //! ```text
 //! <state>/vms/<tenant>/<vm>/<image>            the image; the runner's directory, which its account writes
 //! <state>/vms/<tenant>/<vm>/<volume>.life-<n>  one that was given up, and set aside for another
+//! <state>/vms/<tenant>/<vm>/<volume>.import    an imported disk, which becomes the image at the next start
+//! <state>/vms/<tenant>/<vm>/<volume>.replaced-<n>  the file whose place an imported disk took
 //! <state>/volumes/<tenant>/<vm>/<volume>.json  what it is: image, kind, life; root's alone
 //! ```
 //! The register is written before the image is made. An image without an entry is somebody else's; an entry
@@ -13,6 +15,7 @@
 
 mod format;
 mod image;
+mod import;
 mod register;
 
 use std::collections::BTreeMap;
@@ -21,10 +24,10 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes};
+use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_core::state::Made;
 use blixard_types::spec::{Account, OwnNumber};
-use blixard_types::{Epoch, VmId, VolumeName, chain};
+use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 
 use format::Formatter;
@@ -97,10 +100,18 @@ impl Volumes for DiskVolumes {
         self.alone(&vm.clone(), move |state_dir| {
             let owner = account.map(|account| ids(&account)).transpose()?;
             let home = Home::make(state_dir, &vm, formatter)?;
-            let mut work = Work { home, register: Register::read(state_dir, &vm)?, owner };
+            let mut work = Work { home, register: Register::read(state_dir, &vm)?, owner, vm };
             work.make_way(&images)?;
-            work.prepare(&images)
+            let (imported, others) = work.split_imported(images)?;
+            let made = work.prepare(&others)?;
+            // Last, so that no later failure leaves an imported disk with a placement that the cluster forgets.
+            work.adopt_imports(&imported).inspect_err(|_| work.take_back(&made))?;
+            Ok(made)
         })
+    }
+
+    fn import(&self, import: Import) -> BoxFuture<'_, Result<Box<dyn ImportWriter>, VolumeError>> {
+        Box::pin(import::begin(self.clone(), import))
     }
 
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
@@ -153,6 +164,7 @@ fn aside(volume: &VolumeName, life: Epoch) -> String {
 
 /// One vm, of which nothing runs.
 struct Work {
+    vm: VmId,
     home: Home,
     register: Register,
     owner: Option<Owner>,
@@ -231,6 +243,10 @@ impl Work {
         }
         match (self.home.is_there(&wanted.image)?, known) {
             (true, true) => self.home.adopt(wanted, self.owner).map(|()| false),
+            (true, false) if matches!(wanted.origin, ImageOrigin::Local { .. }) => {
+                let volume = VolumeId { vm: self.vm.clone(), name: wanted.name.clone() };
+                Err(VolumeError::NotImported { volume, path: self.home.path_of(&wanted.image) })
+            }
             (true, false) => {
                 let (volume, image) = (wanted.name.clone(), wanted.image.clone());
                 Err(VolumeError::Foreign { volume, image })

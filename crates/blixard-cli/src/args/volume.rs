@@ -1,5 +1,6 @@
 //! `blixard volume …`.
 
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use blixard_types::{NameError, TenantName, VmId, VolumeId, VolumeName};
@@ -18,6 +19,14 @@ pub(crate) enum VolumeCommand {
         #[command(flatten)]
         stale: StaleArg,
     },
+    /// Copy an existing raw disk into a volume.
+    ///
+    /// The microVM uses the disk from its next start on. Run this on the microVM's host, before its first deployment or
+    /// while it is stopped. FILE is only read, and the copy is sparse.
+    #[command(
+        after_help = "Examples:\n  blixard volume import web:var.img /var/lib/microvms/web/var.img\n  blixard volume import shop/db:data backup.img --replace"
+    )]
+    Import(ImportVolumeArgs),
     /// Remove a volume with all that is in it, and wait until its host has done so.
     ///
     /// Refused as long as its microVM should run with it. The microVM may then be placed anywhere, with a new volume.
@@ -34,6 +43,27 @@ pub(crate) enum VolumeCommand {
         after_help = "Examples:\n  blixard volume forget shop/db --dry-run\n  blixard volume forget shop/db:data --confirm"
     )]
     Forget(ForgetVolumesArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportVolumeArgs {
+    /// The volume: `vm:volume` or `tenant/vm:volume`. For a microvm.nix guest, the file name of the volume's `image`
+    /// works as its name.
+    #[arg(value_name = "VM:VOLUME", value_parser = volume_or_image)]
+    pub(crate) volume: VolumeId,
+    /// A raw disk image or a block device.
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Replace the volume's current disk, and keep that in the microVM's directory as `VOLUME.replaced-N`.
+    #[arg(long)]
+    pub(crate) replace: bool,
+}
+
+/// Derives a volume's name from a file name in the same way as `nameOf` in blixard-nix/src/evaluate.nix.
+fn volume_or_image(text: &str) -> Result<VolumeId, NameError> {
+    let Some((vm, image)) = text.split_once(':') else { return text.parse() };
+    let file = image.rsplit('/').next().unwrap_or(image);
+    format!("{vm}:{}", file.to_ascii_lowercase().replace(['_', '.', ' '], "-")).parse()
 }
 
 #[derive(Debug, Args)]

@@ -5,6 +5,7 @@ use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::placement_service_client::PlacementServiceClient;
 use blixard_proto::v1::store_service_client::StoreServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
+use blixard_proto::v1::volume_import_service_client::VolumeImportServiceClient;
 use blixard_proto::v1::volume_service_client::VolumeServiceClient;
 use tonic::transport::Channel;
 
@@ -20,6 +21,10 @@ impl Session<'_> {
 
     pub(super) fn deployments(&self) -> DeployServiceClient<Channel> {
         DeployServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_MAX)
+    }
+
+    pub(super) fn imports(&self) -> VolumeImportServiceClient<Channel> {
+        VolumeImportServiceClient::new(self.channel.clone())
     }
 
     pub(super) fn placement(&self) -> PlacementServiceClient<Channel> {

@@ -77,6 +77,19 @@ pub(crate) struct Deletion {
     pub(crate) dry_run: bool,
 }
 
+/// `volume import`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Imported {
+    pub(crate) volume: String,
+    pub(crate) node: String,
+    /// Where the disk is stored until the microVM starts.
+    pub(crate) path: String,
+    pub(crate) size_bytes: u64,
+    /// The size without holes and blocks of zeros.
+    pub(crate) data_bytes: u64,
+}
+
 /// `volume forget`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -130,6 +143,12 @@ pub(crate) fn volumes(out: &mut dyn Write, volumes: &[Volume]) -> io::Result<()>
         ]);
     }
     table.write(out)
+}
+
+pub(crate) fn imported(out: &mut dyn Write, imported: &Imported) -> io::Result<()> {
+    let Imported { volume, node, path, size_bytes, data_bytes } = imported;
+    let [size, data] = [size_bytes, data_bytes].map(|bytes| bytes.div_ceil(1 << 20));
+    writeln!(out, "{volume}: imported {size} MiB ({data} MiB of data) to {} on {node}", one_line(path))
 }
 
 pub(crate) fn deletion(out: &mut dyn Write, deletion: &Deletion) -> io::Result<()> {

@@ -4,15 +4,16 @@
 //! real one does.
 
 pub mod contract;
+mod import;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes};
+use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
 use blixard_core::state::Made;
 use blixard_types::spec::Account;
-use blixard_types::{Epoch, VmId, VolumeName};
+use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
 use contract::{Content, Ground};
 
@@ -107,6 +108,9 @@ impl State {
                 file.size_mib = file.size_mib.max(image.size_mib);
                 Ok(false)
             }
+            Some(_) if matches!(image.origin, ImageOrigin::Local { .. }) => {
+                Err(VolumeError::NotImported { volume: VolumeId { vm: vm.clone(), name: volume }, path })
+            }
             Some(_) => Err(VolumeError::Foreign { volume, image: path }),
             None if made == Made::Made => Err(VolumeError::Missing { volume, image: path }),
             None => {
@@ -129,8 +133,17 @@ impl Volumes for FakeVolumes {
         Box::pin(async move {
             let mut state = self.state();
             state.make_way(&vm, &images);
-            state.prepare(&vm, &images)
+            let (imported, others) = state.split_imported(&vm, images)?;
+            let made = state.prepare(&vm, &others)?;
+            for image in &imported {
+                state.adopt_import(&vm, image);
+            }
+            Ok(made)
         })
+    }
+
+    fn import(&self, import: Import) -> BoxFuture<'_, Result<Box<dyn ImportWriter>, VolumeError>> {
+        Box::pin(async move { import::begin(self.clone(), import) })
     }
 
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_closure::ClosureServer;
-use blixard_host::console;
+use blixard_host::{Host, console, import};
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::{JoinService, JoinServiceServer};
 use blixard_raft::RaftNode;
@@ -26,6 +26,7 @@ const STRANGERS_MESSAGE_MAX: usize = 16 << 10;
 pub(super) async fn local(
     services: Services,
     stores: StoreService,
+    agent: Option<Host>,
     listener: tokio::net::UnixListener,
     admission: Admission,
 ) -> Result<(), RunError> {
@@ -40,6 +41,7 @@ pub(super) async fn local(
         .add_service(services.cluster)
         .add_service(stores)
         .add_service(host)
+        .add_service(import::service(agent))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
         .serve_with_incoming(incoming(listener))
         .await?;

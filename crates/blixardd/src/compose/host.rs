@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
 use blixard_core::ports::Clock;
-use blixard_host::console;
+use blixard_host::{Host, console, import};
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
@@ -70,7 +70,6 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     let nix = nix(config, &systemd);
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, admission) = listen(&config.api.socket, &config.api.group)?;
-    parts.spawn(local(servers.clone(), listener, admission));
     let shown = Shown::of(config, &nix, &clock, &book);
     parts.spawn(peers(Arc::clone(&keyring), book, shown, config.cluster.listen.clone(), tls));
     let name = node_name(config.node.name.clone())?;
@@ -81,8 +80,9 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
         parts.spawn(for_ever(cache.serve()));
     }
-    let servers = Arc::new(servers);
-    let host = agent(config, Surroundings { node, servers, mesh, systemd, nix, clock })?;
+    let access = Arc::new(servers.clone());
+    let host = agent(config, Surroundings { node, servers: access, mesh, systemd, nix, clock })?;
+    parts.spawn(local(servers, host.clone(), listener, admission));
     parts.spawn(async { Ok(blixard_host::run(host).await?) });
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "ready, as a host that is no server");
@@ -92,9 +92,10 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     }
 }
 
-/// Passes on what root and the members of a group ask.
+/// Passes on what root and the members of a group ask. Only imports of disks are served here.
 async fn local(
     servers: Servers,
+    host: Host,
     listener: tokio::net::UnixListener,
     admission: Admission,
 ) -> Result<(), RunError> {
@@ -107,6 +108,7 @@ async fn local(
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
         .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
         .add_service(Forwarded::<StoreServiceServer<()>>::to(servers))
+        .add_service(import::service(Some(host)))
         .serve_with_incoming(incoming(listener))
         .await?;
     Ok(())

@@ -79,7 +79,13 @@ async fn serve(
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, admission) = listen(&config.api.socket, &config.api.group)?;
     let stores = store_service(&server, nix.clone());
-    parts.spawn(api::local(made.clone(), stores.clone(), listener, admission));
+    let host = config.node.roles.contains(&Role::Host).then(|| {
+        let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
+        let (servers, nix) = (Arc::new(access), nix.clone());
+        agent(config, Surroundings { node, servers, mesh, systemd, nix, clock })
+    });
+    let host = host.transpose()?;
+    parts.spawn(api::local(made.clone(), stores.clone(), host.clone(), listener, admission));
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let listen_on = config.cluster.listen.clone();
@@ -87,10 +93,7 @@ async fn serve(
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
         parts.spawn(for_ever(cache.serve()));
     }
-    if config.node.roles.contains(&Role::Host) {
-        let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
-        let servers = Arc::new(access);
-        let host = agent(config, Surroundings { node, servers, mesh, systemd, nix, clock })?;
+    if let Some(host) = host {
         parts.spawn(async { Ok(blixard_host::run(host).await?) });
     }
     for duty in [

@@ -1,7 +1,7 @@
 //! What every [`Volumes`] promises, checked on the real one and on the fake.
 
 use anyhow::ensure;
-use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes};
+use blixard_core::ports::volumes::{ImageOrigin, Import, VolumeError, VolumeImage, Volumes};
 use blixard_core::state::Made;
 use blixard_types::{Epoch, VmId};
 
@@ -56,6 +56,10 @@ pub async fn keeps(volumes: &dyn Volumes, ground: &dyn Ground) -> anyhow::Result
     lives_are_not_mixed_up(volumes, ground, &"lives".parse()?).await?;
     ephemeral_ones_are_of_a_placement(volumes, ground, &"build".parse()?).await?;
     new_ones_are_told(volumes, ground, &"new".parse()?).await?;
+    import_is_adopted_at_the_first_start(volumes, ground, &"moved".parse()?).await?;
+    import_keeps_the_disk_that_it_replaces(volumes, ground, &"restored".parse()?).await?;
+    import_is_atomic(volumes, ground, &"interrupted".parse()?).await?;
+    misnamed_import_prevents_an_empty_start(volumes, ground, &"typo".parse()?).await?;
     removal_is_of_one_life(volumes, ground, &"gone".parse()?).await
 }
 
@@ -93,7 +97,7 @@ async fn lives_are_not_mixed_up(volumes: &dyn Volumes, ground: &dyn Ground, vm: 
     for made in [Made::Promised, Made::Made] {
         let foreign = prepare(local(1, 1, made)).await;
         ensure!(
-            matches!(foreign, Err(VolumeError::Foreign { .. })),
+            matches!(foreign, Err(VolumeError::NotImported { .. })),
             "it takes what is not ours: {foreign:?}"
         );
     }
@@ -168,5 +172,80 @@ async fn removal_is_of_one_life(volumes: &dyn Volumes, ground: &dyn Ground, vm: 
     volumes.forget(vm.clone()).await?;
     volumes.forget(vm.clone()).await?;
     volumes.prepare(vm.clone(), None, vec![local(1, 6, Made::Promised)]).await?;
+    Ok(())
+}
+
+fn import_of(vm: &VmId, volume: &str) -> anyhow::Result<Import> {
+    Ok(Import { volume: format!("{vm}:{volume}").parse()?, size: 1 << 20, replace: false })
+}
+
+async fn store(volumes: &dyn Volumes, import: Import, text: &str) -> Result<String, VolumeError> {
+    let mut writer = volumes.import(import).await?;
+    writer.write(0, text.into()).await?;
+    writer.commit().await
+}
+
+fn text_of(ground: &dyn Ground, vm: &VmId, path: &str) -> String {
+    ground.read(vm, path).map_or_else(|| "(no file)".to_owned(), |file| file.text)
+}
+
+async fn import_is_adopted_at_the_first_start(
+    volumes: &dyn Volumes,
+    ground: &dyn Ground,
+    vm: &VmId,
+) -> anyhow::Result<()> {
+    let prepare = |images| volumes.prepare(vm.clone(), None, images);
+    store(volumes, import_of(vm, "data")?, "old disk").await?;
+    // The cluster forgets the volumes of a start that fails, and the next start has another life.
+    ground.write(vm, SCRATCH, "unknown");
+    ensure!(prepare(vec![local(2, 1, Made::Promised), ephemeral(1, 1)]).await.is_err());
+    ground.write(vm, DATA, "copied by hand");
+    let made = prepare(vec![local(2, 2, Made::Promised)]).await?;
+    ensure!(made.is_empty(), "a failed start would delete the imported disk: {made:?}");
+    prepare(vec![local(2, 2, Made::Made)]).await?;
+    let found = ground.read(vm, DATA);
+    ensure!(found == Some(Content { text: "old disk".to_owned(), size_mib: 2 }), "{found:?}");
+    ensure!(text_of(ground, vm, "data.replaced-1") == "copied by hand", "the file in its place is lost");
+    Ok(())
+}
+
+async fn import_keeps_the_disk_that_it_replaces(
+    volumes: &dyn Volumes,
+    ground: &dyn Ground,
+    vm: &VmId,
+) -> anyhow::Result<()> {
+    volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Promised)]).await?;
+    ground.write(vm, DATA, "current");
+    let refused = store(volumes, import_of(vm, "data")?, "unwanted").await;
+    ensure!(matches!(refused, Err(VolumeError::Exists { .. })), "{refused:?}");
+    for text in ["first", "second"] {
+        store(volumes, Import { replace: true, ..import_of(vm, "data")? }, text).await?;
+    }
+    volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Made)]).await?;
+    let texts = [DATA, "data.replaced-1", "data.replaced-2"].map(|path| text_of(ground, vm, path));
+    ensure!(texts == ["second", "first", "current"], "{texts:?}");
+    Ok(())
+}
+
+async fn import_is_atomic(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
+    let mut writer = volumes.import(import_of(vm, "data")?).await?;
+    writer.write(0, "half".into()).await?;
+    volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Promised)]).await?;
+    ensure!(text_of(ground, vm, DATA).is_empty(), "a start adopted an incomplete import");
+    let late = writer.commit().await;
+    ensure!(matches!(late, Err(VolumeError::Exists { .. })), "the volume was created meanwhile: {late:?}");
+    ensure!(ground.read(vm, "data.import").is_none(), "a refused import left a file");
+    Ok(())
+}
+
+async fn misnamed_import_prevents_an_empty_start(
+    volumes: &dyn Volumes,
+    ground: &dyn Ground,
+    vm: &VmId,
+) -> anyhow::Result<()> {
+    store(volumes, import_of(vm, "dta")?, "old disk").await?;
+    let refused = volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Promised)]).await;
+    ensure!(matches!(refused, Err(VolumeError::UnmatchedImport { .. })), "{refused:?}");
+    ensure!(ground.read(vm, DATA).is_none() && text_of(ground, vm, "dta.import") == "old disk");
     Ok(())
 }

@@ -1,0 +1,101 @@
+//! `blixard volume import`: checks the file and the volume, then streams the disk to the local daemon.
+
+mod disk;
+mod target;
+
+use blixard_proto::v1::import_volume_request::{End, Header, Part};
+use blixard_proto::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesRequest};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::notes::{Notes, bar};
+use super::{Session, call, vm};
+use crate::args::volume::ImportVolumeArgs;
+use crate::error::{ErrorKind, Failure};
+use crate::output::volume::{self, Imported};
+use crate::output::{Format, json};
+use disk::Disk;
+use target::Cluster;
+
+/// Messages that may wait for the daemon, of at most 1 MiB each.
+const PARTS_QUEUED: usize = 4;
+
+pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> Result<(), Failure> {
+    let disk = Disk::open(&args.file)?;
+    let cluster = read_cluster(session, args).await?;
+    let target = target::find(&cluster, &args.volume, args.replace)?;
+    let (volume, size_bytes) = (args.volume.to_string(), disk.size());
+    let header =
+        Header { volume: volume.clone(), node: target.node.clone(), size_bytes, replace: args.replace };
+    let (path, data_bytes) = upload(session, header, disk).await?;
+    if let Some(size_mib) = target.size_mib.filter(|size_mib| size_bytes.div_ceil(1 << 20) > *size_mib) {
+        session.notes.line(format_args!(
+            "warning: the disk is larger than the volume's {size_mib} MiB; raise the size in the flake, so that the \
+             host reserves enough space"
+        ));
+    }
+    let imported = Imported { volume, node: target.node, path, size_bytes, data_bytes };
+    match session.format {
+        Format::Json => json::write(session.out, &imported)?,
+        Format::Table => volume::imported(session.out, &imported)?,
+    }
+    let vm = &args.volume.vm;
+    session.notes.line(match cluster.vm {
+        Some(_) => format!("{vm} uses the disk from its next start on: `blixard vm start {vm}`"),
+        None => format!("{vm} is not deployed yet; it uses the disk once `blixard deploy` starts it"),
+    });
+    Ok(())
+}
+
+async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<Cluster, Failure> {
+    let vm = match vm::get(session, &args.volume.vm, false).await {
+        Ok(vm) => Some(vm),
+        Err(failure) if failure.kind == ErrorKind::NotFound => None,
+        Err(failure) => return Err(failure),
+    };
+    let request = ListVolumesRequest { tenant: args.volume.vm.tenant().to_string(), stale: false };
+    let volumes = session.volumes().list(call(request)).await?.into_inner().volumes;
+    let nodes = session.cluster().list_nodes(call(ListNodesRequest::default())).await?.into_inner().nodes;
+    Ok(Cluster { vm, volumes, nodes })
+}
+
+/// Returns where the daemon stored the disk, and how many bytes of data it has. The call has no timeout, because
+/// its duration depends on the size of the disk.
+async fn upload(session: &mut Session<'_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
+    let (sender, parts) = mpsc::channel(PARTS_QUEUED);
+    let mut client = session.imports();
+    let sending = send(&mut session.notes, header, disk, sender);
+    // The first error ends both. The daemon discards a disk whose end it did not receive.
+    let stored = async { Ok::<_, Failure>(client.import(ReceiverStream::new(parts)).await?) };
+    let (data_bytes, stored) = tokio::try_join!(biased; sending, stored)?;
+    Ok((stored.into_inner().path, data_bytes))
+}
+
+async fn send(
+    notes: &mut Notes<'_>,
+    header: Header,
+    mut disk: Disk,
+    sender: mpsc::Sender<ImportVolumeRequest>,
+) -> Result<u64, Failure> {
+    let (mut part, mut data_bytes) = (Part::Header(header), 0);
+    loop {
+        let is_last = matches!(part, Part::End(_));
+        // A closed channel means that the daemon has answered, and its answer has the reason.
+        if sender.send(ImportVolumeRequest { part: Some(part) }).await.is_err() || is_last {
+            notes.foot("");
+            return Ok(data_bytes);
+        }
+        let read = tokio::task::spawn_blocking(move || (disk.next_extent(), disk)).await;
+        let extent;
+        (extent, disk) = read.map_err(|panic| Failure::new(ErrorKind::Internal, panic))?;
+        part = match extent? {
+            Some(extent) => {
+                data_bytes += extent.data.len() as u64;
+                let (done, size) = (extent.offset, disk.size());
+                notes.foot(&format!("importing [{}] {} of {} MiB", bar(done, size), done >> 20, size >> 20));
+                Part::Extent(extent)
+            }
+            None => Part::End(End {}),
+        };
+    }
+}

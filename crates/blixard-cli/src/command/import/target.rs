@@ -1,0 +1,192 @@
+//! Decides from the cluster's state whether a volume can be imported, and on which host. Pure.
+//!
+//! An imported disk waits on one host, and the scheduler does not know about it. So the import is accepted only if the
+//! VM cannot start anywhere else: on another host it would get an empty volume.
+
+use blixard_proto::v1::{Node, NodeState, Role, Vm, VmStatus, Volume, VolumeState};
+use blixard_types::spec::VolumeKind;
+use blixard_types::{Spec, VolumeId};
+
+use crate::error::{ErrorKind, Failure};
+
+/// The part of the cluster's state that an import depends on.
+#[derive(Debug, Default)]
+pub(super) struct Cluster {
+    /// `None` before the first deployment.
+    pub(super) vm: Option<Vm>,
+    pub(super) volumes: Vec<Volume>,
+    pub(super) nodes: Vec<Node>,
+}
+
+/// Where a disk goes.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    pub(super) node: String,
+    /// The volume's size in the spec, if the VM is deployed.
+    pub(super) size_mib: Option<u64>,
+}
+
+pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Target, Failure> {
+    let spec = cluster.vm.as_ref().map(|vm| serde_json::from_str::<Spec>(&vm.spec)).transpose()?;
+    let size_mib = spec.as_ref().map(|spec| size_in_spec(spec, id)).transpose()?;
+    if let Some(vm) = &cluster.vm {
+        check_stopped(vm, replace)?;
+    }
+    // All volumes of a spec are on one host, so any of them decides.
+    let mut pinning = vec![id.to_string()];
+    let local = spec.iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local));
+    pinning.extend(local.map(|(name, _)| VolumeId { vm: id.vm.clone(), name }.to_string()));
+    let is_pinning =
+        |volume: &&Volume| pinning.contains(&volume.volume) && volume.state() != VolumeState::GivenUp;
+    let node = match cluster.volumes.iter().find(is_pinning) {
+        Some(volume) if volume.state() == VolumeState::Deleting => {
+            let text = format!("volume {} is being deleted", volume.volume);
+            return Err(refused(text, "retry when `blixard volume list` no longer shows it"));
+        }
+        Some(volume) => volume.node.clone(),
+        None => only_host(&cluster.nodes, id)?,
+    };
+    Ok(Target { node, size_mib })
+}
+
+fn refused(text: String, hint: impl Into<String>) -> Failure {
+    Failure::new(ErrorKind::Refused, text).hint(hint)
+}
+
+fn size_in_spec(spec: &Spec, id: &VolumeId) -> Result<u64, Failure> {
+    let local: Vec<String> = spec.volumes_of(VolumeKind::Local).map(|(name, _)| name.to_string()).collect();
+    let hint = if local.is_empty() {
+        "it has no local volumes; add one to its flake and deploy it".to_owned()
+    } else {
+        format!("its local volumes: {}", local.join(", "))
+    };
+    match spec.volumes.iter().find(|volume| volume.name == id.name.as_str()) {
+        Some(volume) if volume.kind == VolumeKind::Local => Ok(volume.size_mib),
+        Some(_) => Err(refused(format!("volume {id} is shared or ephemeral, and cannot be imported"), hint)),
+        None => {
+            Err(Failure::new(ErrorKind::NotFound, format!("{} has no volume {}", id.vm, id.name)).hint(hint))
+        }
+    }
+}
+
+fn check_stopped(vm: &Vm, replace: bool) -> Result<(), Failure> {
+    let name = &vm.vm;
+    match vm.status() {
+        VmStatus::Stopped | VmStatus::Succeeded | VmStatus::Pending | VmStatus::Failed => Ok(()),
+        // A VM that fails for lack of its disk passes through this status at every retry. Without `--replace` the host
+        // refuses the import if the start has created the volume.
+        VmStatus::Starting if !replace && vm.running_generation.is_none() => Ok(()),
+        VmStatus::Deleting => Err(refused(format!("{name} is being deleted"), "retry when it is gone")),
+        _ => Err(refused(
+            format!("cannot import a disk while {name} is running"),
+            format!("stop it first: `blixard vm stop {name}`"),
+        )),
+    }
+}
+
+/// The one host on which a VM without volumes can be placed.
+fn only_host(nodes: &[Node], id: &VolumeId) -> Result<String, Failure> {
+    let is_open = |node: &&Node| {
+        node.roles().any(|role| role == Role::Host)
+            && matches!(node.state(), NodeState::Ready | NodeState::Joining)
+    };
+    let hosts: Vec<&str> = nodes.iter().filter(is_open).map(|node| node.name.as_str()).collect();
+    match hosts.as_slice() {
+        [host] => Ok((*host).to_owned()),
+        [] => Err(refused("no host accepts new VMs".to_owned(), "`blixard node list` shows their states")),
+        several => Err(refused(
+            format!(
+                "{} has no volume on a host yet, and could start on any of {}",
+                id.vm,
+                several.join(", ")
+            ),
+            "run `blixard node cordon` for the other hosts until it has started",
+        )
+        .hint(
+            "or deploy it, stop it, and import with `--replace` on the host that `blixard volume list` shows",
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn host(name: &str, state: NodeState) -> Node {
+        Node { name: name.to_owned(), roles: vec![Role::Host.into()], state: state.into(), ..Node::default() }
+    }
+
+    fn two_hosts() -> Cluster {
+        Cluster {
+            nodes: vec![host("n1", NodeState::Ready), host("n2", NodeState::Ready)],
+            ..Cluster::default()
+        }
+    }
+
+    /// `default/db`, whose volume `logs` is on n2.
+    fn deployed(status: VmStatus, state: VolumeState) -> Cluster {
+        let volume =
+            |name, kind| serde_json::json!({ "name": name, "image": name, "sizeMib": 8, "kind": kind });
+        let volumes = [volume("data", "local"), volume("logs", "local"), volume("tmp", "ephemeral")];
+        let spec = serde_json::json!({ "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "volumes": volumes });
+        let vm = Vm {
+            vm: "default/db".to_owned(),
+            status: status.into(),
+            spec: spec.to_string(),
+            ..Vm::default()
+        };
+        let (volume, node) = ("default/db:logs".to_owned(), "n2".to_owned());
+        let volumes = vec![Volume { volume, node, state: state.into(), ..Volume::default() }];
+        Cluster { vm: Some(vm), volumes, ..two_hosts() }
+    }
+
+    /// The host, or the first line of the error.
+    fn outcome(cluster: &Cluster, volume: &str, replace: bool) -> String {
+        find(cluster, &volume.parse().unwrap(), replace).map_or_else(
+            |failure| {
+                let mut text = Vec::new();
+                failure.render(&mut text).unwrap();
+                String::from_utf8(text).unwrap().lines().next().unwrap().to_owned()
+            },
+            |target| target.node,
+        )
+    }
+
+    #[test]
+    fn new_vm_needs_exactly_one_open_host() {
+        let mut cluster = two_hosts();
+        let ambiguous = "error: default/db has no volume on a host yet, and could start on any of n1, n2";
+        assert_eq!(outcome(&cluster, "db:data", false), ambiguous);
+        cluster.nodes[0] = host("n1", NodeState::Cordoned);
+        assert_eq!(outcome(&cluster, "db:data", false), "n2");
+        cluster.nodes[1].roles = vec![Role::Server.into()];
+        assert_eq!(outcome(&cluster, "db:data", false), "error: no host accepts new VMs");
+    }
+
+    #[test]
+    fn existing_volume_of_the_vm_decides_the_host() {
+        let with = |state| outcome(&deployed(VmStatus::Stopped, state), "db:data", false);
+        assert_eq!(with(VolumeState::Made), "n2");
+        assert!(with(VolumeState::GivenUp).ends_with("could start on any of n1, n2"));
+        assert_eq!(with(VolumeState::Deleting), "error: volume default/db:logs is being deleted");
+    }
+
+    #[test]
+    fn running_vm_is_refused() {
+        let with = |status, replace| outcome(&deployed(status, VolumeState::Made), "db:data", replace);
+        let running = "error: cannot import a disk while default/db is running";
+        assert_eq!(with(VmStatus::Healthy, false), running);
+        assert_eq!(with(VmStatus::Starting, true), running);
+        assert_eq!(with(VmStatus::Starting, false), "n2");
+        assert_eq!(with(VmStatus::Failed, true), "n2");
+    }
+
+    #[test]
+    fn only_local_volumes_of_the_spec_are_accepted() {
+        let cluster = deployed(VmStatus::Stopped, VolumeState::Made);
+        assert_eq!(outcome(&cluster, "db:dta", false), "error: default/db has no volume dta");
+        assert!(
+            outcome(&cluster, "db:tmp", false).ends_with("is shared or ephemeral, and cannot be imported")
+        );
+    }
+}

@@ -1,0 +1,189 @@
+//! Imports of existing disks, in two steps.
+//!
+//! First the disk is written to a file without a name, which is linked as `<volume>.import` once it is complete. That
+//! step never touches the volume's image, so it cannot race with a start, and it works before the VM exists. The next
+//! start then renames the file to the image's name and registers it. No step removes a file.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use blixard_core::ports::BoxFuture;
+use blixard_core::ports::volumes::{
+    IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
+};
+use blixard_core::state::Made;
+use blixard_types::{VolumeName, chain};
+
+use crate::image::Home;
+use crate::register::{Entry, Kind, Register};
+use crate::{DiskVolumes, Work};
+
+/// Space that an import leaves free for the Raft log and for running VMs.
+const RESERVE_MIB: u64 = 256;
+
+fn import_name(volume: &VolumeName) -> String {
+    format!("{volume}{IMPORT_SUFFIX}")
+}
+
+pub(crate) async fn begin(
+    volumes: DiskVolumes,
+    import: Import,
+) -> Result<Box<dyn ImportWriter>, VolumeError> {
+    let (formatter, checked) = (volumes.formatter.clone(), import.clone());
+    let created = volumes.alone(&import.volume.vm, move |state_dir| {
+        let home = Home::make(state_dir, &checked.volume.vm, formatter)?;
+        check_vacant(state_dir, &home, &checked)?;
+        Ok((home.create_unnamed(checked.size)?, home.path_of("")))
+    });
+    let (file, directory) = created.await?;
+    Ok(Box::new(Writer { volumes, import, file: Arc::new(file), directory }))
+}
+
+/// Refuses to take the place of the volume's image or of an earlier import, unless the caller asked for that.
+fn check_vacant(state_dir: &Path, home: &Home, import: &Import) -> Result<(), VolumeError> {
+    if import.replace {
+        return Ok(());
+    }
+    let register = Register::read(state_dir, &import.volume.vm)?;
+    let entry = register.get(&import.volume.name).filter(|entry| entry.kind == Kind::Local);
+    let image = entry.map(|entry| entry.image.clone());
+    for name in image.into_iter().chain([import_name(&import.volume.name)]) {
+        if home.is_there(&name)? {
+            return Err(VolumeError::Exists { volume: import.volume.clone(), path: home.path_of(&name) });
+        }
+    }
+    Ok(())
+}
+
+/// Renames the file, if it exists, to the first free `<volume>.replaced-<n>`.
+fn keep_replaced(home: &Home, volume: &VolumeName, file: &str) -> Result<(), VolumeError> {
+    if !home.is_there(file)? {
+        return Ok(());
+    }
+    let (taken, mut number) = (home.names()?, 1);
+    let name = |number: u32| format!("{volume}.replaced-{number}");
+    while taken.contains(&name(number)) {
+        number += 1;
+    }
+    home.rename(file, &name(number), None)?;
+    tracing::warn!(kept = home.path_of(&name(number)), "an imported disk replaces a file, which is kept");
+    Ok(())
+}
+
+struct Writer {
+    volumes: DiskVolumes,
+    import: Import,
+    file: Arc<File>,
+    /// The VM's directory, for errors.
+    directory: String,
+}
+
+impl Writer {
+    /// Runs blocking I/O on the file. It does not hold the VM's lock, so a slow import delays no start.
+    async fn with_file(
+        &self,
+        work: impl FnOnce(&File) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), VolumeError> {
+        let file = Arc::clone(&self.file);
+        let done = tokio::task::spawn_blocking(move || work(&file)).await;
+        done.unwrap_or_else(|panic| Err(io::Error::other(panic))).map_err(|cause| {
+            let path = self.directory.clone();
+            match cause.kind() {
+                io::ErrorKind::StorageFull => VolumeError::NoSpace { path, reserve_mib: RESERVE_MIB },
+                _ => VolumeError::Disk { action: "write the imported disk to", path, cause },
+            }
+        })
+    }
+}
+
+impl ImportWriter for Writer {
+    fn write(&mut self, offset: u64, data: Vec<u8>) -> BoxFuture<'_, Result<(), VolumeError>> {
+        Box::pin(self.with_file(move |file| {
+            let space = rustix::fs::fstatvfs(file)?;
+            if space.f_bavail.saturating_mul(space.f_frsize) < (RESERVE_MIB << 20) + data.len() as u64 {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            file.write_all_at(&data, offset)
+        }))
+    }
+
+    fn commit(self: Box<Self>) -> BoxFuture<'static, Result<String, VolumeError>> {
+        Box::pin(async move {
+            self.with_file(File::sync_all).await?;
+            let Self { volumes, import, file, .. } = *self;
+            let (vm, formatter) = (import.volume.vm.clone(), volumes.formatter.clone());
+            let linked = volumes.alone(&vm, move |state_dir| {
+                // Opened again: the agent removes the directory of an unknown VM while it looks empty.
+                let home = Home::make(state_dir, &import.volume.vm, formatter)?;
+                check_vacant(state_dir, &home, &import)?;
+                let name = import_name(&import.volume.name);
+                keep_replaced(&home, &import.volume.name, &name)?;
+                home.give_name(&file, &name)?;
+                Ok(home.path_of(&name))
+            });
+            linked.await
+        })
+    }
+}
+
+impl Work {
+    /// Splits the images into those for which an imported disk waits, and the others.
+    ///
+    /// An import before the first deployment cannot be checked against a spec. If its name turns out to be wrong, the
+    /// VM must not start with an empty volume in its place.
+    pub(crate) fn split_imported(
+        &self,
+        images: Vec<VolumeImage>,
+    ) -> Result<(Vec<VolumeImage>, Vec<VolumeImage>), VolumeError> {
+        let mut files = self.home.names()?;
+        // A spec may give an image a name that looks like an import.
+        files.retain(|file| images.iter().all(|image| image.image != *file));
+        files.retain(|file| self.register.entries().all(|(_, entry)| entry.image != *file));
+        let waiting = files.iter().filter_map(|file| file.strip_suffix(IMPORT_SUFFIX)?.parse().ok());
+        let mut waiting: Vec<VolumeName> = waiting.collect();
+        let (imported, others): (Vec<_>, Vec<_>) = images.into_iter().partition(|image| {
+            matches!(image.origin, ImageOrigin::Local { .. }) && waiting.contains(&image.name)
+        });
+        waiting.retain(|name| imported.iter().all(|image| image.name != *name));
+        let starts_empty = |image: &&VolumeImage| {
+            matches!(image.origin, ImageOrigin::Local { made, .. } if made != Made::Made)
+                && self.register.get(&image.name).is_none()
+        };
+        if let (Some(name), Some(empty)) = (waiting.pop(), others.iter().find(starts_empty)) {
+            let path = self.home.path_of(&import_name(&name));
+            return Err(VolumeError::UnmatchedImport { imported: name, empty: empty.name.clone(), path });
+        }
+        Ok((imported, others))
+    }
+
+    /// Makes the imported disks the images of their volumes. After a failure all of them wait again.
+    pub(crate) fn adopt_imports(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
+        for (done, image) in images.iter().enumerate() {
+            let Err(error) = self.adopt_import(image) else { continue };
+            for image in images.iter().take(done) {
+                if let Err(error) = self.home.rename(&image.image, &import_name(&image.name), None) {
+                    tracing::error!(image = image.image, error = chain(&error), "cannot undo an import");
+                }
+            }
+            return Err(error);
+        }
+        Ok(())
+    }
+
+    /// The rename is the last step, so that the next start repeats an adoption that a crash interrupted.
+    fn adopt_import(&mut self, wanted: &VolumeImage) -> Result<(), VolumeError> {
+        let waiting = import_name(&wanted.name);
+        self.home.adopt(&VolumeImage { image: waiting.clone(), ..wanted.clone() }, self.owner)?;
+        self.home.remove_link(&wanted.image)?;
+        keep_replaced(&self.home, &wanted.name, &wanted.image)?;
+        if let Some(entry) = Entry::of(wanted) {
+            self.register.add(&wanted.name, entry)?;
+        }
+        self.home.rename(&waiting, &wanted.image, self.owner)?;
+        tracing::info!(image = self.home.path_of(&wanted.image), "adopted an imported disk");
+        Ok(())
+    }
+}
