@@ -1,5 +1,137 @@
 //! Scenarios with guests and disks that come from microvm.nix.
 
-use super::Scenario;
+use std::time::Duration;
 
-pub(super) const SCENARIOS: &[Scenario] = &[];
+use anyhow::ensure;
+
+use super::bad_input::{Expected, check, refused};
+use super::guest::Guest;
+use super::{Context, Needs, Scenario};
+use crate::host::Host;
+use crate::wait::{self, Seen};
+use crate::{Workspace, beside};
+
+pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
+    name: "microvm_nix_migration",
+    shows: "guests of a microvm.nix host deploy with their old disks; refusals name its options; a kill is reported",
+    needs: Needs::Blixard,
+    run,
+}];
+
+const LIMIT: Duration = Duration::from_mins(1);
+const FLAKE: &str = "/root/migration";
+const OLD_DISK: &str = "/root/old.img";
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let host = &context.host()?;
+    beside::make_account(host)?;
+    host.install_blixard(&context.binaries()?)?;
+    let flake = Workspace::here()?.fixtures().join("migration/flake.nix");
+    host.copy_in(&flake, &format!("{FLAKE}/flake.nix"), 0o644)?;
+    host.shell(&format!("truncate -s 64M {OLD_DISK}; mkfs.ext4 -q -b 4096 -L OLD {OLD_DISK}"))?;
+
+    refusals_name_microvm_options(host)?;
+    bad_disks_are_refused(host)?;
+    guests_of_a_host_start_with_an_imported_disk(host)?;
+    socket_in_tmp_is_reached(host)?;
+    replacing_a_volume_keeps_its_disk(host)?;
+    disk_copied_by_hand_is_adopted(host)?;
+    killed_guest_is_reported(host)
+}
+
+fn configuration(name: &str) -> String {
+    format!("{FLAKE}#nixosConfigurations.{name}")
+}
+
+fn await_label(host: &Host, name: &'static str, label: &str) -> anyhow::Result<()> {
+    wait::until(&format!("{name} to see the disk {label}"), LIMIT, || {
+        let console = Guest { host, name }.console()?;
+        Ok(if console.contains(&format!("label {label}")) { Seen::Done(()) } else { Seen::Instead(console) })
+    })
+}
+
+fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {
+    let all = ["microvm.volumes[0].image", "microvm.shares[0].source", "microvm.socket"];
+    let cases: [(&str, &[&str]); 3] =
+        [("refused", &all), ("tiny", &["microvm.mem: 1 is"]), ("laptop", &["not a microvm.nix guest"])];
+    for (name, says) in cases {
+        let output = host.run(&["blixard", "deploy", &configuration(name)])?;
+        check(&output, &Expected { code: 7, says, hint: "" })?;
+        let repeats = |line: &str| line.matches(&format!("nixosConfigurations.{name}")).count() > 1;
+        ensure!(!output.stderr.lines().any(repeats), "the name is repeated: {}", output.stderr);
+    }
+    Ok(())
+}
+
+fn bad_disks_are_refused(host: &Host) -> anyhow::Result<()> {
+    host.write("/root/disk.qcow2", b"QFI\xfb\0\0\0\x03", 0o600)?;
+    let expected = Expected { code: 6, says: &["qcow2, not raw"], hint: "qemu-img convert" };
+    refused(host, &["volume", "import", "moved:data.img", "/root/disk.qcow2"], &expected)?;
+    // This caller may use the daemon, which could read the file.
+    host.shell(
+        "getent group blixard || groupadd blixard; useradd --gid blixard importer; systemctl restart blixardd; \
+         truncate -s 1M /srv/private.img; chmod 600 /srv/private.img",
+    )?;
+    let import = "/usr/local/bin/blixard volume import moved:data.img /srv/private.img";
+    let output = host.run(&[
+        "sh",
+        "-c",
+        &format!("setpriv --reuid importer --regid blixard --clear-groups {import}"),
+    ])?;
+    check(
+        &output,
+        &Expected { code: 4, says: &["cannot import /srv/private.img"], hint: "can read the file" },
+    )
+}
+
+fn guests_of_a_host_start_with_an_imported_disk(host: &Host) -> anyhow::Result<()> {
+    host.run_ok(&["blixard", "volume", "import", "moved:data.img", OLD_DISK])?;
+    host.run_ok(&["blixard", "deploy", &configuration("server")])?;
+    await_label(host, "moved", "OLD")?;
+    let image = "/var/lib/blixard/vms/default/moved/data.img";
+    host.run_ok(&["cmp", OLD_DISK, image])?;
+    let blocks: u64 = host.run_ok(&["stat", "--format=%b", image])?.trim().parse()?;
+    ensure!(blocks * 512 < 8 << 20, "the copy is not sparse: {blocks} blocks");
+    // The flake's own VMs do not include the host's guests, and pruning must keep them.
+    host.run_ok(&["blixard", "deploy", "--prune", FLAKE])?;
+    let vms = host.run_ok(&["blixard", "vm", "list"])?;
+    ensure!(vms.matches(" healthy ").count() == 3 && !vms.contains("manual"), "{vms}");
+    Ok(())
+}
+
+fn socket_in_tmp_is_reached(host: &Host) -> anyhow::Result<()> {
+    let output = host.shell("blixard vm stop tmpsock 2>&1")?;
+    ensure!(!output.contains("killed"), "{output}");
+    Ok(())
+}
+
+fn replacing_a_volume_keeps_its_disk(host: &Host) -> anyhow::Result<()> {
+    host.shell("truncate -s 64M /root/new.img; mkfs.ext4 -q -L NEW /root/new.img")?;
+    let import = ["volume", "import", "moved:data-img", "/root/new.img"];
+    refused(host, &import, &Expected { code: 6, says: &["is running"], hint: "blixard vm stop" })?;
+    host.run_ok(&["blixard", "vm", "stop", "moved"])?;
+    refused(host, &import, &Expected { code: 6, says: &["already has a disk"], hint: "--replace" })?;
+    host.shell(&format!("blixard {} --replace; blixard vm start moved", import.join(" ")))?;
+    await_label(host, "moved", "NEW")?;
+    host.run_ok(&["cmp", OLD_DISK, "/var/lib/blixard/vms/default/moved/data-img.replaced-1"]).map(drop)
+}
+
+fn disk_copied_by_hand_is_adopted(host: &Host) -> anyhow::Result<()> {
+    let home = "/var/lib/blixard/vms/default/copied";
+    host.shell(&format!("mkdir {home}; cp {OLD_DISK} {home}/data.img"))?;
+    let import = format!("blixard volume import default/copied:data-img {home}/data.img");
+    refused(host, &["deploy", &configuration("copied")], &Expected { code: 8, says: &[&import], hint: "" })?;
+    host.shell(&import)?;
+    await_label(host, "copied", "OLD")
+}
+
+fn killed_guest_is_reported(host: &Host) -> anyhow::Result<()> {
+    let killed = "killed without a clean shutdown: it has not shut down within 200 ms";
+    for command in
+        ["vm restart deaf", "vm stop deaf", "vm show deaf", "events | grep ' stopped default/deaf'"]
+    {
+        let output = host.shell(&format!("exec 2>&1; blixard {command}"))?;
+        ensure!(output.contains(killed), "`blixard {command}` does not report the kill: {output}");
+    }
+    Ok(())
+}

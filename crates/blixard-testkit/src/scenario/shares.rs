@@ -92,6 +92,8 @@ fn sees_its_directories(guest: Guest<'_>, boots: usize) -> anyhow::Result<()> {
         "blixard-share reads the store",
         "blixard-share does not write to the store",
         "blixard-share makes no devices",
+        "blixard-share makes setgid directories",
+        "blixard-share makes no setid files",
         &book,
     ];
     for said in expected {
