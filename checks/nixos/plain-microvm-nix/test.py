@@ -1,6 +1,11 @@
 machine.wait_for_unit("blixardd.service")
 machine.succeed("mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/ && nix flake lock /root/infra")
 
+with subtest("an existing disk is imported before the first deployment"):
+    machine.succeed("mkdir /root/old && echo migrated > /root/old/index.html")
+    machine.succeed("mkfs.ext4 -q -d /root/old /root/data.img 64M")
+    machine.succeed("blixard volume import web:data.img /root/data.img")
+
 with subtest("a configuration is deployed by its name, and no other is evaluated"):
     machine.succeed("blixard deploy /root/infra#nixosConfigurations.web", timeout=1200)
 
@@ -10,8 +15,8 @@ with subtest("the hypervisor runs under the account that microvm.nix expects"):
 
 with subtest("its tap is on the bridge, and the guest answers"):
     machine.succeed("ip link show dev vm-web | grep 'master br-blixard'")
-    machine.wait_until_succeeds("curl --fail http://10.79.0.2/", timeout=600)
+    machine.wait_until_succeeds("curl --fail http://10.79.0.2/ | grep migrated", timeout=600)
 
 with subtest("it is asked to shut down"):
-    machine.succeed("blixard vm stop web", timeout=300)
+    assert "killed" not in machine.succeed("blixard vm stop web 2>&1", timeout=300)
     machine.fail("test -e /sys/class/net/vm-web")
