@@ -6,6 +6,7 @@
 
 use blixard_types::GenerationNumber;
 
+use crate::reconcile::{Ended, Exit, StopCause};
 use crate::state::{EventKind, Run, Unplaced, Vm};
 
 /// The generation in the report of a VM that was told to stop.
@@ -16,8 +17,21 @@ pub(crate) const TOLD_TO_STOP: GenerationNumber = GenerationNumber(0);
 const PREFIX: &str = "killed without a clean shutdown: ";
 
 /// The reason to report for a guest that was killed for this cause.
-pub(crate) fn reason(cause: &str) -> String {
+fn reason(cause: &str) -> String {
     format!("{PREFIX}{cause}")
+}
+
+impl StopCause {
+    /// The same stop, after the guest did not shut down on request.
+    #[must_use]
+    pub fn killed(self, cause: &str) -> Self {
+        match self {
+            Self::Ended(ended) if ended.was_told() => {
+                Self::Ended(Ended { exit: Exit::Killed, reason: reason(cause), ..ended })
+            }
+            other => other,
+        }
+    }
 }
 
 impl Vm {

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::{Epoch, GenerationNumber, VmId, VolumeName};
 
 use crate::assignment::{Assignment, AssignmentSet, Intent, RunIntent, Wanted};
-use crate::kill::{self, TOLD_TO_STOP};
+use crate::kill::TOLD_TO_STOP;
 use crate::ports::BootMillis;
 use crate::ports::units::{GracefulStop, ObservedUnit, UnitState};
 use crate::state::VmReport;
@@ -249,19 +249,6 @@ pub enum StopCause {
     Replaced,
     /// It has ended by itself or is told to: make sure of it, and remember why.
     Ended(Ended),
-}
-
-impl StopCause {
-    /// The same stop, after the guest did not shut down on request.
-    #[must_use]
-    pub fn killed(self, cause: &str) -> Self {
-        match self {
-            Self::Ended(ended) if ended.was_told() => {
-                Self::Ended(Ended { exit: Exit::Killed, reason: kill::reason(cause), ..ended })
-            }
-            other => other,
-        }
-    }
 }
 
 /// The next step of every vm.
