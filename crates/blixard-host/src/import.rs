@@ -128,7 +128,7 @@ mod tests {
         async fn import(&self, parts: Vec<Part>, starts: fn(&Part) -> bool) -> Result<String, Status> {
             let folder = tempfile::tempdir().unwrap();
             let (volumes, units) = (Arc::new(self.volumes.clone()), Arc::new(self.units.clone()));
-            let host = Host { volumes, units, ..idle_host(folder.path()) };
+            let host = Host { units, volumes, ..idle_host(folder.path()) };
             let messages = futures_util::stream::iter(parts).map(|part| {
                 if starts(&part) {
                     self.units.adopt(running());
