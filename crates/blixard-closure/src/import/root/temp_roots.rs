@@ -1,7 +1,8 @@
 //! Temporary roots: paths that no collection removes for as long as a child of ours lives.
 //!
 //! Owns: `nix-daemon --stdio`, and the little of its protocol that is needed. Source: the worker protocol
-//! (`src/libstore/worker-protocol.hh`, `daemon.cc`). Version 1.32 is spoken: every Nix since 2.4 does.
+//! (`src/libstore/worker-protocol.hh`, `daemon.cc`). Versions 1.32 to 1.35 are supported: Nix 2.4 has 1.32, and
+//! Lix 2.94 refuses clients below 1.35.
 
 use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
@@ -13,7 +14,12 @@ use super::registry::nix;
 
 const HELLO: u64 = 0x6e69_7863;
 const HELLO_BACK: u64 = 0x6478_696f;
-const VERSION: u64 = 0x120;
+const OLDEST_VERSION: u64 = 0x120;
+const NEWEST_VERSION: u64 = 0x123;
+/// From this version on, the daemon sends the name of its release during the handshake.
+const SENDS_RELEASE: u64 = 0x121;
+/// From this version on, it also sends whether it trusts the client.
+const SENDS_TRUST: u64 = 0x123;
 const ADD_TEMP_ROOT: u64 = 11;
 /// What an answer consists of: messages, of which this one is the last.
 const LAST: u64 = 0x616c_7473;
@@ -27,8 +33,8 @@ const TEXT_MAX: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct TempRoots {
     child: Child,
-    to: Option<ChildStdin>,
-    from: BufReader<ChildStdout>,
+    /// Dropped before the child is awaited: the child exits when its input is closed.
+    connection: Option<Connection<BufReader<ChildStdout>, ChildStdin>>,
 }
 
 impl TempRoots {
@@ -36,27 +42,50 @@ impl TempRoots {
         let mut child =
             nix(nix_daemon).arg("--stdio").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let (to, from) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-        let mut roots = Self { child, to: Some(to), from: BufReader::new(from) };
-        roots.greet()?;
+        let mut roots = Self { child, connection: None };
+        roots.connection.insert(Connection { from: BufReader::new(from), to }).handshake()?;
         Ok(roots)
     }
 
-    fn greet(&mut self) -> io::Result<()> {
+    /// From here on no collection removes these paths, whether they are there or not.
+    pub(super) fn add(&mut self, paths: &[&StorePath]) -> io::Result<()> {
+        self.connection.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.add_temp_roots(paths)
+    }
+}
+
+/// The client's side of the worker protocol.
+#[derive(Debug)]
+struct Connection<R, W> {
+    from: R,
+    to: W,
+}
+
+impl<R: Read, W: Write> Connection<R, W> {
+    fn handshake(&mut self) -> io::Result<()> {
         self.send(&[HELLO])?;
         if self.number()? != HELLO_BACK {
             return Err(unexpected("it is no nix-daemon"));
         }
         let theirs = self.number()?;
-        if theirs >> 8 != VERSION >> 8 || theirs < VERSION {
-            return Err(unexpected(&format!("it speaks version {theirs:#x}")));
+        let (major, minor) = (theirs >> 8, theirs & 0xff);
+        if major != 1 || theirs < OLDEST_VERSION {
+            let reason =
+                format!("its protocol version is {major}.{minor}; 1.32 (Nix 2.4) or a later 1.x is required");
+            return Err(unexpected(&reason));
         }
+        let version = theirs.min(NEWEST_VERSION);
         // No processor to be pinned to, no space to be kept.
-        self.send(&[VERSION, 0, 0])?;
+        self.send(&[version, 0, 0])?;
+        if version >= SENDS_RELEASE {
+            self.text()?;
+        }
+        if version >= SENDS_TRUST {
+            self.number()?;
+        }
         self.messages()
     }
 
-    /// From here on no collection removes these paths, whether they are there or not.
-    pub(super) fn add(&mut self, paths: &[&StorePath]) -> io::Result<()> {
+    fn add_temp_roots(&mut self, paths: &[&StorePath]) -> io::Result<()> {
         for batch in paths.chunks(BATCH) {
             let mut question = Vec::new();
             for path in batch {
@@ -93,9 +122,8 @@ impl TempRoots {
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let to = self.to.as_mut().ok_or(io::ErrorKind::BrokenPipe)?;
-        to.write_all(bytes)?;
-        to.flush()
+        self.to.write_all(bytes)?;
+        self.to.flush()
     }
 
     fn number(&mut self) -> io::Result<u64> {
@@ -117,11 +145,64 @@ impl TempRoots {
 
 impl Drop for TempRoots {
     fn drop(&mut self) {
-        self.to = None;
+        self.connection = None;
         let _ = self.child.wait();
     }
 }
 
 fn unexpected(reason: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn numbers(numbers: &[u64]) -> Vec<u8> {
+        numbers.iter().flat_map(|number| number.to_le_bytes()).collect()
+    }
+
+    /// A release name as the daemon sends it: its length, then its bytes, padded to a multiple of eight.
+    fn release(name: &str) -> Vec<u8> {
+        let mut bytes = [numbers(&[name.len() as u64]), name.as_bytes().to_vec()].concat();
+        bytes.resize(bytes.len().next_multiple_of(8), 0);
+        bytes
+    }
+
+    /// Adds one root at a daemon of this version that sends `details` in its handshake. Returns the
+    /// version that the client announced.
+    fn announced_version(daemon: u64, details: &[u8]) -> io::Result<u64> {
+        let replies = [&numbers(&[HELLO_BACK, daemon]), details, &numbers(&[LAST, LAST, 1])].concat();
+        let mut connection = Connection { from: replies.as_slice(), to: Vec::new() };
+        connection.handshake()?;
+        let path = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-a".parse().unwrap();
+        connection.add_temp_roots(&[&path])?;
+        assert!(connection.from.is_empty(), "replies were left unread");
+        Ok(u64::from_le_bytes(connection.to[8..16].try_into().unwrap()))
+    }
+
+    /// Source of the replies: `processConnection` in `lix/libstore/daemon.cc`.
+    #[test]
+    fn lix_gets_the_only_version_that_it_accepts() {
+        let details = [release("2.95.3"), numbers(&[1])].concat();
+        assert_eq!(announced_version(0x123, &details).unwrap(), 0x123);
+    }
+
+    #[test]
+    fn newer_daemon_gets_the_newest_supported_version() {
+        let details = [release("2.34.8"), numbers(&[1])].concat();
+        assert_eq!(announced_version(0x126, &details).unwrap(), 0x123);
+    }
+
+    #[test]
+    fn older_daemon_gets_its_own_version() {
+        assert_eq!(announced_version(0x120, &[]).unwrap(), 0x120);
+        assert_eq!(announced_version(0x122, &release("2.13.6")).unwrap(), 0x122);
+    }
+
+    #[test]
+    fn unsupported_version_is_named() {
+        let error = announced_version(0x115, &[]).unwrap_err().to_string();
+        assert_eq!(error, "its protocol version is 1.21; 1.32 (Nix 2.4) or a later 1.x is required");
+    }
 }
