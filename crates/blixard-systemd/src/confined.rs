@@ -13,6 +13,7 @@
 //! by the next daemon's janitor.
 
 mod janitor;
+mod memory;
 mod properties;
 mod streams;
 
@@ -31,6 +32,7 @@ use crate::bus::{Bus, Link};
 use crate::error::CallError;
 use crate::manager::Systemd;
 use janitor::Janitor;
+use memory::MemoryController;
 use streams::Streams;
 
 /// Where evaluation and builds are: beside `blixard.slice`, which a fence kills.
@@ -95,6 +97,7 @@ pub struct ConfinementOptions {
 pub struct SystemdConfinement {
     bus: Arc<Bus>,
     options: ConfinementOptions,
+    memory: MemoryController,
     janitor: Janitor,
     started: AtomicU64,
 }
@@ -105,7 +108,7 @@ impl SystemdConfinement {
     pub fn new(systemd: &Systemd, options: ConfinementOptions) -> Self {
         let bus = systemd.bus();
         let janitor = Janitor::start(Arc::clone(&bus));
-        Self { bus, options, janitor, started: AtomicU64::new(0) }
+        Self { bus, options, memory: MemoryController::detect(), janitor, started: AtomicU64::new(0) }
     }
 
     /// Runs the program in a unit, and in another one if the bus is lost on the way: how the first has ended
@@ -146,7 +149,7 @@ impl SystemdConfinement {
         let guard = self.janitor.guard(&name);
         let mut ticket = link.expect_job(&name);
         // The ends that are written to are the unit's alone once this has been sent.
-        let settings = properties::properties(&name, program, &self.options, ends);
+        let settings = properties::properties(&name, program, &self.options, self.memory, ends);
         let job = link.start_transient(&name, &settings, &[]).await?;
         drop(settings);
         let ended = async {

@@ -6,6 +6,7 @@
 use blixard_core::ports::confined::{ConfinedProgram, Network};
 use zbus::zvariant::{Fd, Value};
 
+use super::memory::MemoryController;
 use super::streams::Ends;
 use super::{ConfinementOptions, SLICE};
 use crate::credentials;
@@ -16,9 +17,6 @@ const SIGKILL: i32 = 9;
 /// How long the end of all processes may take after SIGKILL.
 const STOP_TIMEOUT_MS: u64 = 10_000;
 
-/// Private memory that a program may reserve beyond what it may use: stacks of its threads, arenas.
-const RESERVED_MAX: u64 = 256 << 20;
-
 /// More than the daemon and the guests.
 const NICE: i32 = 5;
 
@@ -27,6 +25,7 @@ pub(super) fn properties(
     unit: &str,
     program: &ConfinedProgram,
     options: &ConfinementOptions,
+    memory: MemoryController,
     ends: Ends,
 ) -> Vec<Setting> {
     let mut all = execution(unit, program);
@@ -38,6 +37,7 @@ pub(super) fn properties(
     ]);
     all.extend(lifecycle(program.limits.time_ms));
     all.extend(limits(program));
+    all.extend(memory.data_limit(program.limits.memory_max).map(|limit| ("LimitDATA", limit.into())));
     all.extend(identity(program, options));
     all.extend(network(program.network));
     all.extend(sandbox(options));
@@ -80,8 +80,6 @@ fn lifecycle(time_ms: u64) -> Vec<Setting> {
     ]
 }
 
-/// The cgroup's limit is the exact one. Where the kernel does not keep it (a machine whose memory
-/// controller is with cgroup v1), the resource limit of each process does.
 fn limits(program: &ConfinedProgram) -> Vec<Setting> {
     let memory_max = program.limits.memory_max;
     vec![
@@ -89,7 +87,6 @@ fn limits(program: &ConfinedProgram) -> Vec<Setting> {
         ("MemorySwapMax", 0_u64.into()),
         ("OOMPolicy", "kill".into()),
         ("TasksMax", program.limits.tasks_max.into()),
-        ("LimitDATA", memory_max.saturating_add(RESERVED_MAX).into()),
         ("LimitFSIZE", memory_max.into()),
         ("LimitCORE", 0_u64.into()),
         ("Nice", NICE.into()),

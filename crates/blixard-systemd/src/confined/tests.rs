@@ -46,8 +46,12 @@ fn each_result_of_systemd_is_an_end_or_says_which_limit_was_reached() {
 }
 
 fn written(program: &ConfinedProgram, options: &ConfinementOptions) -> String {
+    written_with(program, options, MemoryController::Missing)
+}
+
+fn written_with(program: &ConfinedProgram, options: &ConfinementOptions, memory: MemoryController) -> String {
     let (_streams, ends) = streams::pipes().unwrap();
-    let settings = properties::properties("blixard-confined-x.service", program, options, ends);
+    let settings = properties::properties("blixard-confined-x.service", program, options, memory, ends);
     let lines: Vec<String> = settings
         .iter()
         .filter(|(name, _)| !name.ends_with("FileDescriptor"))
@@ -79,4 +83,11 @@ async fn a_file_that_the_programs_user_may_not_read_is_copied_for_its_unit() {
     assert!(all.contains(r#"LoadCredential = [("SECRET", "/run/secrets/nix")]"#), "{all}");
     let variable = r#""SECRET=/run/credentials/blixard-confined-x.service/SECRET""#;
     assert!(all.contains(variable), "{all}");
+}
+
+#[tokio::test]
+async fn memory_controller_replaces_the_data_limit() {
+    let all = written_with(&program(), &ConfinementOptions::default(), MemoryController::Available);
+    assert!(all.contains("MemoryMax = uint64 536870912"), "{all}");
+    assert!(!all.contains("LimitDATA"), "{all}");
 }
