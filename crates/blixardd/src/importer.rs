@@ -1,9 +1,9 @@
 //! The daemon's importer: what has to be root to put paths into the store, as a process of its own.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use blixard_closure::{ImporterOptions, isolate, run_importer};
+use blixard_closure::{ImporterCommand, ImporterOptions, isolate, run_importer};
 use clap::Args;
 
 use crate::fail;
@@ -19,6 +19,18 @@ pub(crate) struct ImportArguments {
     nix_daemon: PathBuf,
 }
 
+/// The command that starts an importer, given the daemon's own program and `nix.store_command`.
+pub(crate) fn command(blixardd: PathBuf, nix_store: &Path) -> ImporterCommand {
+    let mut argv = vec![blixardd.into(), "import".into(), "--nix-store".into(), nix_store.into()];
+    // Nix's own installer puts its programs in one directory outside the unit's PATH. If `nix-store` is a
+    // wrapper with no `nix-daemon` beside it, PATH is searched.
+    let nix_daemon = nix_store.with_file_name("nix-daemon");
+    if nix_daemon.is_absolute() && nix_daemon.exists() {
+        argv.extend(["--nix-daemon".into(), nix_daemon.into()]);
+    }
+    ImporterCommand(argv)
+}
+
 /// Runs an importer to its end.
 pub(crate) fn main(arguments: &ImportArguments) -> ExitCode {
     if let Err(error) = isolate() {
@@ -29,5 +41,30 @@ pub(crate) fn main(arguments: &ImportArguments) -> ExitCode {
     match run_importer(&options, std::io::stdin().lock(), std::io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error, 1),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nix_daemon_for(nix_store: &Path) -> Option<PathBuf> {
+        let ImporterCommand(argv) = command("blixardd".into(), nix_store);
+        argv.into_iter().skip_while(|word| word != "--nix-daemon").nth(1).map(PathBuf::from)
+    }
+
+    #[test]
+    fn nix_daemon_is_taken_from_the_directory_of_nix_store() {
+        let directory = tempfile::tempdir().unwrap();
+        let nix_daemon = directory.path().join("nix-daemon");
+        std::fs::write(&nix_daemon, "").unwrap();
+        assert_eq!(nix_daemon_for(&directory.path().join("nix-store")), Some(nix_daemon));
+    }
+
+    #[test]
+    fn nix_daemon_is_otherwise_searched_in_path() {
+        let directory = tempfile::tempdir().unwrap();
+        assert_eq!(nix_daemon_for(&directory.path().join("nix-store")), None);
+        assert_eq!(nix_daemon_for(Path::new("nix-store")), None);
     }
 }

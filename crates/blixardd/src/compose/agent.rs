@@ -1,9 +1,8 @@
 //! The host agent, the same on every node with the role host.
 
-use std::ffi::OsString;
 use std::sync::Arc;
 
-use blixard_closure::{Fetcher, ImporterCommand};
+use blixard_closure::Fetcher;
 use blixard_core::ports::{Clock, Entropy as _};
 use blixard_core::state::NodeFacts;
 use blixard_core::unit::HostLayout;
@@ -21,9 +20,9 @@ use blixard_volume::DiskVolumes;
 use super::RunError;
 use crate::cluster::{ClosureAccess, Mesh};
 use crate::config::Config;
-use crate::facts;
 use crate::identity::node_name;
 use crate::system::KernelEntropy;
+use crate::{facts, importer};
 
 /// What an agent is made of that depends on the kind of its node.
 pub(super) struct Surroundings {
@@ -102,9 +101,7 @@ fn lease_program(config: &Config) -> std::io::Result<String> {
 
 /// Where this node gets closures that others have.
 fn fetcher(config: &Config, surroundings: &Surroundings) -> std::io::Result<Arc<Fetcher>> {
-    let own: OsString = std::env::current_exe()?.into();
-    let store: OsString = config.nix.store_command.clone().into();
-    let importer = ImporterCommand(vec![own, "import".into(), "--nix-store".into(), store]);
+    let importer = importer::command(std::env::current_exe()?, &config.nix.store_command);
     let limits = config.transfer.fetch();
     let peers = Arc::new(ClosureAccess::new(surroundings.node, surroundings.mesh.clone(), limits));
     Ok(Arc::new(Fetcher::new(peers, importer, Arc::clone(&surroundings.clock), limits)))
