@@ -52,6 +52,11 @@ pub(crate) async fn build(
     let mut first_failure = Ok(());
     for batch in batches(&drvs, StorePath::as_str) {
         let built = build_batch(client, queries, batch, progress).await;
+        if matches!(built, Err(BuildError::DiskFull { .. } | BuildError::NoSpace { .. }))
+            && let Err(error) = crate::garbage::remove_unfinished(queries, batch).await
+        {
+            tracing::warn!(%error, "cannot delete the partial outputs of a build that filled the disk");
+        }
         first_failure = first_failure.and(built);
     }
     first_failure

@@ -5,12 +5,52 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use blixard_core::ports::nix::{Garbage, NixCommandError, RootName};
 use blixard_types::StorePath;
 
 use crate::batches::batches;
 use crate::query::StoreQueries;
+
+/// nix-daemon needs a moment to end a build after its client is gone. Together these allow five seconds.
+const CLEANUP_ATTEMPTS: u32 = 20;
+const CLEANUP_PAUSE: Duration = Duration::from_millis(250);
+
+/// Deletes the partial outputs of these derivations and of their dependencies. Nix keeps the output of a
+/// failed build in the store until the next collection, and Nix 2.34 also keeps that of an interrupted one.
+pub(crate) async fn remove_unfinished(
+    queries: StoreQueries<'_>,
+    drvs: &[StorePath],
+) -> Result<(), NixCommandError> {
+    let mut all = BTreeSet::new();
+    for batch in batches(drvs, StorePath::as_str) {
+        all.extend(queries.requisites(batch).await?);
+    }
+    let is_derivation =
+        |path: &StorePath| Path::new(path.as_str()).extension().is_some_and(|end| end == "drv");
+    let drvs: Vec<StorePath> = all.into_iter().filter(is_derivation).collect();
+    let mut outputs = Vec::new();
+    for batch in batches(&drvs, StorePath::as_str) {
+        outputs.extend(queries.outputs(batch).await?);
+    }
+    let exists = |path: &str| Path::new(path).symlink_metadata().is_ok();
+    let mut result = Ok(());
+    for _ in 0..CLEANUP_ATTEMPTS {
+        // Checked first: Nix moves the outputs out of a sandbox before it removes the sandbox.
+        let sandbox_exists = drvs.iter().any(|drv| exists(&format!("{drv}.chroot")));
+        let present = outputs.iter().filter(|path| exists(path.as_str())).cloned().collect();
+        result = Ok(());
+        for path in queries.missing(present).await? {
+            result = result.and(queries.delete(&path).await);
+        }
+        if result.is_ok() && !sandbox_exists {
+            break;
+        }
+        tokio::time::sleep(CLEANUP_PAUSE).await;
+    }
+    result
+}
 
 /// What would be dead if these roots of ours were gone.
 pub(crate) async fn dead(

@@ -1,4 +1,4 @@
-//! Asks the store by `nix-store`, whose plain output is the same in every version of Nix.
+//! Asks the store by `nix-store`, whose plain output changes least between versions of Nix.
 //!
 //! Owns: one function for each question. Refuses to know: why it is asked.
 
@@ -86,9 +86,14 @@ impl<'a> StoreQueries<'a> {
         let command = self.command("--gc --print-roots").by_daemon().args(["--gc", "--print-roots"]);
         let root = |line: &str| {
             let (link, path) = line.rsplit_once(" -> ")?;
-            Some((link.to_owned(), path.parse().ok()?))
+            Some((unquoted(link), path.parse().ok()?))
         };
         Ok(succeed(&command).await?.lines().filter_map(root).collect())
+    }
+
+    /// Deletes a path, valid or not. Nix refuses if a root or a running build needs it.
+    pub(crate) async fn delete(self, path: &StorePath) -> Result<(), NixCommandError> {
+        succeed(&self.command("--delete").by_daemon().args(["--delete", path.as_str()])).await.map(drop)
     }
 
     /// Collects.
@@ -99,6 +104,18 @@ impl<'a> StoreQueries<'a> {
     fn command(self, verb: &str) -> NixCommand {
         NixCommand::new(self.nix_store, verb)
     }
+}
+
+/// Nix 2.34 and later print the link of a root like C++'s `std::quoted`: in double quotes, with a
+/// backslash before each `"` and `\`. Older versions and Lix print it as it is.
+fn unquoted(link: &str) -> String {
+    let Some(inner) = link.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) else {
+        return link.to_owned();
+    };
+    let mut characters = inner.chars();
+    let next =
+        || characters.next().and_then(|first| if first == '\\' { characters.next() } else { Some(first) });
+    std::iter::from_fn(next).collect()
 }
 
 /// Runs the command, which must succeed; gives its output.

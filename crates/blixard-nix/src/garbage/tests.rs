@@ -18,12 +18,43 @@ case "$*" in
 esac
 "#;
 
+/// A store with one path, whose only root is printed as `LINK`.
+const NIX_STORE_WITH_ROOT: &str = r#"#!/bin/sh
+runner=/nix/store/00000000000000000000000000000003-runner
+case "$*" in
+  "--gc --print-dead" | "--check-validity --print-invalid $runner") ;;
+  "--gc --print-roots") printf '%s -> %s\n' 'LINK' $runner ;;
+  "--query --requisites $runner") echo $runner ;;
+  "--dump-db $runner")
+    echo $runner; echo 0000000000000000000000000000000000000000000000000000000000000000; echo 7; echo; echo 0 ;;
+  *) echo "unexpected arguments: $*" >&2; exit 1 ;;
+esac
+"#;
+
+fn install(folder: &Path, script: &str) -> std::path::PathBuf {
+    let nix_store = folder.join("nix-store");
+    fs::write(&nix_store, script).unwrap();
+    fs::set_permissions(&nix_store, fs::Permissions::from_mode(0o755)).unwrap();
+    nix_store
+}
+
+#[tokio::test]
+async fn dropped_root_is_recognized_with_and_without_quotes() {
+    for (roots, printed) in
+        [("/roots", "/roots/web/1"), ("/roots", r#""/roots/web/1""#), (r#"/a"b\c"#, r#""/a\"b\\c/web/1""#)]
+    {
+        let folder = tempfile::tempdir().unwrap();
+        let nix_store = install(folder.path(), &NIX_STORE_WITH_ROOT.replace("LINK", printed));
+        let dropped = [RootName("web/1".to_owned())];
+        let garbage = dead(StoreQueries::new(&nix_store), Path::new(roots), &dropped).await.unwrap();
+        assert_eq!(garbage, Garbage { paths: 1, bytes: 7 }, "{printed}");
+    }
+}
+
 #[tokio::test]
 async fn only_what_is_dead_is_asked_for_its_size() {
     let folder = tempfile::tempdir().unwrap();
-    let nix_store = folder.path().join("nix-store");
-    fs::write(&nix_store, NIX_STORE).unwrap();
-    fs::set_permissions(&nix_store, fs::Permissions::from_mode(0o755)).unwrap();
+    let nix_store = install(folder.path(), NIX_STORE);
     let garbage = dead(StoreQueries::new(&nix_store), folder.path(), &[]).await.unwrap();
     assert_eq!(garbage, Garbage { paths: 2, bytes: 42 });
 }

@@ -32,9 +32,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let foreseen = collect(host, &["--dry-run", "--keep", "2"])?;
     ensure!(count(&foreseen, "forgotten")? == GENERATIONS - 2, "{foreseen}");
+    let paths = |report: &serde_json::Value| report.get("paths").and_then(serde_json::Value::as_u64);
+    ensure!(paths(&foreseen) >= Some(3), "nothing would go: {foreseen}");
+    let keeping_all = collect(host, &["--dry-run"])?;
     ensure!(
-        foreseen.get("paths").and_then(serde_json::Value::as_u64).unwrap_or_default() >= 3,
-        "nothing would go: {foreseen}"
+        paths(&foreseen) > paths(&keeping_all),
+        "the runners of dropped generations are not counted: {foreseen}, and without --keep {keeping_all}"
     );
     ensure!(runners.iter().all(|path| is_valid(host, path)), "a dry run has removed something");
 

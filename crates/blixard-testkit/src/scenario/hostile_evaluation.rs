@@ -77,6 +77,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         refused(host, &hostile, vm, words).with_context(|| format!("the vm {vm}"))?;
         ensure!(Daemon::look(host)?.pid == before.pid, "the daemon has another pid after {vm}");
     }
+    a_partial_output_is_deleted(host, &hostile)?;
     an_interrupted_deploy_ends_its_evaluation(host, &hostile)?;
     an_interrupted_deploy_ends_its_builders(host, &hostile)?;
     let after = Daemon::look(host)?;
@@ -127,6 +128,19 @@ fn nothing_is_left(host: &Host) -> anyhow::Result<()> {
         let left = host.shell(&script)?;
         Ok(if left.trim().is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
     })
+}
+
+/// Nix 2.34 leaves the output of an interrupted build in the store. Older versions do so only without a sandbox.
+fn a_partial_output_is_deleted(host: &Host, hostile: &str) -> anyhow::Result<()> {
+    let sandbox = |value: bool| {
+        host.shell(&format!(
+            "sed -i 's/^sandbox = .*/sandbox = {value}/' /etc/nix/nix.conf; systemctl restart nix-daemon.service"
+        ))
+    };
+    sandbox(false)?;
+    refused(host, hostile, "fills", &["the disk of the store has no more than"])
+        .context("without a sandbox")?;
+    sandbox(true).map(drop)
 }
 
 fn an_interrupted_deploy_ends_its_evaluation(host: &Host, hostile: &str) -> anyhow::Result<()> {
