@@ -11,6 +11,7 @@
 //! | [`host`] | what one can do to a host: run, write, read its journal, crash it, install Blixard |
 //! | [`fixture`] | flakes whose microVMs need neither nixpkgs nor a network |
 //! | [`beside`] | repositories of others on a host, and what stands in for nixpkgs |
+//! | [`package`] | the Debian package |
 //! | [`scenario`] | the end-to-end scenarios and their runner |
 //!
 //! Everything blocks: a scenario reads from top to bottom, and waits by polling with a deadline.
@@ -20,6 +21,7 @@ pub mod fake;
 pub mod fixture;
 pub mod host;
 pub mod image;
+pub mod package;
 mod process;
 pub mod release;
 pub mod scenario;

@@ -14,6 +14,7 @@ mod bench;
 mod demo;
 mod lanes;
 mod nix;
+mod package;
 mod step;
 mod suite;
 mod testhost;
@@ -80,6 +81,8 @@ enum Command {
     },
     /// Check the flake, the modules and all other Nix of this project on a test host (as root)
     Nix(nix::Arguments),
+    /// Build the Debian package in target/debian; the last line of the output is its path
+    Package(package::Arguments),
     /// Run a benchmark beside its peer; the last line of the output is one JSON object
     Bench {
         /// Its name; without one, the benchmarks are listed
@@ -103,6 +106,7 @@ fn main() -> ExitCode {
         Command::Testhost(command) => testhost::run(command),
         Command::Demo { keep } => demo::demo(keep),
         Command::Nix(arguments) => nix::run(&arguments),
+        Command::Package(arguments) => package::run(&arguments),
         Command::Bench { name, json } => bench::bench(name.as_deref(), json),
     };
     match done {

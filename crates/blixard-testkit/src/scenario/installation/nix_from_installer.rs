@@ -1,0 +1,33 @@
+//! A cluster whose Nix is outside the daemon's PATH, as Nix's own installer leaves it.
+
+use anyhow::ensure;
+
+use super::{PROFILE, deploy_with_profile, move_nix_to_profile};
+use crate::fixture::{self, Fixture};
+use crate::scenario::cluster::{Kind, config, founder_config, token};
+use crate::scenario::guest::{Guest, field};
+use crate::scenario::{Context, Needs, Scenario};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "nix_from_installer",
+    shows: "with Nix outside PATH and named in `[nix]`, one node builds a VM and another imports and runs it",
+    needs: Needs::Blixard,
+    run,
+};
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let [builder, host] = context.world(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    move_nix_to_profile(builder)?;
+    move_nix_to_profile(host)?;
+    let nix = format!("[nix]\ncommand = \"{PROFILE}/nix\"\nstore_command = \"{PROFILE}/nix-store\"\n");
+    builder.install_blixard_with(&binaries, &(founder_config(builder, Kind::Builds) + &nix))?;
+    builder.run_ok(&["blixard", "cluster", "init"])?;
+    host.write("/etc/blixard/join", token(builder, &[])?, 0o600)?;
+    host.install_blixard_with(&binaries, &(config(host, Kind::Runs) + &nix))?;
+
+    deploy_with_profile(builder, &fixture::prepare(builder, Fixture::Sleepers(1))?)?;
+    let shown = Guest { host: builder, name: "sleeper-1" }.await_status("healthy")?;
+    ensure!(field(&shown, "node") == host.name(), "the VM does not run on {}: {shown}", host.name());
+    Ok(())
+}
