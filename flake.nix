@@ -5,6 +5,8 @@
     nixpkgs.url = "github:nixos/nixpkgs/nixos-unstable";
     microvm.url = "github:microvm-nix/microvm.nix";
     microvm.inputs.nixpkgs.follows = "nixpkgs";
+    # Only microvm.nix's overlay for graphics reads this input. Without this line it is cloned from spectrum-os.org.
+    microvm.inputs.spectrum.follows = "nixpkgs";
   };
 
   outputs =
@@ -26,11 +28,11 @@
       overlays.default = final: _: { blixard = final.callPackage ./nix/package.nix { source = self; }; };
 
       packages = forEach (
-        pkgs: system: {
-          default = self.packages.${system}.blixard;
+        pkgs: _: rec {
+          default = blixard;
           blixard = pkgs.callPackage ./nix/package.nix { source = self; };
-          # The same, for `nix run .#blixardd`.
-          blixardd = lib.addMetaAttrs { mainProgram = "blixardd"; } self.packages.${system}.blixard;
+          # The same derivation. `lib.addMetaAttrs` would make another, and compile everything again.
+          blixardd = lib.recursiveUpdate blixard { meta.mainProgram = "blixardd"; };
           docs = pkgs.callPackage ./nix/docs.nix { inherit self; };
         }
       );
@@ -44,7 +46,9 @@
             # By which two imports of it are one.
             key = "blixard#nixosModules.blixard";
             imports = [ ./modules/blixard ];
-            services.blixard.package = lib.mkDefault self.packages.${pkgs.stdenv.hostPlatform.system}.blixard;
+            services.blixard.package = lib.mkDefault (
+              pkgs.blixard or self.packages.${pkgs.stdenv.hostPlatform.system}.blixard
+            );
           };
         # For a microVM.
         guest.imports = [

@@ -43,24 +43,48 @@ let
         blixard = self;
       } name;
       machines = lib.mapAttrsToList (
-        _: machine: builtins.unsafeDiscardStringContext machine.config.system.build.toplevel.drvPath
+        _: machine: machine.config.system.build.toplevel
       ) outputs.nixosConfigurations;
-      vms = lib.mapAttrsToList (_: vm: builtins.unsafeDiscardStringContext vm.drvPath) (
-        outputs.microvms or { }
-      );
+      derivations = machines ++ lib.attrValues (outputs.microvms or { });
+      label = "blixard-template-${name}";
+      app = outputs.apps.${system}.deploy;
+      evaluated = map (one: builtins.unsafeDiscardStringContext one.drvPath) derivations;
     in
+    # The check only evaluates. Its attribute `built` builds the machines, the microVMs and the app.
     lib.nameValuePair "template-${name}" (
-      pkgs.writeText "blixard-template-${name}" (
-        lib.concatLines (machines ++ vms ++ [ outputs.apps.${system}.deploy.type ])
-      )
+      pkgs.writeText label (lib.concatLines (evaluated ++ [ app.type ]))
+      // {
+        built = pkgs.writeText "${label}-built" (toString (derivations ++ [ app.program ]));
+      }
     );
+
+  # The options that the stand-in for nixpkgs accepts, but that this nixpkgs lacks.
+  missingOptions =
+    let
+      listed = lib.evalModules {
+        modules = [
+          ./offline/nixpkgs/options.nix
+          ./offline/nixpkgs/nixos/modules/virtualisation/qemu-vm.nix
+        ];
+      };
+      real = nixpkgs.lib.nixosSystem {
+        inherit system;
+        modules = [ (nixpkgs + "/nixos/modules/virtualisation/qemu-vm.nix") ];
+      };
+      # The module reads this option only where it exists.
+      optional = [ "nix.daemonUser" ];
+    in
+    lib.subtractLists optional (import ./missing-options.nix { inherit lib; } listed.options real.options);
 in
 {
-  package = self.packages.${system}.blixard.overrideAttrs {
-    doCheck = true;
-    # In the release profile each test program would be optimized as a whole.
-    cargoCheckType = "debug";
+  package = pkgs.callPackage ../nix/package.nix {
+    source = self;
+    withTests = true;
   };
+  nixos-options =
+    assert lib.assertMsg (missingOptions == [ ])
+      "checks/offline/nixpkgs lists options that NixOS does not have: ${toString missingOptions}";
+    pkgs.writeText "blixard-nixos-options" "";
   options-documentation = self.packages.${system}.docs;
   nix-format = ofSource "nix-format" [ pkgs.nixfmt ] "nixfmt --check $(find . -name '*.nix')";
   rust-format = ofSource "rust-format" [ pkgs.rustfmt ] "rustfmt --check $(find . -name '*.rs')";

@@ -42,7 +42,7 @@ in
   /**
     `apps.<system>.deploy` for a flake with microVMs: `apps = blixard.lib.deployApps self;`
 
-    Arguments are passed on to `blixard deploy`. Run in the flake's own directory it deploys that directory, which is the same
+    Arguments after `--` are passed on to `blixard deploy`: `nix run .#deploy -- --show-trace`. Run in the flake's own directory it deploys that directory, which is the same
     source from change to change. Anywhere else it deploys the flake's copy in the store, and never the flake that is there.
   */
   deployApps =

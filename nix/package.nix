@@ -4,32 +4,36 @@
   rustPlatform,
   installShellFiles,
   source,
+  # For `nix flake check`. A first switch does not wait for the tests, or fail with one of them.
+  withTests ? false,
 }:
 let
   manifest = (builtins.fromTOML (builtins.readFile (source + "/Cargo.toml"))).workspace.package;
+
+  # Only the inputs of the build: any change to them recompiles Blixard and restarts the daemon.
+  buildSource = lib.fileset.toSource {
+    root = ../.;
+    fileset = lib.fileset.unions [
+      ../.cargo
+      ../Cargo.lock
+      ../Cargo.toml
+      (lib.fileset.fileFilter (file: !file.hasExt "snap") ../crates)
+      ../docs/blixardd.toml
+      ../docs/spec-v1.schema.json
+      ../proto
+    ];
+  };
 in
 rustPlatform.buildRustPackage {
   pname = "blixard";
   inherit (manifest) version;
 
-  src = lib.fileset.toSource {
-    root = ../.;
-    fileset = lib.fileset.unions [
-      ../.cargo
-      # Tests parse what the modules give.
-      ../checks/offline/snapshots
-      ../Cargo.lock
-      ../Cargo.toml
-      ../clippy.toml
-      ../crates
-      ../docs
-      ../proto
-    ];
-  };
+  src = if withTests then source else buildSource;
   cargoLock.lockFile = ../Cargo.lock;
 
-  # `nix flake check` runs the tests: nobody's first switch waits for them, or fails with one of them.
-  doCheck = false;
+  doCheck = withTests;
+  # In the release profile each test program would be optimized as a whole.
+  cargoCheckType = "debug";
 
   # What is for developers is no part of it.
   cargoBuildFlags = map (program: "--package=${program}") [

@@ -2,6 +2,8 @@
 { config, lib, ... }:
 let
   cfg = config.blixard.profiles.builder;
+  # The default is on the root file system, a tmpfs of half the guest's memory.
+  buildDirectory = "${config.microvm.writableStoreOverlay}/build";
 in
 {
   imports = [ ./minimal.nix ];
@@ -17,6 +19,15 @@ in
       default = [ ];
       description = "SSH keys of those who may build here, as the user `builder`.";
     };
+    hostKey = lib.mkOption {
+      type = lib.types.nullOr lib.types.str;
+      default = null;
+      example = "builder/ssh_host_ed25519_key";
+      description = ''
+        The guest's private SSH host key (Ed25519), as the name of a secret on the host, like the values of `blixard.vm.credentials`. If null,
+        the guest generates a new key at each start, and SSH clients refuse to connect.
+      '';
+    };
   };
 
   config = {
@@ -26,7 +37,11 @@ in
         message = "blixard.profiles.builder.authorizedKeys: without a key nobody can build here; add one.";
       }
     ];
+    warnings =
+      lib.optional (cfg.hostKey == null)
+        "blixard.profiles.builder.hostKey is not set: ${config.networking.hostName} gets a new SSH host key at each start, which clients refuse.";
     blixard.vm = {
+      credentials = lib.mkIf (cfg.hostKey != null) { ssh-host-key = cfg.hostKey; };
       memory = lib.mkDefault 4096;
       vcpus = lib.mkDefault 4;
       volumes = [
@@ -41,7 +56,16 @@ in
     };
     microvm.writableStoreOverlay = "/nix/.rw-store";
     nix.settings.trusted-users = [ "builder" ];
+    nix.settings.build-dir = lib.mkDefault buildDirectory;
+    systemd.tmpfiles.settings."10-blixard-builder".${buildDirectory}.d.mode = "0755";
     services.openssh.enable = true;
+    services.openssh.hostKeys = lib.mkIf (cfg.hostKey != null) [
+      {
+        type = "ed25519";
+        # systemd puts the credentials that it receives from the hypervisor here.
+        path = "/run/credentials/@system/ssh-host-key";
+      }
+    ];
     users.users.builder = {
       isNormalUser = true;
       openssh.authorizedKeys.keys = cfg.authorizedKeys;

@@ -43,6 +43,8 @@ in
         address = "${cfg.address}:5432";
       };
     };
+    # NixOS gives the user postgres a fixed uid.
+    blixard.profiles.minimal.volumesWithFixedOwners = [ "postgresql" ];
     services.postgresql = {
       enable = true;
       # What is on the volume belongs to one major version: another is taken on purpose, with `pg_upgrade`, not with

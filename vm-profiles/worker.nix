@@ -28,7 +28,7 @@ in
   options.blixard.profiles.worker.script = lib.mkOption {
     type = lib.types.lines;
     example = "curl --fail https://example.org/job | run-it";
-    description = "What it does, perhaps more than once: when its host is lost it runs again elsewhere. The guest powers off when it ends with status 0.";
+    description = "What it does, perhaps more than once: when its host is lost it runs again elsewhere. Bash runs it with `errexit` and `pipefail`, so any command that fails ends the task as failed.";
   };
 
   config = {
@@ -42,7 +42,10 @@ in
       after = [ "network-online.target" ];
       serviceConfig = {
         Type = "oneshot";
-        ExecStart = pkgs.writeShellScript "worker" cfg.script;
+        ExecStart = pkgs.writeShellScript "worker" ''
+          set -o errexit -o pipefail
+          ${cfg.script}
+        '';
         ExecStopPost = "+${pkgs.writeShellScript "worker-end" end}";
         StandardOutput = "journal+console";
         StandardError = "journal+console";

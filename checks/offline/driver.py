@@ -12,6 +12,7 @@ import json
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 
 
 class Machine:
@@ -55,6 +56,14 @@ class Machine:
             file.write("1")
 
 
+def retry(condition: Callable[[bool], bool], timeout: float = 900) -> None:
+    """Waits until `condition` holds. Its argument tells whether this attempt is the last."""
+    end = time.monotonic() + timeout
+    while not condition(last := time.monotonic() >= end):
+        assert not last, f"the condition does not hold after {timeout} s"
+        time.sleep(1)
+
+
 @contextlib.contextmanager
 def subtest(name: str):
     print(f"subtest: {name}", flush=True)
@@ -69,7 +78,7 @@ def main() -> None:
     words = {name: Machine(name, **json.loads(machine)) for name, machine in machines.items()}
     with open(test, encoding="utf-8") as file:
         code = compile(file.read(), test, "exec")
-    exec(code, {**words, "subtest": subtest})  # noqa: S102
+    exec(code, {**words, "retry": retry, "subtest": subtest})  # noqa: S102
 
 
 main()

@@ -19,6 +19,12 @@
     pages = import ./pages.nix inputs;
     # Each has a `value`, whose evaluation must fail, and the words that it `says`.
     refused = import ./refused.nix inputs;
+    # Each has a `value` that evaluates, and whose build must fail with what it `says`.
+    unbuildable = import ./unbuildable.nix inputs;
+    # Each must build.
+    built = import ./built.nix inputs;
+    # The tests of expected.nix that fail.
+    failures = import ./expected.nix inputs;
     # What must simply evaluate.
     evaluated = import ./evaluated.nix inputs;
   };

@@ -19,6 +19,7 @@ let
     inherit says;
   };
   ofNode = settings: of (node settings);
+  withModule = module: of ((node { }).extendModules { modules = [ module ]; });
   ofGuest =
     settings:
     of (guest [
@@ -164,6 +165,25 @@ in
       }
     ];
   }) "services.blixard.settings.evaluation.user: nix.settings.allowed-users keeps out";
+
+  unprivileged-nix-daemon = withModule {
+    nix.daemonUser = "nix-daemon";
+  } "nix.daemonUser: Blixard writes to the store as root";
+
+  # The stand-in for nixpkgs.
+  misspelt-nixos-option = withModule {
+    networking.firewall.allowedTcpPorts = [ 80 ];
+  } "The option `networking.firewall.allowedTcpPorts' does not exist";
+  misspelt-option-of-a-user = withModule {
+    users.users.microvm.isSystemuser = true;
+  } "The option `users.users.microvm.isSystemuser' does not exist";
+  misspelt-option-of-a-guest = of (guest [
+    blixard.vmProfiles.web
+    { services.nginx.virtualHosts.default.rot = "/srv"; }
+  ]) "The option `services.nginx.virtualHosts.default.rot' does not exist";
+  option-of-test-machines-only = withModule {
+    virtualisation.memorySize = 1024;
+  } "The option `virtualisation.memorySize' does not exist";
 
   # A guest.
   no-memory = of (guest [ ]) "blixard.vm.memory";

@@ -4,7 +4,7 @@ let
   inherit (import ./machines.nix inputs) lib node guest;
   inherit (inputs) blixard;
 
-  toml = settings: (node settings).config.environment.etc."blixard/blixardd.toml".source.text;
+  toml = settings: (node settings).config.environment.etc."blixard/blixardd.toml".source.unchecked.text;
 
   # Store paths differ from machine to machine.
   plain =
@@ -83,12 +83,15 @@ let
     };
   };
 
+  # Without the options that nothing has set.
+  defined = lib.filterAttrsRecursive (_: value: value != null && value != [ ]);
+
   network =
     settings:
     let
       inherit ((node settings).config) networking systemd;
     in
-    {
+    defined {
       inherit (systemd.network) netdevs networks;
       inherit (networking) firewall nat;
     };
@@ -189,11 +192,11 @@ lib.mapAttrs (_: plain) {
       };
       inherit (machine.config) nix systemd users;
     in
-    text {
+    text (defined {
       inherit (nix) nrBuildUsers;
       inherit (systemd) slices tmpfiles;
       inherit (users) groups users;
-    };
+    });
   # Of a host by itself: what it starts has to be fenced when others come.
   "blixard-lease.service" = unit (units { }).blixard-lease;
   "blixard-drain.service" = unit (units { }).blixard-drain;

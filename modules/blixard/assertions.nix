@@ -41,6 +41,10 @@ in
         "services.blixard.openFirewall: nothing listens, so there is nothing to open; set services.blixard.settings.cluster.listen, or remove openFirewall."
       )
       (check (config.nix.enable) "services.blixard.enable: Blixard needs Nix on each node; set nix.enable.")
+      # Older releases of NixOS lack this option.
+      (check (config.nix.daemonUser or "root" == "root")
+        "nix.daemonUser: Blixard writes to the store as root, and a Nix daemon of another user could not remove those paths; set nix.daemonUser = \"root\"."
+      )
       (check
         (
           !(is "builder") || lib.elem "*" allowed || lib.elem (toString cfg.settings.evaluation.user) allowed

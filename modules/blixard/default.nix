@@ -9,14 +9,10 @@ let
   cfg = config.services.blixard;
   is = role: lib.elem role cfg.roles;
 
-  # What is null is not written: the daemon knows its own defaults.
-  written =
-    value:
-    if lib.isAttrs value && !lib.isDerivation value then
-      lib.filterAttrs (_: inner: inner != null && inner != { }) (lib.mapAttrs (_: written) value)
-    else
-      value;
-  configuration = (pkgs.formats.toml { }).generate "blixardd.toml" (written cfg.settings);
+  configuration = import ./configuration.nix {
+    inherit lib pkgs;
+    inherit (cfg) package settings;
+  };
 
   # What was put elsewhere, where the unit may not write by itself.
   elsewhere = lib.filter (folder: folder != null) [

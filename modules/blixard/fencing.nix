@@ -29,7 +29,8 @@ in
       (lib.mkIf (lib.elem "host" cfg.roles) {
         # Below the lease, PID 1 and the kernel: a machine that hangs is reset, where others go on for it.
         systemd.settings = lib.mkIf (cfg.settings.cluster.listen != null) {
-          Manager.RuntimeWatchdogSec = lib.mkDefault "30s";
+          # Weaker than `mkDefault`, with which server profiles such as srvos set their own value.
+          Manager.RuntimeWatchdogSec = lib.mkOverride 1100 "30s";
         };
 
         # Neither is closed in as the daemon is. Both kill a cgroup that is not theirs, and the lease is real-time and locks its

@@ -53,7 +53,7 @@ in
     package = mkOption {
       type = types.package;
       default = pkgs.blixard;
-      defaultText = lib.literalExpression "the flake's own package";
+      defaultText = lib.literalMD "`pkgs.blixard` if an overlay defines it, otherwise the flake's own package";
       description = "The programs.";
     };
 
@@ -101,7 +101,7 @@ in
         };
         evaluation.memory_max_mib = 8192;
       };
-      description = "blixardd.toml. What is not set has the default that docs/blixardd.toml shows.";
+      description = "blixardd.toml. Unset keys have the defaults that docs/blixardd.toml shows. An unknown key or an invalid value fails the build of the system, unless it is cross-compiled.";
       type = types.submodule {
         freeformType = toml.type;
         options = {
@@ -275,6 +275,7 @@ in
             output_max_mib = key types.ints.positive "What one evaluation may print.";
             user = key types.str "The system user that evaluates. A new one for each evaluation if null.";
             memory_max_mib = key types.ints.positive "The memory of one evaluation.";
+            allow_import_from_derivation = key types.bool "Whether a flake may build derivations while it is evaluated (import from derivation). True if null.";
           };
           builder = table {
             timeout_s = key types.ints.unsigned "How long one derivation may be built; 0 is for ever.";
@@ -350,7 +351,8 @@ in
         defaultText = lib.literalMD "true where `addresses` has one of IPv4 and there are no `uplinks`";
         description = ''
           Whether microVMs get addresses by DHCP, with the host as their way out, which puts its own address on what they send. The upper half of the
-          first IPv4 network of `addresses` is given out; the lower half is for fixed ones.
+          first IPv4 network of `addresses` is given out; the lower half is for fixed ones. Nothing is filtered: microVMs reach every network that
+          the host reaches, including its LAN and its VPNs.
         '';
       };
       uplinks = mkOption {

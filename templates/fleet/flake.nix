@@ -58,6 +58,8 @@
           imports = [ blixard.vmProfiles.database ];
           blixard.profiles.database.address = "${network}.53";
           blixard.vm.interfaces = [ (tap 53 "db") ];
+          # The NixOS release at the first deployment. Do not change it later: it describes the data on the volume.
+          system.stateVersion = "26.05";
         };
       };
       apps = blixard.lib.deployApps self;

@@ -1,4 +1,4 @@
-# Three machines: founded, joined, deployed to; one dies, and its guest runs on another.
+# Three machines: founded, joined, deployed to and switched; one dies, and its guest runs on another.
 {
   blixard,
   infra,
@@ -26,8 +26,15 @@ let
       };
       # Those that join wait for their token.
       systemd.services.blixardd.wantedBy = lib.mkIf (!founds) (lib.mkForce [ ]);
-      virtualisation.additionalPaths =
-        infra.runners { hello = blixard.vmProfiles.minimal; } ++ lib.optionals founds infra.sources;
+      specialisation.labelled.configuration.services.blixard.settings.node.labels.switched = "yes";
+      virtualisation = {
+        # Only the builder has the guest. The others must import it, onto their disks.
+        additionalPaths = lib.optionals founds (
+          infra.sources ++ infra.runners { hello = blixard.vmProfiles.minimal; }
+        );
+        writableStoreUseTmpfs = false;
+        memorySize = if founds then 4096 else 3072;
+      };
     };
 in
 {

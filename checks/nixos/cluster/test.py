@@ -5,6 +5,10 @@ def vm(node):
     return json.loads(node.succeed("blixard vm show -o json hello"))
 
 
+def main_pid(node, unit):
+    return node.succeed(f"systemctl show --value --property=MainPID {unit}")
+
+
 alpha.wait_for_unit("blixardd.service")
 
 with subtest("two machines join the first"):
@@ -22,6 +26,17 @@ with subtest("a guest is deployed from the first and runs on one of them"):
 
 with subtest("any of them tells the same"):
     assert vm(beta)["node"] == vm(gamma)["node"] == host.name
+
+with subtest("a second machine imports the guest's closure"):
+    retry(lambda _: len(vm(alpha)["closureOn"]) >= 2)
+
+with subtest("a switch of its host restarts the daemon, but not the guest"):
+    unit = "blixard-vm-default-hello-run.service"
+    guest, daemon = main_pid(host, unit), main_pid(host, "blixardd.service")
+    host.succeed("/run/current-system/specialisation/labelled/bin/switch-to-configuration test")
+    assert main_pid(host, "blixardd.service") != daemon
+    host.wait_until_succeeds("blixard node list -o json | grep '\"switched\"'", timeout=120)
+    assert main_pid(host, unit) == guest
 
 with subtest("its host dies, and it runs on another"):
     others = [node for node in [alpha, beta, gamma] if node is not host]

@@ -45,12 +45,42 @@ let
       message = "The fileSystems option does not specify your root file system.";
     }
     {
-      assertion = config.boot.loader.grub.enable -> config.boot.loader.grub.devices or [ ] != [ ];
+      assertion = config.boot.loader.grub.enable -> config.boot.loader.grub.devices != [ ];
       message = "You must set the option boot.loader.grub.devices to make the system bootable.";
     }
   ];
   asserted = config.assertions ++ lib.optionals (!(options ? microvm)) ofMachines;
   failed = map ({ message, ... }: message) (lib.filter ({ assertion, ... }: !assertion) asserted);
+
+  # The module system reports an unknown option of a submodule only when that submodule is evaluated. NixOS evaluates all of them to
+  # build a system, so this does too.
+  isValid =
+    value:
+    if lib.isList value then
+      lib.all isValid value
+    else if lib.isAttrs value && !(value ? outPath) then
+      lib.all isValid (lib.attrValues value)
+    else
+      builtins.seq value true;
+  listed = lib.getAttrs [
+    "documentation"
+    "environment"
+    "networking"
+    "nix"
+    "systemd"
+    "users"
+    "virtualisation"
+  ] config;
+  # microvm.nix cannot compute the mounts of a guest without a store, which only this stand-in can boot.
+  hasStore =
+    !(options ? microvm)
+    || config.microvm.storeOnDisk
+    || lib.any (share: share.source == builtins.storeDir) config.microvm.shares;
+  fileSystems = lib.optionalAttrs hasStore config.fileSystems;
+  services = removeAttrs config.services [ "blixard" ];
+
+  # What a node has below /etc is part of its system. That of a guest is not used here.
+  etc = lib.optionals (!(options ? microvm)) (lib.catAttrs "source" (lib.attrValues config.environment.etc));
 in
 {
   options.standin.init = lib.mkOption {
@@ -86,7 +116,12 @@ in
         if failed != [ ] then
           throw "\nFailed assertions:\n${lib.concatMapStrings (message: "- ${message}\n") failed}"
         else
-          pkgs.runCommand "toplevel" { } ''
+          assert isValid [
+            listed
+            fileSystems
+            services
+          ];
+          pkgs.runCommand "toplevel" { inherit etc; } ''
             mkdir $out
             ln -s ${init} $out/init
           '';

@@ -1,4 +1,7 @@
-# Stands in for the options of NixOS: those that are set or read here, without what they do.
+# The NixOS options that Blixard, its tests and microvm.nix use. They have no effect here, and any other option is an error.
+#
+# Add an option only after you have found it in the NixOS manual. The flake's check `nixos-options` compares this list with
+# the options of real nixpkgs.
 {
   config,
   lib,
@@ -6,180 +9,259 @@
   ...
 }:
 let
-  inherit (lib) mkOption types;
-  any =
-    default:
-    mkOption {
-      type = types.anything;
-      inherit default;
-    };
-  # A set of anything, in which these options have types or defaults of their own.
-  bag =
-    options:
-    mkOption {
-      default = { };
-      type = types.submodule {
-        freeformType = types.lazyAttrsOf types.anything;
-        inherit options;
-      };
-    };
-  switch =
-    default:
-    mkOption {
-      type = types.bool;
-      inherit default;
-    };
-  strings = mkOption {
-    type = types.listOf types.str;
-    default = [ ];
+  inherit (lib) types;
+  inherit (import ./declare.nix { inherit lib; })
+    bool
+    flag
+    freeform
+    int
+    lines
+    list
+    named
+    optional
+    section
+    string
+    strings
+    withDefault
+    ;
+
+  ports = {
+    allowedTCPPorts = list types.port;
+    allowedUDPPorts = list types.port;
   };
-  unit = types.submodule {
-    freeformType = types.attrsOf types.anything;
-    options = {
-      description = mkOption {
-        type = types.str;
-        default = "";
-      };
-      wantedBy = strings;
-      after = strings;
-      wants = strings;
-      serviceConfig = any { };
-    };
-  };
-  units = mkOption {
-    type = types.attrsOf unit;
-    default = { };
+  unit = {
+    after = strings;
+    before = strings;
+    description = withDefault types.str "";
+    enable = flag true;
+    requires = strings;
+    restartTriggers = list types.unspecified;
+    unitConfig = freeform;
+    wantedBy = strings;
+    wants = strings;
   };
 in
 {
   options = {
-    assertions = mkOption {
-      type = types.listOf types.unspecified;
-      default = [ ];
-    };
+    assertions = list types.unspecified;
     warnings = strings;
-    meta = any { };
-    boot = bag {
+
+    boot = {
       blacklistedKernelModules = strings;
-      initrd = bag {
+      initrd = {
         availableKernelModules = strings;
         kernelModules = strings;
-        systemd = any { enable = false; };
+        systemd.enable = flag false;
+        systemd.tpm2.enable = bool;
       };
-      kernel = bag { sysctl = any { }; };
+      kernel.sysctl = freeform;
       kernelModules = strings;
-      kernelPackages = any { };
+      kernelPackages = withDefault types.raw { };
       kernelParams = strings;
-      loader = bag {
-        # As there, on unless another is.
-        grub = bag { enable = any (!config.boot.loader.systemd-boot.enable or false); };
-        systemd-boot = bag { enable = any false; };
+      loader = {
+        grub.devices = strings;
+        grub.enable = flag (!config.boot.loader.systemd-boot.enable);
+        systemd-boot.enable = flag false;
       };
-      postBootCommands = mkOption {
-        type = types.lines;
-        default = "";
-      };
-      swraid = any { };
+      postBootCommands = lines;
+      swraid.enable = bool;
     };
-    documentation = any { };
-    environment = bag {
-      etc = any { };
-      systemPackages = mkOption {
-        type = types.listOf types.package;
-        default = [ ];
+
+    documentation.enable = bool;
+
+    environment = {
+      etc = named {
+        source = optional types.path;
+        text = optional types.lines;
+      };
+      systemPackages = list types.package;
+    };
+
+    fileSystems = named {
+      autoResize = bool;
+      device = string;
+      fsType = string;
+      neededForBoot = bool;
+      noCheck = bool;
+      options = strings;
+      overlay = {
+        lowerdir = strings;
+        upperdir = string;
+        workdir = string;
       };
     };
-    fileSystems = any { };
-    hardware = any { };
-    networking = bag {
-      firewall = bag {
-        allowedTCPPorts = mkOption {
-          type = types.listOf types.port;
-          default = [ ];
-        };
-        interfaces = any { };
-        trustedInterfaces = strings;
+
+    networking = {
+      firewall = ports // {
+        interfaces = named ports;
       };
-      hostId = any null;
-      hostName = mkOption {
-        type = types.str;
-        default = "nixos";
+      hostId = string;
+      hostName = withDefault types.str "nixos";
+      nat = {
+        enable = bool;
+        internalInterfaces = strings;
       };
-      nat = any { };
-      networkmanager = bag {
-        enable = switch false;
+      networkmanager = {
+        enable = flag false;
         unmanaged = strings;
       };
-      proxy = bag { envVars = any { }; };
-      useDHCP = any true;
-      useNetworkd = any false;
+      proxy.envVars = freeform;
+      useDHCP = flag true;
+      useNetworkd = flag false;
     };
-    nix = bag {
-      enable = any true;
-      nrBuildUsers = any 32;
-      optimise = bag { automatic = any false; };
-      package = any pkgs.nix;
-      settings = bag {
-        auto-optimise-store = any false;
+
+    nix = {
+      daemonUser = withDefault types.str "root";
+      enable = flag true;
+      nrBuildUsers = withDefault types.int 32;
+      optimise.automatic = flag false;
+      package = withDefault types.package pkgs.nix;
+      settings = section {
+        allowed-users = withDefault (types.listOf types.str) [ "*" ];
+        auto-optimise-store = flag false;
+        build-dir = string;
+        connect-timeout = int;
+        experimental-features = strings;
+        extra-substituters = strings;
+        extra-trusted-public-keys = strings;
+        fallback = bool;
+        flake-registry = string;
+        substituters = strings;
         trusted-public-keys = strings;
+        trusted-users = strings;
       };
     };
-    nixpkgs = any { };
-    security = bag { virtualisation = any { flushL1DataCache = null; }; };
-    # Not one bag: who sets one of them asks for another.
+
+    nixpkgs = {
+      flake.setFlakeRegistry = bool;
+      flake.setNixPath = bool;
+      overlays = list types.raw;
+    };
+
+    security.virtualisation.flushL1DataCache = string;
+
     services = {
       chrony = {
-        enable = switch false;
-        extraConfig = mkOption {
-          type = types.lines;
-          default = "";
+        enable = flag false;
+        extraConfig = lines;
+      };
+      nginx = {
+        enable = flag false;
+        virtualHosts = named {
+          default = bool;
+          locations = named { return = string; };
+          root = optional types.path;
         };
       };
-      getty = any { };
-      nginx = bag { virtualHosts = any { }; };
-      openssh = bag { enable = any false; };
-      postgresql = bag { package = mkOption { type = types.package; }; };
-      timesyncd.enable = switch true;
+      openssh = {
+        enable = flag false;
+        hostKeys = list types.attrs;
+      };
+      postgresql = {
+        enable = flag false;
+        enableTCPIP = bool;
+        package = optional types.package;
+      };
+      timesyncd.enable = flag true;
     };
-    swapDevices = any [ ];
-    system = bag {
-      boot = any {
-        loader = {
-          kernelFile = "bzImage";
-          initrdFile = "initrd";
+
+    specialisation = named { configuration = withDefault types.deferredModule { }; };
+
+    system = {
+      boot.loader = {
+        initrdFile = withDefault types.str "initrd";
+        kernelFile = withDefault types.str "bzImage";
+      };
+      build = withDefault (types.lazyAttrsOf types.unspecified) { };
+      nixos = {
+        label = withDefault types.str "standin";
+        revision = string;
+        versionSuffix = string;
+      };
+      stateVersion = withDefault types.str "26.05";
+      switch.enable = flag false;
+    };
+
+    systemd = {
+      generators = freeform;
+      mounts = list (
+        types.submodule {
+          options = unit // {
+            overrideStrategy = string;
+            what = string;
+            where = string;
+          };
+        }
+      );
+      network = {
+        enable = flag false;
+        netdevs = named {
+          netdevConfig = section {
+            Kind = string;
+            Name = string;
+          };
         };
+        networks = named {
+          address = strings;
+          dhcpServerConfig = section { PoolOffset = int; };
+          gateway = strings;
+          linkConfig = section { RequiredForOnline = string; };
+          matchConfig = section {
+            Kind = string;
+            Name = string;
+            Type = string;
+          };
+          networkConfig = section {
+            Bridge = string;
+            ConfigureWithoutCarrier = bool;
+            DHCP = string;
+            DHCPServer = bool;
+          };
+        };
+        wait-online.enable = flag true;
       };
-      build = mkOption {
-        type = types.lazyAttrsOf types.unspecified;
-        default = { };
+      package = withDefault types.package pkgs.systemd;
+      services = named (
+        unit
+        // {
+          environment = freeform;
+          path = list types.path;
+          restartIfChanged = flag true;
+          serviceConfig = freeform;
+          stopIfChanged = flag true;
+        }
+      );
+      settings.Manager = section { RuntimeWatchdogSec = string; };
+      slices = named {
+        description = string;
+        sliceConfig = freeform;
       };
-      nixos = any { label = "standin"; };
-      stateVersion = any "26.05";
-      switch = any { enable = false; };
+      sockets = named unit;
+      # By file, path and type of entry.
+      tmpfiles.settings = withDefault (types.attrsOf (
+        types.attrsOf (named {
+          group = string;
+          mode = string;
+          user = string;
+        }).type
+      )) { };
+      tpm2.enable = bool;
     };
-    systemd = bag {
-      network = bag {
-        enable = any false;
-        netdevs = any { };
-        networks = any { };
-        wait-online = bag { enable = switch true; };
+
+    users = {
+      groups = named { gid = int; };
+      users = named {
+        description = string;
+        group = string;
+        isNormalUser = bool;
+        isSystemUser = bool;
+        openssh.authorizedKeys.keys = strings;
       };
-      package = any pkgs.systemd;
-      services = units;
-      settings = any { };
-      slices = any { };
-      targets = any { };
-      tmpfiles = any { };
     };
-    time = any { };
-    users = bag {
-      groups = any { };
-      motd = any null;
-      users = any { };
-    };
-    virtualisation = any { };
+
+    virtualisation.rosetta.enable = bool;
   };
 
-  # As there: a second default of this strength is an error.
+  # As in NixOS: a second default of this priority is a conflict.
   config.services.postgresql.package = lib.mkDefault pkgs.postgresql_17;
 }

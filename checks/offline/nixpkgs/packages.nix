@@ -136,7 +136,9 @@ lib.fix (
         linux-kernel.target = "bzImage";
       };
       targetPlatform = hostPlatform;
-      buildPlatform = hostPlatform;
+      buildPlatform = hostPlatform // {
+        canExecute = other: other.system == system;
+      };
     };
 
     writeText = name: text: written { inherit name text; };
@@ -221,13 +223,22 @@ lib.fix (
         cargoLock,
         meta,
         ...
-      }:
-      linked pname [
-        "/usr/local/bin/blixard"
-        "/usr/local/bin/blixardd"
-      ]
+      }@arguments:
+      let
+        # As in nixpkgs, another source or main program makes another derivation.
+        environment = {
+          inherit src;
+          NIX_MAIN_PROGRAM = meta.mainProgram;
+        };
+      in
+      shell pname environment ''
+        mkdir -p $out/bin
+        ln -s /usr/local/bin/blixard /usr/local/bin/blixardd $out/bin/
+      ''
       // {
-        inherit version meta src;
+        inherit pname version meta;
+        overrideAttrs =
+          change: pkgs.rustPlatform.buildRustPackage (arguments // lib.toFunction change arguments);
         lock = builtins.seq (builtins.fromTOML (builtins.readFile cargoLock.lockFile)) null;
       };
     # Machines are made and not run.
@@ -253,6 +264,7 @@ lib.fix (
           lib.nixosSystem {
             modules = [
               node
+              ./nixos/modules/virtualisation/qemu-vm.nix
               {
                 networking.hostName = lib.mkDefault name;
                 # A machine of a test boots as the driver wants it.
@@ -261,31 +273,56 @@ lib.fix (
               }
             ];
           };
-        # Whatever the driver makes of it has to be of one mind.
-        machine =
-          name: node:
-          let
-            inherit (system name node) config;
-          in
-          lib.deepSeq (removeAttrs config.virtualisation [ "additionalPaths" ]) config.system.build.toplevel;
+        machine = name: node: (system name node).config.system.build.toplevel;
         machines = lib.attrValues (lib.mapAttrs machine evaluated.config.nodes);
         # What a machine has below /etc.
         etc =
           name: node:
           let
-            files = lib.filterAttrs (_: file: file ? source) (system name node).config.environment.etc;
+            files = lib.filterAttrs (_: file: file.source != null) (system name node).config.environment.etc;
           in
           runCommand "etc-${name}" { } (
             lib.concatLines (
               lib.mapAttrsToList (file: { source, ... }: "install -D -m 644 ${source} $out/${file}") files
             )
           );
+        # `/run/current-system`, with only its specialisations. A switch installs the files of /etc and restarts the daemon.
+        currentSystem =
+          name: node:
+          let
+            switch =
+              specialisation:
+              { configuration }:
+              let
+                changed.imports = [
+                  node
+                  configuration
+                ];
+              in
+              {
+                name = specialisation;
+                path = pkgs.writeShellScriptBin "switch-to-configuration" ''
+                  set -e
+                  cp -rL --no-preserve=mode ${etc name changed}/. /etc/
+                  sed -i s,/run/current-system/sw/,/usr/local/, /etc/blixard/blixardd.toml
+                  systemctl restart blixardd.service
+                '';
+              };
+            switches = lib.mapAttrsToList switch (system name node).config.specialisation;
+          in
+          pkgs.linkFarm "system-${name}" [
+            {
+              name = "specialisation";
+              path = pkgs.linkFarm "specialisations" switches;
+            }
+          ];
         driver = pkgs.writeShellScriptBin "nixos-test-driver" "exit 1 # ${toString machines}";
       in
       runCommand "vm-test-run-${evaluated.config.name}" {
         inherit (evaluated.config) testScript;
         inherit machines;
         passthru.driverInteractive = driver;
+        passthru.system = lib.mapAttrs currentSystem evaluated.config.nodes;
         passthru.etc = lib.mapAttrs etc evaluated.config.nodes;
         # What is in its store from the start, but for sources.
         passthru.store = lib.mapAttrs (
@@ -302,6 +339,8 @@ lib.fix (
     busybox = linked "busybox" [ "/bin/busybox" ];
     coreutils = linked "coreutils" [
       "/usr/bin/rm"
+      "/usr/bin/dd"
+      "/usr/bin/sync"
       "/usr/bin/touch"
       "/usr/bin/truncate"
     ];
@@ -319,7 +358,10 @@ lib.fix (
     ];
     socat = linked "socat" [ "/usr/bin/socat" ];
     xfsprogs = linked "xfsprogs" [ "/usr/sbin/mkfs.xfs" ];
-    systemd = linked "systemd" [ "/usr/bin/busctl" ];
+    systemd = linked "systemd" [
+      "/usr/bin/busctl"
+      "/usr/bin/systemctl"
+    ];
     util-linux = linked "util-linux" [ "/usr/bin/flock" ];
     inherit linked;
     python3Packages.supervisor = nothing "supervisor";

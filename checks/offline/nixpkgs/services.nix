@@ -13,13 +13,13 @@ in
     ${perform (
       map (address: "ip link set eth0 up; ip address add ${address} dev eth0") wired.address or [ ]
     )}
-    ${lib.optionalString (config.services.nginx.enable or false) ''
+    ${lib.optionalString config.services.nginx.enable ''
       mkdir /www
       echo "it works" > /www/index.html
       echo "${lib.removePrefix "200 " nginx.locations."= /healthz".return or ""}" > /www/healthz
       httpd -h /www
     ''}
-    ${lib.optionalString (config.services.postgresql.enable or false) ''
+    ${lib.optionalString config.services.postgresql.enable ''
       while true; do nc -l -p 5432 < /dev/null > /dev/null; done &
     ''}
   '';

@@ -90,7 +90,7 @@ pub fn prepare_cases(host: &Host) -> anyhow::Result<()> {
 /// The words that give our flake the inputs that are beside it, for this one command.
 #[must_use]
 pub fn overridden() -> Vec<String> {
-    let inputs = [("nixpkgs", "nixpkgs"), ("microvm", "microvm.nix"), ("microvm/spectrum", "nixpkgs")];
+    let inputs = [("nixpkgs", "nixpkgs"), ("microvm", "microvm.nix")];
     let words = |(input, folder): &(&str, &str)| {
         ["--override-input".to_owned(), (*input).to_owned(), format!("path:{FOLDER}/{folder}")]
     };
@@ -105,8 +105,7 @@ pub fn settle_inputs(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!(
         "cd {FOLDER}/blixard; \
          sed -i -e 's,github:nixos/nixpkgs/nixos-unstable,path:{FOLDER}/nixpkgs,' \
-           -e 's,github:microvm-nix/microvm.nix,path:{FOLDER}/microvm.nix,' \
-           -e 's,microvm.inputs.nixpkgs.follows = \"nixpkgs\";,& microvm.inputs.spectrum.follows = \"nixpkgs\";,' flake.nix; \
+           -e 's,github:microvm-nix/microvm.nix,path:{FOLDER}/microvm.nix,' flake.nix; \
          rm flake.lock; nix flake lock path:$PWD"
     ))
     .map(drop)

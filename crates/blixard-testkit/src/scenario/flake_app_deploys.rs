@@ -39,7 +39,19 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
     ensure!(hello.shutdowns()? == 1, "the guest was not asked to shut down: {}", hello.console()?);
     host.run_ok(&["blixard", "vm", "delete", "hello"])?;
-    deploys_its_own_flake_from_anywhere(host)
+    deploys_its_own_flake_from_anywhere(host)?;
+    arguments_are_passed_unchanged(host)
+}
+
+/// Replaces `blixard` on the host with a script that prints its arguments.
+fn arguments_are_passed_unchanged(host: &Host) -> anyhow::Result<()> {
+    host.run_ok(&["rm", "/usr/local/bin/blixard"])?;
+    host.write("/usr/local/bin/blixard", "#!/bin/sh\nprintf '%s\\n' \"$@\"\n", 0o755)?;
+    let flags = ["--override-input", "data", "path:/srv/two words?dir=*", "--show-trace"];
+    let app = format!("{FOLDER}/blixard#deploy");
+    let printed = host.run_ok(&[&["nix", "run", &app, "--"], &flags[..]].concat())?;
+    ensure!(printed.lines().eq(["deploy"].into_iter().chain(flags)), "blixard received: {printed}");
+    Ok(())
 }
 
 fn deploys_its_own_flake_from_anywhere(host: &Host) -> anyhow::Result<()> {

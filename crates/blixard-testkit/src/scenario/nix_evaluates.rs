@@ -9,9 +9,9 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::{Context, Needs, Scenario, Skipped};
-use crate::Workspace;
 use crate::beside::{self, FOLDER};
 use crate::host::Host;
+use crate::{Output, Workspace};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_evaluates",
@@ -47,7 +47,39 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     compare(host, "pages", &Workspace::here()?.root().join("docs/guide"))?;
     what_is_wrong_is_refused(host)?;
     evaluate(host, "path:/root/beside/cases#evaluated", "x: x").context("what must evaluate")?;
+    let failures = evaluate(host, &format!("path:{FOLDER}/cases#failures"), "x: x")?;
+    ensure!(failures.as_array().is_some_and(Vec::is_empty), "tests of expected.nix failed: {failures:#}");
+    checks_build(host)?;
+    invalid_settings_fail_the_build(host)?;
     the_flake_is_whole(host)
+}
+
+/// Builds the derivations of `built.nix`, each of which is a test.
+fn checks_build(host: &Host) -> anyhow::Result<()> {
+    let cases = format!("path:{FOLDER}/cases#built");
+    let names: Vec<String> = serde_json::from_value(evaluate(host, &cases, "builtins.attrNames")?)?;
+    ensure!(!names.is_empty(), "{cases} is empty");
+    names.iter().try_for_each(|name| build(host, &format!("{cases}.{name}"))?.ok().map(drop))
+}
+
+/// Each case of `unbuildable.nix` evaluates, and the real `blixardd --check-config` then fails its build.
+fn invalid_settings_fail_the_build(host: &Host) -> anyhow::Result<()> {
+    let cases = format!("path:{FOLDER}/cases#unbuildable");
+    let expected =
+        evaluate(host, &cases, "builtins.mapAttrs (_: case: builtins.seq case.value.drvPath case.says)")?;
+    let expected: BTreeMap<String, String> = serde_json::from_value(expected)?;
+    ensure!(!expected.is_empty(), "{cases} is empty");
+    for (name, message) in expected {
+        let log = plain(&build(host, &format!("{cases}.{name}.value"))?.refused()?);
+        for part in [message.as_str(), "services.blixard.settings"] {
+            ensure!(log.contains(part), "the build log of {name} lacks {part:?}: {log}");
+        }
+    }
+    Ok(())
+}
+
+fn build(host: &Host, reference: &str) -> anyhow::Result<Output> {
+    host.run(&["nix", "build", "--no-link", "--no-write-lock-file", "--print-build-logs", reference])
 }
 
 fn snapshots_folder() -> anyhow::Result<PathBuf> {

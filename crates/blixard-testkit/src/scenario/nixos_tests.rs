@@ -87,7 +87,10 @@ fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> any
         let path = host.run_ok(&["nix", "build", "--no-link", "--print-out-paths", &output])?;
         anyhow::Ok(path.trim().to_owned())
     };
+    // The module checks its configuration with this program.
+    host.copy_in(&binaries.blixardd, "/usr/local/bin/blixardd", 0o755)?;
     let etc = build("etc")?;
+    host.run_ok(&["ln", "-s", &build("system")?, "/run/current-system"])?;
     // What is in the store of one machine is there when another is gone.
     build("store")?;
     host.shell(&format!(

@@ -1,0 +1,142 @@
+# Single facts about the flake, the modules and the profiles, for `lib.runTests`. The result is the list of failures.
+inputs:
+let
+  inherit (import ./machines.nix inputs) lib node guest;
+  inherit (inputs) blixard nixpkgs;
+  inherit (blixard) vmProfiles;
+  pkgs = nixpkgs.legacyPackages.x86_64-linux;
+  packages = blixard.packages.x86_64-linux;
+  is = expected: expr: { inherit expr expected; };
+
+  nodeWith = settings: module: ((node settings).extendModules { modules = [ module ]; }).config;
+  watchdog =
+    module:
+    (nodeWith { settings.cluster.listen = "10.0.0.1:7440"; } module)
+    .systemd.settings.Manager.RuntimeWatchdogSec;
+  toml =
+    settings:
+    (node { inherit settings; }).config.environment.etc."blixard/blixardd.toml".source.unchecked.text;
+
+  volume = name: mountPoint: {
+    inherit name mountPoint;
+    sizeMib = 1;
+  };
+  data = volume "data" "/data";
+  withVolumes =
+    volumes:
+    guest [
+      vmProfiles.minimal
+      { blixard.vm = { inherit volumes; }; }
+      { microvm.storeOnDisk = true; }
+    ];
+  # NixOS warns unless a module sets it.
+  setsStateVersion =
+    machine: machine.options.system.stateVersion.highestPrio < (lib.mkOptionDefault null).priority;
+  warnsAbout = text: machine: lib.any (lib.hasInfix text) machine.config.warnings;
+
+  builder =
+    settings:
+    guest [
+      vmProfiles.builder
+      { blixard.profiles.builder = settings; }
+      { blixard.profiles.builder.authorizedKeys = [ "ssh-ed25519 AAAA" ]; }
+    ];
+  builderWithKey = builder { hostKey = "builder/ssh"; };
+
+  spectrumOf = directory: (import (directory + "/flake.nix")).inputs.microvm.inputs.spectrum.follows;
+  declares =
+    options: (lib.evalModules { modules = [ { inherit options; } ]; }).options;
+  declare = import (nixpkgs + "/declare.nix") { inherit lib; };
+in
+lib.runTests {
+  testWatchdogHasADefault = is "30s" (watchdog { });
+  testWatchdogYieldsToAnotherDefault = is "15s" (watchdog {
+    systemd.settings.Manager.RuntimeWatchdogSec = lib.mkDefault "15s";
+  });
+
+  testImportFromDerivationIsNotWrittenByDefault = is false (lib.hasInfix "allow_import" (toml { }));
+  testImportFromDerivationCanBeForbidden = is true (
+    lib.hasInfix "[evaluation]\nallow_import_from_derivation = false\n" (toml {
+      evaluation.allow_import_from_derivation = false;
+    })
+  );
+
+  testSpectrumIsNotFetched = is [ "nixpkgs" "nixpkgs" ] (
+    map spectrumOf [
+      blixard
+      blixard.templates.plain-microvm-nix.path
+    ]
+  );
+  testSpectrumIsNotLocked = is false ((lib.importJSON (blixard + "/flake.lock")).nodes ? spectrum);
+
+  testBlixarddIsTheSameDerivation = is packages.blixard.drvPath packages.blixardd.drvPath;
+  testBlixarddRunsTheDaemon = is "blixardd" packages.blixardd.meta.mainProgram;
+  testPagesAndSnapshotsDoNotRebuildThePackage = is [ "docs/blixardd.toml" "docs/spec-v1.schema.json" ] (
+    let
+      root = packages.blixard.src.outPath;
+      relative = file: builtins.unsafeDiscardStringContext (lib.removePrefix "${root}/" (toString file));
+      isText = file: builtins.match "docs/.*|checks/.*|.*[.]snap" file != null;
+    in
+    lib.filter isText (map relative (lib.filesystem.listFilesRecursive root))
+  );
+  testModuleTakesThePackageOfAnOverlay =
+    is pkgs.curl.drvPath
+      (nodeWith { } {
+        _module.args.pkgs = pkgs // {
+          blixard = pkgs.curl;
+        };
+      }).services.blixard.package.drvPath;
+
+  testStatelessGuestHasAStateVersion = is true (
+    setsStateVersion (withVolumes [ (data // { kind = "ephemeral"; }) ])
+  );
+  testStatefulGuestChoosesItsStateVersion = is false (setsStateVersion (withVolumes [ data ]));
+  testVolumeWithoutStableOwnersWarns = is true (warnsAbout "/var/lib/nixos" (withVolumes [ data ]));
+  testKeptUserIdsDoNotWarn = is [ false false ] (
+    map (
+      mountPoint:
+      warnsAbout "/var/lib/nixos" (withVolumes [
+        data
+        (volume "ids" mountPoint)
+      ])
+    ) [ "/var" "/var/lib/nixos" ]
+  );
+  testDatabaseHasFixedOwners = is false (warnsAbout "/var/lib/nixos" (guest [ vmProfiles.database ]));
+
+  testVirtualInterfacesAreLeftAlone =
+    is "!*"
+      (withVolumes [ ]).config.systemd.network.networks."20-wired".matchConfig.Kind;
+
+  testBuilderBuildsOnItsVolume = is "/nix/.rw-store/build" (builder { }).config.nix.settings.build-dir;
+  testBuilderTakesItsHostKeyFromTheHost =
+    is
+      [
+        { ssh-host-key = "builder/ssh"; }
+        [ "/run/credentials/@system/ssh-host-key" ]
+      ]
+      [
+        builderWithKey.config.blixard.vm.credentials
+        (lib.catAttrs "path" builderWithKey.config.services.openssh.hostKeys)
+      ];
+  testBuilderWarnsWithoutAHostKey = is [ true false ] (
+    map (warnsAbout "builder.hostKey") [
+      (builder { })
+      builderWithKey
+    ]
+  );
+
+  testOptionsThatNixosLacksAreFound = is [ "a.gone" "units.afterr" ] (
+    import (blixard + "/checks/missing-options.nix") { inherit lib; }
+      (declares {
+        a.gone = declare.bool;
+        a.kept = declare.bool;
+        settings = declare.section { any = declare.bool; };
+        units = declare.named { afterr = declare.strings; };
+      })
+      (declares {
+        a.kept = declare.bool;
+        settings = declare.freeform;
+        units = declare.named { after = declare.strings; };
+      })
+  );
+}

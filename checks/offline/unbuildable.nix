@@ -1,0 +1,14 @@
+# Settings that evaluate but that blixardd rejects: each `value` must fail to build, with `says` in its log.
+inputs:
+let
+  inherit (import ./machines.nix inputs) node;
+  case = settings: says: {
+    value = (node { inherit settings; }).config.system.build.toplevel;
+    inherit says;
+  };
+in
+{
+  misspelt-key = case { cluster.advertize = "alpha:7440"; } "cluster.advertize";
+  misspelt-table = case { evalution.time_limit_s = 5; } "evalution";
+  invalid-value = case { storage.data_dir = "blixard"; } "storage.data_dir: blixard is not an absolute path";
+}
