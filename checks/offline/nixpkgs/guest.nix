@@ -69,7 +69,6 @@ let
     "nix"
     "systemd"
     "users"
-    "virtualisation"
   ] config;
   # microvm.nix cannot compute the mounts of a guest without a store, which only this stand-in can boot.
   hasStore =
@@ -77,6 +76,8 @@ let
     || config.microvm.storeOnDisk
     || lib.any (share: share.source == builtins.storeDir) config.microvm.shares;
   fileSystems = lib.optionalAttrs hasStore config.fileSystems;
+  # Evaluating these paths may import a generated file, which `nix flake check --no-build` cannot do.
+  virtualisation = removeAttrs config.virtualisation [ "additionalPaths" ];
   services = removeAttrs config.services [ "blixard" ];
 
   # What a node has below /etc is part of its system. That of a guest is not used here.
@@ -119,6 +120,7 @@ in
           assert isValid [
             listed
             fileSystems
+            virtualisation
             services
           ];
           pkgs.runCommand "toplevel" { inherit etc; } ''
