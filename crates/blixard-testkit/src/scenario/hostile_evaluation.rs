@@ -24,6 +24,7 @@ const LIMITS: &str = "
 time_limit_s = 60
 memory_max_mib = 512
 output_max_mib = 4
+allow_import_from_derivation = false
 [builder]
 timeout_s = 120
 max_silent_s = 20
