@@ -55,8 +55,10 @@ fn build(folder: &Path, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     let log = folder.with_extension("log");
     say(&format!("building the test host image (about a minute; log: {})", log.display()));
     let mirror = machine::debian_mirror()?;
+    let expiry = machine::expiry_option()?;
     let mut log = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
     let mut bootstrap = |mut argv: Vec<String>, target: &Path| {
+        argv.extend(expiry.clone());
         argv.extend([target.display().to_string(), mirror.clone()]);
         let output = process::capture(&argv, "mmdebstrap", &[])?;
         write!(log, "{}{}", output.stdout, output.stderr)?;

@@ -79,6 +79,13 @@ pub(super) fn debian_mirror() -> anyhow::Result<String> {
     lookup()?.context("apt has no source for Debian's main archive; add one to /etc/apt/sources.list")
 }
 
+/// The machine's own setting for expired release files, as an option of mmdebstrap. It belongs to the mirror: snapshots and
+/// caches serve old release files. Without a setting, apt's default applies and they are refused.
+pub(super) fn expiry_option() -> anyhow::Result<Option<String>> {
+    let setting = process::run(&["apt-config", "dump", "Acquire::Check-Valid-Until"])?;
+    Ok(setting.lines().next().map(|line| format!("--aptopt={line}")))
+}
+
 /// apt prints local URIs as `mirror+file:/path`, and mmdebstrap takes only an argument with `://` for a URI.
 fn first_mirror(uris: &str) -> Option<String> {
     let uri = uris.lines().next()?.trim_end_matches('/');
