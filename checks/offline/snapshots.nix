@@ -15,39 +15,7 @@ let
       )
     );
 
-  # A unit as systemd would read it, as far as the daemon's own settings go.
-  unit =
-    service:
-    let
-      lines =
-        name: value:
-        if builtins.isList value then
-          lib.concatMapStrings (one: "${name}=${toString one}\n") value
-        else if builtins.isBool value then
-          "${name}=${lib.boolToString value}\n"
-        else
-          "${name}=${toString value}\n";
-      section = title: settings: "[${title}]\n" + lib.concatStrings (lib.mapAttrsToList lines settings);
-    in
-    section "Unit" (
-      lib.filterAttrs (_: value: value != [ ] && value != "") {
-        Description = service.description;
-        After = toString service.after;
-        Wants = toString service.wants;
-      }
-      // service.unitConfig or { }
-    )
-    + "\n"
-    + section "Service" (
-      service.serviceConfig
-      # As NixOS writes them for what switches to a configuration: with the daemon stopped meanwhile, guests could be
-      # fenced. systemd reads no key that begins with `X-`.
-      // lib.optionalAttrs (!service.restartIfChanged or true) { X-RestartIfChanged = false; }
-      // lib.optionalAttrs (!service.stopIfChanged or true) { X-StopIfChanged = false; }
-    )
-    + lib.optionalString (
-      service.wantedBy != [ ]
-    ) "\n[Install]\nWantedBy=${toString service.wantedBy}\n";
+  unit = import ./unit-text.nix { inherit lib; };
 
   units = settings: (node settings).config.systemd.services;
   joined = {
