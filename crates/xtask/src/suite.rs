@@ -15,7 +15,49 @@ const MOST_LANES: usize = 4;
 
 /// The scenarios that only `test --all` runs: fault injection, and others that take minutes. A scenario that is not
 /// listed here runs in CI.
-const LONG: &[&str] = &["upgrade_from_released"];
+const LONG: &[&str] = &[
+    "all_killed_under_load",
+    "builder_killed",
+    "corrupt_peer",
+    "crash_loop",
+    "credentials",
+    "daemon_hung",
+    "daemon_killed_mid_import",
+    "daemon_restart_short",
+    "drain",
+    "fence_under_load",
+    "garbage",
+    "gc_all_nodes",
+    "gc_during_fetch",
+    "host_only_node",
+    "host_partitioned",
+    "host_reboot",
+    "host_shutdown",
+    "hostile_evaluation",
+    "installed_package",
+    "leader_and_host_die_together",
+    "leader_kill",
+    "minority_partition",
+    "nix_from_installer",
+    "nixos_tests",
+    "no_capacity",
+    "one_becomes_three",
+    "orphan_cleanup",
+    "peer_dies_mid_transfer",
+    "profiles_boot",
+    "quorum_lost",
+    "real_guest_units",
+    "rebalance",
+    "removed_node_certificate",
+    "server_disk_full",
+    "services_gone",
+    "store_full",
+    "task",
+    "transfer_limits",
+    "upgrade_from_released",
+    "volume_sticks",
+    "wrong_token",
+];
 
 /// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
 pub(crate) fn test(all: bool) -> anyhow::Result<ExitCode> {

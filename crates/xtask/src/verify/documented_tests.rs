@@ -129,7 +129,7 @@ impl<'a> Selection<'a> {
                 "--jobs" => drop(words.next()),
                 // Other words are flags, or stand for a value: NAME, [NAME…].
                 _ if word.starts_with(|first: char| first.is_ascii_lowercase()) => {
-                    selection.filters.push(word)
+                    selection.filters.push(word);
                 }
                 _ => {}
             }
