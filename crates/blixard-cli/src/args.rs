@@ -67,7 +67,7 @@ pub(crate) enum Command {
     /// Look at microVMs; start, stop, restart and delete them.
     #[command(subcommand)]
     Vm(VmCommand),
-    /// List the disks that hosts keep for microVMs; delete them, or give them up.
+    /// List, import, delete or forget the disks that hosts keep for microVMs.
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// List machines; cordon, drain and remove them.

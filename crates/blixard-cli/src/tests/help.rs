@@ -17,7 +17,7 @@ async fn help_lists_commands_and_exit_codes() {
     Commands:
       deploy       Evaluate a flake, build its microVMs, and run them
       vm           Look at microVMs; start, stop, restart and delete them
-      volume       List the disks that hosts keep for microVMs; delete them, or give them up
+      volume       List, import, delete or forget the disks that hosts keep for microVMs
       node         List machines; cordon, drain and remove them
       cluster      Make this machine a cluster that others can join, and look at its servers
       rebalance    Move microVMs to where they are better placed now, as few as will do

@@ -186,7 +186,7 @@ fn refused(problems: &[AdmissionError]) -> Status {
         let attribute = whole.strip_suffix(&format!(": {problem}")).unwrap_or(&error.attribute);
         (attribute.to_owned(), problem)
     });
-    let hint = "docs/spec-v1.schema.json describes every key of `blixard`";
+    let hint = problems.first().map_or("", AdmissionError::hint);
     with_hint(Status::invalid_argument(group_vm_errors(errors)), hint)
 }
 
