@@ -275,6 +275,7 @@ in
             output_max_mib = key types.ints.positive "What one evaluation may print.";
             user = key types.str "The system user that evaluates. A new one for each evaluation if null.";
             memory_max_mib = key types.ints.positive "The memory of one evaluation.";
+            allow_network = key types.bool "Whether evaluation may use the network, for `builtins.fetchGit` and the like. False if null.";
             allow_import_from_derivation = key types.bool "Whether a flake may build derivations while it is evaluated (import from derivation). True if null.";
           };
           builder = table {

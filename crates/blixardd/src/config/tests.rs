@@ -61,7 +61,7 @@ fn the_documented_file_shows_every_key_with_its_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Every key is there: a table with all of them has no other.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 56);
+    assert_eq!(keys, 58);
 }
 
 #[test]
