@@ -4,8 +4,8 @@ let
   wired = config.systemd.network.networks."20-wired" or { };
   perform = lib.concatMapStrings (line: line + "\n");
   nginx = config.services.nginx.virtualHosts.default or { };
-  # The volume that nginx serves, if its root is a mount point.
-  site = if nginx.root or null == null then null else config.fileSystems.${builtins.unsafeDiscardStringContext "${nginx.root}"} or null;
+  # Whether the root of nginx is the guest's only volume.
+  servesVolume = map (volume: volume.mountPoint) config.microvm.volumes or [ ] == [ nginx.root or "" ];
 in
 {
   standin.init = lib.mkBefore ''
@@ -19,7 +19,7 @@ in
       mkdir /www
       echo "it works" > /www/index.html
       echo "${lib.removePrefix "200 " nginx.locations."= /healthz".return or ""}" > /www/healthz
-      ${lib.optionalString (site != null) "mount -t ${site.fsType} ${site.device} /www"}
+      ${lib.optionalString servesVolume "mount -t ext4 /dev/vda /www"}
       httpd -h /www
     ''}
     ${lib.optionalString config.services.postgresql.enable ''
