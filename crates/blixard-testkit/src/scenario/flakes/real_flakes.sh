@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # The cases of the scenario `real_flakes`. Runs as root on a test host that is a cluster of one.
 # shellcheck disable=SC2016 # Nix code is in single quotes.
+# shellcheck disable=SC2329 # The loop at the end calls the cases by name.
 set -uo pipefail
 work=$(mktemp -d /root/flakes.XXXXXX)
 export GIT_AUTHOR_NAME=t GIT_AUTHOR_EMAIL=t@example.org GIT_COMMITTER_NAME=t GIT_COMMITTER_EMAIL=t@example.org
