@@ -1,4 +1,4 @@
-//! `testhost up | enter | down`: hosts that outlive the command, to try things on.
+//! `testhost image | up | enter | down`: hosts that outlive the command, to try things on.
 
 use std::process::ExitCode;
 
@@ -11,6 +11,8 @@ use crate::step;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum Command {
+    /// Build the root file system of the test hosts, unless it is up to date
+    Image,
     /// Boot hosts named n1, n2 …, without Blixard
     Up {
         /// How many
@@ -33,6 +35,7 @@ pub(crate) enum Command {
 pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     match command {
+        Command::Image => Image::ready(&workspace, &mut step::say).map(|_| ExitCode::SUCCESS),
         Command::Up { count } => up(&workspace, count),
         Command::Enter { host, command } => enter(&workspace, &host, &command),
         Command::Down => {
