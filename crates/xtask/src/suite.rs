@@ -51,6 +51,7 @@ const LONG: &[&str] = &[
     "removed_node_certificate",
     "server_disk_full",
     "services_gone",
+    "shares",
     "store_full",
     "task",
     "transfer_limits",
@@ -70,7 +71,10 @@ pub(crate) fn test(all: bool) -> anyhow::Result<ExitCode> {
         step::say("cargo-nextest is not installed: `cargo test` does as well");
         step::cargo(&workspace, &["test", "--workspace", "--no-fail-fast"], &[])
     };
-    let scenarios = run_scenarios(&workspace, &selection(all), lanes());
+    // The main scenarios leave the cores idle for part of their time. The long ones run several daemons each, and
+    // miss their deadlines on a crowded machine.
+    let lanes = if all { lanes() } else { (lanes() + 1).min(MOST_LANES) };
+    let scenarios = run_scenarios(&workspace, &selection(all), lanes);
     match (tests, scenarios) {
         (Ok(()), scenarios) => scenarios,
         (Err(tests), Ok(_)) => Err(tests),

@@ -54,7 +54,7 @@ fn a_watch_that_goes_on_one_revision_too_late_is_noticed() {
 
 #[test]
 fn a_host_that_takes_a_vm_for_gone_too_early_is_noticed() {
-    noticed_from(Shape::cluster(), BrokenRule::StopsTooEarly, 2, HOST_SEEDS);
+    noticed_from(Shape::cluster(), BrokenRule::StopsTooEarly, 7, HOST_SEEDS);
 }
 
 #[test]
