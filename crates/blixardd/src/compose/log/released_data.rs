@@ -4,8 +4,8 @@ use std::os::unix::fs::FileExt as _;
 
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
 use blixard_core::state::{ClusterState, Desired, Made};
+use blixard_linux::volume::DiskVolumes;
 use blixard_types::{Epoch, VmId, VolumeName};
-use blixard_volume::DiskVolumes;
 use tempfile::TempDir;
 
 use super::*;

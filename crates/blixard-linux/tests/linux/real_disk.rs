@@ -10,10 +10,10 @@ mod real_disk {
 
     use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
     use blixard_core::state::Made;
+    use blixard_linux::volume::DiskVolumes;
     use blixard_testkit::fake::volumes::contract::{self, Content, Ground};
     use blixard_types::spec::{Account, FileSystem, OwnNumber};
     use blixard_types::{Epoch, VmId};
-    use blixard_volume::DiskVolumes;
     use rustix::fs::{CWD, FileType, Mode};
     use tokio::task::JoinSet;
 

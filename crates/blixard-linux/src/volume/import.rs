@@ -17,9 +17,9 @@ use blixard_core::ports::volumes::{
 use blixard_core::state::Made;
 use blixard_types::{VolumeName, chain};
 
-use crate::image::Home;
-use crate::register::{Entry, Kind, Register};
-use crate::{DiskVolumes, Work};
+use crate::volume::image::Home;
+use crate::volume::register::{Entry, Kind, Register};
+use crate::volume::{DiskVolumes, Work};
 
 /// Space that an import leaves free for the Raft log and for running VMs.
 const RESERVE_MIB: u64 = 256;

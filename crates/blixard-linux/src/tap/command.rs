@@ -11,8 +11,8 @@ use blixard_core::ports::networks::{NetworkError, Tap};
 use blixard_types::spec::OwnNumber;
 use blixard_types::{STORE_DIR, VmId};
 
-use crate::UNMARKED;
-use crate::link::{self, Link};
+use crate::tap::UNMARKED;
+use crate::tap::link::{self, Link};
 
 /// The program.
 #[derive(Debug, Clone)]

@@ -20,7 +20,7 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use crate::format::Formatter;
+use crate::volume::format::Formatter;
 
 /// Who may write an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

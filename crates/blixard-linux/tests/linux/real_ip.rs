@@ -6,7 +6,7 @@ mod real_ip {
     use std::path::{Path, PathBuf};
     use std::process::{Child, Command, Stdio};
 
-    use blixard_network::IpNetworks;
+    use blixard_linux::tap::IpNetworks;
     use blixard_testkit::fake::networks::contract::{self, Ground};
 
     /// A network namespace, for as long as a process of it runs.

@@ -1,0 +1,5 @@
+//! Adapters for the host resources that VMs use: tap interfaces, PCI devices and volume images.
+
+pub mod pci;
+pub mod tap;
+pub mod volume;
