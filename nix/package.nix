@@ -21,6 +21,8 @@ let
       ../docs/blixardd.toml
       ../docs/spec-v1.schema.json
       ../proto
+      # Cargo reads the manifest of every workspace member.
+      ../tools
     ];
   };
 in
@@ -45,7 +47,7 @@ rustPlatform.buildRustPackage {
   cargoTestFlags = [
     "--workspace"
     "--exclude=xtask"
-    "--exclude=blixard-testkit"
+    "--exclude=blixard-e2e"
   ];
 
   nativeBuildInputs = [ installShellFiles ];

@@ -1,6 +1,6 @@
 //! What core asks of the outside: narrow traits with boxed futures, one outside thing each.
 //!
-//! An adapter crate implements one; `blixard-testkit` holds a fake that passes the same contract
+//! An adapter crate implements one; `blixard-fakes` holds a fake that passes the same contract
 //! tests; `blixardd` hands them in. No implementation decides anything.
 
 pub mod accounts;

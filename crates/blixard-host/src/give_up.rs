@@ -63,8 +63,8 @@ mod tests {
     use std::time::Duration;
 
     use blixard_core::ports::units::UnitState;
-    use blixard_testkit::fake::units::contract::Ground;
-    use blixard_testkit::fake::units::{FakeProgram, FakeUnits};
+    use blixard_fakes::units::contract::Ground;
+    use blixard_fakes::units::{FakeProgram, FakeUnits};
     use blixard_types::VmId;
 
     use super::*;

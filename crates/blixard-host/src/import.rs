@@ -108,10 +108,10 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_core::ports::units::{ObservedUnit, UnitState};
+    use blixard_fakes::units::FakeUnits;
+    use blixard_fakes::volumes::FakeVolumes;
     use blixard_proto::hint::hint_of;
     use blixard_proto::v1::import_volume_request::End;
-    use blixard_testkit::fake::units::FakeUnits;
-    use blixard_testkit::fake::volumes::FakeVolumes;
     use tonic::Code;
 
     use super::*;

@@ -91,7 +91,7 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
 
 #[cfg(test)]
 mod tests {
-    use blixard_testkit::fake::units::contract::Ground;
+    use blixard_fakes::units::contract::Ground;
     use blixard_types::VmId;
     use blixard_types::unit::FilesUnitName;
 

@@ -127,7 +127,7 @@ fn token(file: &Path) -> Result<String, CacheError> {
 #[cfg(test)]
 mod tests {
     use blixard_closure::FileSigner;
-    use blixard_testkit::fake::nix::FakeNix;
+    use blixard_fakes::nix::FakeNix;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpStream;
     use tokio::select;

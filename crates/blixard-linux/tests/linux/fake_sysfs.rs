@@ -8,8 +8,8 @@ mod like_sysfs {
     use std::path::{Path, PathBuf};
 
     use blixard_core::ports::devices::{DeviceError, Devices as _};
+    use blixard_fakes::devices::contract::{self, DISK, GROUND};
     use blixard_linux::pci::{Tree, VfioDevices};
-    use blixard_testkit::fake::devices::contract::{self, DISK, GROUND};
     use blixard_types::VmId;
     use blixard_types::spec::OwnNumber;
 

@@ -10,8 +10,8 @@ mod real_disk {
 
     use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
     use blixard_core::state::Made;
+    use blixard_fakes::volumes::contract::{self, Content, Ground};
     use blixard_linux::volume::DiskVolumes;
-    use blixard_testkit::fake::volumes::contract::{self, Content, Ground};
     use blixard_types::spec::{Account, FileSystem, OwnNumber};
     use blixard_types::{Epoch, VmId};
     use rustix::fs::{CWD, FileType, Mode};

@@ -6,8 +6,8 @@ mod real_ip {
     use std::path::{Path, PathBuf};
     use std::process::{Child, Command, Stdio};
 
+    use blixard_fakes::networks::contract::{self, Ground};
     use blixard_linux::tap::IpNetworks;
-    use blixard_testkit::fake::networks::contract::{self, Ground};
 
     /// A network namespace, for as long as a process of it runs.
     struct Namespace {

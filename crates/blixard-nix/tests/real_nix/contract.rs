@@ -1,7 +1,7 @@
 //! What both implementations promise, and how a success looks.
 
 use blixard_core::ports::nix::{FlakeEvaluator as _, LockedSource, NixProgress, NixStore as _, Selection};
-use blixard_testkit::fake::nix::contract::{Prepared, nix_contract};
+use blixard_fakes::nix::contract::{Prepared, nix_contract};
 use serde_json::json;
 
 use super::fixture::{Trial, listening, run, silent};

@@ -7,8 +7,8 @@ use blixard_core::ports::confined::Confinement;
 use blixard_core::ports::nix::{
     EvaluateError, EvaluatedVm, FlakeEvaluator as _, LockedSource, NixProgress, ProgressSink, Selection,
 };
+use blixard_fakes::confined::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
-use blixard_testkit::fake::confined::ChildProcesses;
 use blixard_types::StorePath;
 
 /// What every fixture flake begins with. `salt` makes the outputs of one run new to the store.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use blixard_core::ports::confined::Confinement;
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::ports::sources::{SourceInbox as _, TakeError};
+use blixard_fakes::confined::ChildProcesses;
+use blixard_fakes::nix::inbox_contract::{nar_of_file, source_inbox_contract, source_of};
 use blixard_nix::{NixCli, NixCliOptions, SourceLimits};
-use blixard_testkit::fake::confined::ChildProcesses;
-use blixard_testkit::fake::nix::inbox_contract::{nar_of_file, source_inbox_contract, source_of};
 
 use super::fixture::Trial;
 

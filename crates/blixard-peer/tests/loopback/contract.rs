@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use blixard_core::ports::peer::{PeerCall, PeerError, PeerTransport as _};
+use blixard_fakes::peers::contract::{self, Echo, PATIENCE};
 use blixard_peer::{Channels, GrpcPeers, PlainDialer};
-use blixard_testkit::fake::peers::contract::{self, Echo, PATIENCE};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 

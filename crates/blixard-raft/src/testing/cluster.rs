@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::ports::consensus::{Consensus as _, ProposeError, Standing};
 use blixard_core::ports::members::Membership as _;
-use blixard_testkit::fake::peers::PeerHub;
+use blixard_fakes::peers::PeerHub;
 use blixard_types::NodeId;
 use futures_util::StreamExt as _;
 use futures_util::stream::select_all;

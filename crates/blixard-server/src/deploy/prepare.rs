@@ -218,7 +218,7 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_core::ports::nix::{EvaluatedVm, FlakeEvaluator as _, Selection};
-    use blixard_testkit::fake::nix::{FakeFlake, FakeNix, FakeVm};
+    use blixard_fakes::nix::{FakeFlake, FakeNix, FakeVm};
     use blixard_types::Spec;
     use tokio::sync::mpsc;
 

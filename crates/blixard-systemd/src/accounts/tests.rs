@@ -1,6 +1,6 @@
 //! Accounts on a disk of their own, with a host that knows what it is told, or nothing.
 
-use blixard_testkit::fake::accounts::contract;
+use blixard_fakes::accounts::contract;
 use tempfile::TempDir;
 
 use super::*;

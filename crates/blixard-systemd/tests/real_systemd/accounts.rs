@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::accounts::Accounts as _;
 use blixard_core::ports::units::{Credential, TransientUnit, UnitManager as _};
+use blixard_fakes::accounts::contract;
 use blixard_systemd::UserRecords;
-use blixard_testkit::fake::accounts::contract;
 use blixard_types::spec::OwnNumber;
 use blixard_types::unit::RunUnitName;
 

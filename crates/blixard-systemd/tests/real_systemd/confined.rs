@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use blixard_core::ports::confined::ProgramEnd;
+use blixard_fakes::confined::contract::{confinement_contract, run as run_confined, shell};
 use blixard_systemd::{ConfinementOptions, SystemdConfinement};
-use blixard_testkit::fake::confined::contract::{confinement_contract, run as run_confined, shell};
 
 use super::machine::{Machine, run};
 

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::units::{FilesUnit, TransientUnit, UnitError, UnitManager, UnitState};
-use blixard_testkit::fake::units::contract::{seen, until};
+use blixard_fakes::units::contract::{seen, until};
 use blixard_types::VmId;
 use blixard_types::unit::{FilesUnitName, RunUnitName};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
+use blixard_fakes::holder::contract;
 use blixard_systemd::SystemdHolder;
-use blixard_testkit::fake::holder::contract;
 
 use crate::machine::{Machine, say};
 

@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::journal::{Journal, LogLines, LogQuery};
 use blixard_core::ports::units::UnitManager;
+use blixard_fakes::units::contract::PATIENCE;
 use blixard_systemd::Journalctl;
-use blixard_testkit::fake::units::contract::PATIENCE;
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt;
 use tokio::time::timeout;

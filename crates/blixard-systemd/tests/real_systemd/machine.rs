@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::units::TransientUnit;
+use blixard_fakes::units::contract::Ground;
 use blixard_systemd::Systemd;
-use blixard_testkit::fake::units::contract::Ground;
 use blixard_types::VmId;
 
 /// The machine, held by one test.

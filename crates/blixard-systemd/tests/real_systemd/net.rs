@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::units::{ObservedUnit, TransientUnit, UnitManager, UnitState};
-use blixard_testkit::fake::units::contract::{seen, until};
+use blixard_fakes::units::contract::{seen, until};
 use blixard_types::unit::RunUnitName;
 
 use crate::machine::{Machine, run, vm};

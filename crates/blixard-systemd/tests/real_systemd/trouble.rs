@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use blixard_core::ports::units::{
     ObservedUnit, Readiness, TransientUnit, UnitChange, UnitError, UnitManager, UnitState,
 };
-use blixard_testkit::fake::units::contract::{PATIENCE, seen, until};
+use blixard_fakes::units::contract::{PATIENCE, seen, until};
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt;

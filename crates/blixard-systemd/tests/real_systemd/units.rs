@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use blixard_core::ports::units::{
     ObservedUnit, Readiness, RestartPolicy, TransientUnit, UnitChange, UnitError, UnitManager, UnitState,
 };
-use blixard_testkit::fake::units::contract::{seen, unit_manager_contract, until};
+use blixard_fakes::units::contract::{seen, unit_manager_contract, until};
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt as _;

@@ -1,0 +1,50 @@
+//! `demo`: deploys a web server in a microVM on a test host, and fetches its page.
+
+use std::process::ExitCode;
+
+use anyhow::ensure;
+use blixard_e2e::host::{Binaries, Host};
+use blixard_e2e::image::Image;
+use blixard_e2e::world::{Lifetime, World};
+use blixard_e2e::{Workspace, web_guest};
+
+use crate::{step, testhost};
+
+/// Runs the demo, and leaves the test host up if `keep` is set.
+pub(crate) fn demo(keep: bool) -> anyhow::Result<ExitCode> {
+    let workspace = Workspace::here()?;
+    step::build_blixard(&workspace)?;
+    let image = Image::ready(&workspace, &mut step::say)?;
+    let lifetime = if keep { Lifetime::Detached } else { Lifetime::Attached };
+    let world = step::step("booting a test host", || World::start(&workspace, &image, 1, lifetime))?;
+    let host = world.host(0)?;
+    let shown = show(host, &Binaries::built(&workspace)?);
+    if keep {
+        println!("the host is still up");
+        testhost::explain();
+        shown?;
+    } else {
+        shown.and(world.end())?;
+    }
+    println!("demo passed");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
+    let flake = step::step("installing Blixard on it", || web_guest::prepare(host, binaries))?;
+    step::say(
+        "deploying a guest with systemd and nginx; it is emulated, so it takes about half a minute to boot",
+    );
+    type_in(host, &["blixard", "deploy", &flake])?;
+    type_in(host, &["blixard", "vm", "list"])?;
+    type_in(host, &web_guest::FETCH_PAGE)
+}
+
+/// Runs a command as a user would, on this terminal.
+fn type_in(host: &Host, argv: &[&str]) -> anyhow::Result<()> {
+    let shown = argv.join(" ");
+    println!("{} # {shown}", host.name());
+    let status = host.attach(argv)?;
+    ensure!(status.success(), "`{shown}` failed on the test host ({status})");
+    Ok(())
+}

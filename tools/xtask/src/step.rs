@@ -1,0 +1,78 @@
+//! One step of a command: say what is done, run it, say how long it took.
+
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use anyhow::Context as _;
+use blixard_e2e::Workspace;
+
+/// Prints what the tool does, apart from what the programs it runs print.
+pub(crate) fn say(message: &str) {
+    println!("==> {message}");
+}
+
+/// Runs `work` as a step.
+pub(crate) fn step<T>(name: &str, work: impl FnOnce() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    say(name);
+    let begun = Instant::now();
+    let result = work();
+    let outcome = if result.is_ok() { "ok" } else { "FAILED" };
+    say(&format!("{name}: {outcome} ({:.1} s)", begun.elapsed().as_secs_f64()));
+    result
+}
+
+/// Runs cargo in the workspace, on this terminal, as a step.
+pub(crate) fn cargo(
+    workspace: &Workspace,
+    arguments: &[&str],
+    environment: &[(&str, &str)],
+) -> anyhow::Result<()> {
+    let shown = format!("cargo {}", arguments.join(" "));
+    step(&shown, || {
+        let status = cargo_command(workspace)
+            .args(arguments)
+            .envs(environment.iter().copied())
+            .status()
+            .with_context(|| format!("cannot start `{shown}`"))?;
+        anyhow::ensure!(status.success(), "`{shown}` failed ({status})");
+        Ok(())
+    })
+}
+
+/// The cargo that runs this tool, or plain `cargo` when the tool was started by hand.
+pub(crate) fn cargo_command(workspace: &Workspace) -> Command {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.current_dir(workspace.root());
+    command
+}
+
+/// Runs a command that must succeed and returns its standard output. Its standard error goes to the terminal.
+pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
+    let program = command.get_program().display().to_string();
+    let output =
+        command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot start {program}"))?;
+    anyhow::ensure!(output.status.success(), "{program} failed ({})", output.status);
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Builds the programs as they ship, which takes minutes.
+pub(crate) fn build_release(workspace: &Workspace) -> anyhow::Result<()> {
+    cargo(workspace, &[INSTALLED.as_slice(), &["--release"]].concat(), &[])
+}
+
+/// What a machine has installed.
+const INSTALLED: [&str; 7] = ["build", "-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease"];
+
+/// Builds the programs that are installed on a machine.
+pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
+    cargo(workspace, &INSTALLED, &[])
+}
+
+/// Builds those, the workbenches of scenarios, and the tests that need a real systemd or Nix. As part of the whole workspace:
+/// libraries then have the features that they have for all other tests, and are not compiled a second time.
+pub(crate) fn build_for_scenarios(workspace: &Workspace) -> anyhow::Result<()> {
+    let programs = ["blixardd", "blixard", "blixard-lease", "blixard-bench", "blixard-closure-lab"];
+    let mut words = vec!["build", "--workspace", "--test", "real_systemd", "--test", "real_nix"];
+    words.extend(programs.into_iter().flat_map(|program| ["--bin", program]));
+    cargo(workspace, &words, &[])
+}

@@ -1,0 +1,162 @@
+//! `test` and `e2e`: everything that runs.
+
+use std::process::{Command, ExitCode};
+
+use anyhow::Context as _;
+use blixard_e2e::Workspace;
+use blixard_e2e::image::Image;
+use blixard_e2e::release::Release;
+use blixard_e2e::scenario::{self, Needs, Scenario};
+
+use crate::{lanes, step};
+
+/// More than these have not been tried together; their hosts share one kernel and its locks.
+const MOST_LANES: usize = 4;
+
+/// The scenarios that only `test --all` runs: fault injection, and others that take minutes. A scenario that is not
+/// listed here runs in CI.
+const LONG: &[&str] = &[
+    "all_killed_under_load",
+    "builder_killed",
+    "corrupt_peer",
+    "crash_loop",
+    "credentials",
+    "daemon_hung",
+    "daemon_killed_mid_import",
+    "daemon_restart_short",
+    "drain",
+    "fence_under_load",
+    "garbage",
+    "gc_all_nodes",
+    "gc_during_fetch",
+    "host_only_node",
+    "host_partitioned",
+    "host_reboot",
+    "host_shutdown",
+    "hostile_evaluation",
+    "installed_package",
+    "leader_and_host_die_together",
+    "leader_kill",
+    "minority_partition",
+    "nix_from_installer",
+    "nixos_tests",
+    "no_capacity",
+    "one_becomes_three",
+    "orphan_cleanup",
+    "peer_dies_mid_transfer",
+    "profiles_boot",
+    "quorum_lost",
+    "real_guest_units",
+    "rebalance",
+    "removed_node_certificate",
+    "server_disk_full",
+    "services_gone",
+    "shares",
+    "store_full",
+    "task",
+    "transfer_limits",
+    "upgrade_from_released",
+    "volume_sticks",
+    "wrong_token",
+];
+
+/// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
+pub(crate) fn test(all: bool) -> anyhow::Result<ExitCode> {
+    let workspace = Workspace::here()?;
+    let tests = if has_nextest() {
+        let run = step::cargo(&workspace, &["nextest", "run", "--workspace", "--no-fail-fast"], &[]);
+        // nextest runs no examples of the documentation.
+        run.and(step::cargo(&workspace, &["test", "--quiet", "--workspace", "--doc"], &[]))
+    } else {
+        step::say("cargo-nextest is not installed: `cargo test` does as well");
+        step::cargo(&workspace, &["test", "--workspace", "--no-fail-fast"], &[])
+    };
+    // The main scenarios leave the cores idle for part of their time. The long ones run several daemons each, and
+    // miss their deadlines on a crowded machine.
+    let lanes = if all { lanes() } else { (lanes() + 1).min(MOST_LANES) };
+    let scenarios = run_scenarios(&workspace, &selection(all), lanes);
+    match (tests, scenarios) {
+        (Ok(()), scenarios) => scenarios,
+        (Err(tests), Ok(_)) => Err(tests),
+        (Err(tests), Err(scenarios)) => anyhow::bail!("{tests:#}\nand {scenarios:#}"),
+    }
+}
+
+fn selection(all: bool) -> Vec<Scenario> {
+    scenario::all().filter(|scenario| all || !LONG.contains(&scenario.name)).collect()
+}
+
+/// Runs simulations.
+pub(crate) fn sim(arguments: &[String]) -> anyhow::Result<ExitCode> {
+    let run = ["run", "--quiet", "-p", "blixard-sim", "--"];
+    let arguments: Vec<&str> = run.into_iter().chain(arguments.iter().map(String::as_str)).collect();
+    step::cargo(&Workspace::here()?, &arguments, &[])?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Runs the scenarios of these names, or all, so many at a time.
+pub(crate) fn e2e(names: &[String], jobs: Option<usize>) -> anyhow::Result<ExitCode> {
+    run_scenarios(&Workspace::here()?, &scenario::select(names)?, jobs.unwrap_or_else(lanes))
+}
+
+/// Runs one for which everything is built, for the process that runs several.
+pub(crate) fn e2e_here(names: &[String]) -> anyhow::Result<ExitCode> {
+    let workspace = Workspace::here()?;
+    let image = Image::ready(&workspace, &mut step::say)?;
+    let selected = scenario::select(names)?;
+    lanes::run_here(&workspace, &image, selected.first().context("no scenario")?)
+}
+
+/// One for each core: a guest without KVM takes one while it boots.
+fn lanes() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from).min(MOST_LANES)
+}
+
+/// Lists the scenarios.
+pub(crate) fn list() -> ExitCode {
+    for scenario in scenario::all() {
+        let suite = if LONG.contains(&scenario.name) { "--all" } else { "" };
+        println!("{:<28} {suite:<5} {}", scenario.name, scenario.shows);
+    }
+    ExitCode::SUCCESS
+}
+
+fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) -> anyhow::Result<ExitCode> {
+    let image = Image::ready(workspace, &mut step::say)?;
+    if scenarios.iter().any(|scenario| scenario.needs != Needs::TestHosts) {
+        step::build_for_scenarios(workspace)?;
+    }
+    // Before any scenario starts: a compiler beside them would make leases expire.
+    if scenarios.iter().any(|scenario| scenario.needs == Needs::Release) {
+        step::step("building the last release", || Release::build(workspace))?;
+    }
+    let tally = lanes::run(workspace, &image, scenarios, lanes);
+    anyhow::ensure!(tally.failed == 0, "{} of the end-to-end scenarios failed; see FAIL above", tally.failed);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn has_nextest() -> bool {
+    let output = Command::new("cargo-nextest").args(["nextest", "--version"]).output();
+    output.is_ok_and(|output| output.status.success())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_scenarios_exist() {
+        let names: Vec<String> = LONG.iter().map(ToString::to_string).collect();
+        scenario::select(&names).unwrap();
+    }
+
+    #[test]
+    fn default_suite_has_a_deployment_and_a_failover() {
+        let names: Vec<&str> = selection(false).iter().map(|scenario| scenario.name).collect();
+        assert!(
+            ["real_guest", "real_flakes", "host_killed"].iter().all(|name| names.contains(name)),
+            "{names:?}"
+        );
+        assert_eq!(selection(true).len(), names.len() + LONG.len());
+    }
+}

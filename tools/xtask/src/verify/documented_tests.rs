@@ -1,0 +1,176 @@
+//! Checks that every test filter and scenario that the docs name matches a test.
+//!
+//! `cargo test FILTER` succeeds when nothing matches, so a renamed test would silently void the promise that cites it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use anyhow::Context as _;
+use blixard_e2e::{Workspace, scenario};
+use serde::Deserialize;
+
+use crate::step;
+
+/// A compiled test program and the names of its tests.
+struct TestBinary {
+    package: String,
+    target: String,
+    tests: Vec<String>,
+}
+
+/// The part of cargo's JSON message about a compiled target that is used here.
+#[derive(Deserialize)]
+struct Artifact {
+    manifest_path: PathBuf,
+    executable: PathBuf,
+    target: Target,
+    profile: Profile,
+}
+
+#[derive(Deserialize)]
+struct Target {
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct Profile {
+    test: bool,
+}
+
+/// Builds the tests, lists them, and compares them with the commands in all Markdown files.
+pub(super) fn check(workspace: &Workspace) -> anyhow::Result<()> {
+    let binaries = test_binaries(workspace)?;
+    let scenarios: Vec<&str> = scenario::all().map(|scenario| scenario.name).collect();
+    let mut problems = Vec::new();
+    for path in super::project_files(workspace)? {
+        if Path::new(&path).extension().is_some_and(|extension| extension == "md") {
+            let text = fs::read_to_string(workspace.root().join(&path))
+                .with_context(|| format!("cannot read {path}"))?;
+            for command in commands(&text) {
+                let unmatched = unmatched(&command, &binaries, &scenarios);
+                problems.extend(
+                    unmatched.iter().map(|name| format!("{path}: `{command}`: no test matches {name}")),
+                );
+            }
+        }
+    }
+    anyhow::ensure!(problems.is_empty(), "{}", problems.join("\n"));
+    Ok(())
+}
+
+fn test_binaries(workspace: &Workspace) -> anyhow::Result<Vec<TestBinary>> {
+    let build = ["test", "--workspace", "--no-run", "--quiet", "--message-format=json-render-diagnostics"];
+    let messages = step::output(step::cargo_command(workspace).args(build))?;
+    let artifacts = messages.lines().filter_map(|line| serde_json::from_str::<Artifact>(line).ok());
+    let list = |artifact: Artifact| {
+        let listing = step::output(Command::new(&artifact.executable).args(["--list", "--format=terse"]))?;
+        // Each package is in a directory of its own name.
+        let directory = artifact.manifest_path.parent().and_then(Path::file_name).unwrap_or_default();
+        Ok(TestBinary {
+            package: directory.display().to_string(),
+            target: artifact.target.name,
+            tests: listing
+                .lines()
+                .filter_map(|line| line.strip_suffix(": test"))
+                .map(str::to_owned)
+                .collect(),
+        })
+    };
+    artifacts.filter(|artifact| artifact.profile.test).map(list).collect()
+}
+
+/// The cargo commands of a Markdown text: code spans, and lines of code blocks without their comments.
+fn commands(text: &str) -> Vec<String> {
+    let mut candidates = Vec::new();
+    for (index, part) in text.split("```").enumerate() {
+        if index % 2 == 1 {
+            candidates.extend(part.lines().filter_map(|line| line.split('#').next()));
+        } else {
+            candidates.extend(part.split('`').skip(1).step_by(2));
+        }
+    }
+    let normalized = candidates.iter().map(|code| code.split_whitespace().collect::<Vec<_>>().join(" "));
+    normalized.filter(|code| code.contains("cargo ")).collect()
+}
+
+/// The filters, packages or scenarios of a command that select no test.
+fn unmatched<'a>(command: &'a str, binaries: &[TestBinary], scenarios: &[&str]) -> Vec<&'a str> {
+    let arguments = |prefix| command.split_once(prefix).map(|(_, rest)| Selection::parse(rest));
+    if let Some(selection) = arguments("cargo xtask e2e ") {
+        return selection.filters.into_iter().filter(|name| !scenarios.contains(name)).collect();
+    }
+    let Some(selection) = arguments("cargo test ").or_else(|| arguments("cargo nextest run ")) else {
+        return Vec::new();
+    };
+    let selected = binaries.iter().filter(|binary| selection.includes(binary));
+    let tests: Vec<&String> = selected.flat_map(|binary| &binary.tests).collect();
+    if tests.is_empty() {
+        return [selection.packages, selection.targets].concat();
+    }
+    selection.filters.into_iter().filter(|filter| !tests.iter().any(|test| test.contains(filter))).collect()
+}
+
+#[derive(Default)]
+struct Selection<'a> {
+    packages: Vec<&'a str>,
+    targets: Vec<&'a str>,
+    filters: Vec<&'a str>,
+}
+
+impl<'a> Selection<'a> {
+    fn parse(arguments: &'a str) -> Self {
+        let mut selection = Self::default();
+        let mut words = arguments.split(' ');
+        while let Some(word) = words.next() {
+            match word {
+                "-p" | "--package" => selection.packages.extend(words.next()),
+                "--test" | "--bin" => selection.targets.extend(words.next()),
+                "--jobs" => drop(words.next()),
+                // Other words are flags, or stand for a value: NAME, [NAME…].
+                _ if word.starts_with(|first: char| first.is_ascii_lowercase()) => {
+                    selection.filters.push(word);
+                }
+                _ => {}
+            }
+        }
+        selection
+    }
+
+    fn includes(&self, binary: &TestBinary) -> bool {
+        let allows = |names: &[&str], name: &str| names.is_empty() || names.contains(&name);
+        allows(&self.packages, &binary.package) && allows(&self.targets, &binary.target)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_found_in_spans_and_blocks() {
+        let text = "Run `cargo test\n-p a` or `ls`.\n```\nSEED=1 cargo xtask e2e gc   # one scenario\n```\n";
+        assert_eq!(commands(text), ["cargo test -p a", "SEED=1 cargo xtask e2e gc"]);
+    }
+
+    #[test]
+    fn each_filter_must_match_within_the_selected_targets() {
+        let binary = |package: &str, test: &str| TestBinary {
+            package: package.to_owned(),
+            target: "unit".to_owned(),
+            tests: vec![test.to_owned()],
+        };
+        let binaries = [binary("core", "lease::expires"), binary("raft", "log::opens")];
+        for (command, expected) in [
+            ("cargo test -p core lease", &[][..]),
+            ("cargo test -p core log", &["log"]),
+            ("cargo test -p gone", &["gone"]),
+            ("cargo test --test gone", &["gone"]),
+            ("cargo nextest run --workspace log renamed expires", &["renamed"]),
+            ("cargo xtask e2e --jobs 6 gc gone NAME", &["gone"]),
+            ("cargo build -p gone", &[]),
+        ] {
+            assert_eq!(unmatched(command, &binaries, &["gc"]), expected, "{command}");
+        }
+    }
+}

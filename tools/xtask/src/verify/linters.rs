@@ -1,0 +1,135 @@
+//! Runs the linters for the languages other than Rust: ruff and mypy for Python, shellcheck for shell scripts and
+//! actionlint for GitHub workflows.
+
+use std::fs::File;
+use std::io::{ErrorKind, Read as _};
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Context as _;
+use blixard_e2e::Workspace;
+
+/// Files that are older than these checks. Do not add to this list.
+const EXEMPT: [&str; 7] = [
+    "checks/nixos/cluster/test.py",
+    "checks/nixos/plain-microvm-nix/test.py",
+    "checks/nixos/profiles/test.py",
+    "checks/nixos/single-host/test.py",
+    "checks/nixos/upgrade/test.py",
+    "checks/offline/driver.py",
+    "tools/blixard-e2e/src/world/keeper.sh",
+];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum FileKind {
+    PythonSource,
+    PythonTest,
+    Shell,
+    Workflow,
+}
+
+struct Linter {
+    program: &'static str,
+    arguments: &'static [&'static str],
+    kinds: &'static [FileKind],
+}
+
+const LINTERS: [Linter; 4] = [
+    Linter {
+        program: "ruff",
+        arguments: &["check", "--quiet", "--no-cache"],
+        kinds: &[FileKind::PythonSource, FileKind::PythonTest],
+    },
+    Linter {
+        program: "mypy",
+        arguments: &["--strict", "--cache-dir=/dev/null"],
+        kinds: &[FileKind::PythonSource],
+    },
+    Linter { program: "shellcheck", arguments: &[], kinds: &[FileKind::Shell] },
+    Linter { program: "actionlint", arguments: &[], kinds: &[FileKind::Workflow] },
+];
+
+/// Runs each linter on its files, and names those that failed or are not installed.
+pub(super) fn check(workspace: &Workspace) -> anyhow::Result<()> {
+    let mut files = Vec::new();
+    for path in super::project_files(workspace)? {
+        let first_line = first_line(&workspace.root().join(&path))?;
+        files.extend(classify(&path, &first_line).map(|kind| (path, kind)));
+    }
+    let mut failures = Vec::new();
+    for linter in LINTERS {
+        let own = files.iter().filter(|(_, kind)| linter.kinds.contains(kind));
+        let paths: Vec<&str> = own.map(|(path, _)| path.as_str()).collect();
+        println!("{}: {} to check", linter.program, paths.len());
+        if !paths.is_empty() {
+            failures.extend(run(workspace, &linter, &paths).err().map(|error| format!("{error:#}")));
+        }
+    }
+    anyhow::ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+fn run(workspace: &Workspace, linter: &Linter, paths: &[&str]) -> anyhow::Result<()> {
+    let Linter { program, arguments, .. } = linter;
+    // `.ci/install-linters` puts the pinned versions there.
+    let pinned = workspace.target().join("linters/bin");
+    let inherited = std::env::var_os("PATH").unwrap_or_default();
+    let search_path = std::env::join_paths([pinned].into_iter().chain(std::env::split_paths(&inherited)))?;
+    let mut command = Command::new(program);
+    command.args(*arguments).args(paths).env("PATH", search_path).current_dir(workspace.root());
+    match command.status() {
+        Ok(status) if status.success() => Ok(()),
+        Ok(status) => anyhow::bail!("{program} failed ({status})"),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            anyhow::bail!("{program} is not installed; put it on the PATH or run .ci/install-linters")
+        }
+        Err(error) => Err(error).with_context(|| format!("cannot start {program}")),
+    }
+}
+
+fn first_line(path: &Path) -> anyhow::Result<String> {
+    let mut start = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(128).read_to_end(&mut start));
+    read.with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(String::from_utf8_lossy(&start).lines().next().unwrap_or_default().to_owned())
+}
+
+fn classify(path: &str, first_line: &str) -> Option<FileKind> {
+    if EXEMPT.contains(&path) {
+        return None;
+    }
+    let name = path.rsplit('/').next().unwrap_or(path);
+    let extension = name.rsplit_once('.').map(|(_, extension)| extension);
+    let interpreter = first_line.strip_prefix("#!").and_then(|line| {
+        let mut programs = line.split_whitespace().filter_map(|word| word.rsplit('/').next());
+        programs.find(|program| *program != "env" && !program.starts_with('-'))
+    });
+    match (extension, interpreter) {
+        (Some("py"), _) if name == "test.py" || name.starts_with("test_") => Some(FileKind::PythonTest),
+        (Some("py"), _) | (_, Some("python" | "python3")) => Some(FileKind::PythonSource),
+        (Some("sh" | "bash"), _) | (_, Some("sh" | "bash" | "dash")) => Some(FileKind::Shell),
+        (Some("yml" | "yaml"), _) if path.starts_with(".github/workflows/") => Some(FileKind::Workflow),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_classified_by_name_or_interpreter() {
+        for (path, first_line, kind) in [
+            ("tools/report.py", "", Some(FileKind::PythonSource)),
+            ("tools/report", "#!/usr/bin/env python3", Some(FileKind::PythonSource)),
+            ("checks/nixos/new/test.py", "", Some(FileKind::PythonTest)),
+            (".ci/run", "#!/usr/bin/env bash", Some(FileKind::Shell)),
+            ("debian/postinst", "#!/bin/sh -e", Some(FileKind::Shell)),
+            (".github/workflows/nixos.yml", "", Some(FileKind::Workflow)),
+            ("src/lib.rs", "#![no_std]", None),
+            ("checks/offline/driver.py", "", None),
+        ] {
+            assert_eq!(classify(path, first_line), kind, "{path}");
+        }
+    }
+}
