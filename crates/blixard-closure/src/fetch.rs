@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_core::transfer::{Pace, PeerFault};
+use blixard_core::store::transfer::{Pace, PeerFault};
 use blixard_types::{ClosureRef, NodeId};
 use tonic::transport::Channel;
 

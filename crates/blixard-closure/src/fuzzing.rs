@@ -1,6 +1,6 @@
 //! What `cargo fuzz` runs: everything that reads bytes of others. Each panics where a promise is broken.
 
-use blixard_core::signature::NodeKey;
+use blixard_core::state_machine::signature::NodeKey;
 use blixard_proto::ManifestReader;
 use blixard_proto::v1::ManifestPart;
 use blixard_types::{ClosureRef, Sha256Hash};

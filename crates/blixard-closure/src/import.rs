@@ -16,7 +16,7 @@ pub(crate) mod root;
 
 use std::fmt;
 
-use blixard_core::disk::Space;
+use blixard_core::store::disk_reserve::Space;
 
 use crate::nar::pieces::Piece;
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_core::ports::Entropy;
 use blixard_core::ports::signer::Signer;
-use blixard_core::signature::NodeKey;
+use blixard_core::state_machine::signature::NodeKey;
 use ed25519_dalek::{Signer as _, SigningKey};
 
 /// The file, below the data directory.
@@ -78,7 +78,7 @@ impl Signer for FileSigner {
 mod tests {
     use std::os::unix::fs::MetadataExt as _;
 
-    use blixard_core::signature::{BuilderSignature, verify};
+    use blixard_core::state_machine::signature::{BuilderSignature, verify};
     use blixard_types::NodeId;
 
     use super::*;

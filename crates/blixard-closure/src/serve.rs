@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
-use blixard_core::transfer::{Pace, may_serve};
+use blixard_core::store::transfer::{Pace, may_serve};
 use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
 use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
 use blixard_proto::{closure_from, manifest_parts};
@@ -170,7 +170,7 @@ impl ClosureService for ClosureServer {
         let manifest = self.opened(&mut requests).await?;
         let turn = self.turn(caller).await?;
         let (sender, parts) = mpsc::channel(PARTS_QUEUED);
-        let (wants, wanted) = mpsc::channel(blixard_core::transfer::WINDOW_PATHS);
+        let (wants, wanted) = mpsc::channel(blixard_core::store::transfer::WINDOW_PATHS);
         let packer = Packer { manifest, pace: self.pace.clone(), clock: Arc::clone(&self.clock), sender };
         let mut work = JoinSet::new();
         work.spawn_blocking(move || {

@@ -16,11 +16,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use blixard_core::command::{Command, Deploy, Envelope, FenceCommand, TakeOver, VmDefinition};
 use blixard_core::ports::UnixMillis;
-use blixard_core::rules::RULES;
-use blixard_core::schedule::{PlacementDecision, Planner};
-use blixard_core::state::{ClusterState, NodeFacts, Role, Terms, Usage, VmReport};
+use blixard_core::scheduler::{PlacementDecision, Planner};
+use blixard_core::state_machine::command::{Command, Deploy, Envelope, FenceCommand, TakeOver, VmDefinition};
+use blixard_core::state_machine::state::{ClusterState, NodeFacts, Role, Terms, Usage, VmReport};
+use blixard_core::state_machine::version::RULES;
 use blixard_types::spec::{Constraint, ConstraintOperator, Strategy};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash, Spec, VmId,
@@ -132,7 +132,7 @@ fn plain(state: &ClusterState, vms: usize) -> f64 {
     let begun = Instant::now();
     for vm in state.vms.values().take(vms) {
         let (generation, spec) = (vm.target_generation().unwrap(), state.target_spec(vm).unwrap());
-        let fits = |(&id, node): (&NodeId, &blixard_core::state::Node)| {
+        let fits = |(&id, node): (&NodeId, &blixard_core::state_machine::state::Node)| {
             let facts = &node.session.as_ref()?.facts;
             facts
                 .capacity()

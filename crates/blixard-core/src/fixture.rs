@@ -6,15 +6,17 @@ use blixard_types::{
 };
 use blixard_types::{Manifest, NodeId, PathRecord, RequestId, Sha256Hash, Spec, StorePath, VmId};
 
-use crate::apply::Rejection;
-use crate::command::{
+use crate::ports::UnixMillis;
+use crate::scheduler::StandbyChange;
+use crate::state_machine::apply::Rejection;
+use crate::state_machine::command::{
     Command, Deploy, Envelope, FenceCommand, Outcome, PlacementCommand, TakeOver, VmDefinition, VolumeCommand,
 };
-use crate::ports::UnixMillis;
-use crate::principal::Principal;
-use crate::rules::RULES;
-use crate::schedule::StandbyChange;
-use crate::state::{Authority, ClusterState, Desired, Files, HealthStatus, NodeFacts, Role, Terms, VmReport};
+use crate::state_machine::principal::Principal;
+use crate::state_machine::state::{
+    Authority, ClusterState, Desired, Files, HealthStatus, NodeFacts, Role, Terms, VmReport,
+};
+use crate::state_machine::version::RULES;
 
 /// The platform of every host and vm that says nothing else.
 pub(crate) const SYSTEM: &str = "x86_64-linux";
@@ -276,7 +278,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    pub(crate) fn vm(&self, name: &str) -> &crate::state::Vm {
+    pub(crate) fn vm(&self, name: &str) -> &crate::state_machine::state::Vm {
         &self.state.vms[&vm(name)]
     }
 }

@@ -6,21 +6,21 @@
 pub mod accounts;
 pub mod clock;
 pub mod closure;
-pub mod confined;
 pub mod consensus;
 pub mod devices;
 pub mod health;
-pub mod holder;
 pub mod journal;
+pub mod lease_watchdog;
 pub mod members;
 pub mod networks;
 pub mod nix;
 pub mod peer;
+pub mod sandbox;
 pub mod signer;
+pub mod sleep_inhibitor;
 pub mod sources;
 pub mod units;
 pub mod volumes;
-pub mod wakefulness;
 
 pub use clock::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
 pub use futures_core::future::BoxFuture;

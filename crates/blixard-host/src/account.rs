@@ -3,7 +3,7 @@
 //! Owns: that specs name only accounts that this host gives to vms. Otherwise everybody who may deploy could be root
 //! here. Refuses to know: how a host finds its users.
 
-use blixard_core::assignment::RunIntent;
+use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::ports::accounts::AccountError;
 use blixard_types::spec::Account;
 use blixard_types::{VmId, chain};

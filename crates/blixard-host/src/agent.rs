@@ -20,11 +20,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::grant::GrantGate;
+use blixard_core::fencing::grant::GrantGate;
+use blixard_core::host::reconcile::{self, Action, Checks, Preparation, Prepared, Started, StopCause, Work};
 use blixard_core::ports::units::{ObservedUnit, UnitState};
 use blixard_core::ports::{BootMillis, UnixMillis};
-use blixard_core::reconcile::{self, Action, Checks, Preparation, Prepared, Started, StopCause, Work};
-use blixard_core::state::{VmReport, cut_reason};
+use blixard_core::state_machine::state::{VmReport, cut_reason};
 use blixard_proto::v1::HostMessage;
 use blixard_types::unit::GOING_DOWN;
 use blixard_types::{Epoch, GenerationNumber, VmId};

@@ -38,7 +38,7 @@ pub(crate) async fn leave(files: Files<'_>, reading: Option<Reading>) -> Result<
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::unit::HostLayout;
+    use blixard_core::host::unit::HostLayout;
 
     use super::*;
     use crate::files::Offload;

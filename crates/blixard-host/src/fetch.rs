@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::assignment::{RunIntent, Wanted};
+use blixard_core::fencing::assignment::{RunIntent, Wanted};
+use blixard_core::host::reconcile::Ended;
 use blixard_core::ports::closure::FetchProgress;
-use blixard_core::reconcile::Ended;
 use blixard_types::{Epoch, VmId, chain};
 
 use crate::Host;

@@ -2,7 +2,7 @@
 
 use std::io::{Error, Result};
 
-use blixard_core::unit::HostLayout;
+use blixard_core::host::unit::HostLayout;
 
 /// Where work is done that may wait for a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

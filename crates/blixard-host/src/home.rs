@@ -83,7 +83,7 @@ fn stays(vm: &VmId, home: &str, error: &Error) {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::unit::HostLayout;
+    use blixard_core::host::unit::HostLayout;
 
     use super::*;
     use crate::files::Offload;

@@ -84,6 +84,6 @@ mod tests {
         let told = with("it ended".to_owned(), &[line(10, &format!("x{}", "é".repeat(500)))], UnixMillis(10));
         let last = told.lines().last().unwrap();
         assert_eq!(last.len(), 199);
-        assert!(told.len() < blixard_core::state::REASON_MAX_BYTES / 2);
+        assert!(told.len() < blixard_core::state_machine::state::REASON_MAX_BYTES / 2);
     }
 }

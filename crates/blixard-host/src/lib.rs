@@ -2,7 +2,7 @@
 //!
 //! Owns: observing units, asking core for the next step of each vm, and carrying it out: root, start,
 //! stop, check, report; and telling the holder of the host's lease of every grant. Refuses to know: why a vm is placed here, how systemd and Nix are spoken to,
-//! and any rule of [`blixard_core::reconcile`].
+//! and any rule of [`blixard_core::host::reconcile`].
 
 mod account;
 mod agent;
@@ -23,19 +23,19 @@ pub mod probe;
 
 use std::sync::Arc;
 
+use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::accounts::Accounts;
 use blixard_core::ports::closure::ClosureFetcher;
 use blixard_core::ports::devices::Devices;
 use blixard_core::ports::health::HealthProbe;
-use blixard_core::ports::holder::LeaseHolder;
 use blixard_core::ports::journal::Journal;
+use blixard_core::ports::lease_watchdog::LeaseHolder;
 use blixard_core::ports::networks::Networks;
 use blixard_core::ports::nix::NixStore;
+use blixard_core::ports::sleep_inhibitor::Wakefulness;
 use blixard_core::ports::units::UnitManager;
 use blixard_core::ports::volumes::Volumes;
-use blixard_core::ports::wakefulness::Wakefulness;
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_core::unit::HostLayout;
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_types::spec::Account;
@@ -115,6 +115,6 @@ pub trait ServerAccess: Send + Sync + 'static {
 
 /// Measures the disk of a host.
 pub trait DiskGauge: Send + Sync + 'static {
-    /// What volumes can have of it now, in MiB, as [`blixard_core::state::NodeFacts`] has it; nothing if that cannot be told.
+    /// What volumes can have of it now, in MiB, as [`blixard_core::state_machine::state::NodeFacts`] has it; nothing if that cannot be told.
     fn disk_mib(&self) -> BoxFuture<'_, Option<u64>>;
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use blixard_core::assignment::AssignmentSet;
+use blixard_core::fencing::assignment::AssignmentSet;
+use blixard_core::host::reconcile::{ActiveSpell, Checks, Started, VmMemory};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::units::{ObservedUnit, UnitState};
-use blixard_core::reconcile::{ActiveSpell, Checks, Started, VmMemory};
-use blixard_core::state::{HealthStatus, VmReport};
+use blixard_core::state_machine::state::{HealthStatus, VmReport};
 use blixard_types::VmId;
 
 /// The memory of every vm that is granted, seen or worked on.

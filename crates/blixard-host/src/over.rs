@@ -92,7 +92,7 @@ fn write(path: &Path, text: &str) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::unit::HostLayout;
+    use blixard_core::host::unit::HostLayout;
 
     use super::*;
     use crate::files::Offload;

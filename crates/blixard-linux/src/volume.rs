@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
-use blixard_core::state::Made;
+use blixard_core::state_machine::state::Made;
 use blixard_types::spec::{Account, OwnNumber};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;

@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use blixard_core::disk::Space;
-use blixard_core::ports::confined::LimitReached;
 use blixard_core::ports::nix::{BuildError, NixCommandError, ProgressSink};
+use blixard_core::ports::sandbox::LimitReached;
+use blixard_core::store::disk_reserve::Space;
 use blixard_types::{STORE_DIR, StorePath};
 
 use crate::batches::batches;

@@ -7,12 +7,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::confined::{Confinement, Limits, Network};
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, Evaluated, FlakeEvaluator, Garbage, GarbageCollector,
     LockedSource, NixCommandError, NixStore, ProgramError, ProgressSink, RootError, RootName, Selection,
     Sharing,
 };
+use blixard_core::ports::sandbox::{Confinement, Limits, Network};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, SourceInbox, TakeError};
 use blixard_types::{Manifest, Sha256Hash, StorePath};
 

@@ -12,11 +12,11 @@ mod printed;
 use std::path::Path;
 use std::time::Duration;
 
-use blixard_core::ports::confined::LimitReached;
 use blixard_core::ports::nix::{
     BuildError, EvaluateError, Evaluated, EvaluatedVm, FlakeOutput, NixCommandError, NixProgress,
     ProgressSink, Selection,
 };
+use blixard_core::ports::sandbox::LimitReached;
 use tokio::sync::{Notify, OnceCell};
 
 use crate::batches::batches;

@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::disk::Space;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::nix::NixCommandError;
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError};
+use blixard_core::store::disk_reserve::Space;
 use blixard_types::Sha256Hash;
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt as _;

@@ -10,8 +10,8 @@ use std::io::{self, Read as _};
 use std::path::{Component, Path};
 use std::time::Duration;
 
-use blixard_core::ports::confined::LimitReached;
 use blixard_core::ports::nix::{EvaluateError, LockedSource, NixCommandError, NixProgress, ProgressSink};
+use blixard_core::ports::sandbox::LimitReached;
 use blixard_types::{STORE_DIR, Sha256Hash, StorePath, nix_string};
 use rustix::fs::{CWD, Mode, OFlags, openat};
 use serde_json::{Map, Value};

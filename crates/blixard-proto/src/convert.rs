@@ -15,7 +15,7 @@ pub(crate) mod placement;
 pub(crate) mod vm;
 pub(crate) mod volume;
 
-use blixard_core::state::{HealthStatus, Role, Roles, VmReport};
+use blixard_core::state_machine::state::{HealthStatus, Role, Roles, VmReport};
 use blixard_types::{ClosureRef, GenerationNumber, NodeAddress, NodeName, Sha256Hash, Spec, StorePath, VmId};
 use blixard_types::{VolumeId, VolumeName};
 

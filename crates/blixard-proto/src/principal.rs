@@ -1,6 +1,6 @@
 //! Who asks, as one node tells another of its own users: beside a call, in its metadata.
 
-use blixard_core::principal::Principal;
+use blixard_core::state_machine::principal::Principal;
 use blixard_types::NodeId;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 

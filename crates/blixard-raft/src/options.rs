@@ -18,7 +18,7 @@ use crate::offload::Offload;
 use crate::types::Peer;
 
 /// The largest command that is appended. References go through the log, not content.
-pub const MAX_COMMAND_BYTES: usize = blixard_core::command::COMMAND_MAX_BYTES;
+pub const MAX_COMMAND_BYTES: usize = blixard_core::state_machine::command::COMMAND_MAX_BYTES;
 
 /// A checkpoint writes the whole state, which may have tens of megabytes; at 24,000 writes a second, 10,000
 /// entries would be one more than twice a second.

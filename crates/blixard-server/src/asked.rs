@@ -4,9 +4,9 @@
 //! this node's socket ─ kernel ─▶ uid here │ another node ─ certificate ─▶ that node, or the user that it tells of
 //! ```
 
-use blixard_core::command::{Command, Outcome};
-use blixard_core::principal::Principal;
-use blixard_core::state::{ClusterState, Role};
+use blixard_core::state_machine::command::{Command, Outcome};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, Role};
 use blixard_proto::principal::told_principal;
 use blixard_types::{NodeId, RequestId};
 use tonic::metadata::MetadataMap;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use blixard_core::apply::Rejection;
-use blixard_core::command::{Command, MembershipCommand};
-use blixard_core::rules::RULES;
-use blixard_core::state::{ClusterState, Roles};
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::command::{Command, MembershipCommand};
+use blixard_core::state_machine::state::{ClusterState, Roles};
+use blixard_core::state_machine::version::RULES;
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 
 use crate::proposer::Proposer;
@@ -162,7 +162,7 @@ async fn attempt(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state::Role;
+    use blixard_core::state_machine::state::Role;
     use blixard_types::Sha256Hash;
     use tokio::task::JoinSet;
 

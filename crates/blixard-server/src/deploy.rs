@@ -19,12 +19,12 @@ mod size;
 
 use std::sync::Arc;
 
-use blixard_core::apply::KeptSize;
-use blixard_core::command::{Command, Deploy, DeployedVm, Outcome, TakeOver};
 use blixard_core::ports::nix::{LockedSource, NixProgress, ProgressSink, Selection};
-use blixard_core::principal::Principal;
-use blixard_core::signature::{BuilderSignature, statement};
-use blixard_core::state::SourceId;
+use blixard_core::state_machine::apply::KeptSize;
+use blixard_core::state_machine::command::{Command, Deploy, DeployedVm, Outcome, TakeOver};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::signature::{BuilderSignature, statement};
+use blixard_core::state_machine::state::SourceId;
 use blixard_proto::v1::{DeployEvent, UnlistedVm, deploy_event};
 use blixard_types::{DeploymentId, RequestId, Revision};
 use tokio::sync::mpsc;

@@ -7,9 +7,9 @@
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use blixard_core::command::{Command, MembershipCommand};
 use blixard_core::ports::{Clock, UnixMillis};
-use blixard_core::state::{PeerStanding, Role};
+use blixard_core::state_machine::command::{Command, MembershipCommand};
+use blixard_core::state_machine::state::{PeerStanding, Role};
 use blixard_pki::{Authority, Credentials, FileError, KeyFiles, SigningRequest};
 use blixard_proto::v1::AuthorityRequest;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
@@ -265,8 +265,8 @@ const FETCH_LIMIT: Duration = Duration::from_secs(10);
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use blixard_core::command::FenceCommand;
     use blixard_core::ports::{BootMillis, RawMillis};
+    use blixard_core::state_machine::command::FenceCommand;
     use blixard_pki::Subject;
     use blixard_types::{ClusterId, Incarnation};
     use tokio::time::{Instant, timeout};

@@ -12,12 +12,13 @@ mod standbys;
 
 use std::time::Duration;
 
-use blixard_core::command::{Command, PlacementCommand};
 use blixard_core::ports::UnixMillis;
-use blixard_core::rebalance::Next;
-use blixard_core::schedule::Planner;
-use blixard_core::schedule::preempt::{self, Eviction};
-use blixard_core::{drain, rebalance};
+use blixard_core::scheduler::Planner;
+use blixard_core::scheduler::drain;
+use blixard_core::scheduler::preempt::{self, Eviction};
+use blixard_core::scheduler::rebalance::execute;
+use blixard_core::scheduler::rebalance::execute::Next;
+use blixard_core::state_machine::command::{Command, PlacementCommand};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
 
@@ -97,7 +98,7 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
 
 /// Proposes the next moves of a rebalancing, or its end.
 async fn rebalance(server: &Server) {
-    match server.replica.read(rebalance::next) {
+    match server.replica.read(execute::next) {
         Next::Wait => {}
         Next::Copies(copies) => {
             join_all(copies.into_iter().map(|copy| standbys::propose(server, copy))).await;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::apply::Rejection;
-use blixard_core::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
 use blixard_core::ports::consensus::{ProposeError, SharedConsensus};
 use blixard_core::ports::{Clock, Entropy};
-use blixard_core::principal::Principal;
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, Command, Envelope, Outcome};
+use blixard_core::state_machine::principal::Principal;
 use blixard_proto::{ConvertError, OutcomeError, decode_outcome, encode_envelope};
 use blixard_types::RequestId;
 

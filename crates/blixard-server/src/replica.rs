@@ -9,10 +9,10 @@ mod digest;
 
 use std::sync::{Arc, PoisonError, RwLock};
 
-use blixard_core::assignment::AssignmentSet;
+use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
-use blixard_core::rules::{KnownRules, RULES, Rules};
-use blixard_core::state::ClusterState;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_core::state_machine::version::{KnownRules, RULES, Rules};
 use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{LogPosition, NodeId, Revision, Sha256Hash};
 use serde::{Deserialize, Serialize};

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use blixard_core::ports::consensus::{Consensus, SharedConsensus};
 use blixard_core::ports::nix::{NixStore, RootName};
-use blixard_core::roots::{build_of, upload_of};
-use blixard_core::state::Vm;
+use blixard_core::state_machine::state::Vm;
+use blixard_core::store::gc_roots::{build_of, upload_of};
 use blixard_types::{DeploymentId, UploadId, VmId};
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::nix::{GarbageCollector, NixStore};
-use blixard_core::state::ClusterState;
+use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
@@ -183,9 +183,9 @@ where
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use blixard_core::command::Command;
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_core::state::Role;
+    use blixard_core::state_machine::command::Command;
+    use blixard_core::state_machine::state::Role;
     use blixard_proto::hint::hint_of;
     use tonic::Code;
 

@@ -4,12 +4,12 @@
 use std::error::Error as _;
 use std::fmt::Write as _;
 
-use blixard_core::apply::{MembershipRejection, Rejection, VolumeRejection};
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::ports::nix::{
     BuildError, ClosureError, EvaluateError, NixCommandError, Restriction, RootError,
 };
 use blixard_core::ports::sources::TakeError;
+use blixard_core::state_machine::apply::{MembershipRejection, Rejection, VolumeRejection};
 use blixard_proto::hint::with_hint;
 use blixard_proto::missing_input::with_missing_input;
 use blixard_proto::position::with_position;

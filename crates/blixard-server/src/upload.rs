@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use blixard_core::ports::sources::ContentSource;
-use blixard_core::roots::upload_root;
+use blixard_core::store::gc_roots::upload_root;
 use blixard_proto::offered_source;
 use blixard_proto::v1::upload_request::{NarEnd, Offer, Part};
 use blixard_proto::v1::upload_response::{Event, Taken, Wanted};

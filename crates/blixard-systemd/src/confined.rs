@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::confined::{
+use blixard_core::ports::sandbox::{
     ConfinedError, ConfinedOutput, ConfinedProgram, Confinement, LimitReached, ProgramEnd, StderrSink,
 };
 use tokio::time::timeout;

@@ -5,8 +5,8 @@
 
 use std::io::ErrorKind;
 
+use blixard_core::host::unit::CREDENTIALS_DIR;
 use blixard_core::ports::units::{Credential, SEALED, UnitError};
-use blixard_core::unit::CREDENTIALS_DIR;
 
 use crate::settings::Setting;
 

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::holder::{HolderError, LeaseHolder};
+use blixard_core::ports::lease_watchdog::{HolderError, LeaseHolder};
 use blixard_types::holder::{HOLDER_SOCKET, HOLDER_STATUS, HolderStatus, LeaseName, Until};
 use blixard_types::unit::LEASE_UNIT;
 

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::wakefulness::{Awake, NotKeptAwake, Wakefulness};
+use blixard_core::ports::sleep_inhibitor::{Awake, NotKeptAwake, Wakefulness};
 
 use crate::Systemd;
 use crate::bus::Bus;

@@ -14,8 +14,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION, ENV_PREFIX};
 use blixard_core::ports::units::{ObservedUnit, UnitState};
-use blixard_core::unit::{ENV_EPOCH, ENV_GENERATION, ENV_PREFIX};
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use zbus::zvariant::{OwnedObjectPath, OwnedValue};
 

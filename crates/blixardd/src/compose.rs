@@ -14,7 +14,7 @@ mod server;
 
 use blixard_closure::SignerError;
 use blixard_core::ports::units::UnitError;
-use blixard_core::state::Role;
+use blixard_core::state_machine::state::Role;
 use blixard_host::AgentError;
 use blixard_pki::{FileError, JoinTokenError};
 use blixard_raft::{NodeStopped, OpenError};

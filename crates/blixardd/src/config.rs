@@ -10,7 +10,7 @@ mod transfer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use blixard_core::state::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
+use blixard_core::state_machine::state::{CPU_OVERCOMMIT, Role, Roles, SharedStorage};
 use blixard_types::spec::{Account, Hypervisor, is_pci_address};
 use blixard_types::{NodeName, TenantName, VolumeName};
 use serde::Deserialize;

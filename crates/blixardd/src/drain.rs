@@ -9,8 +9,8 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use blixard_core::host::unit::graceful_stop;
 use blixard_core::ports::units::{Asked, GracefulStop, UnitError, UnitManager as _};
-use blixard_core::unit::graceful_stop;
 use blixard_systemd::Systemd;
 use blixard_types::chain;
 use blixard_types::unit::GOING_DOWN;

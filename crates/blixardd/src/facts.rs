@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use blixard_core::admission::is_supported;
-use blixard_core::disk::Space;
+use blixard_core::deploy::validate::is_supported;
 use blixard_core::ports::BoxFuture;
-use blixard_core::state::{NodeFacts, Sharing, Terms};
+use blixard_core::state_machine::state::{NodeFacts, Sharing, Terms};
+use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
 use blixard_types::spec::Hypervisor;
 

@@ -7,9 +7,9 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
-use blixard_core::command::Envelope;
+use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
 use blixard_core::ports::{Clock as _, Entropy as _};
-use blixard_core::recovery::{self, CannotRecover, Recovery};
+use blixard_core::state_machine::command::Envelope;
 use blixard_proto::{ConvertError, encode_envelope};
 use blixard_raft::{AloneError, RaftNode, RaftOptions};
 use blixard_server::Replica;

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::directory::{Listed, Sighting, agreed_leader, likely_leader};
+use blixard_core::cluster::directory::{Listed, Sighting, agreed_leader, likely_leader};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_host::{AccessError, ServerAccess};
 use blixard_pki::SigningRequest;

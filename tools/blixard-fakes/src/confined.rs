@@ -11,7 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::confined::{
+use blixard_core::ports::sandbox::{
     ConfinedError, ConfinedOutput, ConfinedProgram, Confinement, LimitReached, Limits, ProgramEnd, StderrSink,
 };
 use rustix::process::{Pid, Signal, kill_process_group};

@@ -7,7 +7,7 @@ pub mod contract;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::ports::holder::{HolderError, LeaseHolder};
+use blixard_core::ports::lease_watchdog::{HolderError, LeaseHolder};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_types::holder::{LeaseName, Until};
 use blixard_types::unit::LEASE_UNIT;

@@ -15,12 +15,12 @@ pub mod contract;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_core::ports::units::{
     Asked, GracefulStop, ObservedUnit, RestartPolicy, TransientUnit, UnitChange, UnitError, UnitManager,
     UnitState,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
-use blixard_core::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::stream;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::wakefulness::{Awake, NotKeptAwake, Wakefulness};
+use blixard_core::ports::sleep_inhibitor::{Awake, NotKeptAwake, Wakefulness};
 
 /// The machine. Clones are the same one.
 #[derive(Debug, Clone, Default)]

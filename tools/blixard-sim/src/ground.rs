@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use blixard_core::host::unit::{ENV_KEPT, HostLayout};
 use blixard_core::ports::units::{ObservedUnit, UnitManager as _, UnitState};
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
-use blixard_core::unit::{ENV_KEPT, HostLayout};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::holder::FakeHolder;
 use blixard_fakes::networks::FakeNetworks;

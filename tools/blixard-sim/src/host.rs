@@ -5,7 +5,7 @@ use std::sync::Arc;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
-use blixard_core::state::{NodeFacts, Terms};
+use blixard_core::state_machine::state::{NodeFacts, Terms};
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::wakefulness::FakeWakefulness;

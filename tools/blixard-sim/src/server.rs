@@ -16,12 +16,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_closure::FileSigner;
-use blixard_core::command::{Command, MembershipCommand};
-use blixard_core::lease::Profile;
+use blixard_core::fencing::Profile;
 use blixard_core::ports::Clock;
 use blixard_core::ports::consensus::SharedConsensus;
-use blixard_core::rules::RULES;
-use blixard_core::state::{ClusterState, EVENTS_KEPT, Role, Roles};
+use blixard_core::state_machine::command::{Command, MembershipCommand};
+use blixard_core::state_machine::state::{ClusterState, EVENTS_KEPT, Role, Roles};
+use blixard_core::state_machine::version::RULES;
 use blixard_pki::KeyFiles;
 use blixard_raft::RaftNode;
 use blixard_server::leader::leases::LeaseAsks;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::closure::FetchError;
-use blixard_core::transfer::PeerFault;
+use blixard_core::store::transfer::PeerFault;
 use blixard_proto::v1::closure_service_client::ClosureServiceClient;
 use blixard_proto::{ManifestReader, manifest_request};
 use blixard_types::{ClosureRef, Manifest, NodeId};

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use blixard_core::transfer::{Ask, Parting, PeerFault, PeerIndex, WINDOW_PATHS};
+use blixard_core::store::transfer::{Ask, Parting, PeerFault, PeerIndex, WINDOW_PATHS};
 use blixard_proto::fetch_closure;
 use blixard_proto::v1::closure_service_client::ClosureServiceClient;
 use blixard_proto::v1::{FetchRequest, NarPart, fetch_request};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{FetchError, FetchProgress, HeldClosure};
-use blixard_core::transfer::{Pace, PeerIndex, Transfer, check_room};
+use blixard_core::store::transfer::{Pace, PeerIndex, Transfer, check_room};
 use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord};
 use tokio::sync::watch;
 use tokio::task::JoinSet;

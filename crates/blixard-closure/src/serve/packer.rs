@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::ports::Clock;
-use blixard_core::transfer::Pace;
+use blixard_core::store::transfer::Pace;
 use blixard_proto::v1::NarPart;
 use blixard_types::{Manifest, PathRecord};
 use tokio::sync::mpsc;

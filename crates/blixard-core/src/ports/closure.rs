@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_types::{ClosureRef, NodeId};
 
 use super::BoxFuture;
-use crate::transfer::{NoRoom, PeerFault, Progress};
+use crate::store::transfer::{NoRoom, PeerFault, Progress};
 
 /// Takes progress. Called often; must not block.
 pub type FetchProgress = Arc<dyn Fn(Progress) + Send + Sync>;

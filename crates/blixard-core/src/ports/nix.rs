@@ -9,7 +9,7 @@ use blixard_types::{Manifest, ManifestError, Sha256Hash, StorePath};
 use serde_json::Value;
 
 use super::BoxFuture;
-use super::confined::LimitReached;
+use super::sandbox::LimitReached;
 
 pub use restriction::Restriction;
 pub use vm_errors::group_vm_errors;

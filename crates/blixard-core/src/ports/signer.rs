@@ -1,6 +1,6 @@
 //! The node's own key.
 
-use crate::signature::NodeKey;
+use crate::state_machine::signature::NodeKey;
 
 /// Signs with the node's key, which nobody else sees.
 pub trait Signer: Send + Sync + 'static {

@@ -74,7 +74,7 @@ pub struct TransientUnit {
     pub devices: Vec<String>,
     /// Directories it may write to besides its own two.
     pub writable: Vec<String>,
-    /// Secrets that it is handed, below the directory of [`crate::unit::CREDENTIALS_DIR`].
+    /// Secrets that it is handed, below the directory of [`crate::host::unit::CREDENTIALS_DIR`].
     pub credentials: Vec<Credential>,
     /// The unit without which it does not run, and after which it is started; stopped with it.
     pub bound_to: Option<&'static str>,

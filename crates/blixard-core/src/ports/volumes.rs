@@ -4,7 +4,7 @@ use blixard_types::spec::{Account, FileSystem, NoAccount};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
 use super::BoxFuture;
-use crate::state::Made;
+use crate::state_machine::state::Made;
 
 /// An imported disk waits in the VM's directory under the volume's name and this suffix.
 pub const IMPORT_SUFFIX: &str = ".import";

@@ -1,17 +1,17 @@
 //! The agent and the holder of the host's lease: every grant is an order to it, and what runs under a lease
-//! that is over has ended. The rules are those of [`blixard_core::lease`].
+//! that is over has ended. The rules are those of [`blixard_core::fencing`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use blixard_core::grant::{Grant, Pace};
-use blixard_core::lease::clock::{ClockWatch, Trust, may_renew};
-use blixard_core::lease::host::order;
-use blixard_core::lease::times::patience_ms;
-use blixard_core::lease::{Footing, HostLease};
+use blixard_core::fencing::clock::{ClockWatch, Trust, may_renew};
+use blixard_core::fencing::grant::{Grant, Pace};
+use blixard_core::fencing::host::order;
+use blixard_core::fencing::timings::patience_ms;
+use blixard_core::fencing::{Footing, HostLease};
+use blixard_core::host::unit::UnitLease;
 use blixard_core::ports::BootMillis;
-use blixard_core::ports::holder::HolderError;
-use blixard_core::unit::UnitLease;
+use blixard_core::ports::lease_watchdog::HolderError;
 use blixard_types::holder::{LeaseName, Until};
 use blixard_types::{Epoch, Revision, VmId, chain};
 use tokio::task::JoinSet;
@@ -116,7 +116,7 @@ impl Agent {
         self.feed();
         let refused = std::mem::take(&mut self.refused);
         for vm in refused {
-            self.set_work(&vm, blixard_core::reconcile::Work::Idle);
+            self.set_work(&vm, blixard_core::host::reconcile::Work::Idle);
         }
     }
 
@@ -223,10 +223,11 @@ impl Agent {
     }
 }
 
-fn may_stop(assignment: &blixard_core::assignment::Assignment) -> bool {
+fn may_stop(assignment: &blixard_core::fencing::assignment::Assignment) -> bool {
     match &assignment.intent {
-        blixard_core::assignment::Intent::Run(run) => !run.spec.keeps_in_partition(),
+        blixard_core::fencing::assignment::Intent::Run(run) => !run.spec.keeps_in_partition(),
         // What runs has its own word on that in its unit; this is of what does not run any more.
-        blixard_core::assignment::Intent::Stop | blixard_core::assignment::Intent::Unreadable(_) => true,
+        blixard_core::fencing::assignment::Intent::Stop
+        | blixard_core::fencing::assignment::Intent::Unreadable(_) => true,
     }
 }

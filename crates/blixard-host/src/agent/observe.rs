@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use blixard_core::host::reconcile::Work;
 use blixard_core::ports::units::{ObservedUnit, UnitChange, UnitError};
-use blixard_core::reconcile::Work;
 use blixard_types::{VmId, chain};
 
 use super::{Agent, RETRY_AFTER};

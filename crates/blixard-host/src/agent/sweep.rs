@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use blixard_core::ports::nix::RootError;
-use blixard_core::roots::generation_of;
+use blixard_core::store::gc_roots::generation_of;
 use blixard_types::{GenerationNumber, VmId, chain};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

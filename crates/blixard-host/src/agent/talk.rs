@@ -1,10 +1,10 @@
 //! What the agent says to its server, and what it hears.
 
-use blixard_core::assignment::Intent;
-use blixard_core::grant::{Grant, GrantContent, Heartbeat, RunningVm};
+use blixard_core::fencing::assignment::Intent;
+use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, RunningVm};
+use blixard_core::host::reconcile::Work;
 use blixard_core::ports::units::ObservedUnit;
-use blixard_core::reconcile::Work;
-use blixard_core::state::VmReport;
+use blixard_core::state_machine::state::VmReport;
 use blixard_proto::v1::{HostMessage, host_message, server_message};
 use blixard_proto::{HostReport, decode_grant, encode_heartbeat, encode_host_report};
 use blixard_types::{Epoch, VmId};
@@ -124,8 +124,8 @@ fn name_the_cure(grant: &mut Grant, host: &str) {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::assignment::{Assignment, AssignmentSet, Unreadable};
-    use blixard_core::grant::Pace;
+    use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Unreadable};
+    use blixard_core::fencing::grant::Pace;
     use blixard_types::{Incarnation, Revision};
 
     use super::*;

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use blixard_core::grant::Term;
+use blixard_core::fencing::grant::Term;
+use blixard_core::host::unit::ENV_KEPT;
+use blixard_core::ports::sleep_inhibitor::{Awake, NotKeptAwake};
 use blixard_core::ports::units::ObservedUnit;
-use blixard_core::ports::wakefulness::{Awake, NotKeptAwake};
-use blixard_core::unit::ENV_KEPT;
 use blixard_types::chain;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;

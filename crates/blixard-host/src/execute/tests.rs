@@ -3,12 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::assignment::VolumeLife;
+use blixard_core::fencing::assignment::VolumeLife;
+use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::ports::{BootMillis, BoxFuture, Clock, RawMillis};
-use blixard_core::state::{Made, NodeFacts, Terms};
-use blixard_core::unit::HostLayout;
+use blixard_core::state_machine::state::{Made, NodeFacts, Terms};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, GROUND};

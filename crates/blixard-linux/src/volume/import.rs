@@ -14,7 +14,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_core::state::Made;
+use blixard_core::state_machine::state::Made;
 use blixard_types::{VolumeName, chain};
 
 use crate::volume::image::Home;
@@ -34,7 +34,7 @@ pub(crate) async fn begin(
 ) -> Result<Box<dyn ImportWriter>, VolumeError> {
     let (formatter, checked) = (volumes.formatter.clone(), import.clone());
     let created = volumes.alone(&import.volume.vm, move |state_dir| {
-        let home = Home::make(state_dir, &checked.volume.vm, formatter)?;
+        let home = Home::make(state_dir, &checked)?;
         check_vacant(state_dir, &home, &checked)?;
         Ok((home.create_unnamed(checked.size)?, home.path_of("")))
     });

@@ -9,7 +9,7 @@ mod real_disk {
     use std::time::Duration;
 
     use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
-    use blixard_core::state::Made;
+    use blixard_core::state_machine::state::Made;
     use blixard_fakes::volumes::contract::{self, Content, Ground};
     use blixard_linux::volume::DiskVolumes;
     use blixard_types::spec::{Account, FileSystem, OwnNumber};

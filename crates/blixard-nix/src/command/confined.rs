@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::Arc;
 
-use blixard_core::ports::confined::{
+use blixard_core::ports::nix::NixCommandError;
+use blixard_core::ports::sandbox::{
     ConfinedError, ConfinedProgram, Confinement, LimitReached, Limits, Network, ProgramEnd,
 };
-use blixard_core::ports::nix::NixCommandError;
 
 use super::{Finished, Line, LineSplitter, NixCommand};
 

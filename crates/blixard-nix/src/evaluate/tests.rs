@@ -1,8 +1,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use blixard_core::ports::confined::{LimitReached, Limits, Network};
 use blixard_core::ports::nix::{EvaluateError, FlakeOutput, LockedSource, NixCommandError, Selection};
+use blixard_core::ports::sandbox::{LimitReached, Limits, Network};
 use blixard_fakes::confined::ChildProcesses;
 
 use super::expression::{Wanted, describing};

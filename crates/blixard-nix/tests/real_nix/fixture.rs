@@ -3,10 +3,10 @@
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 
-use blixard_core::ports::confined::Confinement;
 use blixard_core::ports::nix::{
     EvaluateError, EvaluatedVm, FlakeEvaluator as _, LockedSource, NixProgress, ProgressSink, Selection,
 };
+use blixard_core::ports::sandbox::Confinement;
 use blixard_fakes::confined::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;

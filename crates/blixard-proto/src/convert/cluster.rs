@@ -1,6 +1,6 @@
 //! Nodes as clients see them.
 
-use blixard_core::state::{Admission, ClusterState, Departure, Node, Presence};
+use blixard_core::state_machine::state::{Admission, ClusterState, Departure, Node, Presence};
 use blixard_types::NodeId;
 
 use super::{facts_to, role_to};

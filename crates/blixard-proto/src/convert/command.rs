@@ -1,11 +1,13 @@
 //! The encoding of what is in the log.
 
-use blixard_core::command::{Command, Deploy, Envelope, RememberEvaluation, TakeOver, VmDefinition};
 use blixard_core::ports::UnixMillis;
-use blixard_core::principal::Principal;
-use blixard_core::rules::Rules;
-use blixard_core::signature::{BuilderSignature, NodeKey};
-use blixard_core::state::{EvaluationKey, Files, RememberedVm};
+use blixard_core::state_machine::command::{
+    Command, Deploy, Envelope, RememberEvaluation, TakeOver, VmDefinition,
+};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::signature::{BuilderSignature, NodeKey};
+use blixard_core::state_machine::state::{EvaluationKey, Files, RememberedVm};
+use blixard_core::state_machine::version::Rules;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
 
@@ -193,10 +195,11 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
             Command::DeleteVm { vm: vm_id(&delete.vm)?, files, source, begun: delete.begun.map(Revision) }
         }
         From::ForgetGenerations(forget) => Command::ForgetGenerations { keep: forget.keep },
-        From::RememberEvaluation(remember) => Command::RememberEvaluation(remember_from(remember)?),
+        From::RememberEvaluation(remember)?),
+        From::Volume(command) => Command::RememberEvaluation(remember_from(remember)?),
         From::Volume(command) => Command::Volume(volume_from(command)?),
-        From::Placement(command) => Command::Placement(placement_from(command)?),
         From::Fence(command) => Command::Fence(fence_from(command)?),
+        From::Membership(change) => Command::Membership(membership_from(change)?),
         From::Membership(change) => Command::Membership(membership_from(change)?),
         From::Audit(audit) => Command::Audit {
             revision: Revision(audit.revision),

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::command::{DeployedVm, VmChange};
+use blixard_core::deploy::dry_run::{Fate, VmPreview};
+use blixard_core::deploy::rollout::Stage;
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sources::ContentSource;
-use blixard_core::preview::{Fate, VmPreview};
-use blixard_core::rollout::Stage;
-use blixard_core::state::ClusterState;
+use blixard_core::state_machine::command::{DeployedVm, VmChange};
+use blixard_core::state_machine::state::ClusterState;
 use blixard_types::{DeploymentId, NodeId, VmId};
 
 use super::{ConvertError, store_path};

@@ -1,6 +1,6 @@
 //! The list of nodes, for those that hold no copy of the state.
 
-use blixard_core::directory::{Directory, Listed};
+use blixard_core::cluster::directory::{Directory, Listed};
 use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 use prost::Message as _;
 
@@ -50,7 +50,7 @@ pub fn directory_from(message: NodeDirectory) -> Result<Directory, ConvertError>
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state::Role;
+    use blixard_core::state_machine::state::Role;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! What happened, as watchers see it.
 
-use blixard_core::state::{Admission, ClusterState, Event, EventKind, HealthStatus, Phase};
+use blixard_core::state_machine::state::{Admission, ClusterState, Event, EventKind, HealthStatus, Phase};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
 
 use crate::v1;

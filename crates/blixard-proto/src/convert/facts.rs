@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::state::{CPU_OVERCOMMIT, DirectoryUse, NodeFacts, SharedStorage, Sharing, Terms};
+use blixard_core::state_machine::state::{
+    CPU_OVERCOMMIT, DirectoryUse, NodeFacts, SharedStorage, Sharing, Terms,
+};
 use blixard_types::VolumeName;
 use blixard_types::spec::Hypervisor;
 

@@ -1,9 +1,9 @@
 //! Commands about hosts and their leases.
 
-use blixard_core::command::FenceCommand;
-use blixard_core::lease::LeaseTimes;
+use blixard_core::fencing::LeaseTimes;
 use blixard_core::ports::UnixMillis;
-use blixard_core::state::{Admission, Authority};
+use blixard_core::state_machine::command::FenceCommand;
+use blixard_core::state_machine::state::{Admission, Authority};
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
 use super::{ConvertError, random_id};

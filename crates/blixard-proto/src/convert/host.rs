@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::assignment::{Assignment, AssignmentSet, Intent, KeptCopy, RunIntent, Unreadable};
-use blixard_core::assignment::{VolumeLife, Wanted};
-use blixard_core::grant::{Grant, GrantContent, Heartbeat, Pace, RunningVm};
-use blixard_core::state::{Made, NodeFacts, VmReport};
+use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Intent, KeptCopy, RunIntent, Unreadable};
+use blixard_core::fencing::assignment::{VolumeLife, Wanted};
+use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, Pace, RunningVm};
+use blixard_core::state_machine::state::{Made, NodeFacts, VmReport};
 use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName};
 
 use super::{

@@ -1,7 +1,7 @@
 //! The encoding of changes of who belongs to the cluster.
 
-use blixard_core::command::{AdmitNode, MembershipCommand};
-use blixard_core::state::Roles;
+use blixard_core::state_machine::command::{AdmitNode, MembershipCommand};
+use blixard_core::state_machine::state::Roles;
 use blixard_types::{CertificateSerial, NodeId};
 
 use super::{ConvertError, hash, hash_bytes, role_to, roles_from};

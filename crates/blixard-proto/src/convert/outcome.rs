@@ -1,8 +1,8 @@
 //! The encoding of what applying a command came to. It never is in the log: it goes back to the
 //! proposer only.
 
-use blixard_core::apply::Rejection;
-use blixard_core::command::Outcome;
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::command::Outcome;
 
 /// An outcome that cannot be read.
 #[derive(Debug, thiserror::Error)]

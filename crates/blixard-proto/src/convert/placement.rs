@@ -1,8 +1,8 @@
 //! Rebalancing and preemption: the commands, and how clients see plans.
 
-use blixard_core::command::PlacementCommand;
-use blixard_core::schedule::rebalance::{Move, RebalancePlan, Share};
-use blixard_core::state::{ClusterState, Preemption};
+use blixard_core::scheduler::rebalance::plan::{Move, RebalancePlan, Share};
+use blixard_core::state_machine::command::PlacementCommand;
+use blixard_core::state_machine::state::{ClusterState, Preemption};
 use blixard_types::{Epoch, NodeId};
 
 use super::{ConvertError, vm_id};

@@ -1,12 +1,12 @@
 //! Vms as clients see them.
 
-use blixard_core::rollout::runs_on;
-use blixard_core::schedule::WaitingOn;
-use blixard_core::schedule::explain::{Explanation, Verdict};
-use blixard_core::state::{
+use blixard_core::deploy::rollout::runs_on;
+use blixard_core::scheduler::WaitingOn;
+use blixard_core::scheduler::explain::{Explanation, Verdict};
+use blixard_core::scheduler::standby::locations::whereabouts;
+use blixard_core::state_machine::state::{
     ClosureThere, ClusterState, Deletion, Desired, Generation, HealthStatus, Phase, Run, Unplaced, Vm,
 };
-use blixard_core::whereabouts::whereabouts;
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
 use super::event::event_view;

@@ -1,7 +1,7 @@
 //! Volumes: the commands about them, and how clients see them.
 
-use blixard_core::command::VolumeCommand;
-use blixard_core::state::{ClusterState, Made, Presence, Volume, VolumeFate};
+use blixard_core::state_machine::command::VolumeCommand;
+use blixard_core::state_machine::state::{ClusterState, Made, Presence, Volume, VolumeFate};
 use blixard_types::{Epoch, VolumeId, VolumeName};
 
 use super::{ConvertError, vm_id, volume_id, volume_name};

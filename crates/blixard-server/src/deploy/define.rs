@@ -9,12 +9,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::admission::AdmittedVm;
-use blixard_core::command::{DeployedVm, VmChange, VmDefinition};
+use blixard_core::deploy::validate::AdmittedVm;
+use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::ports::nix::RootName;
-use blixard_core::roots::build_root;
-use blixard_core::state::ClusterState;
-use blixard_core::unit::RUN_PROGRAM;
+use blixard_core::state_machine::command::{DeployedVm, VmChange, VmDefinition};
+use blixard_core::state_machine::state::ClusterState;
+use blixard_core::store::gc_roots::build_root;
 use blixard_proto::hint::with_hint;
 use blixard_types::{ClosureRef, DeploymentId, Sha256Hash, StorePath, VmId};
 use tonic::Status;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::preview::preview;
+use blixard_core::deploy::dry_run::preview;
 use blixard_proto::v1::deploy_event::{Event, Finished};
 use blixard_types::VmId;
 use tonic::Status;

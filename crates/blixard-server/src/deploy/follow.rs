@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use blixard_core::command::DeployedVm;
+use blixard_core::deploy::rollout::{Stage, stages};
 use blixard_core::ports::{BootMillis, UnixMillis};
-use blixard_core::rollout::{Stage, stages};
-use blixard_core::schedule;
-use blixard_core::state::Vm;
+use blixard_core::scheduler;
+use blixard_core::state_machine::command::DeployedVm;
+use blixard_core::state_machine::state::Vm;
 use blixard_proto::v1::DeployEvent;
 use blixard_proto::v1::deploy_event::{Event, Finished};
 use blixard_types::VmId;
@@ -86,7 +86,7 @@ fn current(
         // Entries and grants wait while the whole cluster is planned.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
         let some_wait = vms.iter().any(|one| state.vms.get(&one.vm).is_some_and(is_unplaced));
-        let waiting = if some_wait { schedule::plan(state, wall).waiting } else { BTreeMap::new() };
+        let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };
         // Who stops, or is replaced by a smaller one.
         let goes = |vm: &Vm| {
             let is_replaced = vm.run.generation().is_some_and(|runs| runs != vm.target);
@@ -126,9 +126,9 @@ fn patient(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::command::{Command, MembershipCommand, VmChange};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_core::state::Desired;
+    use blixard_core::state_machine::command::{Command, MembershipCommand, VmChange};
+    use blixard_core::state_machine::state::Desired;
     use blixard_proto::v1;
     use blixard_types::{GenerationNumber, NodeId};
     use tokio::sync::mpsc;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::admission::{AdmissionError, AdmittedVm, admit};
-use blixard_core::command::{RememberEvaluation, TakeOver};
+use blixard_core::deploy::dry_run;
+use blixard_core::deploy::validate::{AdmissionError, AdmittedVm, admit};
 use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
-use blixard_core::preview;
-use blixard_core::roots::{build_root, upload_root};
-use blixard_core::state::{ClusterState, EvaluationKey};
+use blixard_core::state_machine::command::{RememberEvaluation, TakeOver};
+use blixard_core::state_machine::state::{ClusterState, EvaluationKey};
+use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{self, Building, Evaluating, Event};
 use blixard_types::{DeploymentId, StorePath, UploadId};
@@ -116,7 +116,7 @@ pub(super) fn check_machine(
     if order.take_over == TakeOver::Allow {
         return Ok(());
     }
-    let checked = preview::check_machine(state, (&order.id, order.by), vms);
+    let checked = dry_run::check_machine(state, (&order.id, order.by), vms);
     checked.map_err(|rejection| status::rejection(&rejection))
 }
 

@@ -6,10 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::command::Command;
+use blixard_core::deploy::dry_run::{self, Absence};
 use blixard_core::ports::nix::Selection;
-use blixard_core::preview::{self, Absence};
-use blixard_core::state::Files;
+use blixard_core::state_machine::command::Command;
+use blixard_core::state_machine::state::Files;
 use blixard_proto::v1::UnlistedVm;
 use blixard_proto::v1::deploy_event::{self, Event};
 use blixard_types::{Revision, VmId};
@@ -88,7 +88,7 @@ fn left(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<(VmId, Abs
         return Vec::new();
     }
     let (by, names) = ((&order.id, order.by), listed.configurations.as_deref());
-    let mut left = server.replica.read(|state| preview::unlisted(state, by, &listed.vms, names));
+    let mut left = server.replica.read(|state| dry_run::unlisted(state, by, &listed.vms, names));
     left.retain(|(_, absence)| order.unlisted == Unlisted::Remove || *absence == Absence::Gone);
     left
 }

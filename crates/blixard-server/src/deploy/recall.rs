@@ -9,10 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::admission::{AdmittedVm, admit};
-use blixard_core::command::{COMMAND_MAX_BYTES, Command, RememberEvaluation};
+use blixard_core::deploy::validate::{AdmittedVm, admit};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
-use blixard_core::state::{ClusterState, EvaluationKey, RememberedVm};
+use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, Command, RememberEvaluation};
+use blixard_core::state_machine::state::{ClusterState, EvaluationKey, RememberedVm};
 use blixard_types::StorePath;
 use serde_json::Value;
 

@@ -2,10 +2,10 @@
 //!
 //! Owns: the largest that its command can become. Refuses to know: the limit; the proposer has that.
 
-use blixard_core::admission::AdmittedVm;
-use blixard_core::command::{Command, Deploy, Envelope, VmDefinition};
+use blixard_core::deploy::validate::AdmittedVm;
 use blixard_core::ports::UnixMillis;
-use blixard_core::signature::BuilderSignature;
+use blixard_core::state_machine::command::{Command, Deploy, Envelope, VmDefinition};
+use blixard_core::state_machine::signature::BuilderSignature;
 use blixard_types::{ClosureRef, DeploymentId, NodeId, Revision, Sha256Hash};
 use tonic::Status;
 
@@ -43,9 +43,9 @@ fn largest(vm: &AdmittedVm) -> VmDefinition {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::command::TakeOver;
     use blixard_core::ports::nix::{LockedSource, Selection};
-    use blixard_core::principal::Principal;
+    use blixard_core::state_machine::command::TakeOver;
+    use blixard_core::state_machine::principal::Principal;
     use blixard_proto::encode_envelope;
     use blixard_types::{RequestId, Spec, StorePath};
 

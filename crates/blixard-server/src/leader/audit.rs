@@ -1,6 +1,6 @@
 //! The leader says now and then what the state was, so that a server whose state differs stops.
 
-use blixard_core::command::Command;
+use blixard_core::state_machine::command::Command;
 
 use crate::{Server, StateDigest};
 
@@ -25,10 +25,10 @@ pub async fn run(server: Server) {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::command::Envelope;
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::rules::RULES;
+    use blixard_core::state_machine::command::Envelope;
+    use blixard_core::state_machine::version::RULES;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, LogPosition, RequestId, Revision};
     use tokio::task::JoinSet;

@@ -15,13 +15,13 @@ mod duties;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::assignment::AssignmentSet;
-use blixard_core::grant::{Heartbeat, Pace};
-use blixard_core::lease::clock::{ClockWatch, Trust};
-use blixard_core::lease::{LeaderLeases, LeaseTimes, Withheld};
+use blixard_core::fencing::assignment::AssignmentSet;
+use blixard_core::fencing::clock::{ClockWatch, Trust};
+use blixard_core::fencing::grant::{Heartbeat, Pace};
+use blixard_core::fencing::{LeaderLeases, LeaseTimes, Withheld};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::consensus::LinearizeError;
-use blixard_core::state::{Authority, ClusterState};
+use blixard_core::state_machine::state::{Authority, ClusterState};
 use blixard_types::{Incarnation, Revision};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;

@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::assignment::{AssignmentSet, Index, Touched};
-use blixard_core::command::Command;
-use blixard_core::state::ClusterState;
+use blixard_core::fencing::assignment::{AssignmentSet, Index, Touched};
+use blixard_core::state_machine::command::Command;
+use blixard_core::state_machine::state::ClusterState;
 use blixard_types::{NodeId, Revision};
 use tokio::sync::watch;
 
@@ -89,12 +89,12 @@ impl Known {
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::assignment;
-    use blixard_core::command::{Deploy, Envelope, TakeOver, VmDefinition};
+    use blixard_core::fencing::assignment;
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::rules::RULES;
-    use blixard_core::state::{Desired, NodeFacts, Role, Terms};
+    use blixard_core::state_machine::command::{Deploy, Envelope, TakeOver, VmDefinition};
+    use blixard_core::state_machine::state::{Desired, NodeFacts, Role, Terms};
+    use blixard_core::state_machine::version::RULES;
     use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId};
     use blixard_types::{Sha256Hash, Spec, StorePath};
 

@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use blixard_core::command::{Command, Envelope};
-use blixard_core::rules::{KnownRules, Rules};
-use blixard_core::state::ClusterState;
+use blixard_core::state_machine::command::{Command, Envelope};
+use blixard_core::state_machine::state::ClusterState;
+use blixard_core::state_machine::version::{KnownRules, Rules};
 use blixard_types::{LogPosition, Revision, Sha256Hash};
 use tokio::sync::watch;
 

@@ -3,10 +3,10 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use blixard_core::command::TakeOver;
 use blixard_core::ports::nix::Selection;
-use blixard_core::principal::Principal;
-use blixard_core::state::{ClusterState, Departure, Node, Role};
+use blixard_core::state_machine::command::TakeOver;
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role};
 use blixard_proto::hint::with_hint;
 use blixard_proto::principal::{PRINCIPAL, principal_value};
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
@@ -189,7 +189,7 @@ fn order(request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, S
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::state::Fence;
+    use blixard_core::state_machine::state::Fence;
     use blixard_proto::hint::hint_of;
     use tonic::transport::Endpoint;
 

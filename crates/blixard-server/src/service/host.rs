@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use blixard_core::apply::Rejection;
-use blixard_core::assignment::AssignmentSet;
-use blixard_core::command::Command;
-use blixard_core::grant::{Grant, GrantContent, Heartbeat};
-use blixard_core::lease::Withheld;
+use blixard_core::fencing::Withheld;
+use blixard_core::fencing::assignment::AssignmentSet;
+use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat};
 use blixard_core::ports::consensus::LinearizeError;
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::command::Command;
 use blixard_proto::v1::host_service_server::HostService;
 use blixard_proto::v1::{HostMessage, News, ReportAnswer, ServerMessage, host_message, server_message};
 use blixard_proto::{Hello, HostReport, SESSION_TAKEN};

@@ -1,9 +1,9 @@
 //! `JoinService`: a machine without a certificate asks to be let in. It alone is served to strangers.
 
-use blixard_core::apply::MembershipRejection;
-use blixard_core::command::{AdmitNode, Command, MembershipCommand, Outcome};
-use blixard_core::principal::Principal;
-use blixard_core::state::Role;
+use blixard_core::state_machine::apply::MembershipRejection;
+use blixard_core::state_machine::command::{AdmitNode, Command, MembershipCommand, Outcome};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::Role;
 use blixard_pki::{SigningRequest, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::join_service_server::JoinService;
@@ -57,9 +57,10 @@ impl JoinService for JoinApi {
         tracing::info!(%node, %name, ?roles, "has joined");
         let (cluster_id, servers) = self.server.replica.read(|state| {
             let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
-            let address = |(id, node): (&blixard_types::NodeId, &blixard_core::state::Node)| {
-                Some(PeerAddress { node: id.0, address: node.address.as_ref()?.to_string() })
-            };
+            let address =
+                |(id, node): (&blixard_types::NodeId, &blixard_core::state_machine::state::Node)| {
+                    Some(PeerAddress { node: id.0, address: node.address.as_ref()?.to_string() })
+                };
             let cluster = state.identity.map(|identity| identity.cluster.0.to_vec()).unwrap_or_default();
             (cluster, servers.filter_map(address).collect())
         });

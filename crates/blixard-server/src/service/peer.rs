@@ -1,9 +1,9 @@
 //! `PeerService`: what nodes ask of a server, over mutual TLS; and who asks.
 
-use blixard_core::command::{Command, MembershipCommand, Outcome};
-use blixard_core::directory::Directory;
+use blixard_core::cluster::directory::Directory;
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
-use blixard_core::principal::Principal;
+use blixard_core::state_machine::command::{Command, MembershipCommand, Outcome};
+use blixard_core::state_machine::principal::Principal;
 use blixard_pki::{SigningRequest, Subject};
 use blixard_proto::v1::peer_service_server::PeerService;
 use blixard_proto::v1::propose_response::{Applied, OutcomeUnknown, Result as Proposed};

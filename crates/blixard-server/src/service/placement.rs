@@ -1,9 +1,9 @@
 //! `PlacementService`: rebalancing and preemption.
 
-use blixard_core::command::{Command, PlacementCommand};
-use blixard_core::principal::Principal;
-use blixard_core::schedule::rebalance::{self, Move, RebalancePlan};
-use blixard_core::state::{ClusterState, HealthStatus, Phase, Run};
+use blixard_core::scheduler::rebalance::plan::{self, Move, RebalancePlan};
+use blixard_core::state_machine::command::{Command, PlacementCommand};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Run};
 use blixard_proto::v1::placement_service_server::PlacementService;
 use blixard_proto::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionRequest, SetPreemptionResponse};
 use blixard_proto::{preemption, random_id, rebalance_view};
@@ -40,7 +40,7 @@ impl PlacementApi {
         // A plan for thousands of vms takes a while, and entries would wait for it.
         let state = self.server.replica.read(ClusterState::clone);
         let planned = tokio::task::spawn_blocking(move || {
-            let plan = rebalance::plan(&state);
+            let plan = plan::plan(&state);
             let view = rebalance_view(&state, &plan);
             (plan, view)
         });

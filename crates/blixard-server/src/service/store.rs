@@ -9,12 +9,12 @@ mod own;
 
 use std::collections::BTreeSet;
 
-use blixard_core::command::Command;
-use blixard_core::garbage::forgettable;
 use blixard_core::ports::nix::RootName;
-use blixard_core::principal::Principal;
-use blixard_core::roots::{build_root, generation_root};
-use blixard_core::state::ClusterState;
+use blixard_core::state_machine::command::Command;
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::retention::forgettable;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_core::store::gc_roots::{build_root, generation_root};
 use blixard_proto::random_id;
 use blixard_proto::v1::store_service_server::StoreService;
 use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse, ForgottenGeneration};
@@ -98,9 +98,10 @@ fn roots_of(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> BTreeSet<
     let of = |(id, number): &(VmId, GenerationNumber)| {
         let vm = state.vms.get(id)?;
         let deployment = vm.generations.get(number)?.deployment;
-        let stays = |(other, generation): (&GenerationNumber, &blixard_core::state::Generation)| {
-            generation.deployment == deployment && !old.contains(&(id.clone(), *other))
-        };
+        let stays =
+            |(other, generation): (&GenerationNumber, &blixard_core::state_machine::state::Generation)| {
+                generation.deployment == deployment && !old.contains(&(id.clone(), *other))
+            };
         let shared = vm.generations.iter().any(stays);
         let build = (!shared).then(|| build_root(deployment, id));
         Some([Some(generation_root(id, *number)), build].into_iter().flatten().collect::<Vec<_>>())

@@ -4,11 +4,13 @@ mod follow;
 
 use std::sync::Arc;
 
-use blixard_core::command::Command;
-use blixard_core::schedule;
-use blixard_core::schedule::explain::explain;
-use blixard_core::state::{ClusterState, Desired, Files, HealthStatus, Phase, Restart, Run, Unplaced};
-use blixard_core::state::{EventKind, Vm as VmState};
+use blixard_core::scheduler;
+use blixard_core::scheduler::explain::explain;
+use blixard_core::state_machine::command::Command;
+use blixard_core::state_machine::state::{
+    ClusterState, Desired, Files, HealthStatus, Phase, Restart, Run, Unplaced,
+};
+use blixard_core::state_machine::state::{EventKind, Vm as VmState};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::vm_service_server::VmService;
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse};
@@ -51,14 +53,14 @@ impl VmApi {
         let now = self.server.clock.wall();
         self.server.replica.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| unknown(id))?;
-            let waiting = schedule::plan(state, now).waiting;
+            let waiting = scheduler::plan(state, now).waiting;
             Ok(vm_view(state, id, vm, waiting.get(id))?)
         })
     }
 }
 
 fn unknown(vm: &VmId) -> Status {
-    status::rejection(&blixard_core::apply::Rejection::UnknownVm { vm: vm.clone() })
+    status::rejection(&blixard_core::state_machine::apply::Rejection::UnknownVm { vm: vm.clone() })
 }
 
 /// What the host has said itself is passed on.
@@ -114,7 +116,7 @@ impl VmService for VmApi {
         }
         let now = self.server.clock.wall();
         let response = self.server.replica.read(|state| {
-            let waiting = schedule::plan(state, now).waiting;
+            let waiting = scheduler::plan(state, now).waiting;
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|one| one == id.tenant()));
             let vms = wanted.map(|(id, vm)| vm_view(state, id, vm, waiting.get(id)));

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::apply::Rejection;
-use blixard_core::command::{Command, VolumeCommand};
-use blixard_core::principal::Principal;
-use blixard_core::state::ClusterState;
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::command::{Command, VolumeCommand};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::v1::volume_service_server::VolumeService;
 use blixard_proto::v1::{DeleteVolumeRequest, DeleteVolumeResponse, ForgetVolumesRequest};
 use blixard_proto::v1::{ForgetVolumesResponse, ForgottenVolume, ListVolumesRequest, ListVolumesResponse};

@@ -3,7 +3,7 @@
 //! Owns: what confinement is. Pure. Refuses to know: the bus. Settings are described in systemd.exec(5),
 //! systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
 
-use blixard_core::ports::confined::{ConfinedProgram, Network};
+use blixard_core::ports::sandbox::{ConfinedProgram, Network};
 use zbus::zvariant::{Fd, Value};
 
 use super::memory::MemoryController;

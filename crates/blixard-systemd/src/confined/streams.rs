@@ -5,7 +5,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use blixard_core::ports::confined::{ConfinedError, LimitReached, Limits, StderrSink};
+use blixard_core::ports::sandbox::{ConfinedError, LimitReached, Limits, StderrSink};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::unix::pipe::Receiver;
 

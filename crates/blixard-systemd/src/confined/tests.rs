@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use blixard_core::ports::confined::{Limits, Network};
+use blixard_core::ports::sandbox::{Limits, Network};
 
 use super::*;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use blixard_closure::Fetcher;
+use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::{Clock, Entropy as _};
-use blixard_core::state::NodeFacts;
-use blixard_core::unit::HostLayout;
+use blixard_core::state_machine::state::NodeFacts;
 use blixard_host::probe::NetworkProbe;
 use blixard_host::{Host, Offload, ServerAccess};
 use blixard_linux::pci::VfioDevices;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::state::{ClusterState, Role};
+use blixard_core::state_machine::state::{ClusterState, Role};
 use blixard_pki::JoinToken;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::Replica;
@@ -126,11 +126,11 @@ pub(super) fn addresses(config: &Config, member: Option<&NodeFile>, replica: &Ar
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::command::{Command, Envelope, MembershipCommand};
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
-    use blixard_core::rules::RULES;
-    use blixard_core::state::{Made, Volume, VolumeFate};
+    use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
+    use blixard_core::state_machine::state::{Made, Volume, VolumeFate};
+    use blixard_core::state_machine::version::RULES;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
 

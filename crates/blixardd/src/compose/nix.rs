@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::ports::confined::Confinement;
+use blixard_core::ports::sandbox::Confinement;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_systemd::{ConfinementOptions, Systemd, SystemdConfinement};
 

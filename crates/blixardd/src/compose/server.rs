@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
-use blixard_core::state::Role;
+use blixard_core::state_machine::state::Role;
 use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::lease::{LeaseTimes, Profile};
+use blixard_core::fencing::{LeaseTimes, Profile};
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;
 

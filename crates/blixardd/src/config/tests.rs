@@ -1,4 +1,4 @@
-use blixard_core::lease::Profile;
+use blixard_core::fencing::Profile;
 
 use super::*;
 

@@ -9,8 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
-use blixard_core::directory::{Directory, Listed};
-use blixard_core::state::{PeerStanding, Role};
+use blixard_core::cluster::directory::{Directory, Listed};
+use blixard_core::state_machine::state::{PeerStanding, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
 use blixard_proto::directory_to;
 use blixard_types::{NodeAddress, NodeId, NodeName};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, Result, ensure};
-use blixard_core::ports::confined::{
+use blixard_core::ports::sandbox::{
     ConfinedError, ConfinedOutput, ConfinedProgram, Confinement, LimitReached, Limits, Network, ProgramEnd,
 };
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use blixard_core::ports::Clock;
-use blixard_core::ports::holder::LeaseHolder;
+use blixard_core::ports::lease_watchdog::LeaseHolder;
 use blixard_types::holder::Until;
 
 /// How long the leases of the contract last, in milliseconds: long beside what an order takes.

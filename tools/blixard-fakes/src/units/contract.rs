@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::units::{
     ObservedUnit, Readiness, RestartPolicy, TransientUnit, UnitChange, UnitError, UnitManager, UnitState,
 };
-use blixard_core::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::StreamExt;

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use blixard_core::ports::volumes::{ImageOrigin, Import, VolumeError, VolumeImage, Volumes};
-use blixard_core::state::Made;
+use blixard_core::state_machine::state::Made;
 use blixard_types::{Epoch, VmId};
 
 /// What is in a file.

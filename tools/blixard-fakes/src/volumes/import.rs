@@ -4,7 +4,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_core::state::Made;
+use blixard_core::state_machine::state::Made;
 use blixard_types::{VmId, VolumeId, VolumeName};
 
 use super::contract::Content;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::nix::NixStore as _;
-use blixard_core::transfer::PeerFault;
+use blixard_core::store::transfer::PeerFault;
 use blixard_types::{ClosureRef, NodeId};
 
 use super::Ground;

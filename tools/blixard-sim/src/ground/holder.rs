@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::holder::{HolderError, LeaseHolder};
+use blixard_core::ports::lease_watchdog::{HolderError, LeaseHolder};
 use blixard_types::holder::{LeaseName, Until};
 
 use super::Ground;

@@ -6,11 +6,11 @@
 use std::path::Path;
 use std::time::Duration;
 
+use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_core::ports::units::{
     Asked, GracefulStop, ObservedUnit, TransientUnit, UnitChange, UnitError, UnitManager,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
-use blixard_core::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_fakes::units::FakeProgram;
 use blixard_types::holder::{EPOCHS_LEASED, StartUnder};
 use blixard_types::unit::RunUnitName;

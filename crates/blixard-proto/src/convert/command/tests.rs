@@ -1,10 +1,12 @@
 //! Every command there and back; what is no command is refused and never a panic.
 
-use blixard_core::command::{AdmitNode, FenceCommand, MembershipCommand, PlacementCommand, VolumeCommand};
-use blixard_core::state::{
+use blixard_core::state_machine::command::{
+    AdmitNode, FenceCommand, MembershipCommand, PlacementCommand, VolumeCommand,
+};
+use blixard_core::state_machine::state::{
     Desired, DirectoryUse, Files, HealthStatus, NodeFacts, Preemption, Role, SharedStorage, Sharing,
 };
-use blixard_core::state::{Terms, VmReport};
+use blixard_core::state_machine::state::{Terms, VmReport};
 use blixard_types::spec::{Check, Hypervisor, OnPartition};
 use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, Spec, StorePath, VmId};
 
@@ -456,5 +458,5 @@ fn a_deployment_of_five_hundred_vms_with_long_names_is_a_command() {
         definition(&vm, &format!("microvm-qemu-{name}-{number}"), rich_spec())
     });
     let size = encode_envelope(&envelope(deploy(TakeOver::Allow, vms.collect()))).unwrap().len();
-    assert!(size <= blixard_core::command::COMMAND_MAX_BYTES, "{size} bytes");
+    assert!(size <= blixard_core::state_machine::command::COMMAND_MAX_BYTES, "{size} bytes");
 }

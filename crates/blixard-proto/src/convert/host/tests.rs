@@ -1,6 +1,6 @@
 //! Heartbeats, grants and reports, over the wire and back.
 
-use blixard_core::state::{HealthStatus, SharedStorage, Terms};
+use blixard_core::state_machine::state::{HealthStatus, SharedStorage, Terms};
 use blixard_types::{ClosureRef, Sha256Hash, Spec};
 use prost::Message;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use blixard_core::command::{Command, FenceCommand};
-use blixard_core::lease::LeaseTimes;
+use blixard_core::fencing::LeaseTimes;
 use blixard_core::ports::consensus::ProposeError;
-use blixard_core::state::Authority;
+use blixard_core::state_machine::command::{Command, FenceCommand};
+use blixard_core::state_machine::state::Authority;
 use blixard_types::NodeId;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;

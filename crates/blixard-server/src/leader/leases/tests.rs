@@ -4,9 +4,9 @@ pub(crate) mod bench;
 
 use std::sync::Arc;
 
-use blixard_core::command::{Command, FenceCommand};
-use blixard_core::lease::Profile;
-use blixard_core::state::Presence;
+use blixard_core::fencing::Profile;
+use blixard_core::state_machine::command::{Command, FenceCommand};
+use blixard_core::state_machine::state::Presence;
 use blixard_types::NodeId;
 
 use super::*;

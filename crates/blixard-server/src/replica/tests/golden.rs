@@ -6,13 +6,13 @@
 
 use std::fmt::Write as _;
 
-use blixard_core::command::{
+use blixard_core::fencing::Profile;
+use blixard_core::state_machine::command::{
     AdmitNode, Deploy, FenceCommand, MembershipCommand, PlacementCommand, RememberEvaluation, TakeOver,
     VmDefinition, VolumeCommand,
 };
-use blixard_core::lease::Profile;
-use blixard_core::principal::Principal;
-use blixard_core::state::{
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{
     Admission, Authority, Desired, EvaluationKey, HealthStatus, NodeFacts, Preemption, RememberedVm, Role,
     Terms, VmReport,
 };

@@ -1,6 +1,6 @@
 //! Programs that know other rules than their cluster goes by, and logs of before rules had numbers.
 
-use blixard_core::state::Role;
+use blixard_core::state_machine::state::Role;
 use blixard_types::{NodeId, Sha256Hash};
 
 use super::*;

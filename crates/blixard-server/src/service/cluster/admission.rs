@@ -1,11 +1,12 @@
 //! Whether vms are placed on a node, as people say it.
 
-use blixard_core::command::{Command, FenceCommand};
-use blixard_core::giving_up::{Answers, Objection, objections};
+use blixard_core::fencing::declare_lost::{Answers, Objection, objections};
 use blixard_core::ports::UnixMillis;
-use blixard_core::principal::Principal;
-use blixard_core::state::ClusterState;
-use blixard_core::{drain, state};
+use blixard_core::scheduler::drain;
+use blixard_core::state_machine::command::{Command, FenceCommand};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state;
+use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, StayingVm};
 use blixard_proto::v1::{NodeState, SetAdmissionRequest, SetAdmissionResponse};

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use blixard_core::apply::MembershipRejection;
-use blixard_core::command::{Command, MembershipCommand};
-use blixard_core::membership::obstacle;
-use blixard_core::principal::Principal;
-use blixard_core::state::{ClusterState, Departure, Node, Role, Roles};
+use blixard_core::cluster::membership::obstacle;
+use blixard_core::state_machine::apply::MembershipRejection;
+use blixard_core::state_machine::command::{Command, MembershipCommand};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role, Roles};
 use blixard_pki::{JoinToken, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
@@ -216,7 +216,7 @@ fn addresses(state: &ClusterState, here: NodeId) -> Vec<NodeAddress> {
 mod tests {
     use std::sync::Arc;
 
-    use blixard_core::state::Fence;
+    use blixard_core::state_machine::state::Fence;
     use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
     use futures_util::future::BoxFuture;
     use tokio::net::TcpListener;

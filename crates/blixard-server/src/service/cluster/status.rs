@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::state::{ClusterState, HealthStatus, Phase, Run};
+use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Run};
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{MemberReport, MemberStatus, StatusRequest, StatusResponse, StorageUse};
 use blixard_types::{LogPosition, NodeId};

@@ -1,7 +1,7 @@
 //! What happens, told in order, from a revision on. Events are part of the state, so that a watcher who
 //! goes on at another server misses nothing and is told nothing twice.
 
-use blixard_core::state::{ClusterState, Compacted};
+use blixard_core::state_machine::state::{ClusterState, Compacted};
 use blixard_proto::event_view;
 use blixard_proto::v1::watch_response::Answer;
 use blixard_proto::v1::{Compacted as ShownCompacted, Event, WatchRequest, WatchResponse};
@@ -144,9 +144,9 @@ async fn send(
 
 #[cfg(test)]
 mod tests {
-    use blixard_core::command::{Command, FenceCommand};
     use blixard_core::ports::consensus::LinearizeError;
-    use blixard_core::state::{Admission, EVENTS_KEPT};
+    use blixard_core::state_machine::command::{Command, FenceCommand};
+    use blixard_core::state_machine::state::{Admission, EVENTS_KEPT};
     use blixard_types::NodeId;
     use futures_util::FutureExt as _;
 

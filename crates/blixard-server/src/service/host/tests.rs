@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 
-use blixard_core::command::Outcome;
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, Standing};
 use blixard_core::ports::{BootMillis, BoxFuture, BoxStream, Clock, Entropy, RawMillis, UnixMillis};
-use blixard_core::state::{NodeFacts, Terms, VmReport};
+use blixard_core::state_machine::command::Outcome;
+use blixard_core::state_machine::state::{NodeFacts, Terms, VmReport};
 use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;

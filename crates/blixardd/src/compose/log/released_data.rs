@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt as _;
 
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
-use blixard_core::state::{ClusterState, Desired, Made};
+use blixard_core::state_machine::state::{ClusterState, Desired, Made};
 use blixard_linux::volume::DiskVolumes;
 use blixard_types::{Epoch, VmId, VolumeName};
 use tempfile::TempDir;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use blixard_core::assignment::{AssignmentSet, Intent};
-use blixard_core::grant::{GrantContent, Heartbeat, RunningVm};
-use blixard_core::state::{NodeFacts, Terms};
+use blixard_core::fencing::assignment::{AssignmentSet, Intent};
+use blixard_core::fencing::grant::{GrantContent, Heartbeat, RunningVm};
+use blixard_core::state_machine::state::{NodeFacts, Terms};
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::{HostMessage, host_message, server_message};
 use blixard_proto::{Hello, decode_grant, encode_heartbeat, encode_hello};
@@ -175,7 +175,7 @@ async fn host(channel: Channel, node: NodeId, phase: Duration) -> anyhow::Result
 }
 
 fn running(held: &AssignmentSet) -> Vec<RunningVm> {
-    let of = |(vm, assignment): (&blixard_types::VmId, &blixard_core::assignment::Assignment)| {
+    let of = |(vm, assignment): (&blixard_types::VmId, &blixard_core::fencing::assignment::Assignment)| {
         let Intent::Run(run) = &assignment.intent else { return None };
         Some(RunningVm { vm: vm.clone(), epoch: assignment.epoch, generation: run.generation })
     };

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
-use blixard_core::command::{Command, Deploy, TakeOver, VmDefinition};
 use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
-use blixard_core::rules::RULES;
-use blixard_core::state::{ClusterState, Role};
+use blixard_core::state_machine::command::{Command, Deploy, TakeOver, VmDefinition};
+use blixard_core::state_machine::state::{ClusterState, Role};
+use blixard_core::state_machine::version::RULES;
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_raft::{Place, RaftNode, RaftOptions};

@@ -1,8 +1,8 @@
 //! What a deployed vm costs in the log.
 
-use blixard_core::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
 use blixard_core::ports::UnixMillis;
-use blixard_core::signature::BuilderSignature;
+use blixard_core::state_machine::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
+use blixard_core::state_machine::signature::BuilderSignature;
 use blixard_proto::encode_envelope;
 use blixard_types::{
     DeploymentId, Manifest, NodeId, PathRecord, RequestId, Revision, Sha256Hash, Spec, StorePath,

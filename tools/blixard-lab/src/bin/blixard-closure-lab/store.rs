@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use blixard_core::ports::confined::Confinement;
 use blixard_core::ports::nix::NixStore;
+use blixard_core::ports::sandbox::Confinement;
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
 use blixard_fakes::confined::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};

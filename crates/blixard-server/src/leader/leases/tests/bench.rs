@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::apply::Rejection;
-use blixard_core::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, ReplicatedMachine, Standing};
 use blixard_core::ports::members::{Membership, MembershipError, Progress, StorageUse};
 use blixard_core::ports::{Clock, Entropy, RawMillis, UnixMillis};
-use blixard_core::rules::RULES;
-use blixard_core::state::{NodeFacts, Role, Terms};
+use blixard_core::state_machine::apply::Rejection;
+use blixard_core::state_machine::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
+use blixard_core::state_machine::state::{NodeFacts, Role, Terms};
+use blixard_core::state_machine::version::RULES;
 use blixard_pki::KeyFiles;
 use blixard_proto::{decode_envelope, encode_envelope, encode_outcome};
 use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId};

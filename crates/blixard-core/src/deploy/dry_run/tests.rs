@@ -1,0 +1,226 @@
+use blixard_types::{Revision, Spec};
+
+use super::*;
+use crate::fixture::{
+    Cluster, SOURCE, SYSTEM, definition, delete, deploy, desired, place, report, running, spec, starting,
+    store_path, vm,
+};
+use crate::state_machine::state::{Files, HealthStatus};
+
+fn admitted(name: &str, runner: &str, spec: Spec) -> AdmittedVm {
+    let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
+    AdmittedVm { vm: vm(name), drv, out, system: SYSTEM.to_owned(), spec }
+}
+
+fn previewed(cluster: &Cluster, source: &str, vms: Vec<AdmittedVm>) -> Result<Vec<VmPreview>, Rejection> {
+    without(cluster, &[].into(), source, vms)
+}
+
+fn without(
+    cluster: &Cluster,
+    removed: &BTreeSet<VmId>,
+    source: &str,
+    vms: Vec<AdmittedVm>,
+) -> Result<Vec<VmPreview>, Rejection> {
+    let before = cluster.state.clone();
+    let source = source.parse().unwrap();
+    let seen = preview(&cluster.state, &source, (TakeOver::Refuse, removed), vms, UnixMillis(0));
+    assert_eq!(cluster.state, before);
+    seen
+}
+
+/// One line for each vm.
+#[track_caller]
+fn check(cluster: &Cluster, vms: Vec<AdmittedVm>, expected: &[&str]) {
+    let line = |seen: VmPreview| {
+        let before = seen.before.map_or("-".to_owned(), |number| number.to_string());
+        format!("{} {:?} {before}>{} {:?}", seen.vm, seen.change, seen.after, seen.fate)
+    };
+    let lines: Vec<String> = previewed(cluster, SOURCE, vms).unwrap().into_iter().map(line).collect();
+    assert_eq!(lines, expected);
+}
+
+/// A host of 1000 MiB with `web`, generation 1 of the runner `a`, in health.
+fn with_web() -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+    cluster.deploy("web", "a", spec(100));
+    cluster.ok(place("web", 1, 1));
+    cluster.ok(report(1, "web", 1, starting(1)));
+    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    cluster
+}
+
+/// What a flake without configurations does not list any more.
+fn names_left(
+    cluster: &Cluster,
+    asked: (&SourceId, Option<Principal>),
+    listed: &BTreeSet<VmId>,
+) -> Vec<VmId> {
+    unlisted(&cluster.state, asked, listed, Some(&[])).into_iter().map(|(vm, _)| vm).collect()
+}
+
+#[test]
+fn what_is_the_same_stays_and_what_is_not_restarts() {
+    let cluster = with_web();
+    check(&cluster, vec![admitted("web", "a", spec(100))], &["default/web Unchanged 1>1 Stays(NodeId(1))"]);
+    check(&cluster, vec![admitted("web", "b", spec(100))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
+    check(&cluster, vec![admitted("web", "a", spec(200))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
+}
+
+#[test]
+fn what_is_removed_with_it_makes_room() {
+    let (cluster, vms) = (with_web(), || vec![admitted("db", "a", spec(950))]);
+    let waits = &previewed(&cluster, SOURCE, vms()).unwrap()[0].fate;
+    assert!(matches!(waits, Fate::Waits(Some(_))), "{waits:?}");
+    let placed = &without(&cluster, &[vm("web")].into(), SOURCE, vms()).unwrap()[0].fate;
+    assert_eq!(*placed, Fate::Placed(NodeId(1)));
+}
+
+#[test]
+fn a_new_vm_is_placed_or_waits_and_says_for_what() {
+    let vms = vec![admitted("db", "a", spec(500)), admitted("huge", "a", spec(5000))];
+    let seen = previewed(&with_web(), SOURCE, vms).unwrap();
+    assert_eq!((seen[0].before, seen[0].change), (None, VmChange::Added));
+    assert_eq!(seen[0].fate, Fate::Placed(NodeId(1)));
+    let Fate::Waits(Some(waiting)) = &seen[1].fate else { panic!("{seen:?}") };
+    assert!(waiting.to_string().contains("needs 5000 MiB of memory"), "{waiting}");
+}
+
+#[test]
+fn what_somebody_has_stopped_stays_so() {
+    let mut cluster = with_web();
+    cluster.ok(desired("web", Desired::Stopped));
+    check(&cluster, vec![admitted("web", "b", spec(100))], &["default/web Changed 1>2 Stopped"]);
+}
+
+#[test]
+fn what_a_deployment_is_refused_for_is_told_before_it() {
+    let cluster = with_web();
+    let of_other = previewed(&cluster, "path:/other", vec![admitted("web", "a", spec(100))]);
+    assert!(matches!(of_other, Err(Rejection::OtherSource { .. })), "{of_other:?}");
+    let grown = previewed(&cluster, SOURCE, vec![admitted("web", "a", spec(5000))]);
+    assert!(matches!(grown, Err(Rejection::NoPlace { .. })), "{grown:?}");
+}
+
+#[test]
+fn only_vms_of_the_same_flake_that_stay_are_called_unlisted() {
+    let mut cluster = with_web();
+    for name in ["db", "old", "gone"] {
+        cluster.deploy(name, "a", spec(100));
+    }
+    cluster.ok(place("gone", 1, 1));
+    cluster.ok(delete("gone"));
+    let listed = [vm("web"), vm("db")].into();
+    let left = |source: &str, configurations: Option<&[String]>| {
+        unlisted(&cluster.state, (&source.parse().unwrap(), None), &listed, configurations)
+    };
+    assert_eq!(left(SOURCE, Some(&[])), [(vm("old"), Absence::Gone)]);
+    assert_eq!(left(SOURCE, Some(&["old".to_owned()])), [(vm("old"), Absence::Configuration)]);
+    assert_eq!(left(SOURCE, None), [(vm("old"), Absence::Unknown)]);
+    assert!(left("path:/elsewhere", Some(&[])).is_empty());
+}
+
+#[test]
+fn the_same_path_on_another_machine_is_another_flake() {
+    let user = |node: u64| Some(Principal::User { node: NodeId(node), uid: 0 });
+    let path = "git+file:///etc/nixos";
+    let (local, remote): (SourceId, SourceId) = (path.parse().unwrap(), SOURCE.parse().unwrap());
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    cluster.by = user(1);
+    cluster.deploy("db", "a", spec(100));
+    let Command::Deploy(mut of_path) = deploy(vec![definition("web", "a", spec(100))]) else { panic!() };
+    of_path.source = local.clone();
+    cluster.ok(Command::Deploy(of_path));
+    let left = |source: &SourceId, by| names_left(&cluster, (source, by), &BTreeSet::new());
+    assert_eq!(left(&local, user(1)), [vm("web")]);
+    assert!(left(&local, user(2)).is_empty());
+    assert_eq!(left(&remote, user(2)), [vm("db")], "an address is the same everywhere");
+    let replaced = |by, runner: &str, source: &SourceId| {
+        check_machine(&cluster.state, (source, by), &[admitted("web", runner, spec(100))])
+    };
+    replaced(user(1), "b", &local).unwrap();
+    replaced(user(2), "a", &local).unwrap();
+    replaced(user(2), "b", &remote).unwrap();
+    let refused = replaced(user(2), "b", &local).unwrap_err().to_string();
+    assert_eq!(refused, format!("vm default/web is defined by {path} on n1, not by {path} on n2"));
+    // Who has left the cluster has no say.
+    cluster.state.nodes.remove(&NodeId(1));
+    check_machine(&cluster.state, (&local, user(2)), &[admitted("web", "b", spec(100))]).unwrap();
+    assert_eq!(names_left(&cluster, (&local, user(2)), &BTreeSet::new()), [vm("web")]);
+}
+
+#[test]
+fn a_flake_at_a_path_is_taken_over_by_another_machine_also_when_nothing_changes() {
+    let user = |node: u64| Some(Principal::User { node: NodeId(node), uid: 0 });
+    let local: SourceId = "git+file:///etc/nixos".parse().unwrap();
+    let deployed = |source: &SourceId, take_over| {
+        let Command::Deploy(web) = deploy(vec![definition("web", "a", spec(100))]) else { panic!() };
+        Command::Deploy(Deploy { source: source.clone(), take_over, ..web })
+    };
+    let replaced = |cluster: &Cluster, by| {
+        check_machine(&cluster.state, (&local, by), &[admitted("web", "b", spec(100))])
+    };
+    // From another flake, or from the same path on another machine.
+    for before in [SOURCE.parse().unwrap(), local.clone()] {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+        cluster.by = user(1);
+        cluster.ok(deployed(&before, TakeOver::Refuse));
+        cluster.by = user(2);
+        cluster.ok(deployed(&local, TakeOver::Allow));
+        assert_eq!(cluster.vm("web").generations.len(), 1);
+        replaced(&cluster, user(2)).unwrap();
+        replaced(&cluster, user(1)).unwrap_err();
+        assert_eq!(names_left(&cluster, (&local, user(2)), &BTreeSet::new()), [vm("web")]);
+        // The same from the first machine again changes nothing.
+        cluster.by = user(1);
+        cluster.ok(deployed(&local, TakeOver::Refuse));
+        replaced(&cluster, user(2)).unwrap();
+    }
+}
+
+#[test]
+fn a_vm_that_another_commit_has_deployed_meanwhile_stays_and_one_that_was_taken_out_goes() {
+    let mut cluster = with_web();
+    cluster.deploy("old", "a", spec(100));
+    let looked_at = Revision(cluster.index);
+    cluster.deploy("new", "a", spec(100));
+    // The same again is no new generation.
+    cluster.deploy("old", "a", spec(100));
+    let source: SourceId = SOURCE.parse().unwrap();
+    let left = names_left(&cluster, (&source, None), &[vm("web")].into());
+    assert_eq!(left, [vm("new"), vm("old")]);
+    let mut remove = |name: &str| {
+        let (source, begun) = (Some(source.clone()), Some(looked_at));
+        cluster.apply(Command::DeleteVm { vm: vm(name), files: Files::Keep, source, begun })
+    };
+    assert!(matches!(remove("new"), Err(Rejection::DeployedMeanwhile { .. })));
+    remove("old").unwrap();
+    assert!(cluster.state.vms.contains_key(&vm("new")) && !cluster.state.vms.contains_key(&vm("old")));
+}
+
+#[test]
+fn a_vm_that_another_flake_has_taken_over_does_not_go_with_its_old_one() {
+    let mut cluster = with_web();
+    let left = |source: &str| Command::DeleteVm {
+        vm: vm("web"),
+        files: Files::Keep,
+        source: Some(source.parse().unwrap()),
+        begun: None,
+    };
+    let refused = cluster.apply(left("path:/elsewhere")).unwrap_err();
+    assert!(matches!(refused, Rejection::OtherSource { .. }), "{refused}");
+    cluster.ok(left(SOURCE));
+}
+
+#[test]
+fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
+    let mut cluster = with_web();
+    let labels = [(LABEL_DECLARED_IN.to_owned(), "server".to_owned())].into();
+    cluster.deploy("wiki", "a", blixard_types::Spec { labels, ..spec(100) });
+    let left = |configuration: &str| {
+        let (source, listed) = (SOURCE.parse().unwrap(), [vm("web")].into());
+        unlisted(&cluster.state, (&source, None), &listed, Some(&[configuration.to_owned()]))
+    };
+    assert_eq!(left("server"), [(vm("wiki"), Absence::Configuration)]);
+    assert_eq!(left("laptop"), [(vm("wiki"), Absence::Gone)]);
+}

@@ -1,0 +1,297 @@
+//! From what a flake gave to what may be deployed: names, specs, and what this version can do.
+//!
+//! Every problem of every vm is found before anything is built, so that one look suffices to mend all.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use blixard_types::spec::{Claim, Hypervisor, Interface, InterfaceKind, Share, ShareProtocol};
+use blixard_types::{NameError, Spec, SpecError, StorePath, VmId, VmName};
+use serde_json::Value;
+
+use crate::deploy::microvm_nix;
+use crate::ports::nix::{EvaluatedVm, FlakeOutput};
+
+/// How long a spec's JSON may be. A host is told the specs of all of its vms in one message: at this size 2,000 fit into the
+/// largest that it takes.
+pub const SPEC_MAX_BYTES: usize = 32 << 10;
+
+/// What `ProtectHome=` and `PrivateTmp=` keep from every hypervisor.
+const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
+
+/// A vm whose definition is sound; not built yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AdmittedVm {
+    /// The vm.
+    pub vm: VmId,
+    /// The runner's derivation.
+    pub drv: StorePath,
+    /// The runner.
+    pub out: StorePath,
+    /// The platform, `x86_64-linux`.
+    pub system: String,
+    /// The spec.
+    pub spec: Spec,
+}
+
+/// Why a vm cannot be deployed.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}: {problem}", self.location())]
+pub struct AdmissionError {
+    /// The flake's output.
+    pub output: FlakeOutput,
+    /// The attribute under that, or under `microvm.vms` of the host.
+    pub attribute: String,
+    /// The configuration that declares the VM in its `microvm.vms`.
+    pub host: Option<String>,
+    /// What is wrong.
+    pub problem: AdmissionProblem,
+}
+
+impl AdmissionError {
+    /// Where to read more about the problem.
+    #[must_use]
+    pub const fn hint(&self) -> &'static str {
+        match self.problem {
+            AdmissionProblem::MicrovmOption(_) => {
+                "docs/guide/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
+            }
+            _ => "docs/spec-v1.schema.json describes every key of `blixard`",
+        }
+    }
+
+    fn location(&self) -> String {
+        let parent = parent_of(self.output, self.host.as_deref());
+        // The problem quotes the name already.
+        if self.output == FlakeOutput::Configurations && matches!(self.problem, AdmissionProblem::Name(_)) {
+            return parent;
+        }
+        format!("{parent}.{}", shown(&self.attribute))
+    }
+}
+
+/// The attribute set that contains a VM.
+fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
+    match host {
+        Some(host) => format!("{}.{}: microvm.vms", output.name(), shown(host)),
+        None => output.name().to_owned(),
+    }
+}
+
+/// The key as it stands in the flake; what is wrong with the whole has none.
+fn of_spec(error: &SpecError) -> String {
+    match error.key.as_str() {
+        "spec" => format!("blixard: {}", error.problem),
+        key => format!("blixard.{key}: {}", error.problem),
+    }
+}
+
+/// An attribute as a person would write it: quoted where it is not a plain word, and on one line.
+fn shown(attribute: &str) -> String {
+    let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"_-'".contains(&byte);
+    let starts = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
+    if attribute.bytes().all(is_part) && attribute.as_bytes().first().is_some_and(starts) {
+        attribute.to_owned()
+    } else {
+        format!("{attribute:?}").replace('$', "\\$")
+    }
+}
+
+/// What is wrong with a vm.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AdmissionProblem {
+    /// The attribute is not a name.
+    #[error(transparent)]
+    Name(#[from] NameError),
+    /// There is no spec.
+    #[error("the derivation has no `blixard` attribute: it is not a microVM for Blixard")]
+    NoSpec,
+    /// The spec is wrong.
+    #[error("{}", of_spec(.0))]
+    Spec(#[from] SpecError),
+    /// Right, but more than this version does. Refused, because ignoring it would run another vm than
+    /// the one described.
+    #[error("blixard.{key}: {what} are not supported by this version")]
+    Unsupported {
+        /// The key.
+        key: &'static str,
+        /// What stands there.
+        what: &'static str,
+    },
+    /// Hosts are told it again and again.
+    #[error("blixard.{key}: {size} bytes make the spec too large: it has {whole}, allowed are {limit}", limit = SPEC_MAX_BYTES)]
+    TooLarge {
+        /// The largest key.
+        key: String,
+        /// Its size.
+        size: usize,
+        /// The size of the spec.
+        whole: usize,
+    },
+    /// An option of a microvm.nix guest is refused. The text begins with the option's name.
+    #[error("{0}")]
+    MicrovmOption(String),
+    /// Two attributes give the same vm.
+    #[error("{other} is the vm {vm} already")]
+    SameVm {
+        /// The other attribute.
+        other: String,
+        /// The vm.
+        vm: VmId,
+    },
+    /// Two vms claim what only one can have.
+    #[error("{claim} is claimed by {other} already")]
+    Claimed {
+        /// The claim.
+        claim: Claim,
+        /// The other attribute.
+        other: String,
+    },
+}
+
+impl AdmissionProblem {
+    /// The same problem in the terms of microvm.nix, for a spec that was converted from its options.
+    fn into_microvm_option(self) -> Self {
+        let (key, problem) = match &self {
+            Self::Spec(error) => (error.key.as_str(), error.problem.to_string()),
+            Self::Unsupported { key, what } => (*key, format!("{what} are not supported by this version")),
+            Self::TooLarge { key, .. } => {
+                let problem =
+                    format!("too many entries: a VM's description is limited to {SPEC_MAX_BYTES} bytes");
+                return Self::MicrovmOption(format!("microvm.{key}: {problem}"));
+            }
+            Self::Claimed { claim: Claim::VsockCid(_), .. } => ("vsockCid", self.to_string()),
+            Self::Claimed { .. } => return Self::MicrovmOption(format!("microvm.interfaces: {self}")),
+            Self::Name(_) | Self::NoSpec | Self::SameVm { .. } | Self::MicrovmOption(_) => return self,
+        };
+        Self::MicrovmOption(microvm_nix::describe(key, &problem))
+    }
+}
+
+/// Checks what a flake gave.
+///
+/// # Errors
+/// All problems of all vms; of a spec that cannot be read, the first.
+pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<AdmittedVm>, Vec<AdmissionError>> {
+    let mut admitted = Vec::new();
+    let mut problems = Vec::new();
+    let mut seen = Seen::default();
+    for mut vm in evaluated {
+        let (output, attribute) = (vm.output, vm.attribute.clone());
+        let (host, refusals) = match output {
+            FlakeOutput::Microvms => (None, None),
+            FlakeOutput::Configurations => {
+                (microvm_nix::declaring_host(&vm.spec), microvm_nix::take_refusals(&mut vm.spec))
+            }
+        };
+        let converted = refusals.is_some();
+        let name = format!("{}.{}", parent_of(output, host.as_deref()), shown(&attribute));
+        let checked = match refusals.filter(|refusals| !refusals.is_empty()) {
+            Some(refusals) => Err(refusals.into_iter().map(AdmissionProblem::MicrovmOption).collect()),
+            None => admit_one(vm).and_then(|vm| seen.take_in(name, vm)),
+        };
+        match checked {
+            Ok(vm) => admitted.push(vm),
+            Err(found) => problems.extend(found.into_iter().map(|problem| AdmissionError {
+                output,
+                attribute: attribute.clone(),
+                host: host.clone(),
+                problem: if converted { problem.into_microvm_option() } else { problem },
+            })),
+        }
+    }
+    if problems.is_empty() { Ok(admitted) } else { Err(problems) }
+}
+
+/// What the vms before have, by the attribute that has it.
+#[derive(Debug, Default)]
+struct Seen {
+    vms: BTreeMap<VmId, String>,
+    claims: BTreeMap<Claim, String>,
+}
+
+impl Seen {
+    fn take_in(&mut self, name: String, vm: AdmittedVm) -> Result<AdmittedVm, Vec<AdmissionProblem>> {
+        if let Some(other) = self.vms.get(&vm.vm) {
+            return Err(vec![AdmissionProblem::SameVm { other: other.clone(), vm: vm.vm }]);
+        }
+        let claims = vm.spec.claims();
+        let taken = claims.iter().filter_map(|claim| Some((claim, self.claims.get(claim)?)));
+        let taken: Vec<_> = taken
+            .map(|(claim, other)| AdmissionProblem::Claimed { claim: claim.clone(), other: other.clone() })
+            .collect();
+        if !taken.is_empty() {
+            return Err(taken);
+        }
+        self.claims.extend(claims.into_iter().map(|claim| (claim, name.clone())));
+        self.vms.insert(vm.vm.clone(), name);
+        Ok(vm)
+    }
+}
+
+fn admit_one(evaluated: EvaluatedVm) -> Result<AdmittedVm, Vec<AdmissionProblem>> {
+    let EvaluatedVm { output: _, attribute, drv, out, system, spec } = evaluated;
+    let name = attribute.parse::<VmName>().map_err(AdmissionProblem::from);
+    let spec = admit_spec(&spec);
+    match (name, spec) {
+        (Ok(name), Ok(spec)) => {
+            let vm = VmId::new(spec.tenant.clone(), name).map_err(|error| vec![error.into()])?;
+            Ok(AdmittedVm { vm, drv, out, system, spec })
+        }
+        (name, spec) => Err(name.err().into_iter().chain(spec.err().into_iter().flatten()).collect()),
+    }
+}
+
+fn admit_spec(json: &Value) -> Result<Spec, Vec<AdmissionProblem>> {
+    if json.is_null() {
+        return Err(vec![AdmissionProblem::NoSpec]);
+    }
+    let spec = Spec::from_json(json).map_err(|error| vec![error.into()])?;
+    let mut problems = unsupported(&spec);
+    problems.extend(too_large(json));
+    if problems.is_empty() { Ok(spec) } else { Err(problems) }
+}
+
+/// Not a rule of specs themselves: logs may have larger ones.
+fn too_large(json: &Value) -> Option<AdmissionProblem> {
+    let size = |value: &Value| value.to_string().len();
+    let whole = size(json);
+    let keys = json.as_object().filter(|_| whole > SPEC_MAX_BYTES)?;
+    let (size, key) = keys.iter().map(|(key, value)| (size(value), key.clone())).max()?;
+    Some(AdmissionProblem::TooLarge { key, size, whole })
+}
+
+/// What a spec may say that this version does not do.
+fn unsupported(spec: &Spec) -> Vec<AdmissionProblem> {
+    let macvtap = |interface: &Interface| interface.kind == InterfaceKind::Macvtap;
+    let asked = [
+        (spec.interfaces.iter().any(macvtap), "interfaces", "macvtap interfaces"),
+        (!is_supported(spec.hypervisor), "hypervisor", "guests under crosvm"),
+        (
+            spec.shares.iter().any(is_hidden),
+            "shares",
+            "shares by 9p below /home, /root, /run/user, /tmp or /var/tmp (virtiofs serves them)",
+        ),
+    ];
+    asked
+        .into_iter()
+        .filter(|(asked, ..)| *asked)
+        .map(|(_, key, what)| AdmissionProblem::Unsupported { key, what })
+        .collect()
+}
+
+/// Whether vms run under a hypervisor. crosvm puts its devices into namespaces of their own, which the sandbox of a vm
+/// forbids, and its virtiofsd would have to know the tags of shares.
+#[must_use]
+pub fn is_supported(hypervisor: Hypervisor) -> bool {
+    hypervisor != Hypervisor::Crosvm
+}
+
+/// By 9p the hypervisor serves a directory itself, and it sees neither homes of its host nor temporary files of others.
+fn is_hidden(share: &Share) -> bool {
+    let is_below = |hidden: &str| Path::new(&share.source).starts_with(hidden);
+    share.protocol == ShareProtocol::NineP && HIDDEN.into_iter().any(is_below)
+}
+
+#[cfg(test)]
+mod tests;

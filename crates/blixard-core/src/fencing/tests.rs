@@ -1,0 +1,3 @@
+//! Tests of the lease rules as a whole, in a model of the cluster.
+
+mod model;

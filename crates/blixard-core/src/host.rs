@@ -1,0 +1,8 @@
+//! What a host does with its assignments: the reconcile plan, and the units, shares and images that it needs.
+
+pub mod images;
+pub mod kill;
+pub(crate) mod paths;
+pub mod reconcile;
+pub mod shares;
+pub mod unit;

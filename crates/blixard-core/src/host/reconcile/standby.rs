@@ -1,0 +1,112 @@
+//! Copies for vms that run elsewhere: fetched beside whatever else the host does, and after what its own vms need.
+
+use std::collections::BTreeMap;
+
+use blixard_types::VmId;
+
+use super::prepare::AGAIN_AFTER_MS;
+use super::{Action, HostPlan, Prepared, Step, VmMemory, Work, report};
+use crate::fencing::assignment::{AssignmentSet, KeptCopy, Wanted};
+use crate::ports::BootMillis;
+use crate::ports::units::ObservedUnit;
+use crate::state_machine::state::VmReport;
+
+/// Copies that are fetched at a time. One would wait for a peer that is slow.
+const AT_A_TIME: usize = 2;
+
+/// Adds what is next for the host's copies.
+pub(super) fn plan(
+    granted: &AssignmentSet,
+    units: &BTreeMap<VmId, ObservedUnit>,
+    memory: &BTreeMap<VmId, VmMemory>,
+    now: BootMillis,
+    plan: &mut HostPlan,
+) {
+    let is_own = |vm: &VmId| granted.assignments.contains_key(vm);
+    let mut free = look_at_those_under_way(granted, memory, plan);
+    let nothing = VmMemory::default();
+    for (vm, copy) in &granted.copies {
+        let Some(wanted) = &copy.lacks else { continue };
+        let memory = memory.get(vm).unwrap_or(&nothing);
+        if is_own(vm) || units.contains_key(vm) || plan.actions.contains_key(vm) || memory.is_busy() {
+            continue;
+        }
+        match step(copy, wanted, memory, now) {
+            Step::Do(action) if !fetches(&action) => drop(plan.actions.insert(vm.clone(), action)),
+            Step::Do(action) if free > 0 => {
+                free -= 1;
+                plan.actions.insert(vm.clone(), action);
+            }
+            // It is looked at again when something else is done.
+            Step::Do(_) | Step::Wait(None) => {}
+            Step::Wait(Some(until)) => plan.again_at = Some(plan.again_at.map_or(until, |at| at.min(until))),
+        }
+    }
+}
+
+/// Gives up the copies that are not wanted any more, or that a vm of the host would wait for: closures are fetched one after
+/// another. What has landed of a copy is there when it is begun again. Says how many more may be fetched.
+fn look_at_those_under_way(
+    granted: &AssignmentSet,
+    memory: &BTreeMap<VmId, VmMemory>,
+    plan: &mut HostPlan,
+) -> usize {
+    let is_own = |vm: &VmId| granted.assignments.contains_key(vm);
+    let is_fetched = |memory: &VmMemory| matches!(memory.work, Work::Fetching { .. });
+    let needs = |(vm, action): (&VmId, &Action)| is_waited_for(action, memory.get(vm));
+    let give_way = plan.actions.iter().any(needs) || memory.values().any(is_fetched);
+    let (mut own, mut copying) = (give_way || plan.actions.values().any(fetches), 0);
+    for (vm, memory) in memory {
+        let under_way = memory.preparation.as_ref().filter(|one| one.is_under_way());
+        let Some(preparation) = under_way else { continue };
+        if is_own(vm) {
+            own = true;
+            continue;
+        }
+        copying += 1;
+        let wanted = granted.copies.get(vm).is_some_and(|copy| {
+            let lacks = copy.lacks.as_ref().map(|lacks| lacks.generation);
+            (copy.epoch, lacks) == (preparation.epoch, Some(preparation.generation))
+        });
+        if wanted && !give_way {
+            plan.vain.remove(vm);
+        } else {
+            plan.vain.insert(vm.clone());
+        }
+    }
+    if own { 0 } else { AT_A_TIME.saturating_sub(copying) }
+}
+
+/// Whether an action fetches what a vm of the host waits for. What could not be had before may never be: it is tried again
+/// beside the copies, or one of a single large path would begin anew each time, and never come.
+fn is_waited_for(action: &Action, memory: Option<&VmMemory>) -> bool {
+    match action {
+        Action::Fetch { .. } => true,
+        Action::Prepare { epoch, wanted, fetch: true } => {
+            let before = memory.and_then(|memory| memory.preparation.as_ref());
+            let before = before.filter(|one| (one.epoch, one.generation) == (*epoch, wanted.generation));
+            !matches!(before.and_then(|one| one.outcome.as_ref()), Some(Prepared::Failed { .. }))
+        }
+        _ => false,
+    }
+}
+
+fn fetches(action: &Action) -> bool {
+    matches!(action, Action::Fetch { .. } | Action::Prepare { .. })
+}
+
+fn step(copy: &KeptCopy, wanted: &Wanted, memory: &VmMemory, now: BootMillis) -> Step {
+    let (epoch, generation) = (copy.epoch, wanted.generation);
+    let fetch = || Step::Do(Action::Prepare { epoch, wanted: Box::new(wanted.clone()), fetch: true });
+    let said = |trouble| report(memory, epoch, VmReport::Copied { generation, trouble }, None);
+    let ours = memory.preparation.as_ref().filter(|one| (one.epoch, one.generation) == (epoch, generation));
+    match ours.and_then(|one| one.outcome.as_ref()) {
+        None | Some(Prepared::Lacking) => fetch(),
+        Some(Prepared::Ready) => said(None),
+        Some(Prepared::Failed { reason, at }) => match said(Some(reason.clone())) {
+            Step::Wait(_) if now.since(*at) >= AGAIN_AFTER_MS => fetch(),
+            Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(AGAIN_AFTER_MS)))),
+            first @ Step::Do(_) => first,
+        },
+    }
+}

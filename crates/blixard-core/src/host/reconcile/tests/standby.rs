@@ -1,0 +1,118 @@
+//! Copies for vms that run elsewhere.
+
+use super::*;
+use crate::fencing::assignment::{KeptCopy, Wanted};
+use crate::fixture::copied;
+
+fn lacks(epoch: u64, generation: Option<u64>) -> KeptCopy {
+    let wanted = |generation| {
+        Box::new(Wanted { generation: GenerationNumber(generation), closure: closure("a"), sources: vec![] })
+    };
+    KeptCopy { epoch: Epoch(epoch), retained: [GenerationNumber(1)].into(), lacks: generation.map(wanted) }
+}
+
+fn prepared(epoch: u64, generation: u64, outcome: Option<Prepared>) -> VmMemory {
+    let (epoch, generation) = (Epoch(epoch), GenerationNumber(generation));
+    VmMemory { preparation: Some(Preparation { epoch, generation, outcome }), ..nothing() }
+}
+
+/// What is done about these copies, with these assignments.
+fn next(
+    copies: &[(&str, KeptCopy)],
+    assignments: &[(&str, Assignment)],
+    memory: &[(&str, VmMemory)],
+    now: u64,
+) -> String {
+    let copies = copies.iter().map(|(name, copy)| (vm(name), copy.clone())).collect();
+    let assignments = assignments.iter().map(|(name, one)| (vm(name), one.clone())).collect();
+    let granted = AssignmentSet { assignments, copies, ..AssignmentSet::default() };
+    let memory = memory.iter().map(|(name, memory)| (vm(name), memory.clone())).collect();
+    shown(&plan(&granted, &BTreeMap::new(), &memory, BootMillis(now)))
+}
+
+#[test]
+fn a_copy_is_fetched_said_and_kept() {
+    let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
+    assert_eq!(web(nothing(), 0), "fetch 1 at 3 beside what runs");
+    assert_eq!(web(prepared(3, 1, None), 0), "wait");
+    assert_eq!(web(prepared(3, 1, Some(Prepared::Ready)), 0), "report at 3: copied 1");
+    assert_eq!(web(acknowledged(prepared(3, 1, Some(Prepared::Ready)), 3, copied(1, None)), 0), "wait");
+    assert_eq!(next(&[("web", lacks(3, None))], &[], &[], 0), "wait", "the servers know that it is there");
+}
+
+#[test]
+fn a_copy_that_cannot_be_had_is_said_and_tried_again() {
+    let failed = || prepared(3, 1, Some(Prepared::Failed { reason: "away".to_owned(), at: BootMillis(500) }));
+    let said = || acknowledged(failed(), 3, copied(1, Some("away")));
+    let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
+    assert_eq!(web(failed(), 500), "report at 3: no copy of 1: away");
+    assert_eq!(web(said(), 500), "wait until 30500");
+    assert_eq!(web(said(), 30_500), "fetch 1 at 3 beside what runs");
+}
+
+#[test]
+fn copies_are_fetched_two_at_a_time_and_after_what_runs_here() {
+    let copies = ["a", "b", "c"].map(|name| (name, lacks(1, Some(1))));
+    let fetch = "fetch 1 at 1 beside what runs";
+    assert_eq!(next(&copies, &[], &[], 0), format!("{fetch}, {fetch}"));
+    assert_eq!(next(&copies, &[], &[("a", prepared(1, 1, None))], 0), fetch);
+    let fetching = Work::Fetching { epoch: Epoch(1), generation: GenerationNumber(1) };
+    let own = VmMemory { work: fetching, ..nothing() };
+    assert_eq!(next(&copies, &[("web", run(1, 1))], &[("web", own)], 0), "wait");
+}
+
+#[test]
+fn no_vm_of_the_host_waits_for_copies_that_are_under_way() {
+    let copies = ["a", "b"].map(|name| (name, lacks(1, Some(1))));
+    let beside = |own| [("a", prepared(1, 1, None)), ("b", prepared(1, 1, None)), ("web", own)];
+    let lacking = VmMemory { lacking: Some((Epoch(1), GenerationNumber(1))), ..nothing() };
+    let said = VmReport::Fetching { generation: GenerationNumber(1) };
+    let web = [("web", run(1, 1))];
+    let next = |own| next(&copies, &web, &beside(own), 0);
+    assert_eq!(next(acknowledged(lacking, 1, said)), "prepare no more, prepare no more, fetch 1 at 1");
+    assert_eq!(next(nothing()), "report at 1: starting 1", "it may be here");
+}
+
+#[test]
+fn a_copy_goes_on_while_its_host_tries_again_what_it_could_not_get() {
+    let granted = AssignmentSet {
+        assignments: [(vm("web"), run(1, 2))].into(),
+        copies: [(vm("a"), lacks(1, Some(1)))].into(),
+        ..AssignmentSet::default()
+    };
+    let units = BTreeMap::from([(vm("web"), active(1, 1))]);
+    let next = |outcome, trouble: Option<&str>| {
+        let (generation, trouble) = (GenerationNumber(2), trouble.map(str::to_owned));
+        let said = VmReport::Preparing { generation, trouble };
+        let own = acknowledged(prepared(1, 2, Some(outcome)), 1, said);
+        let memory = BTreeMap::from([(vm("a"), prepared(1, 1, None)), (vm("web"), own)]);
+        shown(&plan(&granted, &units, &memory, BootMillis(30_000)))
+    };
+    let failed = Prepared::Failed { reason: "away".to_owned(), at: BootMillis(0) };
+    let fetch = "fetch 2 at 1 beside what runs";
+    assert_eq!(next(failed, Some("away")), fetch);
+    assert_eq!(next(Prepared::Lacking, None), format!("prepare no more, {fetch}"), "it may be had at once");
+}
+
+#[test]
+fn a_copy_that_is_not_wanted_any_more_is_given_up() {
+    let under_way = [("web", prepared(3, 1, None))];
+    assert_eq!(next(&[], &[], &under_way, 0), "prepare no more");
+    assert_eq!(next(&[("web", lacks(3, Some(2)))], &[], &under_way, 0), "prepare no more");
+    assert_eq!(next(&[("web", lacks(4, Some(1)))], &[], &under_way, 0), "prepare no more");
+    assert_eq!(
+        next(&[], &[("web", run(4, 1))], &under_way, 0),
+        "prepare no more, report at 4: starting 1",
+        "the vm has come"
+    );
+}
+
+#[test]
+fn the_roots_of_copies_stay_and_nothing_else_of_the_vm_does() {
+    let granted = AssignmentSet { copies: [(vm("web"), lacks(1, None))].into(), ..AssignmentSet::default() };
+    let rooted = [1, 2].map(|generation| (vm("web"), GenerationNumber(generation))).into();
+    let stale = stale_generations(&rooted, &granted, &BTreeMap::new(), &BTreeMap::new());
+    assert_eq!(stale, [(vm("web"), GenerationNumber(2))]);
+    let forsaken = forsaken(&[vm("web")].into(), &granted, &BTreeMap::new(), &BTreeMap::new());
+    assert_eq!(forsaken, [vm("web")].into());
+}

@@ -1,0 +1,62 @@
+//! What a newer server says of a vm in words that this version does not know.
+
+use super::*;
+use crate::fencing::assignment::Unreadable;
+
+const REASON: &str = "update blixardd on n1";
+
+fn unreadable(epoch: u64, generation: Option<u64>) -> Assignment {
+    let (generation, reason) = (generation.map(GenerationNumber), REASON.to_owned());
+    let intent = Intent::Unreadable(Unreadable { generation, reason });
+    Assignment { epoch: Epoch(epoch), intent }
+}
+
+#[test]
+fn what_runs_runs_on_when_its_host_cannot_read_what_comes_next() {
+    let said = format!("report at 1: preparing 2, in vain: {REASON}");
+    for state in [UnitState::Activating, UnitState::Active] {
+        check(Some(unreadable(1, Some(2))), Some(unit(1, 1, state.clone())), started(1, 1), &said);
+        check(Some(unreadable(1, None)), Some(unit(1, 1, state)), started(1, 1), "wait");
+    }
+    let (generation, trouble) = (GenerationNumber(2), Some(REASON.to_owned()));
+    let known = acknowledged(started(1, 1), 1, VmReport::Preparing { generation, trouble });
+    check(Some(unreadable(1, Some(2))), Some(active(1, 1)), known, "wait");
+}
+
+#[test]
+fn what_cannot_be_read_is_not_started_and_its_host_says_why() {
+    let sure = format!("make sure that 2 at 1 has ended: {REASON}");
+    check(Some(unreadable(1, Some(2))), None, nothing(), &sure);
+    let hindered = Ended::hindered(Epoch(1), GenerationNumber(2), REASON.to_owned());
+    let memory = VmMemory { ended: Some(hindered), ..nothing() };
+    check(Some(unreadable(1, Some(2))), None, memory, &format!("report at 1: hindered 2: {REASON}"));
+    check(Some(unreadable(1, None)), None, nothing(), "wait");
+}
+
+#[test]
+fn what_may_have_written_to_its_disks_has_failed_and_was_not_hindered() {
+    for memory in [started(1, 1), acknowledged(nothing(), 1, starting(1))] {
+        let sure = format!("make sure that 1 at 1 has ended: {REASON}");
+        check(Some(unreadable(1, Some(2))), None, memory, &sure);
+    }
+}
+
+#[test]
+fn epochs_end_as_ever_where_the_rest_cannot_be_read() {
+    let next = |unit, memory, expected| check(Some(unreadable(2, Some(2))), unit, memory, expected);
+    next(Some(active(1, 1)), started(1, 1), "stop what is replaced");
+    next(Some(active(2, 1)), ended(2, 1), "stop what is withdrawn");
+    next(None, ended(2, 1), "report at 2: failed 1: boom");
+    let sure = "make sure that 1 at 2 has ended: its unit has ended with `exit-code`";
+    next(Some(unit(2, 1, gone())), started(2, 1), sure);
+    let fenced = VmMemory { fenced: Some(Epoch(2)), ..started(2, 1) };
+    next(None, fenced, "make sure that 0 at 2 has ended: the lease of its host was over");
+}
+
+#[test]
+fn a_start_that_is_under_way_goes_on() {
+    let work = Work::Starting { epoch: Epoch(1), generation: GenerationNumber(1) };
+    let busy = VmMemory { work, ..nothing() };
+    check(Some(unreadable(1, Some(2))), None, busy.clone(), "wait");
+    check(Some(unreadable(2, Some(2))), None, busy, "start no more");
+}

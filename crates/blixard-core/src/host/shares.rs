@@ -1,0 +1,110 @@
+//! From the shares of a spec to what serves them on this host. Pure.
+//!
+//! What a flake says is never executed as root: the host's own virtiofsd is started, with arguments that are written here. A
+//! share by 9p is served by the hypervisor itself, with the rights of its account.
+
+use blixard_types::VmId;
+use blixard_types::spec::{Share, ShareProtocol};
+use blixard_types::unit::FilesUnitName;
+
+use crate::fencing::assignment::RunIntent;
+use crate::host::paths::HostLayout;
+use crate::ports::units::{FilesUnit, TransientUnit};
+use crate::state_machine::state::{NoShare, Wish};
+
+/// The word of `blixard-lease` that serves directories.
+pub const SERVE: &str = "serve";
+
+/// Adds to the run unit of a vm what its shares need.
+///
+/// # Errors
+/// When this host does not let vms share one of them.
+pub fn with_shares(
+    unit: TransientUnit,
+    vm: &VmId,
+    run: &RunIntent,
+    layout: &HostLayout,
+) -> Result<TransientUnit, NoShare> {
+    layout.sharing.grants(&Wish::of(&run.spec))?;
+    let by = |protocol: ShareProtocol| run.spec.shares.iter().filter(move |share| share.protocol == protocol);
+    let served: Vec<&Share> = by(ShareProtocol::Virtiofs).collect();
+    let written_by_hypervisor = by(ShareProtocol::NineP).filter_map(written);
+    let writable = unit.writable.iter().cloned().chain(written_by_hypervisor).collect();
+    let files = (!served.is_empty()).then(|| FilesUnit {
+        name: FilesUnitName::of(vm),
+        argv: argv(&unit, &served, layout),
+        writable: served.iter().copied().filter_map(written).collect(),
+    });
+    Ok(TransientUnit { writable, files, ..unit })
+}
+
+/// The directory, if guests write to it.
+fn written(share: &Share) -> Option<String> {
+    (!share.read_only && !share.is_store()).then(|| share.source.clone())
+}
+
+/// As the runner, it is executed only if it may still start.
+fn argv(unit: &TransientUnit, served: &[&Share], layout: &HostLayout) -> Vec<String> {
+    let guard = unit.argv.split_last().map(|(_, guard)| guard.to_vec()).unwrap_or_default();
+    let serve = [layout.lease_program.clone(), SERVE.to_owned(), layout.virtiofsd.clone()];
+    let directories = served.iter().flat_map(|share| {
+        let access = if written(share).is_some() { "write" } else { "read" };
+        [access, share.socket.as_deref().unwrap_or_default(), &share.source].map(str::to_owned)
+    });
+    guard.into_iter().chain(serve).chain(directories).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_types::{Epoch, GenerationNumber};
+
+    use super::*;
+    use crate::fixture::{closure, share, spec, vm};
+    use crate::host::unit::run_unit;
+    use crate::state_machine::state::{DirectoryUse, Sharing};
+
+    fn unit_of(shares: Vec<Share>, layout: &HostLayout) -> Result<TransientUnit, NoShare> {
+        let (vm, mut spec) = (vm("web"), spec(100));
+        spec.shares = shares;
+        let (closure, volumes) = (closure("a"), [].into());
+        let run = RunIntent { generation: GenerationNumber(1), closure, spec, sources: vec![], volumes };
+        with_shares(run_unit(&vm, Epoch(7), &run, layout, None), &vm, &run, layout)
+    }
+
+    fn host() -> HostLayout {
+        let directories =
+            [("/srv/media".to_owned(), DirectoryUse::Read), ("/srv/work".to_owned(), DirectoryUse::Write)];
+        let sharing = Sharing { virtiofs: true, directories: directories.into() };
+        HostLayout { sharing, ..HostLayout::default() }
+    }
+
+    #[test]
+    fn directories_are_served_by_a_unit_that_looks_whether_it_may_start_and_writes_where_the_guest_may() {
+        let media = Share { read_only: true, ..share("/srv/media", ShareProtocol::Virtiofs) };
+        let all = ["/nix/store", "/srv/work"].map(|source| share(source, ShareProtocol::Virtiofs));
+        let files = unit_of([&all[..], &[media]].concat(), &host()).unwrap().files.unwrap();
+        assert_eq!(files.name.as_str(), "blixard-vm-default-web-fs.service");
+        assert_eq!(files.writable, ["/srv/work"]);
+        let words = "/usr/local/bin/blixard-lease run alone /run/blixard-epochs/blixard-vm-default-web-run.service 7 \
+                     /usr/local/bin/blixard-lease serve /usr/libexec/virtiofsd read share.sock /nix/store \
+                     write share.sock /srv/work read share.sock /srv/media";
+        assert_eq!(files.argv.join(" "), words);
+    }
+
+    #[test]
+    fn what_the_hypervisor_serves_itself_needs_no_unit_and_is_written_to_by_it() {
+        let all = ["/nix/store", "/srv/work"].map(|source| share(source, ShareProtocol::NineP));
+        let unit = unit_of(all.into(), &host()).unwrap();
+        assert_eq!((unit.files, unit.writable), (None, vec!["/srv/work".to_owned()]));
+    }
+
+    #[test]
+    fn a_host_serves_nothing_that_it_does_not_share_whoever_has_chosen_it() {
+        for protocol in [ShareProtocol::NineP, ShareProtocol::Virtiofs] {
+            let refused = unit_of(vec![share("/etc", protocol)], &host()).unwrap_err();
+            assert_eq!(refused, NoShare::NotNamed { directory: "/etc".to_owned() });
+        }
+        let refused = unit_of(vec![share("/srv/media", ShareProtocol::Virtiofs)], &host()).unwrap_err();
+        assert_eq!(refused, NoShare::NotWritable { directory: "/srv/media".to_owned() });
+    }
+}

@@ -1,0 +1,159 @@
+//! Who keeps copies, and that a vm goes where its copy is unless another host is much better.
+
+use blixard_types::Spec;
+use blixard_types::spec::{OnPartition, Placement, VmKind, VolumeKind};
+
+use super::super::explain::explain;
+use super::*;
+use crate::fixture::{back, copied, lost, standby, vm, volume};
+use crate::state_machine::state::ClosureThere;
+
+/// This many hosts of 1000 MiB, each with this many vms of 100 MiB that run.
+fn cluster(hosts: u64, vms: u64) -> Cluster {
+    let all: Vec<_> = (1..=hosts).map(|host| (host, 1000)).collect();
+    let mut cluster = Cluster::with_hosts(&all);
+    for host in 1..=hosts {
+        for of in 0..vms {
+            run_on(&mut cluster, &format!("vm-{host}-{of}"), host, spec(100));
+        }
+    }
+    cluster
+}
+
+fn run_on(cluster: &mut Cluster, name: &str, host: u64, spec: Spec) {
+    cluster.deploy(name, "a", spec);
+    let epoch = cluster.vm(name).last_epoch.0 + 1;
+    cluster.ok(place(name, host, epoch));
+    cluster.ok(report(host, name, epoch, running(1, HealthStatus::Healthy)));
+}
+
+fn changes(cluster: &Cluster) -> Vec<StandbyChange> {
+    Planner::of(&cluster.state).standbys(&cluster.state, None, usize::MAX).changes
+}
+
+/// The leader's part until nothing is left to do; each host gets what it is to have. Gives how many changes were made.
+fn settle(cluster: &mut Cluster) -> usize {
+    let mut made = 0;
+    loop {
+        let changes = changes(cluster);
+        if changes.is_empty() {
+            return made;
+        }
+        for StandbyChange { vm, epoch, node } in changes {
+            let name = vm.to_string();
+            cluster.ok(standby(&name, epoch.0, node.map(|node| node.0)));
+            if let Some(node) = node {
+                let asked = cluster.state.vms[&vm].standbys.next.clone().unwrap().epoch;
+                cluster.ok(report(node.0, &name, asked.0, copied(1, None)));
+            }
+            made += 1;
+        }
+        assert!(made < 1000, "it never ends");
+    }
+}
+
+fn standby_of(cluster: &Cluster, name: &str) -> Option<u64> {
+    cluster.vm(name).standbys.next.as_ref().map(|next| next.node.0)
+}
+
+#[test]
+fn no_host_has_the_copies_of_all_and_those_of_one_host_are_on_many() {
+    let mut cluster = cluster(30, 4);
+    assert_eq!(settle(&mut cluster), 120);
+    let mut copies: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
+    for vm in cluster.state.vms.values() {
+        let (host, copy) = (vm.run.host().unwrap().0, vm.standbys.next.as_ref().unwrap().node.0);
+        assert_ne!(host, copy);
+        copies.entry(copy).or_default().push(host);
+    }
+    for (host, of) in copies {
+        let most = of.iter().map(|one| of.iter().filter(|other| *other == one).count()).max();
+        assert!(of.len() <= 8 && most <= Some(2), "{host} keeps {of:?}");
+    }
+}
+
+#[test]
+fn a_host_that_keeps_copies_is_replaced_when_it_will_not_do_any_more_and_not_before() {
+    let mut cluster = cluster(3, 1);
+    settle(&mut cluster);
+    let first = standby_of(&cluster, "vm-1-0").unwrap();
+    let other = 5 - first;
+    // More room elsewhere is no reason for a transfer.
+    run_on(&mut cluster, "more", first, spec(500));
+    settle(&mut cluster);
+    assert_eq!(standby_of(&cluster, "vm-1-0"), Some(first));
+    cluster.ok(lost(first));
+    assert_eq!(settle(&mut cluster), 1, "only vm 1 has lost its copy");
+    assert_eq!(standby_of(&cluster, "vm-1-0"), Some(other));
+    cluster.ok(back(first));
+    assert_eq!(standby_of(&cluster, "vm-1-0"), Some(other));
+}
+
+#[test]
+fn a_vm_that_no_other_host_could_take_has_no_copy_and_tasks_and_pinned_ones_neither() {
+    let mut cluster = cluster(2, 0);
+    run_on(&mut cluster, "large", 1, spec(900));
+    run_on(&mut cluster, "task", 1, Spec { kind: VmKind::Task, ..spec(1) });
+    run_on(&mut cluster, "disk", 1, Spec { volumes: vec![volume("data", 10, VolumeKind::Local)], ..spec(1) });
+    let stays = Placement { on_partition: OnPartition::Keep, ..Placement::default() };
+    run_on(&mut cluster, "stays", 1, Spec { placement: stays, ..spec(1) });
+    run_on(&mut cluster, "other", 2, spec(500));
+    assert_eq!(changes(&cluster), []);
+    // What has one and comes to need none gives it up.
+    cluster.ok(standby("task", 1, Some(2)));
+    let released = changes(&cluster);
+    assert_eq!(released, [StandbyChange { vm: vm("task"), epoch: Epoch(1), node: None }]);
+}
+
+#[test]
+fn a_look_at_a_few_goes_on_after_them() {
+    let cluster = cluster(3, 2);
+    let mut planner = Planner::default();
+    let (mut after, mut seen) = (None, Vec::new());
+    loop {
+        let plan = planner.standbys(&cluster.state, after.as_ref(), 4);
+        seen.push(plan.changes.len());
+        after = plan.left;
+        if after.is_none() {
+            break;
+        }
+    }
+    assert_eq!(seen, [4, 2]);
+}
+
+/// `web` has lost host 1; host 2 has a copy, and the others this much memory.
+fn lost_with_a_copy(has: u64, other: u64, change: impl FnOnce(&mut Spec)) -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, has), (3, other)]);
+    let mut wanted = spec(100);
+    change(&mut wanted);
+    run_on(&mut cluster, "web", 1, wanted);
+    cluster.ok(standby("web", 1, Some(2)));
+    cluster.ok(report(2, "web", 1, copied(1, None)));
+    cluster.ok(lost(1));
+    cluster
+}
+
+#[test]
+fn a_vm_goes_where_its_copy_is_unless_that_lacks_room_or_another_is_much_better() {
+    let goes = |cluster: &Cluster| {
+        let placed = plan(&cluster.state, UnixMillis(0)).placements;
+        let explained = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap();
+        assert_eq!(explained.best, placed.first().map(|one| one.node), "the reasons say the same");
+        placed[0].node.0
+    };
+    assert_eq!(goes(&lost_with_a_copy(600, 1000, |_| {})), 2);
+    assert_eq!(goes(&lost_with_a_copy(400, 1000, |_| {})), 3, "it has less than half as much room");
+    assert_eq!(goes(&lost_with_a_copy(50, 80, |spec| spec.resources.memory_mib = 60)), 3, "it has no room");
+    let avoids = |spec: &mut Spec| {
+        spec.placement.anti_affinity = [("app".to_owned(), "db".to_owned())].into();
+    };
+    let mut cluster = lost_with_a_copy(1000, 1000, avoids);
+    assert_eq!(goes(&cluster), 2);
+    let labelled = Spec { labels: [("app".to_owned(), "db".to_owned())].into(), ..spec(1) };
+    run_on(&mut cluster, "db", 2, labelled);
+    assert_eq!(goes(&cluster), 3, "it avoids who is there");
+    let verdicts = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap().verdicts;
+    let there =
+        |node| verdicts.iter().find(|one| one.node == NodeId(node)).unwrap().result.clone().unwrap().closure;
+    assert_eq!([there(2), there(3)], [ClosureThere::Yes, ClosureThere::No]);
+}

@@ -1,0 +1,214 @@
+//! A deployment: new generations of vms.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
+
+use super::fence::runs_next;
+use super::{Moment, Rejection};
+use crate::state_machine::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
+use crate::state_machine::signature;
+use crate::state_machine::state::{
+    ClusterState, Deletion, Desired, EventKind, Files, GENERATIONS_KEPT, Generation, InPartition, Node,
+    Proof, Restart, Role, Run, SourceId, Standbys, Unplaced, Vm,
+};
+
+impl ClusterState {
+    pub(super) fn deploy(&mut self, deploy: &Deploy, moment: Moment) -> Result<Outcome, Rejection> {
+        self.check_builder(deploy)?;
+        self.check_deploy(deploy)?;
+        self.check_volumes(deploy)?;
+        let defined = deploy.vms.iter().map(|one| (&one.vm, &one.spec)).collect();
+        self.check_pinned_growth(&defined)?;
+        self.check_claims(&defined)?;
+        let digests = deploy.vms.iter().map(spec_digest).collect::<Result<Vec<_>, _>>()?;
+        let leaving = self.leaving(deploy, &defined);
+        if !leaving.is_empty() {
+            let mut then = self.clone();
+            then.define_all(deploy, &digests, moment);
+            then.check_places(&leaving, moment)?;
+        }
+        let vms = self.define_all(deploy, &digests, moment);
+        self.leave_hosts(&leaving, moment);
+        self.drop_unused_specs();
+        Ok(Outcome::Deployed { revision: moment.revision, vms })
+    }
+
+    fn define_all(&mut self, deploy: &Deploy, digests: &[Sha256Hash], moment: Moment) -> Vec<DeployedVm> {
+        let vms = deploy.vms.iter().zip(digests);
+        vms.map(|(definition, &digest)| self.define(deploy, definition, digest, moment)).collect()
+    }
+
+    /// A reference is taken only from a node that builds. As long as no builder has made its key known
+    /// (in logs of before there were keys, and at the very beginning) there is nothing to check with.
+    fn check_builder(&self, deploy: &Deploy) -> Result<(), Rejection> {
+        let builds = |node: &Node| node.roles.contains(&Role::Builder);
+        let Some(signature) = &deploy.builder else {
+            let keyed = self.nodes.values().any(|node| builds(node) && node.key.is_some());
+            return if keyed { Err(Rejection::NotSigned) } else { Ok(()) };
+        };
+        let node = signature.node;
+        let builder = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
+        let key = builder.key.filter(|_| builds(builder)).ok_or(Rejection::NotABuilder { node })?;
+        let good = signature::verify(key, &signature::statement(deploy.deployment, &deploy.vms), signature);
+        if good { Ok(()) } else { Err(Rejection::BadSignature { node }) }
+    }
+
+    fn check_deploy(&self, deploy: &Deploy) -> Result<(), Rejection> {
+        if deploy.vms.is_empty() {
+            return Err(Rejection::EmptyDeployment);
+        }
+        let mut seen = BTreeSet::new();
+        for definition @ VmDefinition { vm, .. } in &deploy.vms {
+            if !seen.insert(vm) {
+                return Err(Rejection::NamedTwice { vm: vm.clone() });
+            }
+            let Some(present) = self.vms.get(vm) else { continue };
+            if present.deletion == Deletion::Requested {
+                return Err(Rejection::BeingDeleted { vm: vm.clone() });
+            }
+            if present.source != deploy.source && deploy.take_over == TakeOver::Refuse {
+                let (owner, source_id) = (present.source.clone(), deploy.source.clone());
+                return Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id });
+            }
+            self.check_unseen(deploy, definition, present)?;
+        }
+        Ok(())
+    }
+
+    /// Another flake may have taken the vm over since its own one was looked at.
+    pub(super) fn check_source(&self, vm: &VmId, source: Option<&SourceId>) -> Result<(), Rejection> {
+        let owner = self.vms.get(vm).map(|present| &present.source);
+        match (owner, source) {
+            (Some(owner), Some(source)) if owner != source => {
+                let (owner, source_id) = (owner.clone(), source.clone());
+                Err(Rejection::OtherSource { vm: vm.clone(), owner, source_id })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A vm that was deployed since its flake was looked at stays: what was looked at may be an older commit, which lacks it.
+    pub(super) fn check_seen(&self, vm: &VmId, begun: Option<Revision>) -> Result<(), Rejection> {
+        let present = self.vms.get(vm).zip(begun);
+        let Some((generation, newest)) = present.and_then(|(present, begun)| present.newer_than(begun))
+        else {
+            return Ok(());
+        };
+        Err(Rejection::DeployedMeanwhile { vm: vm.clone(), generation, by: newest.by })
+    }
+
+    /// Nobody replaces what somebody else has deployed while they were building: they could not know of it
+    /// (docs/adr/0088-two-deployments-at-once.md).
+    fn check_unseen(&self, deploy: &Deploy, definition: &VmDefinition, vm: &Vm) -> Result<(), Rejection> {
+        let unseen = deploy.begun.and_then(|begun| vm.newer_than(begun));
+        let Some((generation, newest)) = unseen else { return Ok(()) };
+        let target = vm.target_generation().filter(|target| target.closure == definition.closure);
+        if target.is_some_and(|target| self.specs.get(&target.spec) == Some(&definition.spec)) {
+            return Ok(());
+        }
+        Err(Rejection::DeployedMeanwhile { vm: definition.vm.clone(), generation, by: newest.by })
+    }
+
+    fn define(
+        &mut self,
+        deploy: &Deploy,
+        definition: &VmDefinition,
+        spec: Sha256Hash,
+        moment: Moment,
+    ) -> DeployedVm {
+        let id = definition.vm.clone();
+        let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
+        let retired = self.retired_epoch;
+        let vm = self.vms.entry(id.clone()).or_insert_with(|| new_vm(deploy, retired));
+        let before = std::mem::replace(&mut vm.source, deploy.source.clone());
+        let same =
+            |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
+        if vm.target_generation().is_some_and(same) {
+            // The newest generation says on which machine the path is that defines it.
+            let taken_over = before != deploy.source || deploy.take_over == TakeOver::Allow;
+            if let Some(mut newest) = vm.generations.last_entry().filter(|_| taken_over) {
+                newest.get_mut().by = moment.by;
+            }
+            // Who builds it now has it, and has signed for it; the builder of before may be gone for good.
+            let (generation, by) = (vm.target, deploy.builder.as_ref().map(|signature| signature.node));
+            if let Some(known) = vm.generations.get_mut(&generation)
+                && let Some(node) = by
+                && known.builder != by
+            {
+                (known.builder, known.deployment) = (by, deploy.deployment);
+                self.note(moment, EventKind::Rebuilt { vm: id.clone(), generation, node });
+            }
+            return DeployedVm { vm: id, generation, change: VmChange::Unchanged };
+        }
+        let number = vm.generations.last_key_value().map_or(GenerationNumber(1), |(last, _)| last.next());
+        let generation = Generation {
+            closure: definition.closure.clone(),
+            spec,
+            drv: definition.drv.clone(),
+            system: definition.system.clone(),
+            deployment: deploy.deployment,
+            builder: deploy.builder.as_ref().map(|signature| signature.node),
+            at: moment.at,
+            by: moment.by,
+            revision: moment.revision,
+            proof: Proof::None,
+        };
+        runs_next(vm, definition.spec.keeps_in_partition());
+        vm.generations.insert(number, generation);
+        (vm.target, vm.preparing, vm.returned) = (number, None, None);
+        // A new generation is a new try: what failed before says nothing of it.
+        vm.forgive();
+        // One that still runs keeps its claims, so it is not forgotten. Nor is the one that this may return to.
+        let needed = [vm.run.generation(), vm.last_healthy()];
+        while vm.generations.len() > GENERATIONS_KEPT
+            && let Some(oldest) = vm.generations.keys().copied().find(|&one| !needed.contains(&Some(one)))
+        {
+            vm.generations.remove(&oldest);
+        }
+        self.specs.entry(spec).or_insert_with(|| definition.spec.clone());
+        self.grow_volumes(&id, &definition.spec);
+        self.note(moment, EventKind::GenerationAdded { vm: id.clone(), generation: number });
+        DeployedVm { vm: id, generation: number, change }
+    }
+
+    /// Forgets the specs that no kept generation and no evaluation refers to.
+    pub(super) fn drop_unused_specs(&mut self) {
+        let generations = self.vms.values().flat_map(|vm| vm.generations.values());
+        let specs = generations.map(|generation| generation.spec);
+        let used: BTreeSet<Sha256Hash> = specs.chain(self.evaluations.specs()).collect();
+        self.specs.retain(|digest, _| used.contains(digest));
+    }
+}
+
+fn spec_digest(definition: &VmDefinition) -> Result<Sha256Hash, Rejection> {
+    definition.spec.digest().map_err(|_| Rejection::SpecEncoding { vm: definition.vm.clone() })
+}
+
+fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
+    Vm {
+        source: deploy.source.clone(),
+        desired: Desired::Running,
+        wishes: 0,
+        deletion: Deletion::Keep,
+        files: Files::Keep,
+        restart: Restart::No,
+        moves_from: None,
+        balances: false,
+        generations: BTreeMap::new(),
+        target: GenerationNumber(0),
+        run: Run::Unplaced { why: Unplaced::New },
+        last_epoch,
+        last_host: None,
+        came_from: None,
+        standbys: Standbys::default(),
+        preparing: None,
+        heard: 0,
+        in_partition: InPartition::default(),
+        failures: 0,
+        hindrances: 0,
+        failed_on: BTreeSet::new(),
+        preempted_by: None,
+        returned: None,
+    }
+}

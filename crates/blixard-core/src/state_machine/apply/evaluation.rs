@@ -1,0 +1,25 @@
+//! Remembering evaluations.
+
+use super::Moment;
+use crate::state_machine::command::{Outcome, RememberEvaluation};
+use crate::state_machine::state::{ClusterState, Evaluation};
+
+impl ClusterState {
+    /// Remembers an evaluation, if the state still has its specs: they come with the deployment that was
+    /// made of it, and a vm may have been deleted since.
+    pub(super) fn remember_evaluation(&mut self, remember: &RememberEvaluation, moment: Moment) -> Outcome {
+        let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
+        for vm in &remember.vms {
+            let spec = self.specs.get(&vm.spec).and_then(|spec| spec.to_canonical_json().ok());
+            let Some(spec) = spec else { return Outcome::Unchanged };
+            bytes += vm.bytes(spec.len());
+        }
+        let evaluation =
+            Evaluation { vms: remember.vms.clone(), configurations: remember.configurations.clone(), bytes };
+        if !self.evaluations.remember(remember.key, evaluation) {
+            return Outcome::Unchanged;
+        }
+        self.drop_unused_specs();
+        moment.changed()
+    }
+}

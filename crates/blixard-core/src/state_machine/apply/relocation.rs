@@ -1,0 +1,159 @@
+//! Whether vms can stay where they are with what they are to run next, and where the others go.
+//!
+//! Owns: that nothing is stopped for a generation that could run nowhere. A vm stays on its host if that is what the
+//! new generation requires, and has room, all of its volumes, and its devices free. Otherwise it leaves, if another host
+//! takes it; if none does, the deployment is refused, and what runs runs on.
+
+use std::collections::BTreeMap;
+
+use blixard_types::spec::VolumeKind;
+use blixard_types::{NodeId, Spec, VmId};
+
+use super::{Moment, Rejection};
+use crate::scheduler::{self, Planner};
+use crate::state_machine::command::{Deploy, VmDefinition};
+use crate::state_machine::state::{ClusterState, EventKind, Restart, Usage, Vm};
+
+impl ClusterState {
+    /// The vms that are on hosts where what is defined of them cannot run.
+    pub(super) fn leaving(&self, deploy: &Deploy, defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
+        let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, (&one.system, &one.spec));
+        deploy.vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
+    }
+
+    /// Whether a vm can run this where it is, if it is on a host.
+    pub(super) fn stays(
+        &self,
+        defined: &BTreeMap<&VmId, &Spec>,
+        id: &VmId,
+        (system, spec): (&str, &Spec),
+    ) -> bool {
+        let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
+        let Some((vm, node)) = placed else { return true };
+        if vm.restart == Restart::Leaves {
+            return false;
+        }
+        // What its host lacks for the generation of before as well keeps nobody from replacing that.
+        let host = self.nodes.get(&node).filter(|host| scheduler::meets(self, vm, host).is_ok());
+        let suits = host.is_none_or(|host| scheduler::suits(host, system, spec).is_ok());
+        let had_volumes = self.target_spec(vm).is_none_or(|spec| self.has_volumes(id, spec, node));
+        let has_volumes = !had_volumes || self.has_volumes(id, spec, node);
+        let has_devices = self.check_devices(defined, node, (id, spec)).is_ok();
+        suits && has_volumes && has_devices && self.check_growth_there(defined, id, spec).is_ok()
+    }
+
+    /// Each of these finds a place once all is as it was defined, those before it included.
+    pub(super) fn check_places(&self, leaving: &[VmId], moment: Moment) -> Result<(), Rejection> {
+        let mut planner = Planner::of(self);
+        planner.placements(self, moment.at);
+        for id in leaving {
+            if planner.move_away(self, id).is_some() {
+                continue;
+            }
+            if let Some(waiting) = planner.refusals_aside(self, id) {
+                return Err(Rejection::NoPlace { vm: id.clone(), waiting: Box::new(waiting) });
+            }
+        }
+        Ok(())
+    }
+
+    /// Nobody keeps a place for them where they go. One that comes back to its host keeps its place there.
+    pub(super) fn leave_hosts(&mut self, leaving: &[VmId], moment: Moment) {
+        for id in leaving {
+            let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
+            let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
+            vm.restart = if comes_back { vm.restart.asked() } else { Restart::Leaves };
+            self.note(moment, EventKind::RestartRequested { vm: id.clone() });
+        }
+    }
+
+    /// Whether a vm has to leave its host only for volumes to be made there, beside those that it has. It is told to stop
+    /// until then, whatever else is wanted meanwhile.
+    fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
+        let there = self.target_spec(vm).zip(vm.run.host());
+        there.is_some_and(|(spec, node)| {
+            self.volumes_on(id, spec) == Some(node) && !self.has_volumes(id, spec, node)
+        })
+    }
+
+    /// A vm with volumes stays with them, so what is made of it, and of them, must fit there.
+    pub(super) fn check_pinned_growth(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
+        for (&id, &spec) in defined {
+            let placed = self.vms.get(id).and_then(|vm| vm.run.host());
+            let Some(node) = self.volumes_on(id, spec) else { continue };
+            let new = self.new_volumes(id, spec);
+            if placed == Some(node) {
+                self.check_growth_there(defined, id, spec)?;
+            } else if self.volumes_grow(id, spec) || new.disk_mib > 0 {
+                let disk_mib = new.disk_mib + self.images_then(defined, id, node);
+                self.check_room_then(defined, id, node, Usage { disk_mib, ..new })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a vm that takes more than before has room on the host where it is.
+    pub(super) fn check_growth_there(
+        &self,
+        defined: &BTreeMap<&VmId, &Spec>,
+        id: &VmId,
+        spec: &Spec,
+    ) -> Result<(), Rejection> {
+        let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
+        let Some((vm, node)) = placed else { return Ok(()) };
+        let (takes, then) = (self.taken_by(id, vm), self.taken_with((id, vm), Some(spec)));
+        let volumes_grow = self.volumes_on(id, spec) == Some(node) && self.volumes_grow(id, spec);
+        let more_disk = volumes_grow || then.disk_mib > takes.disk_mib;
+        if !more_disk && takes.at_least(then) == takes {
+            return Ok(());
+        }
+        // What it has of the disk it keeps, however little others have left there.
+        let disk_mib = if more_disk { then.disk_mib + self.images_then(defined, id, node) } else { 0 };
+        self.check_room_then(defined, id, node, Usage { disk_mib, ..then })
+    }
+
+    fn new_volumes(&self, id: &VmId, spec: &Spec) -> Usage {
+        self.needs(id, spec).without(Usage::of(spec))
+    }
+
+    /// Whether a vm that wants this of a host fits beside the others as they will be then.
+    fn check_room_then(
+        &self,
+        defined: &BTreeMap<&VmId, &Spec>,
+        id: &VmId,
+        node: NodeId,
+        wanted: Usage,
+    ) -> Result<(), Rejection> {
+        let session = self.nodes.get(&node).and_then(|node| node.session.as_ref());
+        let Some(session) = session else { return Ok(()) };
+        let others = self.vms.iter().filter(|&(other, of)| other != id && of.run.host() == Some(node));
+        let then = |(other, of): (&VmId, &Vm)| match defined.get(other) {
+            Some(spec) => self.taken_with((other, of), Some(spec)),
+            None => self.taken_by(other, of),
+        };
+        let used = others.map(then).fold(Usage::default(), Usage::and);
+        let others = self.volumes.keys().filter(|&other| other != id);
+        let images_mib: u64 = others.map(|other| self.images_then(defined, other, node)).sum();
+        let disk_mib = images_mib + self.given_up_on(node);
+        let used = used.and(Usage { disk_mib, ..Usage::default() });
+        let fits = session.facts.capacity().fits(used, wanted);
+        fits.map_err(|shortage| Rejection::NoRoom { vm: id.clone(), node, shortage })
+    }
+
+    fn volumes_grow(&self, id: &VmId, spec: &Spec) -> bool {
+        self.local_volumes(id, spec)
+            .any(|(_, wanted, record)| record.is_some_and(|record| wanted.size_mib > record.size_mib))
+    }
+
+    /// What the volumes that a vm has on a host will take there once all is defined.
+    fn images_then(&self, defined: &BTreeMap<&VmId, &Spec>, id: &VmId, node: NodeId) -> u64 {
+        let wanted: BTreeMap<_, _> = defined
+            .get(id)
+            .into_iter()
+            .flat_map(|spec| spec.volumes_of(VolumeKind::Local))
+            .map(|(name, volume)| (name, volume.size_mib))
+            .collect();
+        let there = self.volumes_of(id).filter(|(_, record)| record.node == node);
+        there.map(|(name, record)| wanted.get(name).copied().unwrap_or_default().max(record.size_mib)).sum()
+    }
+}

@@ -1,0 +1,75 @@
+//! Which hosts keep copies of what runs elsewhere, and what they say of them.
+
+use blixard_types::{Epoch, GenerationNumber, NodeId, VmId};
+
+use super::{Moment, Rejection};
+use crate::state_machine::command::Outcome;
+use crate::state_machine::state::{ClusterState, Deletion, EventKind, Role, Run, cut_reason};
+
+impl ClusterState {
+    /// A host is to have what a vm of this placement runs; or none is any more.
+    pub(super) fn set_standby(
+        &mut self,
+        id: &VmId,
+        epoch: Epoch,
+        standby: Option<NodeId>,
+        moment: Moment,
+    ) -> Result<Outcome, Rejection> {
+        let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
+        if vm.deletion == Deletion::Requested {
+            return Err(Rejection::BeingDeleted { vm: id.clone() });
+        }
+        let Run::Placed { node: host, epoch: at, .. } = vm.run else {
+            return Err(Rejection::NotPlaced { vm: id.clone() });
+        };
+        if at != epoch {
+            return Err(Rejection::OtherEpoch { vm: id.clone(), node: host, epoch });
+        }
+        if standby == Some(host) {
+            return Err(Rejection::StillPlaced { vm: id.clone(), host, epoch });
+        }
+        if let Some(node) = standby {
+            let known = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
+            if !known.roles.contains(&Role::Host) {
+                return Err(Rejection::NotAHost { node });
+            }
+        }
+        if vm.standbys.next.as_ref().map(|next| next.node) == standby {
+            return Ok(Outcome::Unchanged);
+        }
+        if let Some(vm) = self.vms.get_mut(id) {
+            match standby {
+                Some(node) => vm.standbys.appoint(node, epoch, vm.target),
+                None => vm.standbys = <_>::default(),
+            }
+        }
+        self.note(moment, EventKind::StandbySet { vm: id.clone(), node: standby });
+        Ok(moment.changed())
+    }
+
+    /// A host says that it has a copy, or why it has none.
+    pub(super) fn copied(
+        &mut self,
+        id: &VmId,
+        (node, epoch): (NodeId, Epoch),
+        (generation, trouble): (GenerationNumber, Option<&str>),
+        moment: Moment,
+    ) -> Result<Outcome, Rejection> {
+        let vm = self.vms.get_mut(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
+        let asked = vm.standbys.of(node, epoch).filter(|_| vm.generations.contains_key(&generation));
+        let standby = asked.ok_or_else(|| Rejection::OtherEpoch { vm: id.clone(), node, epoch })?;
+        let trouble = trouble.map(|trouble| cut_reason(trouble).to_owned());
+        let known = standby.has.contains(&generation);
+        if standby.trouble == trouble && known == trouble.is_none() {
+            return Ok(Outcome::Unchanged);
+        }
+        if trouble.is_none() {
+            standby.has.retain(|one| vm.generations.contains_key(one));
+            standby.has.insert(generation);
+        }
+        standby.trouble.clone_from(&trouble);
+        vm.standbys.relieve(vm.target);
+        self.note(moment, EventKind::Copied { vm: id.clone(), node, generation, trouble });
+        Ok(moment.changed())
+    }
+}

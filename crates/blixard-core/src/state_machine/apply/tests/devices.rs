@@ -1,0 +1,81 @@
+//! A device of a host is one vm's there, and each host has its own.
+
+use blixard_types::Spec;
+
+use crate::fixture::{
+    Cluster, definition, deploy, facts, place, report, running, session, spec, starting, vm,
+};
+use crate::scheduler::plan;
+use crate::state_machine::apply::Rejection;
+use crate::state_machine::state::{HealthStatus, VmReport};
+
+const DEVICE: &str = "0000:01:00.0";
+
+/// Hosts 1 and 2 give their device of this address to vms, host 3 none.
+fn cluster() -> Cluster {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
+    for node in [1, 2] {
+        let mut facts = facts(1000);
+        facts.terms.devices = [DEVICE.to_owned()].into();
+        cluster.ok(session(node, 1, facts));
+    }
+    cluster
+}
+
+fn with_device() -> Spec {
+    Spec { devices: vec![DEVICE.to_owned()], ..spec(100) }
+}
+
+/// Has a vm run on host 1.
+fn run(cluster: &mut Cluster, name: &str, spec: Spec) {
+    cluster.deploy(name, "r1", spec);
+    cluster.ok(place(name, 1, 1));
+    cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
+}
+
+fn planned(cluster: &Cluster) -> Vec<u64> {
+    plan(&cluster.state, cluster.at).placements.iter().map(|one| one.node.0).collect()
+}
+
+#[test]
+fn each_host_gives_its_device_to_one_vm_and_the_next_one_waits() {
+    let mut cluster = cluster();
+    for name in ["a", "b", "c"] {
+        cluster.deploy(name, "r1", with_device());
+    }
+    assert_eq!(planned(&cluster), [1, 2]);
+    insta::assert_snapshot!(plan(&cluster.state, cluster.at).waiting[&vm("c")], @"no host will do: n1: has given 0000:01:00.0 to default/a; n2: has given 0000:01:00.0 to default/b; n3: does not give 0000:01:00.0 to vms: `devices` of its configuration does not name it");
+    cluster.ok(place("a", 1, 1));
+    // Who has planned this has looked before.
+    let refused = cluster.apply(place("b", 1, 1)).unwrap_err();
+    insta::assert_snapshot!(refused, @"vm default/b is not placed on n1, which has given 0000:01:00.0 to default/a");
+    cluster.ok(place("b", 2, 1));
+    cluster.ok(report(1, "a", 1, VmReport::Stopped));
+    cluster.ok(place("c", 1, 1));
+}
+
+#[test]
+fn a_vm_has_its_device_until_what_runs_with_it_is_gone() {
+    let mut cluster = cluster();
+    run(&mut cluster, "a", with_device());
+    cluster.deploy("a", "r2", spec(100));
+    cluster.deploy("b", "r1", with_device());
+    let refused = cluster.apply(place("b", 1, 1));
+    assert!(matches!(refused, Err(Rejection::Unfit { .. })), "{refused:?}");
+    cluster.ok(report(1, "a", 1, starting(2)));
+    cluster.ok(place("b", 1, 1));
+}
+
+#[test]
+fn a_generation_that_wants_another_vms_device_goes_where_one_is_free_or_is_refused() {
+    let mut cluster = cluster();
+    run(&mut cluster, "a", with_device());
+    run(&mut cluster, "b", spec(100));
+    run(&mut cluster, "c", spec(100));
+    let next = |name| definition(name, "r2", with_device());
+    let refused = cluster.apply(deploy(vec![next("b"), next("c")])).unwrap_err();
+    assert!(matches!(&refused, Rejection::NoPlace { vm: of, .. } if *of == vm("c")), "{refused}");
+    cluster.ok(deploy(vec![next("b")]));
+    cluster.ok(report(1, "b", 1, VmReport::Stopped));
+    assert_eq!(planned(&cluster), [2]);
+}
