@@ -12,9 +12,9 @@ mod gc;
 mod import;
 mod logs;
 mod node;
-mod notes;
 mod packaging;
 mod placement;
+mod progress;
 mod status;
 mod vm;
 mod volume;
@@ -32,10 +32,10 @@ use crate::connect::connect;
 use crate::error::{ErrorKind, Failure};
 use crate::output::{Format, Width};
 use crate::run::World;
-use notes::Notes;
+use progress::Notes;
 
 pub(crate) use deploy::Unlisted;
-pub(crate) use notes::Columns;
+pub(crate) use progress::Columns;
 
 /// How long the daemon may take for an answer, beside what a call waits for.
 const PATIENCE: Duration = Duration::from_secs(30);

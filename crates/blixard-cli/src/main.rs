@@ -20,7 +20,7 @@ use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::process::ExitCode;
 
 use flake::Nix;
-use output::screen::Screen;
+use output::sanitize::Screen;
 use run::{World, run};
 
 fn main() -> ExitCode {

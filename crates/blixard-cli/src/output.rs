@@ -7,20 +7,20 @@ pub(crate) mod cluster;
 pub(crate) mod explain;
 mod facts;
 pub(crate) mod json;
+mod labels;
 pub(crate) mod node;
 pub(crate) mod placement;
-pub(crate) mod screen;
+pub(crate) mod sanitize;
 mod spec;
 pub(crate) mod table;
 pub(crate) mod text;
 mod time;
 pub(crate) mod volume;
-mod words;
 
-pub(crate) use time::utc;
-pub(crate) use words::{
+pub(crate) use labels::{
     NOTHING, VM_STATUSES, change, count, desired, node_state, or_nothing, role, stage, vm_status,
 };
+pub(crate) use time::utc;
 
 /// How results are written, as people say it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]

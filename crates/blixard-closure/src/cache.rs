@@ -10,12 +10,12 @@
 //! everybody else there is nothing here. Refuses to know: what is worth keeping.
 
 mod access;
-mod ask;
 mod body;
+mod idle_timeout;
 mod index;
 pub(crate) mod narinfo;
-mod patience;
 mod range;
+mod route;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -39,10 +39,10 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use self::access::Token;
-use self::ask::Ask;
+use self::idle_timeout::Patient;
 use self::index::PathIndex;
-use self::patience::Patient;
 use self::range::Part;
+use self::route::Ask;
 
 /// Connections at once; more wait to be accepted.
 const CONNECTIONS_MAX: usize = 256;

@@ -8,10 +8,10 @@
 //! way to the importer, and back-pressure from there to the sender's disk. Refuses to know: which path is
 //! asked of whom, and who is dropped; core decides that.
 
-mod lane;
 mod manifest;
 mod peer;
 mod session;
+mod stream;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

@@ -9,7 +9,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 
 use crate::nar::hasher::NarHasher;
-use crate::nar::pieces::{Chunk, NarStream, Piece, read_pieces};
+use crate::nar::parse::{Chunk, NarStream, Piece, read_pieces};
 use crate::{cache, import};
 
 /// Messages of peers, frames and lines between daemon and importer.

@@ -18,7 +18,7 @@ use std::fmt;
 
 use blixard_core::store::disk_reserve::Space;
 
-use crate::nar::pieces::Piece;
+use crate::nar::parse::Piece;
 
 /// What the importer answers, a line each.
 #[derive(Debug, Clone, PartialEq, Eq)]

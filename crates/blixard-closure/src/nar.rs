@@ -8,8 +8,8 @@
 //! [`hasher`] writes the tokens of a tree into a hash, and is tested against the crate.
 
 pub(crate) mod hasher;
-pub(crate) mod pieces;
-pub(crate) mod plant;
+pub(crate) mod parse;
+pub(crate) mod unpack;
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -10,10 +10,10 @@
 //! action.
 
 mod lease;
+mod messages;
 mod observe;
+mod sleep_inhibitor;
 mod sweep;
-mod talk;
-mod wake;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -33,15 +33,15 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::Instant;
 
+use crate::cancel_start::Wanted;
 use crate::execute::{self, Done, Litter, Rooted, StartOrder};
-use crate::give_up::Wanted;
-use crate::link::{self, LinkEvent};
 use crate::memory::{Memories, prune};
-use crate::{Host, clocks, fetch, home};
+use crate::server_stream::{self, LinkEvent};
+use crate::{Host, clocks, fetch, state_dir};
 use lease::Lease;
 use observe::Observation;
+use sleep_inhibitor::Wake;
 use sweep::Sweep;
-use wake::Wake;
 
 /// Longest time without a look at what is to be done.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -68,10 +68,10 @@ pub enum AgentError {
 pub async fn run(host: Host) -> Result<(), AgentError> {
     let found = sweep::look(&host).await?;
     let (sender, events) = mpsc::channel(EVENTS_QUEUED);
-    let homes = home::all(host.files()).await;
+    let homes = state_dir::all(host.files()).await;
     let reading = clocks::left(host.files()).await;
     let (mut link, lost) = (JoinSet::new(), Arc::new(Notify::new()));
-    link.spawn(link::run(host.clone(), sender, Arc::clone(&lost)));
+    link.spawn(server_stream::run(host.clone(), sender, Arc::clone(&lost)));
     let mut agent = Agent::new(host, homes, lost);
     agent.take_in_found(found);
     agent.lease.go_on_after(reading);

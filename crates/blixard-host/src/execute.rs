@@ -19,8 +19,8 @@ use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, StorePath, VmId, VolumeName, chain};
 use tokio::sync::watch;
 
-use crate::give_up::{self, Begun, Wanted};
-use crate::{Host, account, home, last_words, over};
+use crate::cancel_start::{self, Begun, Wanted};
+use crate::{Host, account, console_tail, epoch_tombstone, state_dir};
 
 /// Pause before a stop that did not work is tried again.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -66,7 +66,7 @@ pub(crate) struct StartOrder {
 /// Roots and starts one generation.
 pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
     let (epoch, generation, since) = (order.epoch, order.run.generation, host.clock.wall());
-    match over::is_over(host.files(), &vm, epoch).await {
+    match epoch_tombstone::is_over(host.files(), &vm, epoch).await {
         Ok(false) => {}
         Ok(true) => {
             // A daemon before this one has ended it, and may have said so.
@@ -96,7 +96,7 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
         Ok(()) => {
             end_volumes(&host, &vm).await;
             take_back(&host, &vm, epoch, made).await;
-            let reason = last_words::added_to(reason, &host, &vm, since).await;
+            let reason = console_tail::added_to(reason, &host, &vm, since).await;
             Done::Ended { vm, ended: Ended { epoch, generation, exit, reason } }
         }
         Err(error) => {
@@ -126,7 +126,7 @@ async fn take_back(host: &Host, vm: &VmId, epoch: Epoch, made: Vec<VolumeName>) 
 /// Ends an epoch: nothing starts at it any more, and nothing of it is left. What cannot be marked is stopped all
 /// the same, and not called ended.
 async fn end_epoch(host: &Host, vm: &VmId, epoch: Epoch) -> Result<(), String> {
-    let marked = over::end(host.files(), vm, epoch).await;
+    let marked = epoch_tombstone::end(host.files(), vm, epoch).await;
     end(host, vm).await?;
     marked.map_err(|error| {
         let (folder, error) = (&host.layout.epochs_dir, chain(&error));
@@ -225,7 +225,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     let images = images(*epoch, run, &host.layout).map_err(|error| Failure::of_host(&error))?;
     let made = host.volumes.prepare(vm.clone(), run.spec.account.clone(), images).await;
     let new = NewDisks::of(order, &made.map_err(|error| Failure::of_host(&error))?);
-    let begun = give_up::start(host.units.as_ref(), unit, wanted.clone()).await;
+    let begun = cancel_start::start(host.units.as_ref(), unit, wanted.clone()).await;
     if begun.map_err(|error| Failure::of_unit(&error, new))? == Begun::GivenUp {
         return Ok(Attempt::GivenUp);
     }
@@ -346,7 +346,7 @@ pub(crate) async fn stop(host: Host, vm: VmId, cause: StopCause, since: UnixMill
             Done::Ended { vm, ended }
         }
         StopCause::Ended(mut ended) => {
-            ended.reason = last_words::added_to(ended.reason, &host, &vm, since).await;
+            ended.reason = console_tail::added_to(ended.reason, &host, &vm, since).await;
             Done::Ended { vm, ended }
         }
         StopCause::Orphan | StopCause::Withdrawn | StopCause::Replaced => Done::Stopped { vm },
@@ -388,7 +388,7 @@ pub(crate) async fn discard(host: Host, vm: VmId, epoch: Epoch) -> Done {
         tracing::warn!(%vm, error = chain(&error), "the interfaces of a vm that goes away stay");
     }
     account::close(&host, &vm).await;
-    let removed = match home::remove(host.files(), &vm).await {
+    let removed = match state_dir::remove(host.files(), &vm).await {
         Ok(()) => host.volumes.forget(vm.clone()).await.map_err(|error| chain(&error)),
         Err(error) => Err(chain(&error)),
     };
@@ -424,7 +424,7 @@ pub(crate) async fn clean(host: Host, vm: VmId, litter: Litter) -> Done {
         release_devices(&host, &vm).await;
         end_volumes(&host, &vm).await;
         account::close(&host, &vm).await;
-        home::remove_empty(host.files(), &vm).await;
+        state_dir::remove_empty(host.files(), &vm).await;
     }
     let Litter { generations, home } = litter;
     for &generation in &generations {

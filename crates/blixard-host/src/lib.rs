@@ -6,20 +6,20 @@
 
 mod account;
 mod agent;
+mod cancel_start;
 mod clocks;
 pub mod console;
+mod console_tail;
 mod disk;
+mod epoch_tombstone;
 mod execute;
 mod fetch;
 mod files;
-mod give_up;
-mod home;
 pub mod import;
-mod last_words;
-mod link;
 mod memory;
-mod over;
 pub mod probe;
+mod server_stream;
+mod state_dir;
 
 use std::sync::Arc;
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use blixard_types::holder::{EPOCHS_LEASED, HolderStatus, LeaseName, StartUnder, epoch_over};
 
-use crate::hold::now_ms;
+use crate::watchdog::now_ms;
 
 /// Why a program is not executed.
 #[derive(Debug, thiserror::Error)]

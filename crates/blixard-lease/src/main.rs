@@ -19,11 +19,11 @@
 
 mod fence;
 mod guard;
-mod hold;
 mod notify;
-mod serve;
 #[cfg(target_arch = "x86_64")]
 mod setgid;
+mod virtiofs;
+mod watchdog;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -43,15 +43,15 @@ fn main() -> ExitCode {
     match words.as_slice() {
         ["hold"] => {
             let systemd = notify::systemd();
-            let paths = hold::Paths {
+            let paths = watchdog::Paths {
                 socket: Path::new(HOLDER_SOCKET),
                 status: Path::new(HOLDER_STATUS),
                 fenced: Path::new(FENCED_CGROUP),
                 systemd: systemd.as_deref(),
             };
             // It comes back only when it could not begin, or when the lease is over.
-            match hold::hold(&paths) {
-                Ok(hold::Lapsed) => ExitCode::FAILURE,
+            match watchdog::hold(&paths) {
+                Ok(watchdog::Lapsed) => ExitCode::FAILURE,
                 Err(error) => complain(&error, ExitCode::FAILURE),
             }
         }
@@ -70,7 +70,7 @@ fn main() -> ExitCode {
             complain(&error, ExitCode::from(NOT_HELD))
         }
         ["serve", program, shares @ ..] => {
-            let Err(error) = serve::serve(program, shares);
+            let Err(error) = virtiofs::serve(program, shares);
             complain(&error, ExitCode::FAILURE)
         }
         #[cfg(target_arch = "x86_64")]
@@ -86,7 +86,7 @@ fn main() -> ExitCode {
             }
         }
         ["tell", "for", ms] => match ms.parse::<u64>() {
-            Ok(ms) => tell(Until::At(hold::now_ms().saturating_add(ms))),
+            Ok(ms) => tell(Until::At(watchdog::now_ms().saturating_add(ms))),
             Err(error) => complain(&error, ExitCode::from(USAGE)),
         },
         ["tell", order @ ..] => match order.join(" ").parse() {
@@ -98,7 +98,7 @@ fn main() -> ExitCode {
 }
 
 fn tell(order: Until) -> ExitCode {
-    match hold::tell(Path::new(HOLDER_SOCKET), order) {
+    match watchdog::tell(Path::new(HOLDER_SOCKET), order) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => complain(&error, ExitCode::FAILURE),
     }

@@ -14,9 +14,9 @@ use crate::batches::batches;
 use crate::caches::Caches;
 use crate::cli::BuildLimits;
 use crate::command::{Cell, NixCommand};
-use crate::inbox::SpaceOf;
 use crate::internal_json::{Fault, Interpreter};
 use crate::query::StoreQueries;
+use crate::upload_spool::SpaceOf;
 
 /// Where the words that tell what failed end, and lists begin that are told otherwise.
 const LISTS: [&str; 2] = ["Output paths:", "Last "];

@@ -20,10 +20,10 @@ use crate::build::Client;
 use crate::caches::Caches;
 use crate::command::{Cell, STDOUT_MAX};
 use crate::evaluate::{Evaluation, FlakeCall};
-use crate::inbox::{Inbox, space};
 use crate::inputs::Fetcher;
 use crate::query::StoreQueries;
 use crate::roots::RootsFolder;
+use crate::upload_spool::{Inbox, space};
 use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
 
 /// Where our roots are unless said otherwise: below the collector's own folder, so that links in it

@@ -3,8 +3,8 @@
 //! Owns: the process, its three streams, and the bounds on what is kept of them. Refuses to know:
 //! what the output means. A process ends with the future that runs it.
 
-mod confined;
 mod lines;
+mod sandbox;
 
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -14,8 +14,8 @@ use blixard_core::ports::nix::NixCommandError;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Child;
 
-pub(crate) use confined::Cell;
 pub(crate) use lines::{Line, LineSplitter};
+pub(crate) use sandbox::Cell;
 
 /// The most that is read from a process's standard output. A closure of 100,000 paths takes 30 MB.
 pub(crate) const STDOUT_MAX: usize = 64 * 1024 * 1024;

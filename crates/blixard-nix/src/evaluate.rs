@@ -22,9 +22,9 @@ use tokio::sync::{Notify, OnceCell};
 use crate::batches::batches;
 use crate::build::disk_runs_out;
 use crate::command::Cell;
-use crate::inbox::space;
 use crate::internal_json::Interpreter;
 use crate::outputs;
+use crate::upload_spool::space;
 use expression::{CONFIGURATIONS, Wanted, describing, naming};
 use outcome::{Culprit, NOTHING_SAID, Search};
 

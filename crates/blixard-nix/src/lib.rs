@@ -13,12 +13,12 @@ mod dump_db;
 mod evaluate;
 mod garbage;
 mod hold;
-mod inbox;
 mod inputs;
 mod internal_json;
 mod outputs;
 mod query;
 mod root_name;
 mod roots;
+mod upload_spool;
 
 pub use cli::{BuildLimits, DEFAULT_ROOTS, EvaluationLimits, NixCli, NixCliOptions, SourceLimits};

@@ -15,12 +15,13 @@
 //! ```
 
 mod alive;
+mod batch;
 mod checkpoint;
+mod compaction;
 mod database;
 mod disk;
+mod executor;
 mod files;
-mod gather;
-mod home;
 mod json;
 mod log;
 mod machine;
@@ -33,10 +34,9 @@ mod options;
 mod record;
 mod runtime;
 mod serving;
-mod standing;
+mod status;
 mod stop;
 mod types;
-mod upkeep;
 mod watched;
 mod wire;
 
@@ -46,8 +46,8 @@ mod testing;
 pub use checkpoint::CheckpointError;
 pub use database::DatabaseError;
 pub use disk::DiskFile;
+pub use executor::Place;
 pub use files::{Files, NewFile, RealFiles, SharedFiles};
-pub use home::Place;
 pub use log::{EngineError, ExtendError, LogOpenError, inspect};
 pub use node::{AloneError, NodeStopped, OpenError, RaftNode};
 pub use offload::{Offload, Pace};

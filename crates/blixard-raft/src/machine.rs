@@ -19,10 +19,10 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::alive::Alive;
 use crate::checkpoint::{CheckpointBody, CheckpointStore};
+use crate::compaction::{Purge, Upkeep};
 use crate::offload::Offload;
 use crate::stop::StopCause;
 use crate::types::{Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, position};
-use crate::upkeep::{Purge, Upkeep};
 
 /// The state machine and what it has applied.
 pub(crate) struct Machine {

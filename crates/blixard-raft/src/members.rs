@@ -15,7 +15,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, InitializeError, RaftError};
 
 use crate::node::RaftNode;
-use crate::standing::Metrics;
+use crate::status::Metrics;
 use crate::types::{Peer, TypeConfig, node_id};
 
 /// A voter that lacks more entries than this is not handed the leadership.

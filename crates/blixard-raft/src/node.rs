@@ -23,23 +23,23 @@ use openraft::raft::WriteResult;
 use openraft::{LinearizerOption, Raft, ReadPolicy};
 
 use crate::alive::Gone;
+use crate::batch::Gatherer;
 use crate::checkpoint::CheckpointStore;
 use crate::disk::DiskFile;
+use crate::executor::Home;
 use crate::files::SharedFiles;
-use crate::gather::Gatherer;
-use crate::home::Home;
 use crate::log::WriterHandle;
 use crate::machine::Machine;
 use crate::offload::Offload;
 use crate::options::{MAX_COMMAND_BYTES, RaftOptions};
-use crate::standing::Standings;
+use crate::status::Standings;
 use crate::types::{Cmd, LogId, Peer, TypeConfig, node_id, position};
 
-mod alone;
 mod open;
+mod recover;
 
-pub use alone::AloneError;
 pub use open::OpenError;
+pub use recover::AloneError;
 
 /// For how long a read waits for the majority. openraft's default is the leader's lease of a few heartbeats, which
 /// servers that live and are busy for a moment exceed; hosts then lose their stream, and all dial anew at once.
@@ -125,7 +125,7 @@ impl RaftNode {
         machine: &dyn ReplicatedMachine,
         decide: impl FnOnce() -> Option<Vec<u8>>,
     ) -> Result<(), AloneError> {
-        alone::stand_alone(options, machine, decide)
+        recover::stand_alone(options, machine, decide)
     }
 
     /// Forms a cluster of one, this node. Does nothing when the node belongs to a cluster already.

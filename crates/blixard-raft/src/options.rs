@@ -10,8 +10,8 @@ use blixard_core::ports::peer::SharedPeerTransport;
 use blixard_types::NodeId;
 use openraft::{Config, ConfigError, SnapshotPolicy};
 
+use crate::executor::Place;
 use crate::files::{RealFiles, SharedFiles};
-use crate::home::Place;
 use crate::log::WAL_SECTORS;
 use crate::no_peers::NoPeers;
 use crate::offload::Offload;

@@ -9,13 +9,13 @@
 //! deployment is in the state and goes on by itself.
 
 mod define;
-mod dry;
+mod dry_run;
+mod eval_cache;
 mod follow;
 mod prepare;
 mod prune;
-mod recall;
-mod silent;
 mod size;
+mod unresponsive_hosts;
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ pub(crate) async fn run(
 ) -> Result<(), Status> {
     let _input_roots = prepare::root_inputs(server, builds, &order).await?;
     if order.effect == Effect::DryRun {
-        return dry::run(server, order, events).await;
+        return dry_run::run(server, order, events).await;
     }
     // The request's id is the deployment's, so that the same call again is the same deployment.
     let deployment = DeploymentId(order.request.0);
@@ -95,7 +95,7 @@ pub(crate) async fn run(
     tell_kept_sizes(events, kept_sizes(server, &deployed)).await;
     prune::tell(events, unlisted).await;
     if let Some(memory) = memory {
-        recall::remember(server, memory).await;
+        eval_cache::remember(server, memory).await;
     }
     follow::follow(server, &deployed, events).await
 }

@@ -5,7 +5,7 @@
 //! stopped. A placement that `apply` rejects is planned anew when the state changes, and so is every vm
 //! that waits for room.
 
-pub mod audit;
+pub mod digest_check;
 pub mod leases;
 pub mod members;
 mod standbys;

@@ -5,13 +5,13 @@
 //! the log is made of, how Nix is run, what a host does with its grants, and every rule that
 //! `blixard-core` decides.
 
-mod asked;
 pub mod bootstrap;
 mod deploy;
 mod election;
 mod forward;
 mod keyring;
 pub mod leader;
+mod principal;
 mod proposer;
 mod replica;
 pub mod roots;
@@ -29,11 +29,11 @@ use blixard_core::ports::sources::SourceInbox;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_types::{NodeAddress, NodeId};
 
-pub use asked::LocalUser;
 pub use election::{leader_but, succession};
 pub use forward::{Forwarding, PeerChannels};
 pub use keyring::{Keyring, fetch_authority, keep_fresh, keep_fresh_by};
 pub use leader::leases::LeaseDesk;
+pub use principal::LocalUser;
 pub use proposer::{ProposeFailure, Proposer};
 pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;

@@ -6,30 +6,30 @@
 //! leases, generations beyond the number in a unit's environment. No type of D-Bus leaves it.
 
 mod accounts;
-mod asked;
 mod bus;
 mod cgroup;
-mod confined;
 mod credentials;
 mod device_groups;
+mod direct_shutdown;
 mod directory;
 mod error;
-mod files;
-mod holder;
 mod journal;
+mod lease_watchdog;
 mod logind;
 mod manager;
-mod net;
 mod observed;
+mod sandbox;
 mod settings;
 mod shutdown;
 mod start;
 mod stop;
+mod tap_unit;
 mod unit_path;
+mod virtiofs_unit;
 
 pub use accounts::UserRecords;
-pub use confined::{ConfinementOptions, SystemdConfinement};
-pub use holder::SystemdHolder;
 pub use journal::Journalctl;
+pub use lease_watchdog::SystemdHolder;
 pub use logind::Logind;
 pub use manager::Systemd;
+pub use sandbox::{ConfinementOptions, SystemdConfinement};

@@ -17,7 +17,7 @@ use tokio::sync::broadcast::error::RecvError;
 
 use crate::bus::Bus;
 use crate::error::CallError;
-use crate::{asked, shutdown, start, stop};
+use crate::{direct_shutdown, shutdown, start, stop};
 
 const OBSERVE: &str = "observe";
 
@@ -51,7 +51,7 @@ impl Systemd {
     /// As [`UnitManager::shutdown`], by a child of this process: for when the machine goes down, and systemd
     /// starts no unit any more.
     pub async fn shutdown_without_unit(&self, order: &GracefulStop) -> Result<Asked, UnitError> {
-        asked::shutdown(&self.bus.link()?, order).await
+        direct_shutdown::shutdown(&self.bus.link()?, order).await
     }
 
     fn is_new(&self, stranger: &str) -> bool {

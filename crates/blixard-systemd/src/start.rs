@@ -20,10 +20,10 @@ use crate::credentials;
 use crate::device_groups;
 use crate::directory;
 use crate::error::CallError;
-use crate::files;
-use crate::net;
 use crate::settings::{BadUnit, Setting, settings};
 use crate::stop;
+use crate::tap_unit;
+use crate::virtiofs_unit;
 
 const ACTION: &str = "start";
 
@@ -42,8 +42,8 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     let refused = |reason: String| UnitError::Refused { action: ACTION, unit: name.to_owned(), reason };
     let mut settings = settings(unit).map_err(|bad| refused(bad.to_string()))?;
     let beside = companions(unit).map_err(|bad| refused(bad.to_string()))?;
-    settings.extend(files::ties(unit));
-    settings.extend(net::ties(unit));
+    settings.extend(virtiofs_unit::ties(unit));
+    settings.extend(tap_unit::ties(unit));
     settings.extend(credentials::settings(name, &credentials::find(&unit.credentials).await?));
     settings.extend(device_groups::settings(unit).await);
     directory::prepare(&unit.working_directory, unit.account.as_ref()).await?;
@@ -80,9 +80,9 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
 /// The units that serve it files and have its taps, where it needs them.
 fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
     let companion = |files: &FilesUnit| {
-        Ok(Companion { name: files.name.to_string(), settings: files::settings(unit, files)? })
+        Ok(Companion { name: files.name.to_string(), settings: virtiofs_unit::settings(unit, files)? })
     };
-    unit.files.iter().map(companion).chain(net::companion(unit).map(Ok)).collect()
+    unit.files.iter().map(companion).chain(tap_unit::companion(unit).map(Ok)).collect()
 }
 
 /// Whether systemd has forgotten a unit of this name of which a process is left. It may write to what the next

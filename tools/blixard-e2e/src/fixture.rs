@@ -37,13 +37,13 @@ pub enum Fixture {
     EvaluationError,
     /// Vms that try more than they may, by name, and one called `good`.
     Hostile,
-    /// Guests of microvm.nix, which needs what [`crate::beside`] brings.
+    /// Guests of microvm.nix, which needs what [`crate::checkouts`] brings.
     PlainMicrovmNix,
-    /// Each profile of Blixard, which needs what [`crate::beside`] brings.
+    /// Each profile of Blixard, which needs what [`crate::checkouts`] brings.
     Profiles,
     /// `web`, a guest with real systemd and nginx. [`crate::web_guest`] prepares a host for it.
     RealGuest,
-    /// Tasks that run the worker profile's unit under real systemd. Needs what [`crate::beside`] brings.
+    /// Tasks that run the worker profile's unit under real systemd. Needs what [`crate::checkouts`] brings.
     GuestUnits,
     /// A flake without microVMs.
     Empty,

@@ -17,8 +17,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 
 use crate::process::{self, Output};
+use crate::test_cluster::{Cgroup, Orders};
 use crate::wait::{self, Seen};
-use crate::world::{Cgroup, Orders};
 
 pub use install::Binaries;
 

@@ -16,7 +16,7 @@
 //!
 //! Everything blocks: a scenario reads from top to bottom, and waits by polling with a deadline.
 
-pub mod beside;
+pub mod checkouts;
 pub mod fixture;
 pub mod host;
 pub mod image;
@@ -24,10 +24,10 @@ pub mod package;
 mod process;
 pub mod release;
 pub mod scenario;
+pub mod test_cluster;
 pub mod wait;
 pub mod web_guest;
 mod workspace;
-pub mod world;
 
 pub use process::{Output, die_with_parent};
 pub use workspace::Workspace;

@@ -45,7 +45,7 @@ use anyhow::Context as _;
 use crate::Workspace;
 use crate::host::{Binaries, Host};
 use crate::image::Image;
-use crate::world::{Lifetime, World};
+use crate::test_cluster::{Lifetime, World};
 
 pub use runner::{Skipped, Tally, Verdict, run};
 

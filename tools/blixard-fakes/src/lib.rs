@@ -4,13 +4,13 @@
 //! them.
 
 pub mod accounts;
-pub mod confined;
 pub mod devices;
-pub mod holder;
 pub mod journal;
+pub mod lease_watchdog;
 pub mod networks;
 pub mod nix;
 pub mod peers;
+pub mod sandbox;
+pub mod sleep_inhibitor;
 pub mod units;
 pub mod volumes;
-pub mod wakefulness;

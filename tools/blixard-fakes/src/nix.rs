@@ -4,9 +4,9 @@
 //! passes the contract in [`contract`], as the real one does.
 
 pub mod contract;
-mod inbox;
-pub mod inbox_contract;
 mod store;
+mod upload_spool;
+pub mod upload_spool_contract;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,9 +19,9 @@ use blixard_core::ports::nix::{
 };
 use blixard_types::{Manifest, PathRecord, Sha256Hash, StorePath};
 
-pub use inbox::FAKE_UPLOAD_MAX;
 use store::{Recipe, Store};
 pub use store::{fake_hash, fake_store_path};
+pub use upload_spool::FAKE_UPLOAD_MAX;
 
 /// A vm of a fake flake, with the derivation that a build of it runs.
 #[derive(Debug, Clone, PartialEq)]

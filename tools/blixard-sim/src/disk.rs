@@ -5,8 +5,8 @@
 //! database writes its pages in. A handle to the disk works until the power goes; after that, new
 //! ones are taken.
 
+mod contents;
 mod files;
-mod platter;
 #[cfg(test)]
 mod tests;
 
@@ -15,9 +15,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_raft::{DiskFile, SharedFiles};
 
+pub use contents::Keep;
+use contents::Platter;
 use files::{DiskFiles, Tree};
-pub use platter::Keep;
-use platter::Platter;
 
 /// A disk; clones are the same disk.
 #[derive(Debug, Clone, Default)]

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blixard_types::{Epoch, NodeId, VmId};
 
-use crate::audit::Violation;
-use crate::ground::Executed;
+use crate::invariants::Violation;
+use crate::machine::Executed;
 use crate::shared::Shared;
 
 /// What was executed; clones are the same.

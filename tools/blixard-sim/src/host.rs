@@ -8,7 +8,7 @@ use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::state_machine::state::{NodeFacts, Terms};
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::journal::FakeJournal;
-use blixard_fakes::wakefulness::FakeWakefulness;
+use blixard_fakes::sleep_inhibitor::FakeWakefulness;
 use blixard_host::{AccessError, Host, Offload, ServerAccess};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
@@ -17,11 +17,11 @@ use blixard_types::DaemonId;
 use blixard_types::spec::Check;
 use tonic::transport::Channel;
 
-use crate::dice::Dice;
-use crate::ground::{Closures, Ground, Holder, Systemd};
-use crate::people::address_of;
+use crate::machine::{Closures, Ground, Holder, Systemd};
+use crate::rng::Dice;
 use crate::server::Channels;
 use crate::shared::Shared;
+use crate::workload::address_of;
 
 /// What a host has: every vm fits on each of them, so that one may be the last.
 const CPUS: u32 = 8;

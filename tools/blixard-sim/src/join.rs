@@ -8,7 +8,7 @@ use blixard_proto::v1::join_service_client::JoinServiceClient;
 use blixard_proto::v1::{JoinRequest, JoinResponse};
 use blixard_types::NodeId;
 
-use crate::audit::Violation;
+use crate::invariants::Violation;
 use crate::server::{self, Channels};
 use crate::shared::{Phase, Shared};
 

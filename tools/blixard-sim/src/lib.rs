@@ -21,26 +21,26 @@
 //! | `executions` | that no vm is executed twice, or when its placement is over |
 //! | [`history`], [`linear`] | what clients saw, and whether it is linearizable |
 
-pub mod audit;
-mod chronicle;
-pub mod dice;
 pub mod disk;
+mod event_history;
 mod executions;
-mod ground;
 pub mod history;
 mod host;
+pub mod invariants;
 mod join;
 pub mod linear;
-mod mistakes;
+mod log_corruption;
+mod machine;
 pub mod net;
 mod node;
-mod people;
+pub mod profile;
 pub mod registers;
+pub mod rng;
 mod server;
-pub mod shape;
 mod shared;
-pub mod world;
+pub mod simulation;
+mod workload;
 
-pub use audit::Violation;
-pub use shape::{BrokenRule, Fault, Program, Shape};
-pub use world::{Report, run};
+pub use invariants::Violation;
+pub use profile::{BrokenRule, Fault, Program, Shape};
+pub use simulation::{Report, run};

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 use carry::{Connection, Stamped, pumped, received};
 pub(crate) use serve::serve;
 pub(crate) use stream::End;

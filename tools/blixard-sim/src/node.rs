@@ -15,13 +15,13 @@ use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinSet};
 
-use crate::audit::Violation;
 use crate::host;
+use crate::invariants::Violation;
 use crate::join::join;
 use crate::net;
+use crate::profile::Program;
 use crate::registers::{Registers, Set};
 use crate::server;
-use crate::shape::Program;
 use crate::shared::{Machine, Order, Phase, Shared, Status};
 
 /// Few, so that they are contended for.

@@ -7,7 +7,7 @@ use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, R
 use blixard_types::{LogPosition, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::audit::Audit;
+use crate::invariants::Audit;
 
 /// Sets a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

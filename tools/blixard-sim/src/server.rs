@@ -33,9 +33,9 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::ground::Ground;
+use crate::machine::Ground;
 use crate::net::End;
-use crate::shape::BrokenRule;
+use crate::profile::BrokenRule;
 use crate::shared::{Phase, Shared};
 pub(crate) use channels::Channels;
 use outside::{NoConsoles, Outside};
@@ -124,7 +124,7 @@ pub(crate) fn start_duties(
     tasks.spawn(leader::run(server.clone()));
     tasks.spawn(leader::members::run(server.clone()));
     tasks.spawn(leader::leases::run(granting, asks, times));
-    tasks.spawn(leader::audit::run(server.clone()));
+    tasks.spawn(leader::digest_check::run(server.clone()));
     let (name, announced) = (name(&node_name(server.node))?, server.clone());
     tasks.spawn(async move {
         let known = |state: &ClusterState| state.nodes.contains_key(&announced.node);

@@ -10,18 +10,18 @@ use blixard_server::Replica;
 use blixard_types::NodeId;
 use tokio::sync::mpsc;
 
-use crate::audit::Audit;
-use crate::chronicle::Chronicle;
-use crate::dice::Dice;
 use crate::disk::Disk;
+use crate::event_history::Chronicle;
 use crate::executions::Executions;
-use crate::ground::{Ground, Now};
 use crate::history::History;
+use crate::invariants::Audit;
+use crate::machine::{Ground, Now};
 use crate::net::Net;
-use crate::people::Progress;
+use crate::profile::Shape;
 use crate::registers::Registers;
+use crate::rng::Dice;
 use crate::server::watcher::Told;
-use crate::shape::Shape;
+use crate::workload::Progress;
 
 /// What a run is about.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
-use blixard_e2e::world::{Lifetime, World};
+use blixard_e2e::test_cluster::{Lifetime, World};
 use blixard_e2e::{Workspace, web_guest};
 
 use crate::{step, testhost};

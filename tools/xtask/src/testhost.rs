@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use blixard_e2e::image::Image;
-use blixard_e2e::world::{Lifetime, World};
+use blixard_e2e::test_cluster::{Lifetime, World};
 
 use crate::step;
 

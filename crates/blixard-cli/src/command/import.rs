@@ -8,7 +8,7 @@ use blixard_proto::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesReques
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::notes::{Notes, bar};
+use super::progress::{Notes, bar};
 use super::{Session, call, vm};
 use crate::args::volume::ImportVolumeArgs;
 use crate::error::{ErrorKind, Failure};

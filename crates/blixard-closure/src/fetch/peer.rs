@@ -13,10 +13,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::lane::{self, LaneEnd};
 use super::session::Session;
+use super::stream::{self, LaneEnd};
 use crate::limits::{ANSWER_MAX, STALLED_AFTER};
-use crate::nar::pieces::Chunk;
+use crate::nar::parse::Chunk;
 
 /// Asks this peer until all is there or it is dropped.
 pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
@@ -70,7 +70,7 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     let (chunks, lane) = mpsc::channel(session.limits.chunks());
     let number = u8::try_from(index.0).unwrap_or(u8::MAX);
     let pipe = session.pipe.clone();
-    let worker = tokio::task::spawn_blocking(move || lane::run(pipe, number, lane));
+    let worker = tokio::task::spawn_blocking(move || stream::run(pipe, number, lane));
     let streamed = receive(session, index, parts, (wants, chunks)).await;
     match worker.await {
         Ok(LaneEnd::Malformed { path, reason }) => Err(lied(session, path, &reason)),

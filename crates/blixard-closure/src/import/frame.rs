@@ -6,7 +6,7 @@
 use std::io::{self, Read};
 
 use super::Order;
-use crate::nar::pieces::Piece;
+use crate::nar::parse::Piece;
 
 /// Most bytes of a frame: a record with 60,000 references.
 const FRAME_MAX: usize = 4 << 20;

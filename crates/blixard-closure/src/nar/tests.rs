@@ -12,8 +12,8 @@ use proptest::prelude::*;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
-use super::pieces::{Chunk, NarStream, Piece, PiecesError, read_pieces};
-use super::plant::{Plant, PlantError};
+use super::parse::{Chunk, NarStream, Piece, PiecesError, read_pieces};
+use super::unpack::{Plant, PlantError};
 use super::*;
 
 /// A tree as a test thinks of it.

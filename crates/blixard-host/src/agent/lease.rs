@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 
 use super::Agent;
 use crate::clocks::{self, Reading};
-use crate::{Host, over};
+use crate::{Host, epoch_tombstone};
 
 /// What the agent keeps of its lease.
 #[derive(Default)]
@@ -65,7 +65,7 @@ enum FeedError {
 async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     let failed = |cause| FeedError::Mark { folder: host.layout.epochs_dir.clone(), cause };
     let first = match until {
-        Until::At(_) => over::leased(host.files()).await,
+        Until::At(_) => epoch_tombstone::leased(host.files()).await,
         Until::Endless => Ok(false),
     };
     let first = match first {
@@ -75,7 +75,7 @@ async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     let mut held = host.holder.hold(until).await.map_err(FeedError::from);
     if held.is_err()
         && until == Until::Endless
-        && let Err(cause) = over::not_leased(host.files()).await
+        && let Err(cause) = epoch_tombstone::not_leased(host.files()).await
     {
         held = Err(failed(cause));
     }

@@ -12,13 +12,13 @@ use blixard_core::state_machine::state::{Made, NodeFacts, Terms};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, GROUND};
-use blixard_fakes::holder::FakeHolder;
 use blixard_fakes::journal::FakeJournal;
+use blixard_fakes::lease_watchdog::FakeHolder;
 use blixard_fakes::networks::FakeNetworks;
 use blixard_fakes::nix::{FakeNix, fake_store_path};
+use blixard_fakes::sleep_inhibitor::FakeWakefulness;
 use blixard_fakes::units::{FakeUnits, Operation, UnitCall};
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_fakes::wakefulness::FakeWakefulness;
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_types::spec::{Check, Spec, Volume, VolumeKind};
@@ -212,7 +212,7 @@ async fn a_fetch_in_vain_has_ended_nothing_when_it_is_given_up() {
     let done = crate::fetch::fetch(host.clone(), vm.clone(), Epoch(1), order(1, 1).run).await;
     assert!(matches!(&done, Done::NotFetched { ended, .. } if ended.exit == Exit::Hindered), "{done:?}");
     assert_eq!(units.calls(), []);
-    assert!(!over::is_over(host.files(), &vm, Epoch(1)).await.unwrap());
+    assert!(!epoch_tombstone::is_over(host.files(), &vm, Epoch(1)).await.unwrap());
 }
 
 #[tokio::test]

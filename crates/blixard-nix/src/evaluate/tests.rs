@@ -3,7 +3,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::{EvaluateError, FlakeOutput, LockedSource, NixCommandError, Selection};
 use blixard_core::ports::sandbox::{LimitReached, Limits, Network};
-use blixard_fakes::confined::ChildProcesses;
+use blixard_fakes::sandbox::ChildProcesses;
 
 use super::expression::{Wanted, describing};
 use super::outcome::{Culprit, Search, failed};

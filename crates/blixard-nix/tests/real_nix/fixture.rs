@@ -7,7 +7,7 @@ use blixard_core::ports::nix::{
     EvaluateError, EvaluatedVm, FlakeEvaluator as _, LockedSource, NixProgress, ProgressSink, Selection,
 };
 use blixard_core::ports::sandbox::Confinement;
-use blixard_fakes::confined::ChildProcesses;
+use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::ports::sandbox::Confinement;
 use blixard_core::ports::sources::{SourceInbox as _, TakeError};
-use blixard_fakes::confined::ChildProcesses;
-use blixard_fakes::nix::inbox_contract::{nar_of_file, source_inbox_contract, source_of};
+use blixard_fakes::nix::upload_spool_contract::{nar_of_file, source_inbox_contract, source_of};
+use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions, SourceLimits};
 
 use super::fixture::Trial;

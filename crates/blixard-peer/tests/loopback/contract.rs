@@ -8,7 +8,7 @@ use blixard_peer::{Channels, GrpcPeers, PlainDialer};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
-use crate::ground::{OnLoopback, Proxy};
+use crate::fixture::{OnLoopback, Proxy};
 
 fn peers() -> GrpcPeers {
     GrpcPeers::new(Channels::new(Arc::new(PlainDialer)))

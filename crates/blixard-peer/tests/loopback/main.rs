@@ -3,5 +3,5 @@
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "helpers of tests")]
 
 mod contract;
-mod ground;
+mod fixture;
 mod nodes;

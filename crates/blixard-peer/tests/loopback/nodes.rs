@@ -15,7 +15,7 @@ use futures_util::StreamExt as _;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 
-use crate::ground::OnLoopback;
+use crate::fixture::OnLoopback;
 
 /// Counts what it applies.
 #[derive(Default)]

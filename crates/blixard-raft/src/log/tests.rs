@@ -19,6 +19,7 @@ use super::{LogFile, WriterHandle};
 use crate::DiskFile as _;
 use crate::alive;
 use crate::checkpoint::CheckpointStore;
+use crate::compaction::Upkeep;
 use crate::database::DatabaseError;
 use crate::disk::RealFile;
 use crate::files::RealFiles;
@@ -29,7 +30,6 @@ use crate::record;
 use crate::stop::StopCause;
 use crate::testing::{Disk, Keep, Recorder};
 use crate::types::{Cmd, Entry, StoredMembership, TypeConfig, Vote, log_id};
-use crate::upkeep::Upkeep;
 
 struct Builder;
 

@@ -14,17 +14,17 @@ use tokio::sync::{Notify, mpsc};
 use super::{Inner, NodeStopped, Proposals, RaftNode, Rest};
 use crate::alive;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
+use crate::compaction::{self, Due, Upkeep};
 use crate::database::DatabaseError;
 use crate::disk::{DiskError, DiskFile, RealFile};
-use crate::home::Home;
+use crate::executor::Home;
 use crate::log::{FoundLog, LogFile, LogOpenError, LogStore};
 use crate::machine::Machine;
 use crate::network::PeerNetwork;
 use crate::options::RaftOptions;
-use crate::standing::Standings;
+use crate::status::Standings;
 use crate::stop::StopCause;
 use crate::types::{SnapshotMeta, TypeConfig, position};
-use crate::upkeep::{self, Due, Upkeep};
 
 type Started = Raft<TypeConfig, Machine>;
 
@@ -162,7 +162,7 @@ async fn start(
 ) -> Result<(Started, Proposals), Fatal<TypeConfig>> {
     let raft = opening.await?;
     #[expect(clippy::disallowed_methods, reason = "it ends when the machine is gone")]
-    tokio::task::spawn(upkeep::follow(raft.clone(), due, unreadable));
+    tokio::task::spawn(compaction::follow(raft.clone(), due, unreadable));
     let core = raft.clone();
     let submit = move |commands| {
         let core = core.clone();

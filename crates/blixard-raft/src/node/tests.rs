@@ -1,11 +1,11 @@
 //! A node as its users see it.
 
 mod all_killed;
-mod alone;
 mod changes;
 mod crashes;
 mod failures;
 mod peers;
+mod recover;
 mod snapshots;
 
 use std::path::Path;
@@ -16,7 +16,7 @@ use blixard_types::NodeId;
 use tokio::task::JoinSet;
 
 use super::{OpenError, RaftNode};
-use crate::home::Place;
+use crate::executor::Place;
 use crate::options::{MAX_COMMAND_BYTES, RaftOptions};
 use crate::testing::{Disk, Recorder, until};
 

@@ -13,7 +13,7 @@ use blixard_proto::v1::deploy_event::{Event, Finished};
 use blixard_types::VmId;
 use tonic::Status;
 
-use super::silent::{SilentHosts, Still};
+use super::unresponsive_hosts::{SilentHosts, Still};
 use super::{Events, send, tell};
 use crate::Server;
 

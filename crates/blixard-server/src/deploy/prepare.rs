@@ -14,7 +14,7 @@ use blixard_types::{DeploymentId, StorePath, UploadId};
 use tonic::Status;
 
 use super::define::{Defined, define};
-use super::recall::{self, Recalled, recall};
+use super::eval_cache::{self, Recalled, recall};
 use super::{DeployOrder, Events, sink, size, tell};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::{Builder, Server, status};
@@ -95,7 +95,7 @@ pub(super) async fn admitted(
     order: &DeployOrder,
     events: &Events,
 ) -> Result<(Recalled, Option<RememberEvaluation>), Status> {
-    let key = recall::key(builder, order);
+    let key = eval_cache::key(builder, order);
     let found = match recall(server, builder, key).await.map_err(|error| status::nix_command(&error))? {
         Some(recalled) => {
             tell(events, Event::Recalled(deploy_event::Recalled {})).await;
@@ -173,7 +173,7 @@ async fn evaluate(
     }
     let attributes = evaluated.iter().map(|vm| vm.attribute.clone()).collect();
     let vms = admit(evaluated).map_err(|problems| refused(&problems))?;
-    let memory = recall::memory(key, attributes, configurations.clone(), &vms);
+    let memory = eval_cache::memory(key, attributes, configurations.clone(), &vms);
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     let missing = builder.store.missing(outs).await.map_err(|error| status::nix_command(&error))?;
     Ok((Recalled { vms, missing: missing.into_iter().collect(), configurations }, memory))

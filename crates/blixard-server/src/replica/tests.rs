@@ -8,7 +8,7 @@ use futures_util::FutureExt as _;
 use super::*;
 
 mod golden;
-mod rules;
+mod version;
 
 fn position(index: u64) -> LogPosition {
     LogPosition { term: 1, index }

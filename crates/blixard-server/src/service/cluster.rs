@@ -1,7 +1,7 @@
 //! `ClusterService`: the cluster and its nodes.
 
-mod admission;
 mod change;
+mod eligibility;
 mod status;
 mod watch;
 

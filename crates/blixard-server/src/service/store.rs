@@ -4,8 +4,8 @@
 //! caller ─▶ any server: forgets generations, in the log ─▶ each node: its roots go, then its garbage
 //! ```
 
+mod local;
 mod nodes;
-mod own;
 
 use std::collections::BTreeSet;
 
@@ -25,8 +25,8 @@ use tonic::{Request, Response, Status};
 use super::peer::CallingNode;
 use crate::Server;
 
-pub(super) use own::OwnStore;
-pub use own::{StoreOfHost, store_of_host};
+pub(super) use local::OwnStore;
+pub use local::{StoreOfHost, store_of_host};
 
 #[derive(Clone)]
 pub struct StoreApi {

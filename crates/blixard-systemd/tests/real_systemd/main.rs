@@ -5,12 +5,12 @@
 //! the bus. Everywhere else each test says that it was skipped.
 
 mod accounts;
-mod confined;
-mod files;
-mod holder;
+mod failures;
 mod journal;
+mod lease_watchdog;
 mod machine;
-mod net;
-mod trouble;
+mod sandbox;
+mod sleep_inhibitor;
+mod tap_unit;
 mod units;
-mod wake;
+mod virtiofs_unit;

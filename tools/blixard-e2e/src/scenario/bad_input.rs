@@ -4,11 +4,11 @@
 //! The cases are tables: `flakes` for what a flake may say, `words` for what is typed and what surrounds
 //! it. All of them run before the scenario fails, so that one run tells all that is wrong.
 
+mod arguments;
+mod baseline;
 mod flakes;
 mod kinds;
-mod standing;
 mod surroundings;
-mod words;
 
 use anyhow::ensure;
 
@@ -17,7 +17,7 @@ use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process::Output;
 
-pub(super) use standing::Standing;
+pub(super) use baseline::Standing;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "bad_input",
@@ -58,7 +58,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         }
     };
     flakes::each(host, &mut case);
-    words::each(host, &mut case);
+    arguments::each(host, &mut case);
     kinds::each(host, &mut case);
     surroundings::each(host, &mut case);
     ensure!(wrong.is_empty(), "{} cases are not as they should be:\n{}", wrong.len(), wrong.join("\n\n"));

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use super::guest::Guest;
 use super::{Context, Needs, Scenario};
 use crate::Workspace;
-use crate::beside::{self, FOLDER};
+use crate::checkouts::{self, FOLDER};
 use crate::host::install::with_programs_of_debian;
 use crate::host::{Binaries, Host};
 
@@ -22,11 +22,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
     let host = &context.host()?;
-    beside::make_account(host)?;
+    checkouts::make_account(host)?;
     start_as_the_module_does(host, &context.binaries()?)?;
-    beside::prepare(host, &lib, &microvm)?;
-    beside::prepare_ours(host)?;
-    beside::settle_inputs(host)?;
+    checkouts::prepare(host, &lib, &microvm)?;
+    checkouts::prepare_ours(host)?;
+    checkouts::settle_inputs(host)?;
 
     host.shell(&format!("cd {FOLDER}/blixard && nix run .#deploy -- --dry-run"))?;
     host.shell(&format!("cd {FOLDER}/blixard && nix run .#deploy"))?;

@@ -4,9 +4,9 @@
 
 #![allow(clippy::print_stdout, reason = "a scenario's figures are for the developer at the terminal")]
 
+mod failures;
 mod inputs;
 mod trees;
-mod trouble;
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.install_blixard(&context.binaries()?)?;
     host.shell(&format!("useradd --create-home --groups blixard {OWNER}"))?;
     let mut wrong = Vec::new();
-    let cases = trees::CASES.iter().chain(inputs::CASES).chain(trouble::CASES);
+    let cases = trees::CASES.iter().chain(inputs::CASES).chain(failures::CASES);
     for (name, case) in cases {
         let (outcome, took) = wait::timed(|| case(host).and_then(|()| nothing_is_kept(host)));
         println!("{name}: {:.1} s", took.as_secs_f64());

@@ -9,7 +9,7 @@ use super::guest::Guest;
 use super::{Context, Needs, Scenario};
 use crate::host::Host;
 use crate::wait::{self, Seen};
-use crate::{Workspace, beside};
+use crate::{Workspace, checkouts};
 
 pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
     name: "microvm_nix_migration",
@@ -24,7 +24,7 @@ const OLD_DISK: &str = "/root/old.img";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
-    beside::make_account(host)?;
+    checkouts::make_account(host)?;
     host.install_blixard(&context.binaries()?)?;
     let flake = Workspace::here()?.fixtures().join("migration/flake.nix");
     host.copy_in(&flake, &format!("{FLAKE}/flake.nix"), 0o644)?;

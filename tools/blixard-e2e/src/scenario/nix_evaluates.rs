@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::{Context, Needs, Scenario, Skipped};
-use crate::beside::{self, FOLDER};
+use crate::checkouts::{self, FOLDER};
 use crate::host::Host;
 use crate::{Output, Workspace};
 
@@ -27,7 +27,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib");
     let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix");
     let host = &context.host()?;
-    beside::prepare_ours(host)?;
+    checkouts::prepare_ours(host)?;
     let parsed = everything_parses(host)?;
     host.copy_in(&context.binaries()?.blixardd, "/usr/local/bin/blixardd", 0o755)?;
     let taken = the_daemon_takes_its_configurations(host)?;
@@ -40,8 +40,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         }
         (Err(error), _) | (_, Err(error)) => return Err(error),
     };
-    beside::prepare(host, &lib, &microvm)?;
-    beside::prepare_cases(host)?;
+    checkouts::prepare(host, &lib, &microvm)?;
+    checkouts::prepare_cases(host)?;
 
     compare(host, "snapshots", &snapshots_folder()?)?;
     compare(host, "pages", &Workspace::here()?.root().join("docs/guide"))?;
@@ -175,7 +175,7 @@ fn plain(text: &str) -> String {
 /// `nix flake show` and `nix flake check`, as a user would, on stand-in inputs.
 fn the_flake_is_whole(host: &Host) -> anyhow::Result<()> {
     let flake = format!("path:{FOLDER}/blixard");
-    let inputs = beside::overridden();
+    let inputs = checkouts::overridden();
     let inputs: Vec<&str> = inputs.iter().map(String::as_str).collect();
     let common = ["--no-write-lock-file", &flake];
     host.run_ok(&[&["nix", "flake", "show", "--json", "--all-systems"], &inputs[..], &common].concat())?;

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{Context, Needs, Scenario, Skipped};
 use crate::Workspace;
-use crate::beside::{self, FOLDER};
+use crate::checkouts::{self, FOLDER};
 use crate::host::install::with_programs_of_debian;
 use crate::host::{Binaries, Host};
 use crate::process;
@@ -43,10 +43,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for test in &TESTS {
         let hosts = context.world(test.machines.len())?.hosts().to_vec();
         for (host, machine) in hosts.iter().zip(test.machines) {
-            beside::make_account(host)?;
-            beside::prepare(host, &lib, &microvm)?;
-            beside::prepare_ours(host)?;
-            beside::settle_inputs(host)?;
+            checkouts::make_account(host)?;
+            checkouts::prepare(host, &lib, &microvm)?;
+            checkouts::prepare_ours(host)?;
+            checkouts::settle_inputs(host)?;
             name_machines(host, machine, test, &hosts)?;
             stand_in(host, machine, test, &context.binaries()?)?;
         }

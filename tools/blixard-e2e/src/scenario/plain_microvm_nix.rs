@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::bad_input::{Expected, Standing, refused};
 use super::guest::{Guest, field};
 use super::{Context, Needs, Scenario};
-use crate::beside;
+use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -27,7 +27,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     make_ready(host)?;
     host.install_blixard_with(&context.binaries()?, "[node]\nname = \"n1\"\n[host]\nbridge = \"br0\"\n")?;
-    beside::prepare(host, &lib, &microvm)?;
+    checkouts::prepare(host, &lib, &microvm)?;
     fixture::prepare(host, Fixture::PlainMicrovmNix)?;
     host.run_ok(&["nix", "flake", "lock", FLAKE])?;
 
@@ -68,7 +68,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 /// What microvm.nix's host module does, and a network that is not the one of the test hosts.
 fn make_ready(host: &Host) -> anyhow::Result<()> {
-    beside::make_account(host)?;
+    checkouts::make_account(host)?;
     host.shell("ip link add br0 type bridge; ip address add 10.78.0.1/24 dev br0; ip link set br0 up")
         .map(drop)
 }

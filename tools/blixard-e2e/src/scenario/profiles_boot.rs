@@ -5,7 +5,7 @@ use anyhow::{Context as _, ensure};
 
 use super::guest::{Guest, field};
 use super::{Context, Needs, Scenario};
-use crate::beside;
+use crate::checkouts;
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -24,11 +24,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
     let host = &context.host()?;
-    beside::make_account(host)?;
+    checkouts::make_account(host)?;
     host.shell("ip link add br0 type bridge; ip address add 10.78.0.1/24 dev br0; ip link set br0 up")?;
     host.install_blixard_with(&context.binaries()?, "[node]\nname = \"n1\"\n[host]\nbridge = \"br0\"\n")?;
-    beside::prepare(host, &lib, &microvm)?;
-    beside::prepare_ours(host)?;
+    checkouts::prepare(host, &lib, &microvm)?;
+    checkouts::prepare_ours(host)?;
     fixture::prepare(host, Fixture::Profiles)?;
     host.run_ok(&["nix", "flake", "lock", FLAKE])?;
     all_are_here(host)?;

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use super::guest::{Guest, field};
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
-use crate::{beside, web_guest};
+use crate::{checkouts, web_guest};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "real_guest",
@@ -46,10 +46,10 @@ fn generated_units(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
     let host = &context.host()?;
-    beside::make_account(host)?;
+    checkouts::make_account(host)?;
     host.install_blixard(&context.binaries()?)?;
-    beside::prepare(host, &lib, &microvm)?;
-    beside::prepare_ours(host)?;
+    checkouts::prepare(host, &lib, &microvm)?;
+    checkouts::prepare_ours(host)?;
     let flake = fixture::prepare(host, Fixture::GuestUnits)?;
     host.run_ok(&["nix", "flake", "lock", &flake])?;
 

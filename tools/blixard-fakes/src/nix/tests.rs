@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use super::contract::{Prepared, nix_contract};
-use super::inbox_contract::source_inbox_contract;
+use super::upload_spool_contract::source_inbox_contract;
 use super::{FAKE_UPLOAD_MAX, FakeFlake, FakeNix, FakeVm, fake_store_path};
 
 /// The fake never waits.

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 
 /// When simulated time begins.
 const EPOCH_MS: u64 = 1_700_000_000_000;

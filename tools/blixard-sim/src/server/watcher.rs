@@ -14,10 +14,10 @@ use blixard_types::{NodeId, Revision};
 use tonic::transport::Channel;
 
 use super::Channels;
-use crate::audit::Violation;
-use crate::chronicle::{Chronicle, lasting};
-use crate::dice::Dice;
-use crate::shape::BrokenRule;
+use crate::event_history::{Chronicle, lasting};
+use crate::invariants::Violation;
+use crate::profile::BrokenRule;
+use crate::rng::Dice;
 use crate::shared::{Phase, Shared};
 
 /// The machines that watch, numbered after all nodes.

@@ -15,7 +15,7 @@ use anyhow::{Context as _, ensure};
 use blixard_e2e::Workspace;
 use blixard_e2e::host::Host;
 use blixard_e2e::image::Image;
-use blixard_e2e::world::{Lifetime, World};
+use blixard_e2e::test_cluster::{Lifetime, World};
 
 use far::Far;
 

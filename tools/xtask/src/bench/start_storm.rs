@@ -12,8 +12,8 @@ use blixard_e2e::Workspace;
 use blixard_e2e::fixture::{self, Fixture};
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
+use blixard_e2e::test_cluster::{Lifetime, World};
 use blixard_e2e::wait::{self, Seen};
-use blixard_e2e::world::{Lifetime, World};
 
 use super::outcome::{Better, Rounds};
 use super::{Bench, Outcome};

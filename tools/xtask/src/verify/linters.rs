@@ -17,7 +17,7 @@ const EXEMPT: [&str; 7] = [
     "checks/nixos/single-host/test.py",
     "checks/nixos/upgrade/test.py",
     "checks/offline/driver.py",
-    "tools/blixard-e2e/src/world/keeper.sh",
+    "tools/blixard-e2e/src/test_cluster/supervisor.sh",
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,7 +9,7 @@ use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Event, Planned, StageR
 use blixard_proto::v1::{DeployedVm, Stage, VmChange};
 use blixard_types::derivation_name;
 
-use super::super::notes::{Notes, bar};
+use super::super::progress::{Notes, bar};
 use super::unlisted::Unlisted;
 use crate::output::{change, count, json, lines, one_line, set_in, stage};
 

@@ -15,8 +15,8 @@ use rustix::fs::{Mode, OFlags, StatVfsMountFlags};
 use rustix::mount::{MountFlags, MountPropagationFlags};
 
 use super::leftover;
-use crate::nar::pieces::Piece;
-use crate::nar::plant::{Plant, PlantError};
+use crate::nar::parse::Piece;
+use crate::nar::unpack::{Plant, PlantError};
 
 /// The store.
 pub(super) const STORE: &str = "/nix/store";

@@ -1,6 +1,6 @@
 //! Random writes against a model, with crashes at every step; and damage.
 
-mod room;
+mod disk_full;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::sandbox::Confinement;
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
-use blixard_fakes::confined::ChildProcesses;
+use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;
 use rustix::time::{ClockId, clock_gettime};

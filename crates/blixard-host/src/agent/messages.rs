@@ -11,7 +11,7 @@ use blixard_types::{Epoch, VmId};
 use tokio::time::Instant;
 
 use super::{Agent, RETRY_AFTER};
-use crate::link::LinkEvent;
+use crate::server_stream::LinkEvent;
 
 impl Agent {
     pub(super) fn on_link(&mut self, event: LinkEvent) {

@@ -5,7 +5,7 @@
 //! whatever has become of who asked; the holder's kill takes its time within the grace. Driven from outside of all daemons.
 
 mod closures;
-mod holder;
+mod lease_watchdog;
 mod systemd;
 
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use blixard_core::host::unit::{ENV_KEPT, HostLayout};
 use blixard_core::ports::units::{ObservedUnit, UnitManager as _, UnitState};
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
 use blixard_fakes::accounts::FakeAccounts;
-use blixard_fakes::holder::FakeHolder;
+use blixard_fakes::lease_watchdog::FakeHolder;
 use blixard_fakes::networks::FakeNetworks;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeUnits;
@@ -28,10 +28,10 @@ use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
 use tempfile::TempDir;
 
-use crate::dice::Dice;
-use crate::shape::BrokenRule;
+use crate::profile::BrokenRule;
+use crate::rng::Dice;
 pub(crate) use closures::Closures;
-pub(crate) use holder::Holder;
+pub(crate) use lease_watchdog::Holder;
 pub(crate) use systemd::Systemd;
 use systemd::{Job, Starting};
 

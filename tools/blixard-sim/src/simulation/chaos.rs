@@ -5,7 +5,7 @@ use blixard_types::NodeId;
 use super::World;
 use crate::disk::{Keep, Trouble};
 use crate::net::Link;
-use crate::shape::Fault;
+use crate::profile::Fault;
 use crate::shared::Order;
 
 /// The fault after which members have to be gathered.

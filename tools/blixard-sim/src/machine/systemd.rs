@@ -19,7 +19,7 @@ use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
 use super::{Executed, Ground, State};
-use crate::shape::BrokenRule;
+use crate::profile::BrokenRule;
 
 type Reply<T> = oneshot::Sender<Result<T, UnitError>>;
 
@@ -238,8 +238,8 @@ mod tests {
     use blixard_fakes::units::contract::{self, unit_manager_contract};
 
     use super::*;
-    use crate::dice::Dice;
-    use crate::ground::Now;
+    use crate::machine::Now;
+    use crate::rng::Dice;
 
     /// Lets PID 1 work, as the simulation does from outside of all daemons.
     async fn work(now: &Now, ground: &Ground) {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use blixard_core::ports::sandbox::ProgramEnd;
-use blixard_fakes::confined::contract::{confinement_contract, run as run_confined, shell};
+use blixard_fakes::sandbox::contract::{confinement_contract, run as run_confined, shell};
 use blixard_systemd::{ConfinementOptions, SystemdConfinement};
 
 use super::machine::{Machine, run};

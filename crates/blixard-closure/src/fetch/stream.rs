@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use crate::import::Order;
 use crate::import::client::{LaneWriter, Pipe};
-use crate::nar::pieces::{Chunk, NarStream, PiecesError, read_pieces};
+use crate::nar::parse::{Chunk, NarStream, PiecesError, read_pieces};
 
 /// How a lane has ended.
 #[derive(Debug)]

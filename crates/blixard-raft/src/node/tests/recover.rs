@@ -4,8 +4,8 @@ use blixard_core::ports::consensus::{Consensus as _, Standing};
 use blixard_types::NodeId;
 
 use super::options;
-use crate::node::alone::{AloneError, stand_alone_on};
 use crate::node::open::{LOG_FILE, OpenError};
+use crate::node::recover::{AloneError, stand_alone_on};
 use crate::testing::{Cluster, Keep, Killed, Recorder, until};
 use crate::{RaftNode, RaftOptions};
 

@@ -20,17 +20,17 @@ use blixard_core::ports::consensus::Consensus as _;
 use blixard_types::NodeId;
 use turmoil::Sim;
 
-use crate::audit::Violation;
-use crate::dice::Dice;
 use crate::disk::{Keep, Trouble};
-use crate::ground::Ground;
-use crate::mistakes;
+use crate::invariants::Violation;
+use crate::log_corruption;
+use crate::machine::Ground;
 use crate::node;
-use crate::people::{self, PEOPLE};
+use crate::profile::{BrokenRule, Shape};
+use crate::rng::Dice;
 use crate::server;
 use crate::server::watcher::{self, WATCHERS};
-use crate::shape::{BrokenRule, Shape};
 use crate::shared::{Order, Phase, Shared, Status};
+use crate::workload::{self, PEOPLE};
 
 /// How far a host goes before the next has its turn.
 const TICK: Duration = Duration::from_millis(2);
@@ -164,7 +164,7 @@ impl World {
         }
         if shared.shape.program.hosts() {
             let shared = shared.clone();
-            sim.host("people", move || people::run(shared.clone(), PEOPLE));
+            sim.host("people", move || workload::run(shared.clone(), PEOPLE));
         }
         if shared.shape.program.serves() {
             for watcher in WATCHERS {
@@ -333,7 +333,7 @@ impl World {
         self.shared.untroubled(id);
         match self.shared.shape.broken {
             Some(BrokenRule::AcknowledgesBeforeSync) => disk.trouble(Trouble::Lies),
-            Some(BrokenRule::ForgetsItsVote) => mistakes::forget_the_vote(&disk),
+            Some(BrokenRule::ForgetsItsVote) => log_corruption::forget_the_vote(&disk),
             Some(_) | None => {}
         }
         self.event(&format!("node {id} starts"));

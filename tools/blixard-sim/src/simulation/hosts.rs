@@ -5,9 +5,9 @@ use std::fmt::Write as _;
 use blixard_core::state_machine::state::{ClusterState, Desired, HealthStatus, Phase, Run};
 
 use super::checks;
-use crate::ground::Executed;
-use crate::people::VMS;
+use crate::machine::Executed;
 use crate::shared::Shared;
+use crate::workload::VMS;
 
 /// Whether they are, and else the first thing that is not so.
 pub(super) fn settled(shared: &Shared) -> Result<(), String> {

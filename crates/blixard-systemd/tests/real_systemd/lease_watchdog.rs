@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
-use blixard_fakes::holder::contract;
+use blixard_fakes::lease_watchdog::contract;
 use blixard_systemd::SystemdHolder;
 
 use crate::machine::{Machine, say};

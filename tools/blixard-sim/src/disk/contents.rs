@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::dice::mixed;
+use crate::rng::mixed;
 
 /// Bytes that are written as one, or not.
 const SECTOR: usize = 512;

@@ -9,9 +9,9 @@ use blixard_proto::v1::deploy_event::{Event, Finished};
 use blixard_types::VmId;
 use tonic::Status;
 
+use super::eval_cache::Recalled;
 use super::prepare::{admitted, builder, check_machine};
 use super::prune::Listed;
-use super::recall::Recalled;
 use super::{DeployOrder, Events, prune, send, tell, tell_kept_sizes};
 use crate::{Server, status};
 

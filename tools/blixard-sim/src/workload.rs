@@ -20,7 +20,7 @@ use blixard_types::{NodeId, VmId};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
-use crate::dice::Dice;
+use crate::rng::Dice;
 use crate::server::Channels;
 use crate::shared::{Phase, Shared};
 

@@ -13,7 +13,7 @@ use rustix::fs::{AtFlags, Mode, OFlags, Timespec, Timestamps, UTIME_OMIT};
 
 use super::DEPTH_MAX;
 use super::hasher::NarHasher;
-use super::pieces::Piece;
+use super::parse::Piece;
 
 /// Longest name of a file (NAME_MAX) and longest target of a link (PATH_MAX without its NUL).
 const NAME_MAX: usize = 255;

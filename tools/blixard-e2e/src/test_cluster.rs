@@ -1,7 +1,7 @@
 //! A world: a few hosts on one bridge, in namespaces that end with the process that made them.
 //!
 //! Owns `target/testhost/worlds/<name>` and the cgroup of the same name. The namespaces are kept by a
-//! keeper (`world/keeper.sh`), process 1 of the world's pid namespace, which lives by its standard
+//! keeper (`test_cluster/supervisor.sh`), process 1 of the world's pid namespace, which lives by its standard
 //! input:
 //!
 //! ```text
@@ -18,7 +18,7 @@
 #![allow(clippy::disallowed_methods, reason = "driving programs of the machine is what the test kit is for")]
 
 mod cgroup;
-mod orders;
+mod commands;
 mod record;
 mod sweep;
 
@@ -39,7 +39,7 @@ use crate::wait::{self, Seen};
 use crate::{Workspace, process};
 
 pub(crate) use cgroup::Cgroup;
-pub(crate) use orders::Orders;
+pub(crate) use commands::Orders;
 use record::{HostRecord, Record};
 
 /// How long a world may take to go.
@@ -266,7 +266,8 @@ fn start_keeper(
     lifetime: Lifetime,
 ) -> anyhow::Result<(Child, Orders)> {
     let script = folder.join("keeper.sh");
-    fs::write(&script, include_str!("world/keeper.sh")).context("cannot write the keeper's script")?;
+    fs::write(&script, include_str!("test_cluster/supervisor.sh"))
+        .context("cannot write the keeper's script")?;
     let mut command = process::command(&[
         "setsid",
         "unshare",
@@ -295,7 +296,7 @@ fn start_keeper(
         Lifetime::Detached => {
             let orders = Orders::fifo(folder)?;
             // Open for writing as well, so that it never ends.
-            let stdin = OpenOptions::new().read(true).write(true).open(orders::fifo_path(folder))?;
+            let stdin = OpenOptions::new().read(true).write(true).open(commands::fifo_path(folder))?;
             Ok((command.stdin(stdin).spawn().context("cannot start the keeper")?, orders))
         }
     }

@@ -7,9 +7,9 @@ use blixard_core::ports::consensus::Consensus as _;
 use blixard_server::Replica;
 use blixard_types::NodeId;
 
-use crate::audit::Violation;
+use crate::invariants::Violation;
 use crate::linear;
-use crate::mistakes;
+use crate::log_corruption;
 use crate::shared::{Machine, Shared};
 
 /// Whether all nodes are up, follow one leader and have applied all that it has.
@@ -119,7 +119,7 @@ fn logs(shared: &Shared) {
 fn differences(shared: &Shared) -> Vec<([NodeId; 2], u64)> {
     let log = |(id, node, _): &(NodeId, blixard_raft::RaftNode, _)| {
         let applied = node.standing().applied.map_or(0, |position| position.index);
-        let mut entries = mistakes::log(&shared.disk(*id).copied());
+        let mut entries = log_corruption::log(&shared.disk(*id).copied());
         entries.retain(|index, _| *index <= applied);
         (*id, entries)
     };
