@@ -21,14 +21,14 @@ use blixard_raft::{NodeStopped, OpenError};
 use blixard_server::ProposeFailure;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cluster::ClusterError;
 use crate::config::Config;
 use crate::file::NEWER_DATA_HINT;
 use crate::identity::{IdentityError, prepare_data_dir};
-use crate::incoming::make_room;
-use crate::join::JoinError;
-use crate::servers::BookError;
-use crate::socket::SocketError;
+use crate::net::cluster::ClusterError;
+use crate::net::incoming::make_room;
+use crate::net::join::JoinError;
+use crate::net::servers::BookError;
+use crate::net::socket::SocketError;
 
 /// Why the daemon did not start, or why it ended.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,6 @@
 //! `blixardd`: the daemon. Parses, composes, runs, maps to an exit code; all else is in the crates below.
 
 mod binary_cache;
-mod cluster;
 mod compose;
 mod config;
 mod disk;
@@ -10,15 +9,10 @@ mod facts;
 mod file;
 mod identity;
 mod importer;
-mod incoming;
-mod join;
-mod local;
+mod net;
 mod notify;
 mod recover;
-mod servers;
-mod socket;
 mod system;
-mod through;
 
 use std::error::Error;
 use std::io::Write as _;

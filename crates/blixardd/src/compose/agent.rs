@@ -18,9 +18,9 @@ use blixard_types::holder::EPOCHS_DIR;
 use blixard_types::{DaemonId, NodeId, chain};
 
 use super::RunError;
-use crate::cluster::{ClosureAccess, Mesh};
 use crate::config::Config;
 use crate::identity::node_name;
+use crate::net::cluster::{ClosureAccess, Mesh};
 use crate::system::KernelEntropy;
 use crate::{facts, importer};
 

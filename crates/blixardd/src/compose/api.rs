@@ -15,9 +15,9 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::Router;
 
 use super::RunError;
-use crate::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
-use crate::incoming::incoming;
-use crate::socket::{Admission, admit_root};
+use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
+use crate::net::incoming::incoming;
+use crate::net::socket::{Admission, admit_root};
 
 /// What a stranger has to say is a token, a key and a few names.
 const STRANGERS_MESSAGE_MAX: usize = 16 << 10;

@@ -25,13 +25,13 @@ use super::agent::{Surroundings, agent};
 use super::nix::nix;
 use super::{RunError, for_ever, log};
 use crate::binary_cache::BinaryCache;
-use crate::cluster::{self, Incoming, Mesh, Tls, calling_node};
 use crate::config::Config;
 use crate::identity::{IdentityError, NodeFile, node_name};
-use crate::incoming::incoming;
+use crate::net::cluster::{self, Incoming, Mesh, Tls, calling_node};
+use crate::net::incoming::incoming;
+use crate::net::servers::{Book, Forwarded, Here, Servers};
+use crate::net::socket::{Admission, listen};
 use crate::notify;
-use crate::servers::{Book, Forwarded, Here, Servers};
-use crate::socket::{Admission, listen};
 use crate::system::{KernelEntropy, SystemClock};
 
 /// Runs it until it is told to end.

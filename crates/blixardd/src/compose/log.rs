@@ -15,9 +15,9 @@ use blixard_types::NodeId;
 use futures_util::StreamExt;
 
 use super::RunError;
-use crate::cluster::Mesh;
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, cure_for_a_lost_log, is_certified};
+use crate::net::cluster::Mesh;
 
 const LOG: &str = "log";
 /// Says that there is a log, since it was opened for the first time.

@@ -11,10 +11,10 @@ use blixard_server::Replica;
 use blixard_types::NodeName;
 
 use super::{RunError, leftovers, log};
-use crate::cluster::Addresses;
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
-use crate::join::{Applicant, join};
+use crate::net::cluster::Addresses;
+use crate::net::join::{Applicant, join};
 
 /// What the folder begins with in which a cluster of one is put aside.
 const ASIDE: &str = "founded-";

@@ -19,14 +19,14 @@ use super::agent::{Surroundings, agent};
 use super::nix::nix;
 use super::{RunError, api, for_ever, log, member};
 use crate::binary_cache::BinaryCache;
-use crate::cluster::{self, ClusterAccess, Mesh, Tls};
 use crate::config::Config;
 use crate::disk::DataDisk;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
-use crate::local::LocalNode;
+use crate::net::cluster::{self, ClusterAccess, Mesh, Tls};
+use crate::net::local::LocalNode;
+use crate::net::servers::Book;
+use crate::net::socket::listen;
 use crate::notify;
-use crate::servers::Book;
-use crate::socket::listen;
 use crate::system::{KernelEntropy, SystemClock};
 
 /// Runs it until it is told to end.

@@ -9,7 +9,7 @@ use blixard_types::{Epoch, VmId, VolumeName};
 use tempfile::TempDir;
 
 use super::*;
-use crate::servers::Book;
+use crate::net::servers::Book;
 
 /// As `blixard cluster status --digest` of the release printed it.
 const DIGEST: &str = "ec9776df393c12fa4cd081743ecb93695eb45f8327c8d3d39a04e6d800b83ece";

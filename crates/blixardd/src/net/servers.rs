@@ -4,8 +4,8 @@
 //! are found in a list that they keep up to date ([`book`]), of which a copy is on disk: a host that is started while
 //! some are down finds the others.
 
-mod book;
 mod forward;
+mod node_directory;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,10 +27,10 @@ use futures_util::stream::FuturesUnordered;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::cluster::Mesh;
+use crate::net::cluster::Mesh;
 
-pub(crate) use book::{Book, BookError};
 pub(crate) use forward::Forwarded;
+pub(crate) use node_directory::{Book, BookError};
 
 /// How long a server may take to say who leads. Within a data centre it takes a millisecond.
 const ANSWER_LIMIT: Duration = Duration::from_millis(800);

@@ -1,8 +1,8 @@
 //! Connections of other nodes: a handshake each, then sorted. Who has shown a certificate reaches the
 //! services of the cluster; a stranger reaches a server that can do nothing but let it join.
 
-mod complaints;
-mod room;
+mod limits;
+mod log_limiter;
 #[cfg(test)]
 mod tests;
 
@@ -26,10 +26,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::{Extensions, Request, Status};
 
-use complaints::Complaints;
-use room::{Crowd, Place, Room, Size};
+use limits::{Crowd, Place, Room, Size};
+use log_limiter::Complaints;
 
-use crate::through::writes_through;
+use crate::net::write_passthrough::writes_through;
 
 /// Connections of members at once: up to three that last for each of some hundred hosts, and those for people, of which each node
 /// may open 512. An eighth of the files that the unit may have open.

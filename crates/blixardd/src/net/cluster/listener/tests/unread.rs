@@ -17,8 +17,8 @@ use tonic::transport::Server;
 use tonic::{Response, Streaming};
 
 use super::*;
-use crate::cluster::{ClusterAccess, Mesh};
-use crate::local::LocalNode;
+use crate::net::cluster::{ClusterAccess, Mesh};
+use crate::net::local::LocalNode;
 
 /// So many lines of this size are what one stream may have on its way unread (4 MiB), and two streams are what a connection
 /// may have.

@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use crate::through::writes_through;
+use crate::net::write_passthrough::writes_through;
 
 /// How long who refuses is not asked again. It may be wrong: somebody put its data back from a copy, say.
 const REST: Duration = Duration::from_secs(30);

@@ -18,7 +18,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Sleep, sleep};
 use tonic::transport::server::{Connected, UdsConnectInfo};
 
-use crate::through::writes_through;
+use crate::net::write_passthrough::writes_through;
 
 /// Connections at once. One costs some tens of kilobytes once it speaks.
 const CONNECTIONS_MAX: usize = 1024;

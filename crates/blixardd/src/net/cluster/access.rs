@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Mesh;
-use crate::local::LocalNode;
+use crate::net::local::LocalNode;
 
 /// How long a leader is waited for: an election takes a third of a second, and who asks gives up after a second.
 const ELECTED_WITHIN: Duration = Duration::from_millis(800);

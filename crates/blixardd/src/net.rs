@@ -1,0 +1,9 @@
+//! The daemon's networking: the local Unix socket, mutual TLS between nodes, and joining a cluster.
+
+pub(crate) mod cluster;
+pub(crate) mod incoming;
+pub(crate) mod join;
+pub(crate) mod local;
+pub(crate) mod servers;
+pub(crate) mod socket;
+pub(crate) mod write_passthrough;
