@@ -13,7 +13,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_types::holder::{EPOCHS_LEASED, epoch_over};
+use blixard_types::lease_watchdog::{EPOCHS_LEASED, epoch_over};
 use blixard_types::{Epoch, VmId};
 
 use crate::files::Files;

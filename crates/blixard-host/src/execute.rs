@@ -14,7 +14,7 @@ use blixard_core::ports::nix::{RootName, Sharing};
 use blixard_core::ports::units::{Asked, GracefulStop, TransientUnit, UnitError};
 use blixard_core::state_machine::state::{Made, offers};
 use blixard_core::store::gc_roots::{build_of, generation_root};
-use blixard_types::holder::LeaseName;
+use blixard_types::lease_watchdog::LeaseName;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, StorePath, VmId, VolumeName, chain};
 use tokio::sync::watch;
@@ -275,8 +275,8 @@ pub(crate) async fn keep(
     if own.map_err(|error| chain(&error))? == Sharing::Shared {
         return Ok(Rooted::Yes);
     }
-    for holder in holders(host, vm, path).await? {
-        let shared = host.store.share_root(root.clone(), path.clone(), holder).await;
+    for watchdog in watchdogs(host, vm, path).await? {
+        let shared = host.store.share_root(root.clone(), path.clone(), watchdog).await;
         if shared.map_err(|error| chain(&error))? == Sharing::Shared {
             return Ok(Rooted::Yes);
         }
@@ -292,7 +292,7 @@ pub(crate) async fn keep(
 
 /// The builder's roots of this path for this vm, if it was built here. They were made before the
 /// generation was proposed, and stay for as long as it is kept.
-async fn holders(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<RootName>, String> {
+async fn watchdogs(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<RootName>, String> {
     let roots = host.store.roots().await.map_err(|error| chain(&error))?;
     let holds = |(root, target): (RootName, StorePath)| {
         let own = target == *path && build_of(&root).is_some_and(|(_, of)| of == *vm);

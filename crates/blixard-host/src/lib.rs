@@ -29,7 +29,7 @@ use blixard_core::ports::closure::ClosureFetcher;
 use blixard_core::ports::devices::Devices;
 use blixard_core::ports::health::HealthProbe;
 use blixard_core::ports::journal::Journal;
-use blixard_core::ports::lease_watchdog::LeaseHolder;
+use blixard_core::ports::lease_watchdog::LeaseWatchdog;
 use blixard_core::ports::networks::Networks;
 use blixard_core::ports::nix::NixStore;
 use blixard_core::ports::sleep_inhibitor::Wakefulness;
@@ -59,7 +59,7 @@ pub struct Host {
     /// systemd.
     pub units: Arc<dyn UnitManager>,
     /// What holds its lease.
-    pub holder: Arc<dyn LeaseHolder>,
+    pub watchdog: Arc<dyn LeaseWatchdog>,
     /// What keeps it from sleeping.
     pub wakefulness: Arc<dyn Wakefulness>,
     /// Its users.

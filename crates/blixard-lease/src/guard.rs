@@ -12,7 +12,7 @@ use std::ffi::{CString, NulError};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use blixard_types::holder::{EPOCHS_LEASED, HolderStatus, LeaseName, StartUnder, epoch_over};
+use blixard_types::lease_watchdog::{EPOCHS_LEASED, LeaseName, StartUnder, WatchdogStatus, epoch_over};
 
 use crate::watchdog::now_ms;
 
@@ -91,7 +91,7 @@ pub(crate) struct Start<'a> {
 pub(crate) fn check(status: &Path, lease: &LeaseName) -> Result<(), GuardError> {
     let text = std::fs::read_to_string(status)
         .map_err(|cause| GuardError::NoStatus { status: status.to_owned(), cause })?;
-    let held: HolderStatus = text.parse().map_err(|_| GuardError::BadStatus { text })?;
+    let held: WatchdogStatus = text.parse().map_err(|_| GuardError::BadStatus { text })?;
     if held.lease != lease.0 {
         return Err(GuardError::Another { wanted: lease.0.clone(), held: held.lease });
     }

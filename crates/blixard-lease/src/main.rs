@@ -28,7 +28,9 @@ mod watchdog;
 use std::path::Path;
 use std::process::ExitCode;
 
-use blixard_types::holder::{ENV_LEASE, FENCED_CGROUP, HOLDER_SOCKET, HOLDER_STATUS, LeaseName, Until};
+use blixard_types::lease_watchdog::{
+    ENV_LEASE, FENCED_CGROUP, LeaseName, Until, WATCHDOG_SOCKET, WATCHDOG_STATUS,
+};
 
 /// What systemd reads as "try again later" (sysexits.h, EX_TEMPFAIL).
 const NOT_HELD: u8 = 75;
@@ -44,8 +46,8 @@ fn main() -> ExitCode {
         ["hold"] => {
             let systemd = notify::systemd();
             let paths = watchdog::Paths {
-                socket: Path::new(HOLDER_SOCKET),
-                status: Path::new(HOLDER_STATUS),
+                socket: Path::new(WATCHDOG_SOCKET),
+                status: Path::new(WATCHDOG_STATUS),
                 fenced: Path::new(FENCED_CGROUP),
                 systemd: systemd.as_deref(),
             };
@@ -66,7 +68,7 @@ fn main() -> ExitCode {
                 (_, Err(error)) => return complain(&error, ExitCode::from(USAGE)),
             };
             let start = guard::Start { under, mark: Path::new(mark), epoch };
-            let Err(error) = guard::run(Path::new(HOLDER_STATUS), &start, program, rest);
+            let Err(error) = guard::run(Path::new(WATCHDOG_STATUS), &start, program, rest);
             complain(&error, ExitCode::from(NOT_HELD))
         }
         ["serve", program, shares @ ..] => {
@@ -80,7 +82,7 @@ fn main() -> ExitCode {
         }
         ["check"] => {
             let lease = LeaseName(std::env::var(ENV_LEASE).unwrap_or_default());
-            match guard::check(Path::new(HOLDER_STATUS), &lease) {
+            match guard::check(Path::new(WATCHDOG_STATUS), &lease) {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => complain(&error, ExitCode::from(NOT_HELD)),
             }
@@ -98,7 +100,7 @@ fn main() -> ExitCode {
 }
 
 fn tell(order: Until) -> ExitCode {
-    match watchdog::tell(Path::new(HOLDER_SOCKET), order) {
+    match watchdog::tell(Path::new(WATCHDOG_SOCKET), order) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => complain(&error, ExitCode::FAILURE),
     }

@@ -14,7 +14,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use blixard_types::holder::{HolderStatus, Until};
+use blixard_types::lease_watchdog::{Until, WatchdogStatus};
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::signal::{SigEvent, SigevNotify, Signal};
 use nix::sys::time::TimeSpec;
@@ -89,16 +89,16 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
         say(paths.systemd, &format!("STATUS=memory is not locked: {error}"));
     }
     let socket = bind(paths.socket)?;
-    let mut holder = Holder::new(paths)?;
+    let mut watchdog = Watchdog::new(paths)?;
     let mut ready = false;
     loop {
-        let mut waited = [PollFd::new(&socket, PollFlags::IN), PollFd::new(&holder.alarm, PollFlags::IN)];
+        let mut waited = [PollFd::new(&socket, PollFlags::IN), PollFd::new(&watchdog.alarm, PollFlags::IN)];
         match poll(&mut waited, Some(&ALIVE_EVERY)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(HoldError::Timer(error.into())),
         }
         // The deadline comes first, whatever else there is to do.
-        if holder.until.is_some_and(|until| !until.holds_at(now_ms())) {
+        if watchdog.until.is_some_and(|until| !until.holds_at(now_ms())) {
             fence::kill_all(paths.fenced)?;
             return Ok(Lapsed);
         }
@@ -108,10 +108,10 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
             let text = bytes.get(..length).and_then(|bytes| std::str::from_utf8(bytes).ok());
             // What is no order is none of ours.
             if let Some(order) = text.and_then(|text| text.parse().ok()) {
-                holder.take(order)?;
+                watchdog.take(order)?;
             }
         }
-        if !ready && holder.until.is_some() {
+        if !ready && watchdog.until.is_some() {
             ready = say(paths.systemd, "READY=1");
         }
     }
@@ -129,7 +129,7 @@ fn bind(path: &Path) -> Result<UnixDatagram, HoldError> {
     Ok(socket)
 }
 
-struct Holder<'a> {
+struct Watchdog<'a> {
     paths: &'a Paths<'a>,
     /// Which lease this is: no other holder of this boot begins at the same instant as the same process.
     lease: String,
@@ -139,7 +139,7 @@ struct Holder<'a> {
     executioner: Timer,
 }
 
-impl<'a> Holder<'a> {
+impl<'a> Watchdog<'a> {
     fn new(paths: &'a Paths<'a>) -> Result<Self, HoldError> {
         let timer = |error: rustix::io::Errno| HoldError::Timer(error.into());
         let alarm = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC);
@@ -205,7 +205,7 @@ impl<'a> Holder<'a> {
     fn publish(&self, until: Until) -> Result<(), HoldError> {
         let new = self.paths.status.with_extension("new");
         let file = |cause| HoldError::File { path: new.clone(), cause };
-        let status = HolderStatus { lease: self.lease.clone(), until };
+        let status = WatchdogStatus { lease: self.lease.clone(), until };
         fs::write(&new, status.to_string()).map_err(file)?;
         fs::set_permissions(&new, fs::Permissions::from_mode(0o644)).map_err(file)?;
         fs::rename(&new, self.paths.status).map_err(file)

@@ -1,4 +1,4 @@
-//! The port [`LeaseHolder`] by datagrams to the holder, and by systemd for starting one.
+//! The port [`LeaseWatchdog`] by datagrams to the holder, and by systemd for starting one.
 //!
 //! Owns: that an order counts only once the holder has said, in its file, that it has heard it. Refuses to
 //! know: why a lease is renewed, and what lapses with it.
@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::lease_watchdog::{HolderError, LeaseHolder};
-use blixard_types::holder::{HOLDER_SOCKET, HOLDER_STATUS, HolderStatus, LeaseName, Until};
+use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
+use blixard_types::lease_watchdog::{LeaseName, Until, WATCHDOG_SOCKET, WATCHDOG_STATUS, WatchdogStatus};
 use blixard_types::unit::LEASE_UNIT;
 
 use crate::bus::Bus;
@@ -36,45 +36,45 @@ const LOOK_LONGEST: Duration = Duration::from_millis(20);
 
 /// The holder of this host's lease.
 #[derive(Debug, Clone)]
-pub struct SystemdHolder {
+pub struct SystemdWatchdog {
     bus: Arc<Bus>,
 }
 
-impl SystemdHolder {
+impl SystemdWatchdog {
     /// The holder that this systemd starts.
     #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         Self { bus: systemd.bus() }
     }
 
-    async fn begin(&self, until: Until) -> Result<LeaseName, HolderError> {
-        let failed = |reason: String| HolderError::Start { unit: LEASE_UNIT, reason };
+    async fn begin(&self, until: Until) -> Result<LeaseName, WatchdogError> {
+        let failed = |reason: String| WatchdogError::Start { unit: LEASE_UNIT, reason };
         let link = self.bus.link().map_err(|error| failed(error.to_string()))?;
         // Its job is done only once it has heard an order.
         match link.start(LEASE_UNIT).await {
             Ok(_) => {}
-            Err(CallError::NoSuchUnit) => return Err(HolderError::NotInstalled { unit: LEASE_UNIT }),
+            Err(CallError::NoSuchUnit) => return Err(WatchdogError::NotInstalled { unit: LEASE_UNIT }),
             Err(error) => return Err(failed(error.words())),
         }
         let heard = async {
             loop {
-                if let Told::Sent = tell(Path::new(HOLDER_SOCKET), until)?
-                    && let Ok(lease) = heard(Path::new(HOLDER_STATUS), until, LOOK_LONGEST).await
+                if let Told::Sent = tell(Path::new(WATCHDOG_SOCKET), until)?
+                    && let Ok(lease) = heard(Path::new(WATCHDOG_STATUS), until, LOOK_LONGEST).await
                 {
                     return Ok(lease);
                 }
                 tokio::time::sleep(LOOK_FIRST).await;
             }
         };
-        tokio::time::timeout(BEGINS_WITHIN, heard).await.unwrap_or(Err(HolderError::Unheard { until }))
+        tokio::time::timeout(BEGINS_WITHIN, heard).await.unwrap_or(Err(WatchdogError::Unheard { until }))
     }
 }
 
-impl LeaseHolder for SystemdHolder {
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, HolderError>> {
+impl LeaseWatchdog for SystemdWatchdog {
+    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
         Box::pin(async move {
-            match tell(Path::new(HOLDER_SOCKET), until)? {
-                Told::Sent => heard(Path::new(HOLDER_STATUS), until, HEARS_WITHIN).await,
+            match tell(Path::new(WATCHDOG_SOCKET), until)? {
+                Told::Sent => heard(Path::new(WATCHDOG_STATUS), until, HEARS_WITHIN).await,
                 Told::Nobody => self.begin(until).await,
             }
         })
@@ -88,7 +88,7 @@ enum Told {
 }
 
 /// Never waits: a holder that is stopped does not empty its queue.
-fn tell(socket: &Path, until: Until) -> Result<Told, HolderError> {
+fn tell(socket: &Path, until: Until) -> Result<Told, WatchdogError> {
     let sent = UnixDatagram::unbound().and_then(|from| {
         from.set_nonblocking(true)?;
         from.send_to(until.to_string().as_bytes(), socket)
@@ -98,18 +98,18 @@ fn tell(socket: &Path, until: Until) -> Result<Told, HolderError> {
         Err(cause) if matches!(cause.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
             Ok(Told::Nobody)
         }
-        Err(cause) => Err(HolderError::Tell { cause }),
+        Err(cause) => Err(WatchdogError::Tell { cause }),
     }
 }
 
 /// Waits until the holder's file says that it holds at least until then.
-async fn heard(status: &Path, until: Until, limit: Duration) -> Result<LeaseName, HolderError> {
+async fn heard(status: &Path, until: Until, limit: Duration) -> Result<LeaseName, WatchdogError> {
     let look = async {
         let mut pause = LOOK_FIRST;
         loop {
             let text = tokio::fs::read_to_string(status).await.unwrap_or_default();
             // What is no status is that of no holder.
-            if let Ok(HolderStatus { lease, until: held }) = text.parse()
+            if let Ok(WatchdogStatus { lease, until: held }) = text.parse()
                 && covers(held, until)
             {
                 return LeaseName(lease);
@@ -118,7 +118,7 @@ async fn heard(status: &Path, until: Until, limit: Duration) -> Result<LeaseName
             pause = (pause * 2).min(LOOK_LONGEST);
         }
     };
-    tokio::time::timeout(limit, look).await.map_err(|_| HolderError::Unheard { until })
+    tokio::time::timeout(limit, look).await.map_err(|_| WatchdogError::Unheard { until })
 }
 
 /// Whether a holder that holds until then has taken this order.
@@ -149,7 +149,7 @@ mod tests {
         let status = folder.path().join("status");
         std::fs::write(&status, "7-1 until 8").unwrap();
         let unheard = heard(&status, Until::At(9), LOOK_LONGEST).await.unwrap_err();
-        assert!(matches!(unheard, HolderError::Unheard { until: Until::At(9) }), "{unheard}");
+        assert!(matches!(unheard, WatchdogError::Unheard { until: Until::At(9) }), "{unheard}");
         std::fs::write(&status, "7-1 until 9").unwrap();
         assert_eq!(
             heard(&status, Until::At(9), Duration::from_mins(1)).await.unwrap(),
@@ -162,11 +162,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let socket = folder.path().join("socket");
         assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Nobody)));
-        let holder = UnixDatagram::bind(&socket).unwrap();
+        let watchdog = UnixDatagram::bind(&socket).unwrap();
         assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Sent)));
         let full = (0..10_000).find_map(|_| tell(&socket, Until::At(1)).err()).unwrap();
-        assert!(matches!(full, HolderError::Tell { .. }), "{full}");
-        drop(holder);
+        assert!(matches!(full, WatchdogError::Tell { .. }), "{full}");
+        drop(watchdog);
         assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Nobody)));
     }
 }

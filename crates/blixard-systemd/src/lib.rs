@@ -29,7 +29,7 @@ mod virtiofs_unit;
 
 pub use accounts::UserRecords;
 pub use journal::Journalctl;
-pub use lease_watchdog::SystemdHolder;
+pub use lease_watchdog::SystemdWatchdog;
 pub use logind::Logind;
 pub use manager::Systemd;
 pub use sandbox::{ConfinementOptions, SystemdConfinement};

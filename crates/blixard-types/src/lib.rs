@@ -7,8 +7,8 @@ mod address;
 mod chain;
 mod closure;
 mod hash;
-pub mod holder;
 mod ids;
+pub mod lease_watchdog;
 mod name;
 mod nix;
 pub mod spec;
@@ -29,3 +29,11 @@ pub use name::{
 pub use nix::{derivation_name, nix_string};
 pub use spec::{Spec, SpecError};
 pub use store_path::{STORE_DIR, StorePath, StorePathError};
+
+/// The names that [`lease_watchdog`] had in earlier releases.
+#[doc(hidden)]
+pub mod holder {
+    pub use crate::lease_watchdog::{
+        WATCHDOG_SOCKET as HOLDER_SOCKET, WATCHDOG_STATUS as HOLDER_STATUS, WatchdogStatus as HolderStatus, *,
+    };
+}

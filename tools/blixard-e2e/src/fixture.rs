@@ -25,7 +25,7 @@ pub enum Fixture {
     Volumes,
     /// A real guest, `clerk`, that reads the store and writes to `/srv/work`; and `thief`, which asks for `/etc`.
     Shares,
-    /// A real guest, `holder`, that says the hashes of the secrets it is handed.
+    /// A real guest, `watchdog`, that says the hashes of the secrets it is handed.
     Credentials,
     /// Real guests that are tasks: `once` powers off, `broken` panics, `long` waits to be told.
     Tasks,

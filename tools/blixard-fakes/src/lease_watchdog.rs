@@ -7,14 +7,14 @@ pub mod contract;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::ports::lease_watchdog::{HolderError, LeaseHolder};
+use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_types::holder::{LeaseName, Until};
+use blixard_types::lease_watchdog::{LeaseName, Until};
 use blixard_types::unit::LEASE_UNIT;
 
 /// A holder in memory. Clones are handles to the same one.
 #[derive(Clone)]
-pub struct FakeHolder {
+pub struct FakeWatchdog {
     clock: Arc<dyn Clock>,
     state: Arc<Mutex<State>>,
 }
@@ -38,7 +38,7 @@ pub enum Mood {
     NotInstalled,
 }
 
-impl FakeHolder {
+impl FakeWatchdog {
     /// A machine on which no lease is held yet.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
@@ -66,16 +66,16 @@ impl FakeHolder {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, order: Until) -> Result<LeaseName, HolderError> {
+    fn take(&self, order: Until) -> Result<LeaseName, WatchdogError> {
         let (now, mut state) = (self.clock.boot().0, self.state());
         match state.mood {
             Mood::Hears => {}
-            Mood::StandsStill => return Err(HolderError::Unheard { until: order }),
-            Mood::NotInstalled => return Err(HolderError::NotInstalled { unit: LEASE_UNIT }),
+            Mood::StandsStill => return Err(WatchdogError::Unheard { until: order }),
+            Mood::NotInstalled => return Err(WatchdogError::NotInstalled { unit: LEASE_UNIT }),
         }
         // An order whose time is over is none.
         if !order.holds_at(now) {
-            return Err(HolderError::Unheard { until: order });
+            return Err(WatchdogError::Unheard { until: order });
         }
         let held = state.held.take().filter(|(_, until)| until.holds_at(now));
         let (name, until) = if let Some((name, until)) = held {
@@ -89,8 +89,8 @@ impl FakeHolder {
     }
 }
 
-impl LeaseHolder for FakeHolder {
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, HolderError>> {
+impl LeaseWatchdog for FakeWatchdog {
+    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
         Box::pin(async move { self.take(until) })
     }
 }
@@ -125,7 +125,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_fake_keeps_the_contract() {
         let clock = paused();
-        contract::keeps(&FakeHolder::new(Arc::clone(&clock)), &*clock).await.unwrap();
+        contract::keeps(&FakeWatchdog::new(Arc::clone(&clock)), &*clock).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
@@ -142,11 +142,11 @@ mod tests {
         until: Mutex<Option<Until>>,
     }
 
-    impl LeaseHolder for Forgetful {
-        fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, HolderError>> {
+    impl LeaseWatchdog for Forgetful {
+        fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
             Box::pin(async move {
                 if !until.holds_at(self.clock.boot().0) {
-                    return Err(HolderError::Unheard { until });
+                    return Err(WatchdogError::Unheard { until });
                 }
                 *self.until.lock().unwrap() = Some(until);
                 Ok(LeaseName("always".to_owned()))
@@ -156,17 +156,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_holder_that_stands_still_or_is_not_there_holds_nothing_new() {
-        let holder = FakeHolder::new(paused());
-        holder.set_mood(Mood::NotInstalled);
-        let missing = holder.hold(Until::Endless).await;
-        assert!(matches!(missing, Err(HolderError::NotInstalled { .. })), "{missing:?}");
-        holder.set_mood(Mood::StandsStill);
-        let unheard = holder.hold(Until::Endless).await;
-        assert!(matches!(unheard, Err(HolderError::Unheard { .. })), "{unheard:?}");
-        assert_eq!(holder.held(), None);
-        holder.set_mood(Mood::Hears);
-        let before = holder.hold(Until::Endless).await.unwrap();
-        holder.kill();
-        assert_ne!(holder.hold(Until::Endless).await.unwrap(), before);
+        let watchdog = FakeWatchdog::new(paused());
+        watchdog.set_mood(Mood::NotInstalled);
+        let missing = watchdog.hold(Until::Endless).await;
+        assert!(matches!(missing, Err(WatchdogError::NotInstalled { .. })), "{missing:?}");
+        watchdog.set_mood(Mood::StandsStill);
+        let unheard = watchdog.hold(Until::Endless).await;
+        assert!(matches!(unheard, Err(WatchdogError::Unheard { .. })), "{unheard:?}");
+        assert_eq!(watchdog.held(), None);
+        watchdog.set_mood(Mood::Hears);
+        let before = watchdog.hold(Until::Endless).await.unwrap();
+        watchdog.kill();
+        assert_ne!(watchdog.hold(Until::Endless).await.unwrap(), before);
     }
 }

@@ -288,9 +288,9 @@ impl NixStore for FakeNix {
         &self,
         name: RootName,
         path: StorePath,
-        holder: RootName,
+        watchdog: RootName,
     ) -> BoxFuture<'_, Result<Sharing, RootError>> {
-        ready(self.state().store.share_root(name, path, &holder))
+        ready(self.state().store.share_root(name, path, &watchdog))
     }
 
     fn remove_root(&self, name: RootName) -> BoxFuture<'_, Result<(), RootError>> {

@@ -17,7 +17,7 @@ use blixard_types::DaemonId;
 use blixard_types::spec::Check;
 use tonic::transport::Channel;
 
-use crate::machine::{Closures, Ground, Holder, Systemd};
+use crate::machine::{Closures, Ground, Systemd, Watchdog};
 use crate::rng::Dice;
 use crate::server::Channels;
 use crate::shared::Shared;
@@ -38,7 +38,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, ground: &Ground) -> Host
         layout: ground.layout(),
         servers: Arc::new(Leader { log: Arc::clone(&server.log), channels }),
         units: Arc::new(Systemd(ground.clone())),
-        holder: Arc::new(Holder(ground.clone())),
+        watchdog: Arc::new(Watchdog(ground.clone())),
         wakefulness: Arc::new(FakeWakefulness::default()),
         accounts: Arc::new(ground.accounts()),
         named_accounts: Vec::new(),

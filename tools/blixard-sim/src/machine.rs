@@ -17,12 +17,12 @@ use blixard_core::host::unit::{ENV_KEPT, HostLayout};
 use blixard_core::ports::units::{ObservedUnit, UnitManager as _, UnitState};
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
 use blixard_fakes::accounts::FakeAccounts;
-use blixard_fakes::lease_watchdog::FakeHolder;
+use blixard_fakes::lease_watchdog::FakeWatchdog;
 use blixard_fakes::networks::FakeNetworks;
 use blixard_fakes::nix::FakeNix;
 use blixard_fakes::units::FakeUnits;
 use blixard_fakes::volumes::FakeVolumes;
-use blixard_types::holder::ENV_LEASE;
+use blixard_types::lease_watchdog::ENV_LEASE;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
@@ -31,7 +31,7 @@ use tempfile::TempDir;
 use crate::profile::BrokenRule;
 use crate::rng::Dice;
 pub(crate) use closures::Closures;
-pub(crate) use lease_watchdog::Holder;
+pub(crate) use lease_watchdog::Watchdog;
 pub(crate) use systemd::Systemd;
 use systemd::{Job, Starting};
 
@@ -120,7 +120,7 @@ struct State {
     broken: Option<BrokenRule>,
     clock: MachineClock,
     units: FakeUnits,
-    holder: FakeHolder,
+    watchdog: FakeWatchdog,
     networks: FakeNetworks,
     jobs: Vec<Job>,
     /// Starts whose programs have yet to say that they are ready.
@@ -135,7 +135,7 @@ impl State {
             boots,
             broken,
             units: FakeUnits::new(),
-            holder: FakeHolder::new(Arc::new(clock.clone())),
+            watchdog: FakeWatchdog::new(Arc::new(clock.clone())),
             networks: FakeNetworks::default(),
             clock,
             jobs: Vec::new(),
@@ -153,7 +153,7 @@ impl State {
         if self.broken == Some(BrokenRule::OutlivesItsLease) {
             return false;
         }
-        let held = self.holder.held();
+        let held = self.watchdog.held();
         let over = |lease: &String| held.as_ref().is_none_or(|(name, _)| name.0 != *lease);
         self.observed().iter().any(|unit| unit.environment.get(ENV_LEASE).is_some_and(over))
     }

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use blixard_types::VmId;
-use blixard_types::holder::{ENV_LEASE, LeaseName, Until};
+use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, Until};
 
 use crate::fencing::grant::Term;
 use crate::host::reconcile::{Action, StopCause, VmMemory};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::holder::EPOCHS_DIR;
+use blixard_types::lease_watchdog::EPOCHS_DIR;
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Spec, VmId, VolumeName};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::holder::{ENV_LEASE, LeaseName, StartUnder};
+use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, StartUnder};
 use blixard_types::spec::{Account, Interface, InterfaceKind, KvmUse, OnPartition, VmKind};
 use blixard_types::unit::{
     DRAIN_UNIT, LEASE_UNIT, RunUnitName, StopUnitName, tenant_keep_slice, tenant_slice,

@@ -1,12 +1,12 @@
 //! The holder of a host's lease: a process of its own, which keeps its word whatever becomes of the daemon.
 
-use blixard_types::holder::{LeaseName, Until};
+use blixard_types::lease_watchdog::{LeaseName, Until};
 
 use super::BoxFuture;
 
 /// Why no lease is held, as far as is known.
 #[derive(Debug, thiserror::Error)]
-pub enum HolderError {
+pub enum WatchdogError {
     /// This machine has no holder.
     #[error("{unit} is not installed on this host")]
     NotInstalled {
@@ -37,8 +37,8 @@ pub enum HolderError {
 }
 
 /// The holder, as the host agent speaks to it.
-pub trait LeaseHolder: Send + Sync + 'static {
+pub trait LeaseWatchdog: Send + Sync + 'static {
     /// Tells the holder until when what may stop may run, and starts one if there is none. Gives the
     /// lease that it then holds: another one if it has lapsed since.
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, HolderError>>;
+    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>>;
 }

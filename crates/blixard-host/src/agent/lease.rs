@@ -11,8 +11,8 @@ use blixard_core::fencing::timings::patience_ms;
 use blixard_core::fencing::{Footing, HostLease};
 use blixard_core::host::unit::UnitLease;
 use blixard_core::ports::BootMillis;
-use blixard_core::ports::lease_watchdog::HolderError;
-use blixard_types::holder::{LeaseName, Until};
+use blixard_core::ports::lease_watchdog::WatchdogError;
+use blixard_types::lease_watchdog::{LeaseName, Until};
 use blixard_types::{Epoch, Revision, VmId, chain};
 use tokio::task::JoinSet;
 
@@ -51,7 +51,7 @@ pub(super) struct Fed {
 #[derive(Debug, thiserror::Error)]
 enum FeedError {
     #[error(transparent)]
-    Holder(#[from] HolderError),
+    Watchdog(#[from] WatchdogError),
     /// What was to start without a lease could start yet.
     #[error("cannot write below {folder} that a lease is held")]
     Mark {
@@ -72,7 +72,7 @@ async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
         Ok(first) => first,
         Err(cause) => return Fed { until, held: Err(failed(cause)), first: false },
     };
-    let mut held = host.holder.hold(until).await.map_err(FeedError::from);
+    let mut held = host.watchdog.hold(until).await.map_err(FeedError::from);
     if held.is_err()
         && until == Until::Endless
         && let Err(cause) = epoch_tombstone::not_leased(host.files()).await

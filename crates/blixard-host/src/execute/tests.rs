@@ -13,7 +13,7 @@ use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, GROUND};
 use blixard_fakes::journal::FakeJournal;
-use blixard_fakes::lease_watchdog::FakeHolder;
+use blixard_fakes::lease_watchdog::FakeWatchdog;
 use blixard_fakes::networks::FakeNetworks;
 use blixard_fakes::nix::{FakeNix, fake_store_path};
 use blixard_fakes::sleep_inhibitor::FakeWakefulness;
@@ -109,7 +109,7 @@ fn host(folder: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         },
         servers: Arc::new(Nobody),
         units: Arc::new(units.clone()),
-        holder: Arc::new(FakeHolder::new(Arc::new(Nobody))),
+        watchdog: Arc::new(FakeWatchdog::new(Arc::new(Nobody))),
         wakefulness: Arc::new(FakeWakefulness::default()),
         accounts: Arc::new(FakeAccounts::default()),
         named_accounts: Vec::new(),

@@ -57,7 +57,7 @@ fn everything_is_killed_at_the_deadline_and_not_before() {
     place.hold(&[Until::At(1), Until::At(deadline)]).unwrap();
     assert!(now_ms() >= deadline);
     assert_eq!(fs::read_to_string(place.path("fenced/cgroup.kill")).unwrap(), "1");
-    let status: HolderStatus = fs::read_to_string(place.path("status")).unwrap().parse().unwrap();
+    let status: WatchdogStatus = fs::read_to_string(place.path("status")).unwrap().parse().unwrap();
     assert_eq!(status.until, Until::At(deadline));
 }
 
@@ -96,7 +96,7 @@ fn a_holder_that_can_tell_nobody_any_more_holds_until_the_deadline() {
     place.hold(&[]).unwrap();
     assert!(now_ms() >= full.join().unwrap());
     assert_eq!(fs::read_to_string(place.path("fenced/cgroup.kill")).unwrap(), "1");
-    let status: HolderStatus = fs::read_to_string(place.path("status")).unwrap().parse().unwrap();
+    let status: WatchdogStatus = fs::read_to_string(place.path("status")).unwrap().parse().unwrap();
     assert_eq!(status.until, Until::Endless, "the old word stays");
 }
 

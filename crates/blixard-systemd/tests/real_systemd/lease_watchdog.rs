@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
 use blixard_fakes::lease_watchdog::contract;
-use blixard_systemd::SystemdHolder;
+use blixard_systemd::SystemdWatchdog;
 
 use crate::machine::{Machine, say};
 
@@ -37,6 +37,6 @@ async fn the_holder_keeps_the_contract() -> Result<()> {
         return Ok(());
     }
     crate::machine::run(&["systemctl", "stop", "blixardd", "blixard-lease"]).await.ok();
-    contract::keeps(&SystemdHolder::new(&machine.systemd), &BootClock).await?;
+    contract::keeps(&SystemdWatchdog::new(&machine.systemd), &BootClock).await?;
     crate::machine::run(&["systemctl", "stop", "blixard-lease"]).await.map(drop)
 }

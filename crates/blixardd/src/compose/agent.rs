@@ -13,8 +13,8 @@ use blixard_linux::tap::IpNetworks;
 use blixard_linux::volume::DiskVolumes;
 use blixard_nix::NixCli;
 use blixard_proto::Hello;
-use blixard_systemd::{Journalctl, Logind, Systemd, SystemdHolder, UserRecords};
-use blixard_types::holder::EPOCHS_DIR;
+use blixard_systemd::{Journalctl, Logind, Systemd, SystemdWatchdog, UserRecords};
+use blixard_types::lease_watchdog::EPOCHS_DIR;
 use blixard_types::{DaemonId, NodeId, chain};
 
 use super::RunError;
@@ -50,7 +50,7 @@ pub(super) fn agent(config: &Config, surroundings: Surroundings) -> Result<Host,
         named_accounts: config.host.accounts.clone(),
         layout,
         servers,
-        holder: Arc::new(SystemdHolder::new(&systemd)),
+        watchdog: Arc::new(SystemdWatchdog::new(&systemd)),
         wakefulness: Arc::new(Logind::new(&systemd)),
         units: systemd,
         networks: Arc::new(IpNetworks::new(&config.host.ip_command)),

@@ -10,7 +10,7 @@ use std::path::Path;
 use blixard_core::ports::units::UnitManager as _;
 use blixard_pki::KeyFiles;
 use blixard_systemd::Systemd;
-use blixard_types::holder::EPOCHS_DIR;
+use blixard_types::lease_watchdog::EPOCHS_DIR;
 
 use super::RunError;
 use crate::config::Config;

@@ -185,7 +185,7 @@ fn cluster_of_three(
 
 /// Which lease a host holds.
 fn lease_of(host: &Host) -> anyhow::Result<String> {
-    let status = host.run_ok(&["cat", blixard_types::holder::HOLDER_STATUS])?;
+    let status = host.run_ok(&["cat", blixard_types::lease_watchdog::WATCHDOG_STATUS])?;
     Ok(status.split(' ').next().unwrap_or_default().to_owned())
 }
 
@@ -233,7 +233,7 @@ fn await_ready(asked: &Host, host: &Host) -> anyhow::Result<()> {
 
 /// Waits until each host was granted more time, so that the next fault meets a whole lease.
 fn await_renewed(hosts: &[Host]) -> anyhow::Result<()> {
-    let status = |host: &Host| host.run_ok(&["cat", blixard_types::holder::HOLDER_STATUS]);
+    let status = |host: &Host| host.run_ok(&["cat", blixard_types::lease_watchdog::WATCHDOG_STATUS]);
     let before = hosts.iter().map(status).collect::<anyhow::Result<Vec<_>>>()?;
     hosts.iter().zip(before).try_for_each(|(host, before)| {
         wait::until("a lease to be renewed", LIMIT, || {

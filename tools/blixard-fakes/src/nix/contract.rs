@@ -193,13 +193,14 @@ async fn many_roots(store: &dyn NixStore, [one, two]: [&StorePath; 2], absent: &
 
 async fn shared_roots(store: &dyn NixStore, [one, two]: [&StorePath; 2]) -> Result<()> {
     let name = |text: &str| RootName(text.to_owned());
-    let share = |path: &StorePath, holder: &str| store.share_root(name("guest"), path.clone(), name(holder));
+    let share =
+        |path: &StorePath, watchdog: &str| store.share_root(name("guest"), path.clone(), name(watchdog));
     store.add_root(name("holder/1"), one.clone()).await?;
     let before = store.roots().await?;
-    for (path, holder) in
+    for (path, watchdog) in
         [(one, "holder"), (one, "holder/2"), (one, "other/1"), (two, "holder/1"), (one, "guest")]
     {
-        ensure!(share(path, holder).await? == Sharing::NotHeld, "{holder} does not hold {path}");
+        ensure!(share(path, watchdog).await? == Sharing::NotHeld, "{watchdog} does not hold {path}");
     }
     ensure!(share(one, "../holder").await.is_err(), "a name that is none");
     ensure!(store.roots().await? == before, "what is not held is not rooted");

@@ -144,10 +144,10 @@ impl Store {
         &mut self,
         name: RootName,
         path: StorePath,
-        holder: &RootName,
+        watchdog: &RootName,
     ) -> Result<Sharing, RootError> {
-        check_name(holder).map_err(|kind| root_error("read", holder, kind))?;
-        if self.roots.get(holder) != Some(&path) {
+        check_name(watchdog).map_err(|kind| root_error("read", watchdog, kind))?;
+        if self.roots.get(watchdog) != Some(&path) {
             return Ok(Sharing::NotHeld);
         }
         self.add_root(name, path)?;

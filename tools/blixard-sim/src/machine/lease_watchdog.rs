@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::lease_watchdog::{HolderError, LeaseHolder};
-use blixard_types::holder::{LeaseName, Until};
+use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
+use blixard_types::lease_watchdog::{LeaseName, Until};
 
 use super::Ground;
 
@@ -12,17 +12,17 @@ use super::Ground;
 const AGAIN: Duration = Duration::from_millis(5);
 
 /// Whichever holder this machine has: the next one begins once the one before has killed what it was to.
-pub(crate) struct Holder(pub(crate) Ground);
+pub(crate) struct Watchdog(pub(crate) Ground);
 
-impl LeaseHolder for Holder {
-    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, HolderError>> {
+impl LeaseWatchdog for Watchdog {
+    fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
         Box::pin(async move {
             tokio::time::sleep(self.0.0.dice.millis(0, 5)).await;
             while self.0.state().is_killing() {
                 tokio::time::sleep(AGAIN).await;
             }
-            let holder = self.0.state().holder.clone();
-            holder.hold(until).await
+            let watchdog = self.0.state().watchdog.clone();
+            watchdog.hold(until).await
         })
     }
 }

@@ -12,7 +12,7 @@ use blixard_core::ports::units::{
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_fakes::units::FakeProgram;
-use blixard_types::holder::{EPOCHS_LEASED, StartUnder};
+use blixard_types::lease_watchdog::{EPOCHS_LEASED, StartUnder};
 use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
@@ -225,7 +225,7 @@ impl State {
             return None;
         }
         let may = match under {
-            StartUnder::Lease(lease) => self.holder.held().is_some_and(|(held, _)| held == lease),
+            StartUnder::Lease(lease) => self.watchdog.held().is_some_and(|(held, _)| held == lease),
             StartUnder::Kept => true,
             StartUnder::Alone => !mark.with_file_name(EPOCHS_LEASED).exists(),
         };

@@ -87,9 +87,9 @@ enum Victim {
     /// The daemon: nobody renews the lease.
     Daemon,
     /// The holder, whose daemon goes on: nobody kills at the deadline.
-    Holder,
+    Watchdog,
     /// The holder is killed; its lease has not run out.
-    HolderKilled,
+    WatchdogKilled,
 }
 
 struct Fault {
@@ -116,9 +116,9 @@ const FAULTS: [Fault; 8] = [
         ..Fault::of("the daemon, while PID 1 stands still for 3 s", Victim::Daemon)
     },
     Fault { watchdogs: "no", ..Fault::of("the daemon, without service watchdogs", Victim::Daemon) },
-    Fault::of("the holder stands still", Victim::Holder),
-    Fault { watchdogs: "no", ..Fault::of("the holder, without service watchdogs", Victim::Holder) },
-    Fault::of("the holder is killed by systemctl", Victim::HolderKilled),
+    Fault::of("the holder stands still", Victim::Watchdog),
+    Fault { watchdogs: "no", ..Fault::of("the holder, without service watchdogs", Victim::Watchdog) },
+    Fault::of("the holder is killed by systemctl", Victim::WatchdogKilled),
 ];
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
@@ -176,12 +176,12 @@ fn endure(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
     let begun = trio.watch.now();
     // Past PID 1, which may be busy.
     match fault.victim {
-        Victim::Daemon | Victim::Holder => host.run_ok(&["kill", "-STOP", process])?,
-        Victim::HolderKilled => host.run_ok(&["systemctl", "kill", "--signal=KILL", unit])?,
+        Victim::Daemon | Victim::Watchdog => host.run_ok(&["kill", "-STOP", process])?,
+        Victim::WatchdogKilled => host.run_ok(&["systemctl", "kill", "--signal=KILL", unit])?,
     };
     let end = match fault.victim {
-        Victim::HolderKilled => begun,
-        Victim::Daemon | Victim::Holder => deadline(trio, host)?,
+        Victim::WatchdogKilled => begun,
+        Victim::Daemon | Victim::Watchdog => deadline(trio, host)?,
     };
     if fault.pid1_stands_still {
         let stop = end.saturating_sub(Duration::from_secs(1));
@@ -215,7 +215,7 @@ fn await_no_taps(host: &Host) -> anyhow::Result<()> {
 fn deadline(trio: &Trio, host: &Host) -> anyhow::Result<Duration> {
     // An order that was on its way has come by then.
     await_instant(trio, trio.watch.now() + Duration::from_millis(200))?;
-    let status = std::fs::read_to_string(host.see(blixard_types::holder::HOLDER_STATUS)?)?;
+    let status = std::fs::read_to_string(host.see(blixard_types::lease_watchdog::WATCHDOG_STATUS)?)?;
     let until = status.trim().rsplit(' ').next().and_then(|ms| ms.parse().ok());
     let until = until.with_context(|| format!("the holder says {status:?}"))?;
     Ok(trio.watch.at_boot_time(Duration::from_millis(until)))
@@ -246,10 +246,10 @@ fn gone(trio: &Trio, host: &Host, begun: Duration) -> anyhow::Result<Duration> {
 
 fn judge(fault: &Fault, end: Duration, gone: Duration) -> anyhow::Result<()> {
     let ms = |from: Duration, to: Duration| (to.as_secs_f64() - from.as_secs_f64()) * 1000.0;
-    let from = if fault.victim == Victim::HolderKilled { "the kill" } else { "L" };
+    let from = if fault.victim == Victim::WatchdogKilled { "the kill" } else { "L" };
     println!("     {}: {}: all gone {:.0} ms after {from}", SCENARIO.name, fault.name, ms(end, gone));
     ensure!(gone <= end + G, "the fence is later than G after {from}");
-    let sent = end.saturating_sub(if fault.victim == Victim::HolderKilled { Duration::ZERO } else { L });
+    let sent = end.saturating_sub(if fault.victim == Victim::WatchdogKilled { Duration::ZERO } else { L });
     ensure!(gone < sent + W, "a leader could have given the host up before");
     Ok(())
 }

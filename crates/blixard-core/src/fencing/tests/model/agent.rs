@@ -9,7 +9,7 @@ use blixard_types::{DaemonId, Epoch, GenerationNumber, VmId};
 use super::Flaw;
 use super::cluster::{MACHINES, SECOND, Weather, World, node_id};
 use super::event::{Event, Message, Order, Outcome, Step};
-use super::machine::{Holder, Process};
+use super::machine::{Process, Watchdog};
 use crate::fencing::assignment::{AssignmentSet, Intent};
 use crate::fencing::grant::{Grant, GrantGate, Heartbeat, Term};
 use crate::ports::BootMillis;
@@ -142,11 +142,11 @@ impl World {
         let relative = self.flaw == Some(Flaw::RelativeFeed);
         let machine = &mut self.machines[node];
         let Term::Until(until) = term else {
-            machine.bound = machine.holder.is_some();
-            if let Some(holder) = &mut machine.holder {
-                holder.deadline = None;
+            machine.bound = machine.watchdog.is_some();
+            if let Some(watchdog) = &mut machine.watchdog {
+                watchdog.deadline = None;
             }
-            let ready = machine.holder.map_or(Ready::Leaseless, |holder| Ready::Lease(holder.era));
+            let ready = machine.watchdog.map_or(Ready::Leaseless, |watchdog| Ready::Lease(watchdog.era));
             self.agent(node).ready = ready;
             return;
         };
@@ -154,10 +154,10 @@ impl World {
         if until <= now {
             return;
         }
-        let holder = machine.holder.get_or_insert(Holder { era, deadline: Some(until) });
-        let until = holder.deadline.map_or(until, |deadline| deadline.max(until));
-        holder.deadline = Some(until);
-        let era = holder.era;
+        let watchdog = machine.watchdog.get_or_insert(Watchdog { era, deadline: Some(until) });
+        let until = watchdog.deadline.map_or(until, |deadline| deadline.max(until));
+        watchdog.deadline = Some(until);
+        let era = watchdog.era;
         machine.bound = true;
         let (when, boot) = (machine.clock.when(until), machine.boot);
         self.agent(node).ready = Ready::Lease(era);
@@ -167,20 +167,20 @@ impl World {
     pub(super) fn lapse(&mut self, node: usize, era: u64) {
         let now = self.clock(node);
         let machine = &self.machines[node];
-        let Some(holder) = machine.holder.filter(|holder| holder.era == era) else { return };
-        if holder.holds(now) {
-            let Some(deadline) = holder.deadline else { return };
+        let Some(watchdog) = machine.watchdog.filter(|watchdog| watchdog.era == era) else { return };
+        if watchdog.holds(now) {
+            let Some(deadline) = watchdog.deadline else { return };
             let (when, boot) = (machine.clock.when(deadline).max(self.now + 1), machine.boot);
             return self.at(when, Event::Lapse { node, boot, era });
         }
         self.note("lapse");
         self.say(|| format!("the lease of {} is over", node + 1));
-        self.end_holder(node);
+        self.end_watchdog(node);
     }
 
     /// The holder is gone, however: everything that may stop is killed, within G.
-    pub(super) fn end_holder(&mut self, node: usize) {
-        if self.machines[node].holder.take().is_none() {
+    pub(super) fn end_watchdog(&mut self, node: usize) {
+        if self.machines[node].watchdog.take().is_none() {
             return;
         }
         for vm in self.stopping.clone() {
@@ -341,8 +341,8 @@ impl World {
         let machine = &self.machines[node];
         let Some(era) = era else { return !machine.bound };
         let across = self.flaw == Some(Flaw::StartAcrossLeases);
-        let same = |holder: &Holder| holder.era == era || across;
-        machine.holder.is_some_and(|holder| same(&holder) && holder.holds(self.clock(node)))
+        let same = |watchdog: &Watchdog| watchdog.era == era || across;
+        machine.watchdog.is_some_and(|watchdog| same(&watchdog) && watchdog.holds(self.clock(node)))
     }
 
     fn tell(&mut self, node: usize, daemon: u64, step: Step) {

@@ -111,7 +111,7 @@ impl World {
                 suspended_until: 0,
                 disk: Disk::new(base.clone(), 0),
                 daemon: None,
-                holder: None,
+                watchdog: None,
                 bound: false,
                 over: BTreeMap::new(),
                 processes: BTreeMap::new(),

@@ -48,7 +48,7 @@ impl World {
             5 | 6 => self.crash_daemon(node),
             7 => self.crash(node),
             8 => self.suspend_often(node),
-            9 => self.end_holder(node),
+            9 => self.end_watchdog(node),
             10 | 11 => self.order_something(),
             12 => self.change_voters(),
             CHANGE_TIMES => self.change_times(),
@@ -113,7 +113,7 @@ impl World {
         if !machine.up {
             return;
         }
-        (machine.up, machine.daemon, machine.holder, machine.bound) = (false, None, None, false);
+        (machine.up, machine.daemon, machine.watchdog, machine.bound) = (false, None, None, false);
         machine.processes.clear();
         machine.over.clear();
         self.say(|| format!("{} crashes", node + 1));
@@ -234,7 +234,7 @@ impl World {
     fn may_be_restored(&self, state: &ClusterState) -> bool {
         self.machines.iter().enumerate().all(|(at, machine)| {
             let lasts = machine.processes.values().any(|process| process.dies_at.is_none());
-            let endless = machine.holder.is_none_or(|holder| holder.deadline.is_none());
+            let endless = machine.watchdog.is_none_or(|watchdog| watchdog.deadline.is_none());
             let granted = machine.daemon.as_ref().is_some_and(|daemon| daemon.agent.is_endless());
             let fence = state.nodes.get(&node_id(at)).map(|node| node.fence);
             !(lasts && endless || granted) || fence.is_some_and(|fence| fence != Fence::Armed)

@@ -45,7 +45,7 @@ impl MachineClock {
 
 /// The process that kills everything at its deadline, if it has one.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Holder {
+pub(super) struct Watchdog {
     pub(super) era: u64,
     pub(super) deadline: Option<BootMillis>,
 }
@@ -78,7 +78,7 @@ pub(super) struct Machine {
     pub(super) suspended_until: u64,
     pub(super) disk: Disk,
     pub(super) daemon: Option<Daemon>,
-    pub(super) holder: Option<Holder>,
+    pub(super) watchdog: Option<Watchdog>,
     /// Whether units that were started without a lease are bound to it by now.
     pub(super) bound: bool,
     /// The newest epoch of each vm that is over here: nothing starts at it any more, whoever asked and when.
@@ -86,7 +86,7 @@ pub(super) struct Machine {
     pub(super) processes: BTreeMap<VmId, Process>,
 }
 
-impl Holder {
+impl Watchdog {
     pub(super) fn holds(&self, now: BootMillis) -> bool {
         self.deadline.is_none_or(|deadline| now < deadline)
     }

@@ -10,9 +10,9 @@ use std::str::FromStr;
 use crate::Epoch;
 
 /// Where the holder listens.
-pub const HOLDER_SOCKET: &str = "/run/blixard-lease/socket";
+pub const WATCHDOG_SOCKET: &str = "/run/blixard-lease/socket";
 /// Where the holder writes which lease it holds, and until when.
-pub const HOLDER_STATUS: &str = "/run/blixard-lease/status";
+pub const WATCHDOG_STATUS: &str = "/run/blixard-lease/status";
 /// The cgroup of everything that stops when the lease is over.
 pub const FENCED_CGROUP: &str = "/sys/fs/cgroup/blixard.slice";
 /// The environment variable that says under which lease a unit was started.
@@ -142,20 +142,20 @@ impl FromStr for Until {
 
 /// Which lease a holder holds, as its status file says.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HolderStatus {
+pub struct WatchdogStatus {
     /// The lease: another one after every lapse.
     pub lease: String,
     /// Until when.
     pub until: Until,
 }
 
-impl fmt::Display for HolderStatus {
+impl fmt::Display for WatchdogStatus {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{} {}", self.lease, self.until)
     }
 }
 
-impl FromStr for HolderStatus {
+impl FromStr for WatchdogStatus {
     type Err = NoOrder;
 
     fn from_str(text: &str) -> Result<Self, NoOrder> {
@@ -172,7 +172,7 @@ mod tests {
     fn an_order_reads_back_as_it_was_and_nothing_else_is_one() {
         for until in [Until::At(0), Until::At(u64::MAX), Until::Endless] {
             assert_eq!(until.to_string().parse(), Ok(until));
-            let status = HolderStatus { lease: "7-1".to_owned(), until };
+            let status = WatchdogStatus { lease: "7-1".to_owned(), until };
             assert_eq!(status.to_string().parse(), Ok(status));
         }
         for text in ["", "until", "until ", "until x", "until -1", "until 18446744073709551616", "endless "] {
