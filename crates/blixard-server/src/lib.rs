@@ -32,7 +32,7 @@ use blixard_types::{NodeAddress, NodeId};
 pub use election::{leader_but, succession};
 pub use forward::{Forwarding, PeerChannels};
 pub use keyring::{Keyring, fetch_authority, keep_fresh, keep_fresh_by};
-pub use leader::leases::LeaseDesk;
+pub use leader::leases::LeaseManagerHandle;
 pub use principal::LocalUser;
 pub use proposer::{ProposeFailure, Proposer};
 pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
@@ -58,7 +58,7 @@ pub struct Server {
     /// The other nodes.
     pub peers: Arc<dyn PeerChannels>,
     /// What the leader grants to hosts.
-    pub leases: LeaseDesk,
+    pub leases: LeaseManagerHandle,
     /// Keys and certificates.
     pub keyring: Arc<Keyring>,
     /// Where other nodes reach this one; absent if it does not listen.

@@ -63,9 +63,9 @@ impl Bus {
         let opened = Opened::open().await?;
         let (changes, _) = broadcast::channel(CHANGES_KEPT);
         let (publish, link) = watch::channel(Some(opened.link.clone()));
-        let keeper = Keeper { publish, changes: changes.clone() };
+        let reconnector = Reconnector { publish, changes: changes.clone() };
         let mut task = JoinSet::new();
-        task.spawn(keeper.run(opened));
+        task.spawn(reconnector.run(opened));
         Ok(Self { link, changes, _task: task })
     }
 
@@ -125,12 +125,12 @@ async fn reading<T>(messages: &mut MessageStream, call: impl Future<Output = T>)
 }
 
 /// The background task.
-struct Keeper {
+struct Reconnector {
     publish: watch::Sender<Option<Link>>,
     changes: broadcast::Sender<UnitChange>,
 }
 
-impl Keeper {
+impl Reconnector {
     async fn run(self, mut opened: Opened) {
         loop {
             self.serve(opened).await;

@@ -21,7 +21,7 @@ pub enum Fixture {
     /// Guests to stop, restart and replace: `steady` obeys, `stubborn` does not, `crasher` only exits.
     /// What `steady` greets with is in `greeting.nix`.
     Lifecycle,
-    /// A real guest, `keeper`, that says what it finds on its disks. How large they are is in `sizes.nix`.
+    /// A real guest, `supervisor`, that says what it finds on its disks. How large they are is in `sizes.nix`.
     Volumes,
     /// A real guest, `clerk`, that reads the store and writes to `/srv/work`; and `thief`, which asks for `/etc`.
     Shares,

@@ -64,7 +64,7 @@ pub struct World {
     hosts: Vec<Host>,
     orders: Arc<Orders>,
     /// The keeper, of an attached world.
-    keeper: Option<Child>,
+    supervisor: Option<Child>,
 }
 
 impl World {
@@ -166,8 +166,8 @@ impl World {
     /// # Errors
     /// When it fails.
     pub fn on_the_bridge(&self, argv: &[&str]) -> anyhow::Result<String> {
-        let keeper = self.record.keeper.to_string();
-        process::run(&[&["nsenter", "--target", keeper.as_str(), "--net", "--"], argv].concat())
+        let supervisor = self.record.supervisor.to_string();
+        process::run(&[&["nsenter", "--target", supervisor.as_str(), "--net", "--"], argv].concat())
     }
 
     /// Ends the world and everything in it.
@@ -194,21 +194,21 @@ impl World {
         record::lay_out(&folder, &hosts)?;
         let cgroup = base.child(&name);
         cgroup.create()?;
-        let (mut keeper, orders) = start_keeper(&folder, &cgroup, image, lifetime)?;
-        await_ready(&mut keeper, &folder)?;
-        let record = Record { name, keeper: keeper.id(), cgroup: cgroup.path().to_owned(), hosts };
+        let (mut supervisor, orders) = start_supervisor(&folder, &cgroup, image, lifetime)?;
+        await_ready(&mut supervisor, &folder)?;
+        let record = Record { name, supervisor: supervisor.id(), cgroup: cgroup.path().to_owned(), hosts };
         record.write(&folder)?;
-        let keeper = (lifetime == Lifetime::Attached).then_some(keeper);
-        Ok(Self::assemble(folder, record, Arc::new(orders), keeper))
+        let supervisor = (lifetime == Lifetime::Attached).then_some(supervisor);
+        Ok(Self::assemble(folder, record, Arc::new(orders), supervisor))
     }
 
-    fn assemble(folder: PathBuf, record: Record, orders: Arc<Orders>, keeper: Option<Child>) -> Self {
+    fn assemble(folder: PathBuf, record: Record, orders: Arc<Orders>, supervisor: Option<Child>) -> Self {
         let cgroup = Cgroup::at(record.cgroup.clone());
         let host = |host: &HostRecord| {
             Host::new(&host.name, &host.address, folder.join(&host.name), cgroup.child(&host.name), &orders)
         };
         let hosts = record.hosts.iter().map(host).collect();
-        Self { record, folder, hosts, orders, keeper }
+        Self { record, folder, hosts, orders, supervisor }
     }
 
     fn finish(&mut self) -> anyhow::Result<()> {
@@ -221,12 +221,12 @@ impl World {
                 Seen::Done(())
             })
         });
-        if let Some(mut keeper) = self.keeper.take() {
+        if let Some(mut supervisor) = self.supervisor.take() {
             // The keeper removes its folder last; this is for one that could not.
             if gone.is_err() {
-                keeper.kill().context("cannot kill the keeper")?;
+                supervisor.kill().context("cannot kill the keeper")?;
             }
-            keeper.wait().context("cannot wait for the keeper")?;
+            supervisor.wait().context("cannot wait for the keeper")?;
         }
         gone.and(told)
     }
@@ -234,7 +234,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        if self.keeper.is_some()
+        if self.supervisor.is_some()
             && let Err(error) = self.finish()
         {
             tell(&format!("the world {} did not end well: {error:#}", self.record.name));
@@ -259,7 +259,7 @@ fn name_for(lifetime: Lifetime) -> String {
 }
 
 /// Starts the keeper in new namespaces and a session of its own (Ctrl-C is not for it).
-fn start_keeper(
+fn start_supervisor(
     folder: &Path,
     cgroup: &Cgroup,
     image: &Image,
@@ -302,8 +302,8 @@ fn start_keeper(
     }
 }
 
-fn await_ready(keeper: &mut Child, folder: &Path) -> anyhow::Result<()> {
-    let stdout = keeper.stdout.take().context("a piped child has a standard output")?;
+fn await_ready(supervisor: &mut Child, folder: &Path) -> anyhow::Result<()> {
+    let stdout = supervisor.stdout.take().context("a piped child has a standard output")?;
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line).context("cannot hear the keeper")?;
     if line.trim_end() == "ready" {

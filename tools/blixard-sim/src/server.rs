@@ -24,9 +24,9 @@ use blixard_core::state_machine::state::{ClusterState, EVENTS_KEPT, Role, Roles}
 use blixard_core::state_machine::version::RULES;
 use blixard_pki::KeyFiles;
 use blixard_raft::RaftNode;
-use blixard_server::leader::leases::LeaseAsks;
+use blixard_server::leader::leases::LeaseRequests;
 use blixard_server::roots::BuildsInFlight;
-use blixard_server::{Builder, Forwarding, Keyring, LeaseDesk, Replica, Server, services};
+use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server, services};
 use blixard_server::{bootstrap, leader, roots};
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use futures_util::{StreamExt as _, stream};
@@ -61,7 +61,7 @@ pub(crate) fn compose(
     id: NodeId,
     node: &RaftNode,
     replica: Arc<Replica>,
-) -> Option<(Server, LeaseAsks)> {
+) -> Option<(Server, LeaseRequests)> {
     let outside = Arc::new(Outside { dice: shared.dice.fork() });
     let log: SharedConsensus = match shared.shape.broken {
         Some(BrokenRule::ForwardsAsNewCalls) => Arc::new(Renumbering::new(node.clone(), outside.clone())),
@@ -70,7 +70,7 @@ pub(crate) fn compose(
     let peers = Arc::new(Channels::new(shared.net.clone(), id));
     let ground = shared.ground(id);
     let clock: Arc<dyn Clock> = ground.as_ref().map_or(outside.clone(), Ground::clock);
-    let (leases, asks) = LeaseDesk::new();
+    let (leases, asks) = LeaseManagerHandle::new();
     let server = Server {
         node: id,
         version: "simulated",
@@ -112,7 +112,7 @@ pub(crate) fn start_duties(
     (shared, node): (&Shared, &RaftNode),
     server: &Server,
     builds: BuildsInFlight,
-    asks: LeaseAsks,
+    asks: LeaseRequests,
     tasks: &mut JoinSet<()>,
 ) -> Option<()> {
     let times = Some(Profile::Fast.times());

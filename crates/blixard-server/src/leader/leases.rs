@@ -74,18 +74,18 @@ struct Ask {
 
 /// Where streams ask the keeper.
 #[derive(Debug, Clone)]
-pub struct LeaseDesk(mpsc::Sender<Ask>);
+pub struct LeaseManagerHandle(mpsc::Sender<Ask>);
 
 /// The keeper's end of the desk.
 #[derive(Debug)]
-pub struct LeaseAsks(mpsc::Receiver<Ask>);
+pub struct LeaseRequests(mpsc::Receiver<Ask>);
 
-impl LeaseDesk {
+impl LeaseManagerHandle {
     /// A desk that nobody keeps yet.
     #[must_use]
-    pub fn new() -> (Self, LeaseAsks) {
+    pub fn new() -> (Self, LeaseRequests) {
         let (sender, receiver) = mpsc::channel(ASKS_QUEUED);
-        (Self(sender), LeaseAsks(receiver))
+        (Self(sender), LeaseRequests(receiver))
     }
 
     /// Asks for a grant that answers a heartbeat received at this instant.
@@ -104,7 +104,7 @@ struct Round {
     outcome: Result<(), LinearizeError>,
 }
 
-struct Keeper {
+struct LeaseManager {
     server: Server,
     /// As the configuration says; absent where it says nothing.
     times: Option<LeaseTimes>,
@@ -123,39 +123,39 @@ struct Keeper {
 }
 
 /// Keeps leases for as long as this server runs. The configuration may say how long they last.
-pub async fn run(server: Server, asks: LeaseAsks, times: Option<LeaseTimes>) {
-    let LeaseAsks(mut asks) = asks;
+pub async fn run(server: Server, asks: LeaseRequests, times: Option<LeaseTimes>) {
+    let LeaseRequests(mut asks) = asks;
     let duties = Duties::new(&server);
     let (rounds, watch, trust) = (FuturesUnordered::new(), ClockWatch::default(), Trust::Steady);
     let (leases, waiting, rests, hands_over_at) = (None, Vec::new(), false, None);
-    let mut keeper =
-        Keeper { server, times, leases, waiting, rounds, rests, duties, watch, trust, hands_over_at };
+    let mut manager =
+        LeaseManager { server, times, leases, waiting, rounds, rests, duties, watch, trust, hands_over_at };
     let mut tick_at = Instant::now();
     loop {
         tokio::select! {
             biased;
             () = tokio::time::sleep_until(tick_at) => {
-                keeper.tick();
-                tick_at = Instant::now() + keeper.tick_every();
+                manager.tick();
+                tick_at = Instant::now() + manager.tick_every();
             }
             ask = asks.recv() => match ask {
-                Some(ask) => keeper.hear(ask),
+                Some(ask) => manager.hear(ask),
                 None => return,
             },
-            Some(round) = keeper.rounds.next() => keeper.answer(round),
-            Some(lost) = keeper.duties.next() => {
-                if let (Some((node, authority)), Some(leases)) = (lost, &mut keeper.leases)
+            Some(round) = manager.rounds.next() => manager.answer(round),
+            Some(lost) = manager.duties.next() => {
+                if let (Some((node, authority)), Some(leases)) = (lost, &mut manager.leases)
                     && authority == leases.authority()
                 {
                     leases.given_up(node);
                 }
             }
         }
-        keeper.begin_round();
+        manager.begin_round();
     }
 }
 
-impl Keeper {
+impl LeaseManager {
     /// The term that this server leads, if it does.
     fn leads(&self) -> Option<u64> {
         let standing = self.server.log.standing();

@@ -8,7 +8,7 @@ use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
-use blixard_server::{Builder, Forwarding, Keyring, LeaseDesk, Replica, Server};
+use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server};
 use blixard_server::{bootstrap, fetch_authority, keep_fresh, leader, roots, services, store_service};
 use blixard_systemd::Systemd;
 use blixard_types::NodeId;
@@ -63,7 +63,7 @@ async fn serve(
     let systemd = Arc::new(Systemd::connect().await?);
     let nix = nix(config, &systemd);
     let node = member.as_ref().map_or(FIRST_NODE, |member| member.node);
-    let (leases, asks) = LeaseDesk::new();
+    let (leases, asks) = LeaseManagerHandle::new();
     let signer = Arc::new(FileSigner::open(&config.storage.data_dir, &KernelEntropy)?);
     let server = make_server(config, raft, replica, (node, &mesh), &nix, (&signer, leases))?;
     let (name, roles) = (node_name(config.node.name.clone())?, config.node.roles.clone());
@@ -124,7 +124,7 @@ fn make_server(
     replica: Arc<Replica>,
     (node, mesh): (NodeId, &Mesh),
     nix: &Arc<NixCli>,
-    (signer, leases): (&Arc<FileSigner>, LeaseDesk),
+    (signer, leases): (&Arc<FileSigner>, LeaseManagerHandle),
 ) -> Result<Server, RunError> {
     let (inbox, evaluator, store) = (nix.clone(), nix.clone(), nix.clone());
     let builder = Builder { inbox, evaluator, store, signer: signer.clone() };

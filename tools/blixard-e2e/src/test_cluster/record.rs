@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Record {
     pub(super) name: String,
     /// The process whose network namespace has the bridge.
-    pub(super) keeper: u32,
+    #[serde(rename = "keeper")]
+    pub(super) supervisor: u32,
     pub(super) cgroup: PathBuf,
     pub(super) hosts: Vec<HostRecord>,
 }

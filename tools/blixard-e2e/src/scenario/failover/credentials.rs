@@ -33,26 +33,26 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     tells_the_cure(&refused)?;
     // Not the host that it was tried on first, nor the one after that: it comes to whoever has them all the same.
     let first = host_of(guest, &hosts)?;
-    let keeper = hosts.iter().rfind(|host| host.name() != first.name()).context("one host")?;
-    provide(keeper, KEY)?;
+    let supervisor = hosts.iter().rfind(|host| host.name() != first.name()).context("one host")?;
+    provide(supervisor, KEY)?;
     guest.await_boot_after(0)?;
     let epoch = healthy_at(guest)?;
     ensure!(
-        host_of(guest, &hosts)?.name() == keeper.name(),
+        host_of(guest, &hosts)?.name() == supervisor.name(),
         "it runs on another host than {}",
-        keeper.name()
+        supervisor.name()
     );
     guest_has(guest, KEY, epoch)?;
-    what_is_written_is_found(keeper)?;
+    what_is_written_is_found(supervisor)?;
     nothing_else_has_them(&hosts, &[KEY, SEALED])?;
 
     // A new start reads what is there then.
-    provide(keeper, NEXT_KEY)?;
+    provide(supervisor, NEXT_KEY)?;
     asked.run_ok(&["blixard", "vm", "restart", VM])?;
     guest.await_boot_after(1)?;
     guest_has(guest, NEXT_KEY, healthy_at(guest)?)?;
 
-    keeper.run_ok(&["rm", "-r", FOLDER])?;
+    supervisor.run_ok(&["rm", "-r", FOLDER])?;
     let refused = asked.run(&["blixard", "vm", "restart", VM])?.refused()?;
     tells_the_cure(&refused)?;
     let explained = asked.run_ok(&["blixard", "vm", "show", VM])?;

@@ -21,7 +21,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 const OLD_CLI: &str = "/usr/local/bin/blixard-released";
 /// The guest with volumes.
-const KEEPER: &str = "keeper";
+const SUPERVISOR: &str = "keeper";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
@@ -32,7 +32,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for fixture in [Fixture::ThreeGuests, Fixture::Volumes] {
         first.run_ok(&[OLD_CLI, "deploy", &fixture::prepare(first, fixture)?])?;
     }
-    let guests = [&GUESTS[..], &[KEEPER]].concat();
+    let guests = [&GUESTS[..], &[SUPERVISOR]].concat();
     for &name in &guests {
         Guest { host: first, name }.await_boot_after(0)?;
     }
@@ -69,11 +69,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     trio.check_never_twice()?;
 
     // The new daemon stops a guest that the old one started, and starts it with its old disk.
-    first.run_ok(&[OLD_CLI, "vm", "restart", KEEPER])?;
-    await_healthy(first, KEEPER)?;
+    first.run_ok(&[OLD_CLI, "vm", "restart", SUPERVISOR])?;
+    await_healthy(first, SUPERVISOR)?;
     ensure!(await_disk_marker(first, 2)? == marker, "the volume's contents changed");
-    let keeper = Guest { host: first, name: KEEPER };
-    ensure!(keeper.shutdowns()? == 1, "the guest was not shut down cleanly: {}", keeper.console()?);
+    let supervisor = Guest { host: first, name: SUPERVISOR };
+    ensure!(supervisor.shutdowns()? == 1, "the guest was not shut down cleanly: {}", supervisor.console()?);
     for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete sleeper-1"] {
         first.shell(&format!("{OLD_CLI} {command}"))?;
     }
@@ -134,7 +134,7 @@ fn deploy_new_generation(host: &Host, cli: &str, generation: u64) -> anyhow::Res
 /// The marker that the guest found on its local volume at this boot, counted from 1.
 fn await_disk_marker(host: &Host, boot: usize) -> anyhow::Result<String> {
     wait::until("the guest to read its disk", LIMIT, || {
-        let console = host.run_ok(&[OLD_CLI, "vm", "logs", KEEPER])?;
+        let console = host.run_ok(&[OLD_CLI, "vm", "logs", SUPERVISOR])?;
         let lines = console.lines().filter_map(|line| line.split_once("blixard-disk vda "));
         let marker = lines.filter_map(|(_, rest)| rest.split_once(" sectors")).nth(boot - 1);
         Ok(marker.map_or_else(|| Seen::Instead(console.clone()), |(marker, _)| Seen::Done(marker.to_owned())))

@@ -19,7 +19,9 @@ use blixard_pki::KeyFiles;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_raft::{Place, RaftNode, RaftOptions};
 use blixard_server::roots::BuildsInFlight;
-use blixard_server::{CallingNode, ConsoleAccess, Disk, Keyring, LeaseDesk, PeerChannels, Replica, Server};
+use blixard_server::{
+    CallingNode, ConsoleAccess, Disk, Keyring, LeaseManagerHandle, PeerChannels, Replica, Server,
+};
 use blixard_server::{leader, services};
 use blixard_types::{ClosureRef, ClusterId, DeploymentId, NodeId, Sha256Hash, Spec, StorePath};
 use clap::Args;
@@ -88,7 +90,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     while !node.standing().leads() {
         tokio::time::sleep(PAUSE).await;
     }
-    let (desk, asks) = LeaseDesk::new();
+    let (desk, asks) = LeaseManagerHandle::new();
     let server = server(&node, replica, desk, &arguments.dir)?;
     prepare(&server, arguments.hosts).await?;
     let made = services(&server, BuildsInFlight::default(), Arc::new(Outside));
@@ -119,7 +121,12 @@ fn named(mut request: Request<()>) -> Result<Request<()>, Status> {
     Ok(request)
 }
 
-fn server(node: &RaftNode, replica: Arc<Replica>, leases: LeaseDesk, dir: &Path) -> anyhow::Result<Server> {
+fn server(
+    node: &RaftNode,
+    replica: Arc<Replica>,
+    leases: LeaseManagerHandle,
+    dir: &Path,
+) -> anyhow::Result<Server> {
     let log = Arc::new(node.clone());
     let outside = Arc::new(Outside);
     Ok(Server {

@@ -42,7 +42,7 @@ pub(crate) struct Bench {
     pub(crate) elsewhere: Arc<Log>,
     pub(crate) clock: Arc<TestClock>,
     pub(crate) members: Arc<Members>,
-    _keeper: JoinSet<()>,
+    _manager: JoinSet<()>,
     _keys: tempfile::TempDir,
 }
 
@@ -69,7 +69,7 @@ impl Bench {
             let boot = "boot".to_owned();
             log.append(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: facts() });
         }
-        let (leases, asks) = LeaseDesk::new();
+        let (leases, asks) = LeaseManagerHandle::new();
         let clock = Arc::new(TestClock { begun: Instant::now(), slewed: AtomicU64::new(0) });
         let (members, keys) = (Arc::<Members>::default(), tempfile::tempdir().unwrap());
         let server = Server {
@@ -88,9 +88,9 @@ impl Bench {
             entropy: Arc::new(Counter::default()),
             builder: None,
         };
-        let mut keeper = JoinSet::new();
-        keeper.spawn(run(server.clone(), asks, times));
-        Self { server, log, elsewhere, clock, members, _keeper: keeper, _keys: keys }
+        let mut manager = JoinSet::new();
+        manager.spawn(run(server.clone(), asks, times));
+        Self { server, log, elsewhere, clock, members, _manager: manager, _keys: keys }
     }
 
     /// The vm `web`, deployed and placed on this host, which says nothing of it.
