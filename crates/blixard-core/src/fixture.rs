@@ -167,7 +167,7 @@ pub(crate) fn share(source: &str, protocol: ShareProtocol) -> Share {
 }
 
 pub(crate) fn delete_volume(volume: &str) -> Command {
-    Command::Volume(VolumeCommand::Delete { volume: volume.parse().unwrap(), life: None })
+    Command::Volume(VolumeCommand::Delete { volume: volume.parse().unwrap(), instance: None })
 }
 
 pub(crate) fn forget_volumes(name: &str, volume: Option<&str>) -> Command {
@@ -176,8 +176,8 @@ pub(crate) fn forget_volumes(name: &str, volume: Option<&str>) -> Command {
 }
 
 /// The first daemon of a node says that it has removed a volume.
-pub(crate) fn volume_gone(node: u64, name: &str, volume: &str, life: u64) -> Command {
-    report(node, name, life, VmReport::VolumeGone { volume: volume.parse().unwrap() })
+pub(crate) fn volume_gone(node: u64, name: &str, volume: &str, instance: u64) -> Command {
+    report(node, name, instance, VmReport::VolumeGone { volume: volume.parse().unwrap() })
 }
 
 const AUTHORITY: Authority = Authority { incarnation: Incarnation(1), term: 1 };

@@ -341,9 +341,9 @@ impl Agent {
                 self.set_work(&vm, Work::Busy);
                 self.work.spawn(execute::discard(host, vm, epoch));
             }
-            Action::DeleteVolume { volume, life } => {
+            Action::DeleteVolume { volume, instance } => {
                 self.set_work(&vm, Work::Busy);
-                self.work.spawn(execute::delete_volume(host, vm, volume, life));
+                self.work.spawn(execute::delete_volume(host, vm, volume, instance));
             }
             Action::Report { epoch, report } => self.send_report(vm, epoch, report),
         }
@@ -439,12 +439,12 @@ impl Agent {
                 let memory = self.memories.entry(vm).or_default();
                 (memory.work, memory.discarded) = (Work::Idle, Some(epoch));
             }
-            Done::VolumeDeleted { vm, volume, life } => {
+            Done::VolumeDeleted { vm, volume, instance } => {
                 // Its directory may be empty now; of a vm that is gone it goes.
                 self.homes.insert(vm.clone());
                 let memory = self.memories.entry(vm).or_default();
                 memory.work = Work::Idle;
-                memory.deleted.insert((volume, life));
+                memory.deleted.insert((volume, instance));
             }
             Done::Cleaned { vm, generations, home } => {
                 if home {

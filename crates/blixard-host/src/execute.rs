@@ -49,7 +49,7 @@ pub(crate) enum Done {
     /// Its files are removed.
     Discarded { vm: VmId, epoch: Epoch },
     /// One of its volumes is removed.
-    VolumeDeleted { vm: VmId, volume: VolumeName, life: Epoch },
+    VolumeDeleted { vm: VmId, volume: VolumeName, instance: Epoch },
     /// The roots of these generations were dropped, as far as that works, and the directory if it was to go.
     Cleaned { vm: VmId, generations: BTreeSet<GenerationNumber>, home: bool },
 }
@@ -162,7 +162,10 @@ struct NewDisks {
 impl NewDisks {
     fn of(StartOrder { epoch, run, .. }: &StartOrder, made: &[VolumeName]) -> Self {
         // What was promised by a placement before stays promised, whatever becomes of this one.
-        let new = run.volumes.iter().filter(|(_, life)| (life.epoch, life.made) == (*epoch, Made::Promised));
+        let new = run
+            .volumes
+            .iter()
+            .filter(|(_, instance)| (instance.epoch, instance.made) == (*epoch, Made::Promised));
         let (made, found) = new.map(|(name, _)| name.clone()).partition(|name| made.contains(name));
         Self { made, found }
     }
@@ -403,9 +406,9 @@ pub(crate) async fn discard(host: Host, vm: VmId, epoch: Epoch) -> Done {
 }
 
 /// Removes a volume of a vm.
-pub(crate) async fn delete_volume(host: Host, vm: VmId, volume: VolumeName, life: Epoch) -> Done {
-    match host.volumes.delete(vm.clone(), volume.clone(), life).await {
-        Ok(()) => Done::VolumeDeleted { vm, volume, life },
+pub(crate) async fn delete_volume(host: Host, vm: VmId, volume: VolumeName, instance: Epoch) -> Done {
+    match host.volumes.delete(vm.clone(), volume.clone(), instance).await {
+        Ok(()) => Done::VolumeDeleted { vm, volume, instance },
         Err(error) => {
             tracing::warn!(%vm, %volume, error = chain(&error), "a volume stays, trying again");
             tokio::time::sleep(RETRY_AFTER).await;

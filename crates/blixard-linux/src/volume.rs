@@ -132,13 +132,19 @@ impl Volumes for DiskVolumes {
         })
     }
 
-    fn delete(&self, vm: VmId, volume: VolumeName, life: Epoch) -> BoxFuture<'_, Result<(), VolumeError>> {
+    fn delete(
+        &self,
+        vm: VmId,
+        volume: VolumeName,
+        instance: Epoch,
+    ) -> BoxFuture<'_, Result<(), VolumeError>> {
         let formatter = self.formatter.clone();
         self.alone(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
-            let entry = register.get(&volume).filter(|entry| entry.life == life && entry.kind == Kind::Local);
+            let entry =
+                register.get(&volume).filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
             let known = entry.is_some();
-            let image = entry.map_or_else(|| aside(&volume, life), |entry| entry.image.clone());
+            let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
             // What is called as if it was set aside may be the image of another volume.
             if !known && register.entries().any(|(_, other)| other.image == image) {
                 return Ok(());
@@ -158,8 +164,8 @@ impl Volumes for DiskVolumes {
 }
 
 /// How the image of a volume is called in its vm's directory once it is in the way of another life.
-fn aside(volume: &VolumeName, life: Epoch) -> String {
-    format!("{volume}.life-{life}")
+fn aside(volume: &VolumeName, instance: Epoch) -> String {
+    format!("{volume}.life-{instance}")
 }
 
 /// One vm, of which nothing runs.
@@ -185,7 +191,7 @@ impl Work {
             let blocks = wanted.is_some() || images.iter().any(|image| image.image == entry.image);
             match entry.kind {
                 Kind::Ephemeral => self.home.remove(&entry.image)?,
-                Kind::Local if blocks => self.home.set_aside(&entry.image, &aside(&name, entry.life))?,
+                Kind::Local if blocks => self.home.set_aside(&entry.image, &aside(&name, entry.instance))?,
                 Kind::Local => continue,
             }
             self.register.drop_entry(&name)?;

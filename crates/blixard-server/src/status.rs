@@ -129,8 +129,8 @@ fn volume(rejection: &VolumeRejection) -> Status {
         VolumeRejection::Unknown { .. } | VolumeRejection::None { .. } => {
             with_hint(Status::not_found(text), "`blixard volume list` shows the volumes there are")
         }
-        VolumeRejection::GivenUp { id, life } => {
-            let hint = format!("`blixard volume delete {id} --life {life}` removes that");
+        VolumeRejection::GivenUp { id, instance } => {
+            let hint = format!("`blixard volume delete {id} --life {instance}` removes that");
             with_hint(Status::failed_precondition(text), &hint)
         }
         VolumeRejection::InUse { .. } => precondition("`blixard vm stop` its vm first"),

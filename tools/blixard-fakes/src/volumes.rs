@@ -45,8 +45,8 @@ impl FakeVolumes {
 
 fn entry(image: &VolumeImage) -> Option<(String, bool, Epoch)> {
     match image.origin {
-        ImageOrigin::Local { life, .. } => Some((image.image.clone(), false, life)),
-        ImageOrigin::Ephemeral { life } => Some((image.image.clone(), true, life)),
+        ImageOrigin::Local { instance, .. } => Some((image.image.clone(), false, instance)),
+        ImageOrigin::Ephemeral { instance } => Some((image.image.clone(), true, instance)),
         ImageOrigin::Shared { .. } => None,
     }
 }
@@ -55,9 +55,9 @@ impl State {
     fn make_way(&mut self, vm: &VmId, images: &[VolumeImage]) {
         let known: Vec<_> = self.known.iter().filter(|((of, _), _)| of == vm).collect();
         let known: Vec<_> = known.into_iter().map(|((_, name), one)| (name.clone(), one.clone())).collect();
-        for (name, (path, ephemeral, life)) in known {
+        for (name, (path, ephemeral, instance)) in known {
             let wanted = images.iter().find(|image| image.name == name);
-            let same = wanted.filter(|image| entry(image) == Some((path.clone(), ephemeral, life)));
+            let same = wanted.filter(|image| entry(image) == Some((path.clone(), ephemeral, instance)));
             let size_mib = self.files.get(&(vm.clone(), path.clone())).map(|file| file.size_mib);
             if same.is_some_and(|image| !ephemeral || size_mib <= Some(image.size_mib)) {
                 continue;
@@ -68,7 +68,7 @@ impl State {
             }
             let file = self.files.remove(&(vm.clone(), path.clone()));
             if let Some(file) = file.filter(|_| !ephemeral) {
-                self.files.insert((vm.clone(), format!("{name}.life-{life}")), file);
+                self.files.insert((vm.clone(), format!("{name}.life-{instance}")), file);
             }
             self.known.remove(&(vm.clone(), name));
         }
@@ -153,12 +153,18 @@ impl Volumes for FakeVolumes {
         })
     }
 
-    fn delete(&self, vm: VmId, volume: VolumeName, life: Epoch) -> BoxFuture<'_, Result<(), VolumeError>> {
+    fn delete(
+        &self,
+        vm: VmId,
+        volume: VolumeName,
+        instance: Epoch,
+    ) -> BoxFuture<'_, Result<(), VolumeError>> {
         Box::pin(async move {
             let mut state = self.state();
-            let aside = format!("{volume}.life-{life}");
+            let aside = format!("{volume}.life-{instance}");
             let key = (vm.clone(), volume);
-            let known = state.known.get(&key).filter(|(_, ephemeral, at)| !ephemeral && *at == life).cloned();
+            let known =
+                state.known.get(&key).filter(|(_, ephemeral, at)| !ephemeral && *at == instance).cloned();
             let path = known.map_or(aside, |(path, ..)| {
                 state.known.remove(&key);
                 path

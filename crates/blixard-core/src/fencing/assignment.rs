@@ -82,7 +82,7 @@ pub struct RunIntent {
     /// The nodes that have the closure, the likeliest first.
     pub sources: Vec<NodeId>,
     /// Its local volumes, all of which are on the host, or are made there now.
-    pub volumes: BTreeMap<VolumeName, VolumeLife>,
+    pub volumes: BTreeMap<VolumeName, VolumeInstance>,
 }
 
 impl RunIntent {
@@ -98,7 +98,7 @@ impl RunIntent {
 
 /// Which life of a volume is meant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct VolumeLife {
+pub struct VolumeInstance {
     /// The placement that it was made for, or is made for.
     pub epoch: Epoch,
     /// Whether it was: then an image that is missing is not made again.
@@ -121,7 +121,7 @@ impl Index {
             // Of one name there may be several, of which all but one were given up: one goes after the other.
             for (name, image) in state.images_of(id) {
                 if image.fate == VolumeFate::Delete && image.node == host {
-                    deleted.entry(name.clone()).or_insert(image.life);
+                    deleted.entry(name.clone()).or_insert(image.instance);
                 }
             }
             if !deleted.is_empty() {
@@ -179,12 +179,12 @@ impl Index {
     }
 }
 
-fn volumes(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeMap<VolumeName, VolumeLife> {
+fn volumes(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeMap<VolumeName, VolumeInstance> {
     // What may have been begun may also be missing, and is made then.
     let made = |record: &Volume| if record.made == Made::Begun { Made::Promised } else { record.made };
-    let life = |record: &Volume| VolumeLife { epoch: record.life, made: made(record) };
+    let instance = |record: &Volume| VolumeInstance { epoch: record.instance, made: made(record) };
     let recorded = state.local_volumes(id, spec);
-    recorded.filter_map(|(name, _, record)| Some((name, life(record?)))).collect()
+    recorded.filter_map(|(name, _, record)| Some((name, instance(record?)))).collect()
 }
 
 #[cfg(test)]

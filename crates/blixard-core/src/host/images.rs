@@ -34,9 +34,9 @@ fn image(
     layout: &HostLayout,
 ) -> Result<VolumeImage, NoImage> {
     let origin = match volume.kind {
-        VolumeKind::Ephemeral => ImageOrigin::Ephemeral { life: epoch },
+        VolumeKind::Ephemeral => ImageOrigin::Ephemeral { instance: epoch },
         VolumeKind::Local => match run.volumes.get(&name) {
-            Some(life) => ImageOrigin::Local { life: life.epoch, made: life.made },
+            Some(instance) => ImageOrigin::Local { instance: instance.epoch, made: instance.made },
             None => return Err(NoImage::NotGranted(name)),
         },
         VolumeKind::Shared => match layout.shared.get(&name) {
@@ -58,7 +58,7 @@ pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fencing::assignment::VolumeLife;
+    use crate::fencing::assignment::VolumeInstance;
     use crate::fixture::{closure, spec, volume};
     use crate::state_machine::state::Made;
 
@@ -69,9 +69,9 @@ mod tests {
             volume("scratch", 20, VolumeKind::Ephemeral),
             volume("media", 1, VolumeKind::Shared),
         ];
-        let life = VolumeLife { epoch: Epoch(3), made: Made::Made };
+        let instance = VolumeInstance { epoch: Epoch(3), made: Made::Made };
         let generation = blixard_types::GenerationNumber(1);
-        let volumes = [("data".parse().unwrap(), life)].into();
+        let volumes = [("data".parse().unwrap(), instance)].into();
         RunIntent { generation, closure: closure("a"), spec, sources: vec![], volumes }
     }
 
@@ -87,8 +87,8 @@ mod tests {
         assert_eq!(
             origins,
             [
-                ImageOrigin::Local { life: Epoch(3), made: Made::Made },
-                ImageOrigin::Ephemeral { life: Epoch(7) },
+                ImageOrigin::Local { instance: Epoch(3), made: Made::Made },
+                ImageOrigin::Ephemeral { instance: Epoch(7) },
                 ImageOrigin::Shared { path: path.clone() }
             ]
         );

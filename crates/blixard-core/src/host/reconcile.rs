@@ -227,7 +227,7 @@ pub enum Action {
         /// Which.
         volume: VolumeName,
         /// The placement that it was made for.
-        life: Epoch,
+        instance: Epoch,
     },
     /// Tell the servers.
     Report {
@@ -336,12 +336,12 @@ fn delete_volumes(
     memory: &VmMemory,
     again: Option<BootMillis>,
 ) -> Step {
-    for (volume, life) in volumes {
-        if !memory.deleted.contains(&(volume.clone(), *life)) {
-            return Step::Do(Action::DeleteVolume { volume: volume.clone(), life: *life });
+    for (volume, instance) in volumes {
+        if !memory.deleted.contains(&(volume.clone(), *instance)) {
+            return Step::Do(Action::DeleteVolume { volume: volume.clone(), instance: *instance });
         }
         let gone = VmReport::VolumeGone { volume: volume.clone() };
-        if let Step::Do(action) = report(memory, *life, gone, None) {
+        if let Step::Do(action) = report(memory, *instance, gone, None) {
             return Step::Do(action);
         }
     }

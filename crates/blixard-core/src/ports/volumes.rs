@@ -52,14 +52,14 @@ pub enum ImageOrigin {
     /// It stays. One of another life is set aside.
     Local {
         /// The placement that it was made for, or is made for.
-        life: Epoch,
+        instance: Epoch,
         /// Whether it was made before.
         made: Made,
     },
     /// It is of this placement. One of another is removed.
     Ephemeral {
         /// The placement.
-        life: Epoch,
+        instance: Epoch,
     },
     /// It is there already.
     Shared {
@@ -192,7 +192,8 @@ pub trait Volumes: Send + Sync + 'static {
 
     /// Removes a local volume of this life, also where it was set aside; nothing there, or one of another life, is no
     /// error.
-    fn delete(&self, vm: VmId, volume: VolumeName, life: Epoch) -> BoxFuture<'_, Result<(), VolumeError>>;
+    fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch)
+    -> BoxFuture<'_, Result<(), VolumeError>>;
 
     /// Forgets all of a vm whose directory is gone.
     fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;

@@ -209,12 +209,12 @@ struct Past {
 
 fn pasts() -> impl Strategy<Value = Past> {
     let what = (1..900_u64, 1..40_u32, any::<bool>(), -1..2_i32, prop::bool::weighted(0.9));
-    let life = (
+    let instance = (
         prop::collection::vec(any::<bool>(), 0..4),
         prop::option::of(1..4_u64),
         prop_oneof![4 => Just(Desired::Running), 1 => Just(Desired::Stopped)],
     );
-    (what, life).prop_map(|((memory_mib, vcpus, kvm, priority, system), (ends, placed, desired))| Past {
+    (what, instance).prop_map(|((memory_mib, vcpus, kvm, priority, system), (ends, placed, desired))| Past {
         memory_mib,
         vcpus,
         kvm,

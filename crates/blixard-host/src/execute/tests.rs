@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::fencing::assignment::VolumeLife;
+use blixard_core::fencing::assignment::VolumeInstance;
 use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
@@ -126,8 +126,8 @@ fn host(folder: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
     }
 }
 
-/// To start a vm at this epoch, with a volume that no host has made yet, promised by the placement `life`.
-fn order(epoch: u64, life: u64) -> StartOrder {
+/// To start a vm at this epoch, with a volume that no host has made yet, promised by the placement `instance`.
+fn order(epoch: u64, instance: u64) -> StartOrder {
     let nothing = Sha256Hash([0; 32]);
     let closure = ClosureRef {
         root: fake_store_path("runner"),
@@ -139,7 +139,7 @@ fn order(epoch: u64, life: u64) -> StartOrder {
     let (name, image) = ("data".to_owned(), "data.img".to_owned());
     let data = Volume { name, image, size_mib: 1, kind: VolumeKind::Local, fs_type: None, label: None };
     let spec = Spec { volumes: vec![data], ..Spec::minimal(1, 128) };
-    let promised = VolumeLife { epoch: Epoch(life), made: Made::Promised };
+    let promised = VolumeInstance { epoch: Epoch(instance), made: Made::Promised };
     let volumes = [("data".parse().unwrap(), promised)].into();
     let run = RunIntent { generation: GenerationNumber(1), closure, spec, sources: Vec::new(), volumes };
     StartOrder { epoch: Epoch(epoch), run, lease: None, wanted: watch::channel(Wanted::Yes).1 }
@@ -170,7 +170,7 @@ async fn a_new_disk_that_may_be_asked_for_again_or_was_written_to_stays() {
     let unheard = || UnitError::Unreachable { reason: "the connection is closed".to_owned() };
     // Promised by a placement before, which a start that was interrupted may have had; or run with. The servers would
     // forget what is new with this placement, if that was hindered.
-    for (error, life, exit) in [
+    for (error, instance, exit) in [
         (no_credential(), 1, Exit::Hindered),
         (unheard(), 1, Exit::Hindered),
         (unheard(), 2, Exit::Failed),
@@ -183,9 +183,9 @@ async fn a_new_disk_that_may_be_asked_for_again_or_was_written_to_stays() {
         let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
         let (host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
         units.fail_next(Operation::Start, error);
-        let done = start(host, vm.clone(), order(2, life)).await;
+        let done = start(host, vm.clone(), order(2, instance)).await;
         let Done::Ended { ended, .. } = done else { panic!("{done:?}") };
-        assert_eq!(ended.exit, exit, "{} of {life}", ended.reason);
+        assert_eq!(ended.exit, exit, "{} of {instance}", ended.reason);
         assert_eq!(volumes.files(&vm), ["data.img"]);
     }
 }

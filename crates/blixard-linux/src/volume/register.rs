@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Entry {
     pub(crate) image: String,
     pub(crate) kind: Kind,
-    pub(crate) life: Epoch,
+    #[serde(rename = "life")]
+    pub(crate) instance: Epoch,
     /// The file system and the label of an ephemeral one: with others it is made anew.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) format: Option<(FileSystem, Option<String>)>,
@@ -52,13 +53,13 @@ impl Entry {
 
     /// That of an image that is ours.
     pub(crate) fn of(image: &VolumeImage) -> Option<Self> {
-        let (kind, life) = match image.origin {
-            ImageOrigin::Local { life, .. } => (Kind::Local, life),
-            ImageOrigin::Ephemeral { life } => (Kind::Ephemeral, life),
+        let (kind, instance) = match image.origin {
+            ImageOrigin::Local { instance, .. } => (Kind::Local, instance),
+            ImageOrigin::Ephemeral { instance } => (Kind::Ephemeral, instance),
             ImageOrigin::Shared { .. } => return None,
         };
         let format = image.fs_type.filter(|_| kind == Kind::Ephemeral).map(|fs| (fs, image.label.clone()));
-        Some(Self { image: image.image.clone(), kind, life, format })
+        Some(Self { image: image.image.clone(), kind, instance, format })
     }
 }
 

@@ -48,7 +48,7 @@ mod real_disk {
     }
 
     fn local(image: &str, made: Made) -> VolumeImage {
-        let origin = ImageOrigin::Local { life: Epoch(1), made };
+        let origin = ImageOrigin::Local { instance: Epoch(1), made };
         VolumeImage { image: image.to_owned(), origin, ..contract::local(4, 1, made) }
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Intent, KeptCopy, RunIntent, Unreadable};
-use blixard_core::fencing::assignment::{VolumeLife, Wanted};
+use blixard_core::fencing::assignment::{VolumeInstance, Wanted};
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, Pace, RunningVm};
 use blixard_core::state_machine::state::{Made, NodeFacts, VmReport};
 use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName};
@@ -218,13 +218,13 @@ fn copy_from(copy: v1::KeptCopy) -> Result<(VmId, KeptCopy), ConvertError> {
     Ok((vm_id(&copy.vm)?, KeptCopy { epoch: Epoch(copy.epoch), retained, lacks }))
 }
 
-fn held_to((name, life): (&VolumeName, &VolumeLife)) -> v1::HeldVolume {
-    v1::HeldVolume { name: name.to_string(), epoch: life.epoch.0, made: life.made == Made::Made }
+fn held_to((name, instance): (&VolumeName, &VolumeInstance)) -> v1::HeldVolume {
+    v1::HeldVolume { name: name.to_string(), epoch: instance.epoch.0, made: instance.made == Made::Made }
 }
 
-fn held_from(held: &v1::HeldVolume) -> Result<(VolumeName, VolumeLife), ConvertError> {
+fn held_from(held: &v1::HeldVolume) -> Result<(VolumeName, VolumeInstance), ConvertError> {
     let made = if held.made { Made::Made } else { Made::Promised };
-    Ok((volume_name(&held.name)?, VolumeLife { epoch: Epoch(held.epoch), made }))
+    Ok((volume_name(&held.name)?, VolumeInstance { epoch: Epoch(held.epoch), made }))
 }
 
 fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {

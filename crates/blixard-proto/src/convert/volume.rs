@@ -10,9 +10,10 @@ use crate::v1::{self, volume_command as message};
 pub(crate) fn volume_to(command: &VolumeCommand) -> v1::VolumeCommand {
     use message::Command as To;
     let command = match command {
-        VolumeCommand::Delete { volume, life } => {
-            To::Delete(message::Delete { volume: volume.to_string(), life: life.map(|life| life.0) })
-        }
+        VolumeCommand::Delete { volume, instance } => To::Delete(message::Delete {
+            volume: volume.to_string(),
+            life: instance.map(|instance| instance.0),
+        }),
         VolumeCommand::Forget { vm, volume } => {
             let name = volume.as_ref().map(ToString::to_string).unwrap_or_default();
             To::Forget(message::Forget { vm: vm.to_string(), name })
@@ -26,8 +27,8 @@ pub(crate) fn volume_from(command: v1::VolumeCommand) -> Result<VolumeCommand, C
     let unknown = || ConvertError::of("volume", "is unknown to this server");
     Ok(match command.command.ok_or_else(unknown)? {
         From::Delete(delete) => {
-            let life = delete.life.map(Epoch);
-            VolumeCommand::Delete { volume: volume_id(&delete.volume)?, life }
+            let instance = delete.life.map(Epoch);
+            VolumeCommand::Delete { volume: volume_id(&delete.volume)?, instance }
         }
         From::Forget(forget) => {
             let volume = (!forget.name.is_empty()).then(|| volume_name(&forget.name)).transpose()?;
@@ -39,7 +40,8 @@ pub(crate) fn volume_from(command: v1::VolumeCommand) -> Result<VolumeCommand, C
 /// A volume as clients see it, or what is left of one that was given up.
 #[must_use]
 pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::Volume {
-    let is_its_own = |(name, own): (&VolumeName, &Volume)| *name == id.name && own.life == volume.life;
+    let is_its_own =
+        |(name, own): (&VolumeName, &Volume)| *name == id.name && own.instance == volume.instance;
     let own = state.volumes_of(&id.vm).any(is_its_own);
     let shown = match (volume.fate, volume.made) {
         (VolumeFate::Delete, _) => v1::VolumeState::Deleting,
@@ -59,6 +61,6 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
         wanted: own && wanted,
         in_use: own && state.uses(&id.vm, &id.name),
         host_lost: host.is_none_or(|host| host.presence != Presence::Present),
-        life: volume.life.0,
+        life: volume.instance.0,
     }
 }

@@ -35,8 +35,9 @@ fn forgotten(state: &ClusterState, vm: &VmId, (name, node): (VolumeName, NodeId)
     let node = state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default();
     // A shared one has no record.
     let record = state.volumes_of(vm).find(|(known, _)| **known == name);
-    let (size_mib, life) = record.map(|(_, record)| (record.size_mib, record.life.0)).unwrap_or_default();
-    ForgottenVolume { volume: VolumeId { vm: vm.clone(), name }.to_string(), node, size_mib, life }
+    let (size_mib, instance) =
+        record.map(|(_, record)| (record.size_mib, record.instance.0)).unwrap_or_default();
+    ForgottenVolume { volume: VolumeId { vm: vm.clone(), name }.to_string(), node, size_mib, life: instance }
 }
 
 #[tonic::async_trait]
@@ -70,24 +71,24 @@ impl VolumeService for VolumeApi {
         request: Request<DeleteVolumeRequest>,
     ) -> Result<Response<DeleteVolumeResponse>, Status> {
         let (request, by) = self.server.asked(request)?;
-        let (id, life) = (volume_id(&request.volume)?, request.life.map(Epoch));
+        let (id, instance) = (volume_id(&request.volume)?, request.life.map(Epoch));
         self.server.linearize().await?;
         let checked = self.server.replica.read(|state| {
-            let volume = state.check_volume_deletion(&id, life)?;
-            Ok::<_, Rejection>((volume_view(state, &id, volume), volume.life))
+            let volume = state.check_volume_deletion(&id, instance)?;
+            Ok::<_, Rejection>((volume_view(state, &id, volume), volume.instance))
         });
-        let (volume, life) = checked.map_err(|refused| status::rejection(&refused))?;
+        let (volume, instance) = checked.map_err(|refused| status::rejection(&refused))?;
         if request.dry_run {
             return Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone: false }));
         }
         self.propose(
             (&request.request_id, by),
-            VolumeCommand::Delete { volume: id.clone(), life: Some(life) },
+            VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) },
         )
         .await?;
         // One of another life is not the one that was to go.
         let gone = |state: &ClusterState| {
-            state.images_of(&id.vm).all(|(name, volume)| *name != id.name || volume.life != life)
+            state.images_of(&id.vm).all(|(name, volume)| *name != id.name || volume.instance != instance)
         };
         self.server.wait(request.wait_ms, gone).await?;
         let gone = self.server.replica.read(gone);

@@ -140,7 +140,7 @@ mod tests {
     fn a_cluster_of_one_is_in_use_as_long_as_it_has_a_volume() {
         let volume = || Volume {
             node: FIRST_NODE,
-            life: Epoch(1),
+            instance: Epoch(1),
             size_mib: 1,
             image: "data.img".to_owned(),
             made: Made::Made,

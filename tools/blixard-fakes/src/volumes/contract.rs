@@ -26,8 +26,8 @@ pub trait Ground {
 
 /// An image of the volume `data`.
 #[must_use]
-pub fn local(size_mib: u64, life: u64, made: Made) -> VolumeImage {
-    image("data", size_mib, ImageOrigin::Local { life: Epoch(life), made })
+pub fn local(size_mib: u64, instance: u64, made: Made) -> VolumeImage {
+    image("data", size_mib, ImageOrigin::Local { instance: Epoch(instance), made })
 }
 
 fn image(name: &str, size_mib: u64, origin: ImageOrigin) -> VolumeImage {
@@ -40,8 +40,8 @@ fn image(name: &str, size_mib: u64, origin: ImageOrigin) -> VolumeImage {
 
 /// An image of the ephemeral volume `scratch`.
 #[must_use]
-pub fn ephemeral(size_mib: u64, life: u64) -> VolumeImage {
-    image("scratch", size_mib, ImageOrigin::Ephemeral { life: Epoch(life) })
+pub fn ephemeral(size_mib: u64, instance: u64) -> VolumeImage {
+    image("scratch", size_mib, ImageOrigin::Ephemeral { instance: Epoch(instance) })
 }
 
 const DATA: &str = "disks/data.img";
@@ -122,7 +122,7 @@ async fn ephemeral_ones_are_of_a_placement(
     ground: &dyn Ground,
     vm: &VmId,
 ) -> anyhow::Result<()> {
-    let prepare = |size_mib, life| volumes.prepare(vm.clone(), None, vec![ephemeral(size_mib, life)]);
+    let prepare = |size_mib, instance| volumes.prepare(vm.clone(), None, vec![ephemeral(size_mib, instance)]);
     let holds =
         |text: &str, size_mib| ground.read(vm, SCRATCH) == Some(Content { text: text.to_owned(), size_mib });
     prepare(1, 1).await?;
@@ -159,7 +159,7 @@ async fn new_ones_are_told(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId
 async fn removal_is_of_one_life(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
     let data = local(1, 3, Made::Promised);
     volumes.prepare(vm.clone(), None, vec![data.clone()]).await?;
-    let delete = |life| volumes.delete(vm.clone(), data.name.clone(), Epoch(life));
+    let delete = |instance| volumes.delete(vm.clone(), data.name.clone(), Epoch(instance));
     delete(2).await?;
     ensure!(ground.read(vm, DATA).is_some(), "one of another life is removed");
     delete(3).await?;

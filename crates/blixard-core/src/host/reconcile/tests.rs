@@ -125,7 +125,7 @@ fn shown(plan: &HostPlan) -> String {
         }
         Action::Probe(run) => format!("probe {}", run.generation),
         Action::Discard { epoch } => format!("discard after {epoch}"),
-        Action::DeleteVolume { volume, life } => format!("delete {volume} of {life}"),
+        Action::DeleteVolume { volume, instance } => format!("delete {volume} of {instance}"),
         Action::Report { epoch, report } => format!("report at {epoch}: {}", shown_report(report)),
     });
     let vain = plan.vain.iter().map(|_| "prepare no more".to_owned());

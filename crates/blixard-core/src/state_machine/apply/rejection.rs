@@ -153,8 +153,12 @@ pub enum VolumeRejection {
     #[error("there is no volume {id}")]
     Unknown { id: VolumeId },
     /// Nobody's any more.
-    #[error("volume {id} was given up, and what is left of it has the life {life}")]
-    GivenUp { id: VolumeId, life: Epoch },
+    #[error("volume {id} was given up, and what is left of it has the life {instance}")]
+    GivenUp {
+        id: VolumeId,
+        #[serde(rename = "life")]
+        instance: Epoch,
+    },
     /// A vm without any.
     #[error("vm {vm} has no volumes that could be given up")]
     None { vm: VmId },

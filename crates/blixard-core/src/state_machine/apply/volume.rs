@@ -45,7 +45,7 @@ impl ClusterState {
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
         match command {
-            VolumeCommand::Delete { volume, life } => self.delete_volume(volume, *life, moment),
+            VolumeCommand::Delete { volume, instance } => self.delete_volume(volume, *instance, moment),
             VolumeCommand::Forget { vm, volume } => self.forget_volumes(vm, volume.as_ref(), moment),
         }
     }
@@ -154,7 +154,7 @@ impl ClusterState {
             .map(|(name, wanted, _)| {
                 let (size_mib, image) = (wanted.size_mib, wanted.image.clone());
                 let (made, fate) = (Made::Promised, VolumeFate::Keep);
-                (name, Volume { node, life: epoch, size_mib, image, made, fate })
+                (name, Volume { node, instance: epoch, size_mib, image, made, fate })
             })
             .collect();
         if !new.is_empty() {
@@ -171,7 +171,7 @@ impl ClusterState {
             return;
         }
         let Some(records) = self.volumes.get_mut(id) else { return };
-        records.retain(|_, record| (record.made, record.life) != (Made::Promised, epoch));
+        records.retain(|_, record| (record.made, record.instance) != (Made::Promised, epoch));
         if records.is_empty() {
             self.volumes.remove(id);
         }
@@ -202,10 +202,16 @@ impl ClusterState {
     ///
     /// # Errors
     /// When there is none, or when its vm has to be stopped first.
-    pub fn check_volume_deletion(&self, id: &VolumeId, life: Option<Epoch>) -> Result<&Volume, Rejection> {
+    pub fn check_volume_deletion(
+        &self,
+        id: &VolumeId,
+        instance: Option<Epoch>,
+    ) -> Result<&Volume, Rejection> {
         let record = self.volumes.get(&id.vm).and_then(|records| records.get(&id.name));
-        let Some(record) = record.filter(|record| life.is_none_or(|life| life == record.life)) else {
-            return self.left_of(id, life).map_err(Rejection::from);
+        let Some(record) =
+            record.filter(|record| instance.is_none_or(|instance| instance == record.instance))
+        else {
+            return self.left_of(id, instance).map_err(Rejection::from);
         };
         let placed = self.uses(&id.vm, &id.name);
         let wanted = self.vms.get(&id.vm).filter(|vm| vm.wanted()).and_then(|vm| self.target_spec(vm));
@@ -217,14 +223,14 @@ impl ClusterState {
     }
 
     /// What is left of a volume that was given up.
-    fn left_of(&self, id: &VolumeId, life: Option<Epoch>) -> Result<&Volume, Refused> {
+    fn left_of(&self, id: &VolumeId, instance: Option<Epoch>) -> Result<&Volume, Refused> {
         let given_up = self.given_up.get(&id.vm).into_iter().flatten();
         let mut left = given_up.filter(|(name, _)| *name == id.name).map(|(_, image)| image);
         let id = id.clone();
-        match life {
-            Some(life) => left.find(|image| image.life == life).ok_or(Refused::Unknown { id }),
+        match instance {
+            Some(instance) => left.find(|image| image.instance == instance).ok_or(Refused::Unknown { id }),
             None => Err(match left.next() {
-                Some(image) => Refused::GivenUp { id, life: image.life },
+                Some(image) => Refused::GivenUp { id, instance: image.instance },
                 None => Refused::Unknown { id },
             }),
         }
@@ -233,14 +239,15 @@ impl ClusterState {
     fn delete_volume(
         &mut self,
         id: &VolumeId,
-        life: Option<Epoch>,
+        instance: Option<Epoch>,
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
-        let Volume { life, fate, .. } = *self.check_volume_deletion(id, life)?;
+        let Volume { instance, fate, .. } = *self.check_volume_deletion(id, instance)?;
         if fate == VolumeFate::Delete {
             return Ok(Outcome::Unchanged);
         }
-        let is_meant = |(name, image): &(&VolumeName, &mut Volume)| **name == id.name && image.life == life;
+        let is_meant =
+            |(name, image): &(&VolumeName, &mut Volume)| **name == id.name && image.instance == instance;
         let node = self.images_of_mut(&id.vm).find(is_meant).map(|(_, image)| {
             image.fate = VolumeFate::Delete;
             image.node
@@ -279,14 +286,15 @@ impl ClusterState {
         &mut self,
         id: &VmId,
         volume: &VolumeName,
-        (node, life): (NodeId, Epoch),
+        (node, instance): (NodeId, Epoch),
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
-        let told = |image: &Volume| (image.node, image.life, image.fate) == (node, life, VolumeFate::Delete);
+        let told =
+            |image: &Volume| (image.node, image.instance, image.fate) == (node, instance, VolumeFate::Delete);
         if self.volumes.get(id).and_then(|records| records.get(volume)).is_some_and(told) {
             self.take_volumes(id, std::slice::from_ref(volume));
         } else if !self.drop_given_up(|of, name, image| (of, name) == (id, volume) && told(image)) {
-            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch: life });
+            return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch: instance });
         }
         self.note(moment, EventKind::VolumeDeleted { vm: id.clone(), volume: volume.clone(), node });
         Ok(moment.changed())

@@ -11,7 +11,7 @@ pub enum VolumeCommand {
         volume: VolumeId,
         /// The placement that it was made for: one that has come in its place since is left alone, and one that was
         /// given up is meant by nothing else. Any that its vm has, in logs of before it was said.
-        life: Option<Epoch>,
+        instance: Option<Epoch>,
     },
     /// It is given up: its vm may be placed elsewhere, with a new one. What its host has of it stays there until it is
     /// deleted.

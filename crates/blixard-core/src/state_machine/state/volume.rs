@@ -30,7 +30,8 @@ pub struct Volume {
     /// The host that has it.
     pub node: NodeId,
     /// The placement that it was made for: what tells its image from any other of its name.
-    pub life: Epoch,
+    #[serde(rename = "life")]
+    pub instance: Epoch,
     /// Its size in MiB, which never shrinks.
     pub size_mib: u64,
     /// Its image, relative to the vm's directory.

@@ -32,8 +32,8 @@ fn vm(text: &str) -> VmId {
     text.parse().unwrap()
 }
 
-fn volume(name: &str, epoch: u64, made: Made) -> (VolumeName, VolumeLife) {
-    (name.parse().unwrap(), VolumeLife { epoch: Epoch(epoch), made })
+fn volume(name: &str, epoch: u64, made: Made) -> (VolumeName, VolumeInstance) {
+    (name.parse().unwrap(), VolumeInstance { epoch: Epoch(epoch), made })
 }
 
 fn run(epoch: u64) -> Assignment {

@@ -114,7 +114,7 @@ fn members() -> Vec<Command> {
 }
 
 /// What vms go through: a service, one with a volume, one that is kept in a partition, a task.
-fn lives() -> Vec<Command> {
+fn instances() -> Vec<Command> {
     let (generation, vm) = (GenerationNumber(1), |vm: &str| vm.parse().unwrap());
     let failed = |reason: &str| VmReport::Failed { generation, reason: reason.to_owned() };
     let running = |health| VmReport::Running { generation, health };
@@ -237,7 +237,7 @@ fn made_of(log: Vec<Command>) -> String {
 
 #[test]
 fn a_log_by_rules_1_gives_what_it_always_gave() {
-    let log = [members(), lives(), troubles()].concat();
+    let log = [members(), instances(), troubles()].concat();
     insta::assert_snapshot!(made_of(log), @r"
     1 0B9DC3WC7LCU Changed
     2 QqdFhol1seyS Changed

@@ -51,7 +51,7 @@ async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError>
         name: "data".parse().unwrap(),
         image: "data.img".to_owned(),
         size_mib: 4,
-        origin: ImageOrigin::Local { life: Epoch(1), made: Made::Made },
+        origin: ImageOrigin::Local { instance: Epoch(1), made: Made::Made },
         fs_type: None,
         label: None,
     };

@@ -27,7 +27,7 @@ fn check(granted: &AssignmentSet, unit: Option<ObservedUnit>, memory: VmMemory, 
 #[test]
 fn volumes_are_removed_one_by_one_and_each_is_said_to_be_gone() {
     let gone = |names: &[(&str, u64)], memory: VmMemory| {
-        let deleted = names.iter().map(|&(name, life)| (name.parse().unwrap(), Epoch(life)));
+        let deleted = names.iter().map(|&(name, instance)| (name.parse().unwrap(), Epoch(instance)));
         VmMemory { deleted: deleted.collect(), ..memory }
     };
     let said = |name: &str| VmReport::VolumeGone { volume: name.parse().unwrap() };

@@ -34,9 +34,9 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn delete_life(life: u64) -> Command {
+fn delete_instance(instance: u64) -> Command {
     let volume = "db:data".parse().unwrap();
-    Command::Volume(VolumeCommand::Delete { volume, life: Some(Epoch(life)) })
+    Command::Volume(VolumeCommand::Delete { volume, instance: Some(Epoch(instance)) })
 }
 
 fn used(cluster: &Cluster, node: u64) -> u64 {
@@ -55,8 +55,8 @@ fn it_takes_room_on_its_host_until_that_has_removed_it() {
     // The volume that the vm has now is in use, and the one that was given up is meant only by its life.
     let in_use = cluster.apply(delete_volume("db:data"));
     assert!(matches!(in_use, Err(Rejection::Volume(VolumeRejection::InUse { .. }))), "{in_use:?}");
-    cluster.ok(delete_life(1));
-    assert_eq!(cluster.ok(delete_life(1)), Outcome::Unchanged);
+    cluster.ok(delete_instance(1));
+    assert_eq!(cluster.ok(delete_instance(1)), Outcome::Unchanged);
     let told = assignments_of(&cluster.state, NodeId(1)).deleted_volumes;
     assert_eq!(told, [(vm("db"), [("data".parse().unwrap(), Epoch(1))].into())].into());
     assert_eq!(assignments_of(&cluster.state, NodeId(2)).deleted_volumes, [].into());
@@ -73,10 +73,10 @@ fn without_another_of_its_name_it_is_named_with_its_life() {
     cluster.ok(report(2, "db", 2, VmReport::Stopped));
     cluster.ok(report(2, "db", 2, VmReport::FilesGone));
     let id = "db:data".parse().unwrap();
-    let given_up = VolumeRejection::GivenUp { id, life: Epoch(1) };
+    let given_up = VolumeRejection::GivenUp { id, instance: Epoch(1) };
     assert_eq!(cluster.apply(delete_volume("db:data")), Err(given_up.into()));
     // It was of the vm that was deleted with all that it had.
-    assert_eq!(cluster.ok(delete_life(1)), Outcome::Unchanged);
+    assert_eq!(cluster.ok(delete_instance(1)), Outcome::Unchanged);
     cluster.ok(volume_gone(1, "db", "data", 1));
     assert!(cluster.state.given_up.is_empty());
 }

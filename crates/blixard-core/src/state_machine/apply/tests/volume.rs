@@ -3,7 +3,7 @@
 use blixard_types::spec::{Spec, VolumeKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VolumeId};
 
-use crate::fencing::assignment::{Intent, VolumeLife, assignments_of};
+use crate::fencing::assignment::{Intent, VolumeInstance, assignments_of};
 use crate::fixture::{
     Cluster, daemon, definition, delete, delete_volume, deploy, desired, discard, facts, failed,
     forget_volumes, lost, place, register, report, report_of, running, session, spec, starting, vm, volume,
@@ -80,17 +80,17 @@ fn a_placement_promises_a_volume_and_the_first_run_makes_it() {
     assert!(cluster.state.volumes.is_empty(), "a deployment makes none");
     cluster.ok(place("db", 2, 1));
     let promised = record(&cluster, "db:data");
-    assert_eq!((promised.node, promised.life, promised.made), (NodeId(2), Epoch(1), Made::Promised));
+    assert_eq!((promised.node, promised.instance, promised.made), (NodeId(2), Epoch(1), Made::Promised));
     let granted = assignments_of(&cluster.state, NodeId(2));
     let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
-    let life = VolumeLife { epoch: Epoch(1), made: Made::Promised };
-    assert_eq!(run.volumes, [("data".parse().unwrap(), life)].into());
+    let instance = VolumeInstance { epoch: Epoch(1), made: Made::Promised };
+    assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
     cluster.ok(report(2, "db", 1, running(1, HealthStatus::Pending)));
     assert_eq!(record(&cluster, "db:data").made, Made::Made);
     // Later placements find it as it is.
     cluster.ok(report(2, "db", 1, VmReport::Stopped));
     cluster.ok(place("db", 2, 2));
-    assert_eq!(record(&cluster, "db:data").life, Epoch(1));
+    assert_eq!(record(&cluster, "db:data").instance, Epoch(1));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_vm_is_placed_where_its_volume_is_and_waits_when_that_host_is_lost() {
     cluster.ok(crate::fixture::back(1));
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(1));
     cluster.ok(place("db", 1, 2));
-    assert_eq!(record(&cluster, "db:data").life, Epoch(1));
+    assert_eq!(record(&cluster, "db:data").instance, Epoch(1));
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn a_volume_that_is_given_up_lets_its_vm_run_elsewhere_with_one_of_another_life(
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(2));
     cluster.ok(place("db", 2, 2));
     let new = record(&cluster, "db:data");
-    assert_eq!((new.node, new.life, new.made), (NodeId(2), Epoch(2), Made::Promised));
+    assert_eq!((new.node, new.instance, new.made), (NodeId(2), Epoch(2), Made::Promised));
     let none = refused(cluster.apply(forget_volumes("db", Some("other"))));
     assert_eq!(none, VolumeRejection::Unknown { id: id("db:other") });
     cluster.deploy("web", "a", spec(1));
@@ -229,7 +229,10 @@ fn a_vm_that_gets_another_volume_is_placed_anew_for_it_to_be_made() {
     assert!(refused(cluster.apply(place("db", 2, 2))).to_string().contains("is on node 1"));
     cluster.ok(place("db", 1, 2));
     assert!(matches!(told(&cluster), Intent::Run(_)));
-    assert_eq!((record(&cluster, "db:data").life, record(&cluster, "db:more").life), (Epoch(1), Epoch(2)));
+    assert_eq!(
+        (record(&cluster, "db:data").instance, record(&cluster, "db:more").instance),
+        (Epoch(1), Epoch(2))
+    );
 }
 
 #[test]
@@ -299,8 +302,8 @@ fn a_volume_is_deleted_by_its_host_and_not_while_its_vm_should_run() {
     let cure =
         "if that host does not come back, `blixard volume forget default/db:data` does not wait for it";
     assert!(waiting.to_string().ends_with(cure), "{waiting}");
-    for (node, life) in [(2, 1), (1, 2)] {
-        assert!(cluster.apply(volume_gone(node, "db", "data", life)).is_err());
+    for (node, instance) in [(2, 1), (1, 2)] {
+        assert!(cluster.apply(volume_gone(node, "db", "data", instance)).is_err());
     }
     cluster.ok(volume_gone(1, "db", "data", 1));
     assert!(cluster.state.volumes.is_empty());
@@ -406,8 +409,9 @@ fn a_new_volume_beside_others_has_to_fit_on_their_host() {
 fn a_deletion_is_of_the_volume_that_was_looked_at_and_of_none_that_came_after_it() {
     let mut cluster = scene();
     stop(&mut cluster, 1);
-    let delete =
-        |life| Command::Volume(VolumeCommand::Delete { volume: id("db:data"), life: Some(Epoch(life)) });
+    let delete = |instance| {
+        Command::Volume(VolumeCommand::Delete { volume: id("db:data"), instance: Some(Epoch(instance)) })
+    };
     assert_eq!(refused(cluster.apply(delete(2))), VolumeRejection::Unknown { id: id("db:data") });
     assert_eq!(record(&cluster, "db:data").fate, VolumeFate::Keep);
     cluster.ok(delete(1));
@@ -471,6 +475,6 @@ fn a_volume_that_an_interrupted_start_may_not_have_made_is_made_by_the_next_one(
     assert_eq!(record(&cluster, "db:data").made, Made::Begun);
     let granted = assignments_of(&cluster.state, NodeId(1));
     let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
-    let life = VolumeLife { epoch: Epoch(1), made: Made::Promised };
-    assert_eq!(run.volumes, [("data".parse().unwrap(), life)].into());
+    let instance = VolumeInstance { epoch: Epoch(1), made: Made::Promised };
+    assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
 }

@@ -146,7 +146,7 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
             };
             vec![
                 desired(VMS[*at], Desired::Stopped),
-                Command::Volume(VolumeCommand::Delete { volume, life: None }),
+                Command::Volume(VolumeCommand::Delete { volume, instance: None }),
                 desired(VMS[*at], Desired::Running),
                 place(VMS[*at], *node, last),
             ]
@@ -170,13 +170,13 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
         Op::DeleteVm { vm, files: false } => vec![delete(VMS[*vm])],
         Op::DeleteVolume { vm, volume } => {
             let volume = format!("{}:{}", VMS[*vm], VOLUMES[*volume]).parse().unwrap();
-            vec![Command::Volume(VolumeCommand::Delete { volume, life: None })]
+            vec![Command::Volume(VolumeCommand::Delete { volume, instance: None })]
         }
         Op::DeleteGivenUp => {
             let left = state.given_up.iter().flat_map(|(vm, images)| images.iter().map(move |one| (vm, one)));
             let delete = |(vm, (name, image)): (&VmId, &(VolumeName, Volume))| {
                 let volume = VolumeId { vm: vm.clone(), name: name.clone() };
-                Command::Volume(VolumeCommand::Delete { volume, life: Some(image.life) })
+                Command::Volume(VolumeCommand::Delete { volume, instance: Some(image.instance) })
             };
             left.map(delete).collect()
         }
@@ -184,13 +184,13 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
         Op::Clean { node } => {
             let told = assignments_of(state, NodeId(*node));
             let gone = told.deleted_volumes.iter().flat_map(|(vm, volumes)| {
-                volumes.iter().map(move |(name, life)| {
+                volumes.iter().map(move |(name, instance)| {
                     let report = VmReport::VolumeGone { volume: name.clone() };
                     crate::fixture::report_of(
                         NodeId(*node).0,
                         daemon(*node, 1),
                         &vm.to_string(),
-                        life.0,
+                        instance.0,
                         report,
                     )
                 })
@@ -240,7 +240,7 @@ fn hosts() -> Cluster {
 struct Witness {
     held: BTreeMap<VolumeId, (NodeId, Epoch, u64)>,
     /// A life is lived once.
-    lives: BTreeSet<(VolumeId, Epoch)>,
+    instances: BTreeSet<(VolumeId, Epoch)>,
 }
 
 impl Witness {
@@ -249,23 +249,23 @@ impl Witness {
         let records = after.volumes.iter().flat_map(|(vm, of)| of.iter().map(move |one| (vm, one)));
         let now: BTreeMap<VolumeId, _> = records
             .map(|(vm, (name, one))| {
-                (VolumeId { vm: vm.clone(), name: name.clone() }, (one.node, one.life, one.size_mib))
+                (VolumeId { vm: vm.clone(), name: name.clone() }, (one.node, one.instance, one.size_mib))
             })
             .collect();
-        for (id, &(node, life, size)) in &self.held {
+        for (id, &(node, instance, size)) in &self.held {
             match now.get(id) {
-                Some(&(on, lives, has)) => {
-                    assert_eq!((on, lives), (node, life), "{id} has moved");
+                Some(&(on, instances, has)) => {
+                    assert_eq!((on, instances), (node, instance), "{id} has moved");
                     assert!(has >= size, "{id} has shrunk from {size} to {has}");
                 }
                 None => assert!(may_go(command, id, before), "{id} is gone after {command:?}"),
             }
         }
-        for (id, &(node, life, _)) in now.iter().filter(|(id, _)| !self.held.contains_key(id)) {
+        for (id, &(node, instance, _)) in now.iter().filter(|(id, _)| !self.held.contains_key(id)) {
             let placed = matches!(command, Command::Place { vm, node: on, epoch }
-                if *vm == id.vm && *on == node && *epoch == life);
+                if *vm == id.vm && *on == node && *epoch == instance);
             assert!(placed, "{id} was made by {command:?}");
-            assert!(self.lives.insert((id.clone(), life)), "{id} has lived at {life} before");
+            assert!(self.instances.insert((id.clone(), instance)), "{id} has lived at {instance} before");
         }
         self.held = now;
     }
@@ -275,7 +275,7 @@ fn may_go(command: &Command, id: &VolumeId, before: &ClusterState) -> bool {
     let record = &before.volumes[&id.vm][&id.name];
     let run = before.vms.get(&id.vm).map(|vm| &vm.run);
     let promised =
-        matches!(run, Some(Run::Placed { epoch, phase: Phase::Assigned, .. }) if *epoch == record.life);
+        matches!(run, Some(Run::Placed { epoch, phase: Phase::Assigned, .. }) if *epoch == record.instance);
     let unmade = promised && record.made == Made::Promised;
     match command {
         Command::Report { vm, report: VmReport::Stopped | VmReport::Failed { .. }, .. } if *vm == id.vm => {

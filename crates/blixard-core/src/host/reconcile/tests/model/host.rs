@@ -177,9 +177,9 @@ impl Host {
                 memory.checks = if good { Checks::Passed } else { Checks::Failed { reason, at } };
             }
             Action::Discard { epoch } => memory.discarded = Some(epoch).filter(|_| good),
-            Action::DeleteVolume { volume, life } => {
+            Action::DeleteVolume { volume, instance } => {
                 if good {
-                    memory.deleted.insert((volume, life));
+                    memory.deleted.insert((volume, instance));
                 }
             }
             Action::Shutdown { .. }
