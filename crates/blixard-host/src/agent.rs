@@ -216,7 +216,7 @@ impl Agent {
         while let Some(done) = next {
             match done {
                 Ok(done) => self.on_done(done),
-                Err(error) if error.is_cancelled() => self.on_given_up(error.id()),
+                Err(error) if error.is_cancelled() => self.on_cancelled(error.id()),
                 Err(error) => tracing::error!(%error, "an action of the host agent panicked"),
             }
             next = self.work.try_join_next();
@@ -362,7 +362,7 @@ impl Agent {
     }
 
     /// A fetch or a preparation was given up.
-    fn on_given_up(&mut self, task: tokio::task::Id) {
+    fn on_cancelled(&mut self, task: tokio::task::Id) {
         let preparation = self.preparations.iter().find(|(_, one)| one.id() == task);
         if let Some(vm) = preparation.map(|(vm, _)| vm.clone()) {
             self.preparations.remove(&vm);

@@ -21,7 +21,7 @@ pub(crate) enum Begun {
     /// The unit runs.
     Yes,
     /// It was given up. Something of it may be left.
-    GivenUp,
+    Cancelled,
 }
 
 /// Starts a unit. When that is wanted no more the unit is stopped, which ends its job, and so the start.
@@ -31,11 +31,11 @@ pub(crate) async fn start(
     mut wanted: watch::Receiver<Wanted>,
 ) -> Result<Begun, UnitError> {
     if *wanted.borrow() == Wanted::NoMore {
-        return Ok(Begun::GivenUp);
+        return Ok(Begun::Cancelled);
     }
     let name = unit.name.clone();
     let mut starting = units.start(unit);
-    let given_up = async {
+    let cancelled = async {
         if wanted.wait_for(|wanted| *wanted == Wanted::NoMore).await.is_err() {
             // Nobody is there who could say so.
             std::future::pending::<()>().await;
@@ -44,7 +44,7 @@ pub(crate) async fn start(
     tokio::select! {
         biased;
         started = &mut starting => return started.map(|()| Begun::Yes),
-        () = given_up => tracing::info!(unit = name.as_str(), "its start is wanted no more"),
+        () = cancelled => tracing::info!(unit = name.as_str(), "its start is wanted no more"),
     }
     loop {
         let ending = tokio::time::timeout(ENDS_WITHIN, &mut starting);
@@ -53,7 +53,7 @@ pub(crate) async fn start(
             tracing::warn!(unit = name.as_str(), %error, "what is being started is not stopped");
         }
         if ended.is_ok() {
-            return Ok(Begun::GivenUp);
+            return Ok(Begun::Cancelled);
         }
     }
 }
@@ -94,10 +94,10 @@ mod tests {
         assert_eq!(units.unit(&vm).unwrap().state, UnitState::Activating);
         say.send(Wanted::NoMore).unwrap();
         let begun = tokio::time::timeout(Duration::from_secs(30), starting).await.expect("it goes on");
-        assert_eq!(begun.unwrap(), Begun::GivenUp);
+        assert_eq!(begun.unwrap(), Begun::Cancelled);
         assert!(units.unit(&vm).is_none(), "its unit is left");
         let calls = units.calls().len();
-        assert_eq!(start(&units, unit(&vm), wanted).await.unwrap(), Begun::GivenUp);
+        assert_eq!(start(&units, unit(&vm), wanted).await.unwrap(), Begun::Cancelled);
         assert_eq!(units.calls().len(), calls, "what is not wanted is not begun");
     }
 }

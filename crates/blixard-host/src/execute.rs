@@ -85,7 +85,7 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
         }
         Ok(Attempt::Lacking) => return Done::Lacking { vm, epoch, generation },
         // The epoch goes on: what is wanted may be another generation.
-        Ok(Attempt::GivenUp) => return stop(host, vm, StopCause::Replaced, since).await,
+        Ok(Attempt::Cancelled) => return stop(host, vm, StopCause::Replaced, since).await,
         Err(failure) => failure,
     };
     let Failure { exit, reason, made } = failure;
@@ -211,7 +211,7 @@ impl Failure {
 enum Attempt {
     Started,
     Lacking,
-    GivenUp,
+    Cancelled,
 }
 
 async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt, Failure> {
@@ -229,8 +229,8 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     let made = host.volumes.prepare(vm.clone(), run.spec.account.clone(), images).await;
     let new = NewDisks::of(order, &made.map_err(|error| Failure::of_host(&error))?);
     let begun = cancel_start::start(host.units.as_ref(), unit, wanted.clone()).await;
-    if begun.map_err(|error| Failure::of_unit(&error, new))? == Begun::GivenUp {
-        return Ok(Attempt::GivenUp);
+    if begun.map_err(|error| Failure::of_unit(&error, new))? == Begun::Cancelled {
+        return Ok(Attempt::Cancelled);
     }
     tracing::info!(%vm, %epoch, generation = %run.generation, "started");
     Ok(Attempt::Started)

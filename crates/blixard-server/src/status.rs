@@ -129,7 +129,7 @@ fn volume(rejection: &VolumeRejection) -> Status {
         VolumeRejection::Unknown { .. } | VolumeRejection::None { .. } => {
             with_hint(Status::not_found(text), "`blixard volume list` shows the volumes there are")
         }
-        VolumeRejection::GivenUp { id, instance } => {
+        VolumeRejection::Abandoned { id, instance } => {
             let hint = format!("`blixard volume delete {id} --life {instance}` removes that");
             with_hint(Status::failed_precondition(text), &hint)
         }

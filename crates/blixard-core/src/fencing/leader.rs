@@ -36,7 +36,7 @@ pub struct LeaderLeases {
     /// Since when each host can be given up: before that nobody waited for it.
     watched: BTreeMap<NodeId, BootMillis>,
     /// The hosts that are being given up; some of it may be in the log although no outcome was heard.
-    giving_up: BTreeSet<NodeId>,
+    declaring_lost: BTreeSet<NodeId>,
     /// The change of times that this leadership settles, and since when it has seen it.
     settling: Option<(Revision, BootMillis)>,
     /// Since when it has seen a quarantine.
@@ -76,7 +76,7 @@ pub enum Withheld {
     Quarantine,
     /// The leader has proposed to give it up.
     #[error("node {node} is being given up")]
-    GivingUp {
+    DeclaringLost {
         /// The node.
         node: NodeId,
     },
@@ -95,7 +95,7 @@ impl LeaderLeases {
             ticked: now,
             answered: BTreeMap::new(),
             watched: BTreeMap::new(),
-            giving_up: BTreeSet::new(),
+            declaring_lost: BTreeSet::new(),
             settling: None,
             quarantined: None,
             trust: Trust::Steady,
@@ -138,8 +138,8 @@ impl LeaderLeases {
             Presence::DeclaredLost => return Err(Withheld::DeclaredLost { node }),
             Presence::Lost => return Err(Withheld::Lost { node }),
         }
-        if self.giving_up.contains(&node) {
-            return Err(Withheld::GivingUp { node });
+        if self.declaring_lost.contains(&node) {
+            return Err(Withheld::DeclaringLost { node });
         }
         let answered = self.answered.entry(node).or_default();
         *answered = received.max(*answered);
@@ -160,7 +160,7 @@ impl LeaderLeases {
     }
 
     /// Looks at the clock: what is to be proposed now. A host in it is granted nothing until
-    /// [`Self::given_up`] says that the outcome is known.
+    /// [`Self::declared_lost`] says that the outcome is known.
     pub fn tick(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let late = now.since(self.ticked) > state.fencing.times.lease_ms / 2;
         self.ticked = now;
@@ -176,7 +176,8 @@ impl LeaderLeases {
                 continue;
             }
             let since = *self.watched.entry(node).or_insert(now);
-            if self.silence(node, since, now) > state.fencing.silence_ms() && self.giving_up.insert(node) {
+            if self.silence(node, since, now) > state.fencing.silence_ms() && self.declaring_lost.insert(node)
+            {
                 duties.push(FenceCommand::NodeLost { node, authority: self.authority });
             }
         }
@@ -184,8 +185,8 @@ impl LeaderLeases {
     }
 
     /// The outcome of giving a host up is known: applied, or refused.
-    pub fn given_up(&mut self, node: NodeId) {
-        self.giving_up.remove(&node);
+    pub fn declared_lost(&mut self, node: NodeId) {
+        self.declaring_lost.remove(&node);
     }
 
     fn silence(&self, node: NodeId, watched: BootMillis, now: BootMillis) -> u64 {

@@ -284,8 +284,8 @@ pub fn plan(
             plan.vain.insert(vm.clone());
         }
         if memory.work != Work::Idle {
-            let given_up = memory.work.in_vain(granted.assignments.get(vm));
-            plan.actions.extend(given_up.map(|action| (vm.clone(), action)));
+            let abandoned = memory.work.in_vain(granted.assignments.get(vm));
+            plan.actions.extend(abandoned.map(|action| (vm.clone(), action)));
             continue;
         }
         let discard = granted.discarded.get(vm).filter(|_| !units.contains_key(vm));

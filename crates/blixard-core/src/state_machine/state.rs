@@ -75,7 +75,8 @@ pub struct ClusterState {
     /// Volumes that a person has given up: no vm has them any more, and their images take room on their hosts until
     /// they are removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub given_up: BTreeMap<VmId, Vec<(VolumeName, Volume)>>,
+    #[serde(rename = "givenUp")]
+    pub abandoned: BTreeMap<VmId, Vec<(VolumeName, Volume)>>,
     /// The highest epoch of the vms that were deleted. A vm that comes back under a name goes on after
     /// it, so that a late report on the one before can never be taken for one on it.
     pub retired_epoch: Epoch,
@@ -214,7 +215,7 @@ impl ClusterState {
         let used = placed.map(|(id, vm)| self.taken_by(id, vm)).fold(Usage::default(), Usage::and);
         let volumes = self.volumes.values().flat_map(BTreeMap::values).filter(|volume| volume.node == host);
         let volumes_mib: u64 = volumes.map(|volume| volume.size_mib).sum();
-        used.and(Usage { disk_mib: volumes_mib + self.given_up_on(host), ..Usage::default() })
+        used.and(Usage { disk_mib: volumes_mib + self.abandoned_on(host), ..Usage::default() })
     }
 }
 

@@ -74,12 +74,12 @@ impl Agent {
         if self.server.is_none() || !self.clock_is_steady() {
             return;
         }
-        let give_up_at = *self.unanswered.get_or_insert(now) + self.lease.patience();
-        if now >= give_up_at {
+        let cancel_at = *self.unanswered.get_or_insert(now) + self.lease.patience();
+        if now >= cancel_at {
             tracing::warn!("the server does not answer; another stream is opened");
             return self.lost.notify_one();
         }
-        self.heartbeat_at = self.heartbeat_at.min(give_up_at);
+        self.heartbeat_at = self.heartbeat_at.min(cancel_at);
         let running = |unit: &ObservedUnit| {
             let (vm, epoch, generation) = (unit.vm.clone(), unit.epoch?, unit.generation?);
             Some(RunningVm { vm, epoch, generation })

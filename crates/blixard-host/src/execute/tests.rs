@@ -195,8 +195,8 @@ async fn a_new_disk_that_an_earlier_start_has_left_is_not_forgotten() {
     let folder = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
     let (host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
-    let given_up = StartOrder { wanted: watch::channel(Wanted::NoMore).1, ..order(1, 1) };
-    let done = start(host.clone(), vm.clone(), given_up).await;
+    let cancelled = StartOrder { wanted: watch::channel(Wanted::NoMore).1, ..order(1, 1) };
+    let done = start(host.clone(), vm.clone(), cancelled).await;
     assert!(matches!(done, Done::Stopped { .. }), "{done:?}");
     units.fail_next(Operation::Start, no_credential());
     let done = start(host, vm.clone(), order(1, 1)).await;

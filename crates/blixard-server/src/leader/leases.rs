@@ -147,7 +147,7 @@ pub async fn run(server: Server, asks: LeaseRequests, times: Option<LeaseTimes>)
                 if let (Some((node, authority)), Some(leases)) = (lost, &mut manager.leases)
                     && authority == leases.authority()
                 {
-                    leases.given_up(node);
+                    leases.declared_lost(node);
                 }
             }
         }

@@ -54,7 +54,7 @@ impl VolumeService for VolumeApi {
         }
         let response = self.server.replica.read(|state| {
             let meant = |vm: &VmId| tenant.as_ref().is_none_or(|tenant| tenant == vm.tenant());
-            let vms: BTreeSet<&VmId> = state.volumes.keys().chain(state.given_up.keys()).collect();
+            let vms: BTreeSet<&VmId> = state.volumes.keys().chain(state.abandoned.keys()).collect();
             let volumes = vms.into_iter().filter(|vm| meant(vm)).flat_map(|vm| {
                 state.images_of(vm).map(|(name, volume)| {
                     volume_view(state, &VolumeId { vm: vm.clone(), name: name.clone() }, volume)
@@ -105,7 +105,7 @@ impl VolumeService for VolumeApi {
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.server.linearize().await?;
         let found = self.server.replica.read(|state| {
-            let found = state.to_give_up(&vm, name.as_ref())?;
+            let found = state.to_declare_lost(&vm, name.as_ref())?;
             Ok::<_, Rejection>(found.into_iter().map(|one| forgotten(state, &vm, one)).collect::<Vec<_>>())
         });
         let volumes = found.map_err(|refused| status::rejection(&refused))?;

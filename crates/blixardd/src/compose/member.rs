@@ -42,7 +42,7 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     let token: JoinToken = token.parse()?;
     let name = new_name(config)?;
     if log::is_below(data_dir) {
-        give_up_own_cluster(config).await?;
+        leave_own_cluster(config).await?;
     } else if has_given_up_own_cluster(data_dir) {
         // The attempt before this one found no server that let it in.
         leftovers::no_vms(config).await?;
@@ -73,7 +73,7 @@ fn token_of(config: &Config, token: Option<String>) -> Result<Option<String>, Ru
 
 /// A daemon that was started before it was told to join has founded a cluster of one. That is put aside,
 /// unless somebody uses it.
-async fn give_up_own_cluster(config: &Config) -> Result<(), RunError> {
+async fn leave_own_cluster(config: &Config) -> Result<(), RunError> {
     let data_dir = &config.storage.data_dir;
     let replica = Arc::new(Replica::default());
     let raft = RaftNode::open(RaftOptions::new(FIRST_NODE, data_dir), replica.clone()).await?;
@@ -102,7 +102,7 @@ fn has_given_up_own_cluster(data_dir: &Path) -> bool {
 }
 
 fn is_in_use(state: &ClusterState) -> bool {
-    let has_any = !state.vms.is_empty() || !state.volumes.is_empty() || !state.given_up.is_empty();
+    let has_any = !state.vms.is_empty() || !state.volumes.is_empty() || !state.abandoned.is_empty();
     has_any || state.nodes.len() > 1 || state.registry.authority.is_some()
 }
 
@@ -152,7 +152,7 @@ mod tests {
         state.volumes.insert(vm.clone(), [(name.clone(), volume())].into());
         assert!(is_in_use(&state));
         state.volumes.clear();
-        state.given_up.insert(vm, vec![(name, volume())]);
+        state.abandoned.insert(vm, vec![(name, volume())]);
         assert!(is_in_use(&state));
     }
 

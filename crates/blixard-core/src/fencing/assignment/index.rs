@@ -83,7 +83,7 @@ impl Index {
 
     fn read_anew(&mut self, state: &ClusterState) {
         *self = Self { seen: state.applied.revision(), ..Self::default() };
-        for id in state.vms.keys().chain(state.volumes.keys()).chain(state.given_up.keys()) {
+        for id in state.vms.keys().chain(state.volumes.keys()).chain(state.abandoned.keys()) {
             self.look_at(state, id, &mut BTreeSet::new());
         }
     }

@@ -104,8 +104,8 @@ fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_known()
     let ask = |leases: &mut LeaderLeases| {
         leases.grant(&cluster.state, &heartbeat(1), BootMillis(8000), authority(1))
     };
-    assert_eq!(ask(&mut leases), Err(Withheld::GivingUp { node: NodeId(1) }));
-    leases.given_up(NodeId(1));
+    assert_eq!(ask(&mut leases), Err(Withheld::DeclaringLost { node: NodeId(1) }));
+    leases.declared_lost(NodeId(1));
     assert_eq!(ask(&mut leases), Ok(Some(6000)));
 }
 

@@ -33,7 +33,7 @@ enum Flaw {
     /// A leader grants, and counts silence, as soon as it is elected, from what it has applied by then.
     GrantBeforeFirstEntry,
     /// A leader grants to a host that it has proposed to give up.
-    GrantWhileGivingUp,
+    GrantWhileDeclaringLost,
     /// Giving a host up counts in whatever term it is applied.
     LostInAnyTerm,
     /// Servers push assignments outside of grants.

@@ -54,8 +54,8 @@ fn look_at_those_under_way(
     let is_own = |vm: &VmId| granted.assignments.contains_key(vm);
     let is_fetched = |memory: &VmMemory| matches!(memory.work, Work::Fetching { .. });
     let needs = |(vm, action): (&VmId, &Action)| is_waited_for(action, memory.get(vm));
-    let give_way = plan.actions.iter().any(needs) || memory.values().any(is_fetched);
-    let (mut own, mut copying) = (give_way || plan.actions.values().any(fetches), 0);
+    let roll_back = plan.actions.iter().any(needs) || memory.values().any(is_fetched);
+    let (mut own, mut copying) = (roll_back || plan.actions.values().any(fetches), 0);
     for (vm, memory) in memory {
         let under_way = memory.preparation.as_ref().filter(|one| one.is_under_way());
         let Some(preparation) = under_way else { continue };
@@ -68,7 +68,7 @@ fn look_at_those_under_way(
             let lacks = copy.lacks.as_ref().map(|lacks| lacks.generation);
             (copy.epoch, lacks) == (preparation.epoch, Some(preparation.generation))
         });
-        if wanted && !give_way {
+        if wanted && !roll_back {
             plan.vain.remove(vm);
         } else {
             plan.vain.insert(vm.clone());

@@ -44,7 +44,7 @@ impl Planner {
         for &id in state.nodes.keys() {
             self.look_at_node(state, id);
         }
-        for id in state.volumes.keys().chain(state.given_up.keys()) {
+        for id in state.volumes.keys().chain(state.abandoned.keys()) {
             self.count_volumes(state, id);
         }
         for (id, vm) in &state.vms {

@@ -151,7 +151,7 @@ impl ClusterState {
                 let outcome = self.reach(id, epoch, reached, moment);
                 Ok(match health {
                     HealthStatus::Unhealthy { reason } if is_target => {
-                        self.give_up_target(id, cut_reason(reason), outcome, moment)
+                        self.cancel_move(id, cut_reason(reason), outcome, moment)
                     }
                     _ => outcome,
                 })
@@ -175,12 +175,12 @@ impl ClusterState {
                     vm.failed_on.insert(node);
                 }
                 // Whoever is at fault, the vm is down, and the generation before may need less of its host.
-                let given_up = *generation == vm.target && vm.tries() >= FAILURES_MAX;
+                let abandoned = *generation == vm.target && vm.tries() >= FAILURES_MAX;
                 let (at, generation) = (moment.at, *generation);
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, hindered };
                 let outcome = self.end(id, epoch, why, moment);
-                Ok(if given_up {
-                    self.give_up_target(id, cut_reason(reason), outcome, moment)
+                Ok(if abandoned {
+                    self.cancel_move(id, cut_reason(reason), outcome, moment)
                 } else {
                     outcome
                 })
@@ -264,7 +264,7 @@ impl ClusterState {
         if let Some(volumes) = self.volumes.get_mut(id) {
             volumes.retain(|_, volume| volume.node != node);
         }
-        self.drop_given_up(|of, _, image| of == id && image.node == node);
+        self.drop_abandoned(|of, _, image| of == id && image.node == node);
         self.forget(id, moment);
         Ok(moment.changed())
     }

@@ -189,7 +189,7 @@ impl ClusterState {
         }
         let name = node.name.clone();
         self.nodes.remove(&id);
-        self.drop_given_up(|_, _, image| image.node == id);
+        self.drop_abandoned(|_, _, image| image.node == id);
         self.leave_files_of(id, moment);
         self.review_fencing(moment);
         self.review_rules();

@@ -154,7 +154,8 @@ pub enum VolumeRejection {
     Unknown { id: VolumeId },
     /// Nobody's any more.
     #[error("volume {id} was given up, and what is left of it has the life {instance}")]
-    GivenUp {
+    #[serde(rename = "given-up")]
+    Abandoned {
         id: VolumeId,
         #[serde(rename = "life")]
         instance: Epoch,

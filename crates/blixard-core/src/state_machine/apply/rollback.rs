@@ -13,7 +13,7 @@ use crate::state_machine::state::{ClusterState, EventKind, Generation, Proof, Re
 impl ClusterState {
     /// The generation that a vm should run has had its chance, and lacks this. What comes of the report that says so, if
     /// that came to this without it.
-    pub(super) fn give_up_target(
+    pub(super) fn cancel_move(
         &mut self,
         id: &VmId,
         reason: &str,

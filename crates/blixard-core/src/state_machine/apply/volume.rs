@@ -224,13 +224,13 @@ impl ClusterState {
 
     /// What is left of a volume that was given up.
     fn left_of(&self, id: &VolumeId, instance: Option<Epoch>) -> Result<&Volume, Refused> {
-        let given_up = self.given_up.get(&id.vm).into_iter().flatten();
-        let mut left = given_up.filter(|(name, _)| *name == id.name).map(|(_, image)| image);
+        let abandoned = self.abandoned.get(&id.vm).into_iter().flatten();
+        let mut left = abandoned.filter(|(name, _)| *name == id.name).map(|(_, image)| image);
         let id = id.clone();
         match instance {
             Some(instance) => left.find(|image| image.instance == instance).ok_or(Refused::Unknown { id }),
             None => Err(match left.next() {
-                Some(image) => Refused::GivenUp { id, instance: image.instance },
+                Some(image) => Refused::Abandoned { id, instance: image.instance },
                 None => Refused::Unknown { id },
             }),
         }
@@ -261,9 +261,9 @@ impl ClusterState {
 
     /// The volumes of a vm, and what is left of those that were given up.
     fn images_of_mut(&mut self, id: &VmId) -> impl Iterator<Item = (&VolumeName, &mut Volume)> {
-        let given_up = self.given_up.get_mut(id).into_iter().flatten();
+        let abandoned = self.abandoned.get_mut(id).into_iter().flatten();
         let volumes = self.volumes.get_mut(id).into_iter().flatten();
-        volumes.chain(given_up.map(|(name, image)| (&*name, image)))
+        volumes.chain(abandoned.map(|(name, image)| (&*name, image)))
     }
 
     /// What a vm that is gone has left elsewhere than where it was last.
@@ -293,7 +293,7 @@ impl ClusterState {
             |image: &Volume| (image.node, image.instance, image.fate) == (node, instance, VolumeFate::Delete);
         if self.volumes.get(id).and_then(|records| records.get(volume)).is_some_and(told) {
             self.take_volumes(id, std::slice::from_ref(volume));
-        } else if !self.drop_given_up(|of, name, image| (of, name) == (id, volume) && told(image)) {
+        } else if !self.drop_abandoned(|of, name, image| (of, name) == (id, volume) && told(image)) {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch: instance });
         }
         self.note(moment, EventKind::VolumeDeleted { vm: id.clone(), volume: volume.clone(), node });
@@ -311,9 +311,9 @@ impl ClusterState {
     }
 
     /// Nothing is left of the volumes that were given up for which this holds. Whether there were any.
-    pub(super) fn drop_given_up(&mut self, gone: impl Fn(&VmId, &VolumeName, &Volume) -> bool) -> bool {
+    pub(super) fn drop_abandoned(&mut self, gone: impl Fn(&VmId, &VolumeName, &Volume) -> bool) -> bool {
         let mut any = false;
-        self.given_up.retain(|id, images| {
+        self.abandoned.retain(|id, images| {
             let before = images.len();
             images.retain(|(name, image)| !gone(id, name, image));
             any |= images.len() < before;
@@ -330,17 +330,17 @@ impl ClusterState {
         only: Option<&VolumeName>,
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
-        let given_up = self.to_give_up(id, only)?;
-        for (volume, node) in &given_up {
+        let abandoned = self.to_declare_lost(id, only)?;
+        for (volume, node) in &abandoned {
             let (vm, volume, node) = (id.clone(), volume.clone(), *node);
             self.note(moment, EventKind::VolumeForgotten { vm, volume, node });
         }
-        let names: Vec<VolumeName> = given_up.into_keys().collect();
+        let names: Vec<VolumeName> = abandoned.into_keys().collect();
         let recorded = |name: &VolumeName| self.volumes_of(id).any(|(known, _)| known == name);
         let shared = names.iter().any(|name| !recorded(name));
         let taken = self.take_volumes(id, &names);
         if !taken.is_empty() {
-            self.given_up.entry(id.clone()).or_default().extend(taken);
+            self.abandoned.entry(id.clone()).or_default().extend(taken);
         }
         if let Some(vm) = self.vms.get_mut(id) {
             try_again(vm);
@@ -355,7 +355,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// When there are none, or when the vm is on a host with one.
-    pub fn to_give_up(
+    pub fn to_declare_lost(
         &self,
         id: &VmId,
         only: Option<&VolumeName>,

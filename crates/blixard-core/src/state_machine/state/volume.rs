@@ -94,13 +94,13 @@ impl ClusterState {
 
     /// Everything of a vm that takes a disk for good: its volumes, and what is left of those that were given up.
     pub fn images_of(&self, vm: &VmId) -> impl Iterator<Item = (&VolumeName, &Volume)> {
-        let given_up = self.given_up.get(vm).into_iter().flatten();
-        self.volumes_of(vm).chain(given_up.map(|(name, image)| (name, image)))
+        let abandoned = self.abandoned.get(vm).into_iter().flatten();
+        self.volumes_of(vm).chain(abandoned.map(|(name, image)| (name, image)))
     }
 
     /// What is left on a host of volumes that were given up, in MiB.
-    pub(crate) fn given_up_on(&self, host: NodeId) -> u64 {
-        let images = self.given_up.values().flatten().map(|(_, image)| image);
+    pub(crate) fn abandoned_on(&self, host: NodeId) -> u64 {
+        let images = self.abandoned.values().flatten().map(|(_, image)| image);
         images.filter(|image| image.node == host).map(|image| image.size_mib).sum()
     }
 

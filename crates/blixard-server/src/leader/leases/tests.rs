@@ -206,7 +206,7 @@ async fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_k
     bench.pass(W + 2 * TICK).await;
     assert_eq!(bench.log.commands(), [lost(1)]);
     let why = withheld(bench.granted(HOST).await);
-    assert_eq!(why, Withheld::GivingUp { node: NodeId(HOST) });
+    assert_eq!(why, Withheld::DeclaringLost { node: NodeId(HOST) });
     assert!(bench.granted(OPEN).await.is_ok(), "the others are granted what is theirs");
     release.send(()).unwrap();
     settle().await;
@@ -223,7 +223,7 @@ async fn an_unknown_outcome_is_asked_for_under_the_same_request_until_it_is_know
     bench.log.next_fate(Fate::Unknown);
     bench.log.next_fate(Fate::Unknown);
     bench.pass(W + 2 * TICK).await;
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::GivingUp { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), Withheld::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
     let proposed = bench.log.proposed();
     let requests: std::collections::BTreeSet<_> = proposed.iter().map(|(request, _)| *request).collect();
@@ -239,7 +239,7 @@ async fn what_there_was_no_room_for_is_asked_again_until_there_is() {
     bench.log.next_fate(Fate::NoRoom);
     bench.log.next_fate(Fate::NoRoom);
     bench.pass(W + 2 * TICK).await;
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::GivingUp { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), Withheld::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
     let presence = bench.server.replica.read(|state| state.nodes[&NodeId(HOST)].presence);
     assert_eq!(presence, Presence::Lost);

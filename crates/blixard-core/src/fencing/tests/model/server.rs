@@ -195,7 +195,7 @@ impl World {
             if let Some(leading) = &mut daemon.leading
                 && let Command::Fence(FenceCommand::NodeLost { node, .. }) = envelope.command
             {
-                leading.leases.given_up(node);
+                leading.leases.declared_lost(node);
             }
             placed |= outcome.is_ok() && matches!(envelope.command, Command::Place { .. });
             if outcome.is_ok() && daemon.leading.is_some() {
@@ -303,10 +303,10 @@ impl World {
         if let Some(leading) = &mut daemon.leading {
             let state = &daemon.raft.state;
             for duty in leading.leases.tick(state, now) {
-                if let (Some(Flaw::GrantWhileGivingUp), FenceCommand::NodeLost { node, .. }) =
+                if let (Some(Flaw::GrantWhileDeclaringLost), FenceCommand::NodeLost { node, .. }) =
                     (self.flaw, &duty)
                 {
-                    leading.leases.given_up(*node);
+                    leading.leases.declared_lost(*node);
                 }
                 commands.push(Command::Fence(duty));
             }

@@ -114,7 +114,7 @@ fn a_grant_from_before_the_first_entry_of_a_term_is_applied_is_found() {
 
 #[test]
 fn a_grant_to_a_host_that_is_being_given_up_is_found() {
-    is_found(Flaw::GrantWhileGivingUp, 104);
+    is_found(Flaw::GrantWhileDeclaringLost, 104);
 }
 
 #[test]

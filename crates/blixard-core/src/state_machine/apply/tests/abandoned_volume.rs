@@ -62,7 +62,7 @@ fn it_takes_room_on_its_host_until_that_has_removed_it() {
     assert_eq!(assignments_of(&cluster.state, NodeId(2)).deleted_volumes, [].into());
     cluster.ok(volume_gone(1, "db", "data", 1));
     assert_eq!((used(&cluster, 1), used(&cluster, 2)), (0, 60));
-    assert!(cluster.state.given_up.is_empty());
+    assert!(cluster.state.abandoned.is_empty());
     cluster.ok(place("other", 1, 1));
 }
 
@@ -73,12 +73,12 @@ fn without_another_of_its_name_it_is_named_with_its_life() {
     cluster.ok(report(2, "db", 2, VmReport::Stopped));
     cluster.ok(report(2, "db", 2, VmReport::FilesGone));
     let id = "db:data".parse().unwrap();
-    let given_up = VolumeRejection::GivenUp { id, instance: Epoch(1) };
-    assert_eq!(cluster.apply(delete_volume("db:data")), Err(given_up.into()));
+    let abandoned = VolumeRejection::Abandoned { id, instance: Epoch(1) };
+    assert_eq!(cluster.apply(delete_volume("db:data")), Err(abandoned.into()));
     // It was of the vm that was deleted with all that it had.
     assert_eq!(cluster.ok(delete_instance(1)), Outcome::Unchanged);
     cluster.ok(volume_gone(1, "db", "data", 1));
-    assert!(cluster.state.given_up.is_empty());
+    assert!(cluster.state.abandoned.is_empty());
 }
 
 #[test]
@@ -89,6 +89,6 @@ fn it_keeps_no_machine_in_the_cluster_and_goes_with_it() {
     cluster.ok(Command::Membership(MembershipCommand::RemoveNode { node }));
     assert_eq!(used(&cluster, 1), 60);
     cluster.ok(Command::Membership(MembershipCommand::ForgetNode { node }));
-    assert!(cluster.state.given_up.is_empty());
+    assert!(cluster.state.abandoned.is_empty());
     assert_eq!(used(&cluster, 2), 60);
 }

@@ -52,7 +52,7 @@ enum Op {
     /// Whatever the scheduler says.
     Follow,
     /// Has everything deleted that was given up.
-    DeleteGivenUp,
+    DeleteAbandoned,
     /// The host says what becomes of its epoch.
     Report {
         vm: usize,
@@ -108,7 +108,7 @@ fn ops() -> impl Strategy<Value = Op> {
         3 => (vm(), wanted).prop_map(|(vm, desired)| Op::Desired { vm, desired }),
         1 => (vm(), any::<bool>()).prop_map(|(vm, files)| Op::DeleteVm { vm, files }),
         4 => (vm(), name()).prop_map(|(vm, volume)| Op::DeleteVolume { vm, volume }),
-        2 => Just(Op::DeleteGivenUp),
+        2 => Just(Op::DeleteAbandoned),
         1 => (vm(), prop::option::of(name())).prop_map(|(vm, volume)| Op::Forget { vm, volume }),
         4 => node().prop_map(|node| Op::Clean { node }),
         2 => node().prop_map(|node| Op::Lost { node }),
@@ -172,8 +172,9 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
             let volume = format!("{}:{}", VMS[*vm], VOLUMES[*volume]).parse().unwrap();
             vec![Command::Volume(VolumeCommand::Delete { volume, instance: None })]
         }
-        Op::DeleteGivenUp => {
-            let left = state.given_up.iter().flat_map(|(vm, images)| images.iter().map(move |one| (vm, one)));
+        Op::DeleteAbandoned => {
+            let left =
+                state.abandoned.iter().flat_map(|(vm, images)| images.iter().map(move |one| (vm, one)));
             let delete = |(vm, (name, image)): (&VmId, &(VolumeName, Volume))| {
                 let volume = VolumeId { vm: vm.clone(), name: name.clone() };
                 Command::Volume(VolumeCommand::Delete { volume, instance: Some(image.instance) })
