@@ -12,7 +12,7 @@ use blixard_core::host::unit::{UnitLease, run_unit, taps};
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::nix::{RootName, Sharing};
 use blixard_core::ports::units::{Asked, GracefulStop, TransientUnit, UnitError};
-use blixard_core::state_machine::state::{Made, offers};
+use blixard_core::state_machine::state::{Creation, offers};
 use blixard_core::store::gc_roots::{build_of, generation_root};
 use blixard_types::lease_watchdog::LeaseName;
 use blixard_types::unit::RunUnitName;
@@ -165,7 +165,7 @@ impl NewDisks {
         let new = run
             .volumes
             .iter()
-            .filter(|(_, instance)| (instance.epoch, instance.made) == (*epoch, Made::Promised));
+            .filter(|(_, instance)| (instance.epoch, instance.made) == (*epoch, Creation::Reserved));
         let (made, found) = new.map(|(name, _)| name.clone()).partition(|name| made.contains(name));
         Self { made, found }
     }

@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
-use blixard_core::state_machine::state::Made;
+use blixard_core::state_machine::state::Creation;
 use blixard_types::spec::{Account, OwnNumber};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
@@ -240,10 +240,10 @@ impl Work {
                 return self.home.link(wanted, path, self.owner).map(|()| false);
             }
             ImageOrigin::Local { made, .. } => *made,
-            ImageOrigin::Ephemeral { .. } => Made::Promised,
+            ImageOrigin::Ephemeral { .. } => Creation::Reserved,
         };
         let known = self.register.get(&wanted.name).is_some();
-        if !known && made == Made::Promised {
+        if !known && made == Creation::Reserved {
             // It has led to a shared volume. No image of ours is a link.
             self.home.remove_link(&wanted.image)?;
         }
@@ -257,7 +257,7 @@ impl Work {
                 let (volume, image) = (wanted.name.clone(), wanted.image.clone());
                 Err(VolumeError::Foreign { volume, image })
             }
-            (false, _) if made == Made::Made => {
+            (false, _) if made == Creation::Created => {
                 let (volume, image) = (wanted.name.clone(), wanted.image.clone());
                 Err(VolumeError::Missing { volume, image })
             }

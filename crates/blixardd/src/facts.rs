@@ -213,10 +213,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let fs = rustix::fs::statvfs(folder.path()).unwrap();
         let free = (fs.f_bavail * fs.f_frsize) >> 20;
-        let promised = disk_mib(folder.path()).unwrap();
+        let reserved = disk_mib(folder.path()).unwrap();
         let kept = Space { whole: fs.f_blocks * fs.f_frsize, free: 0 }.reserve_beside_volumes() >> 20;
         // Others write meanwhile: a quarter of what is kept is room enough for them.
-        assert!(promised <= free.saturating_sub(kept / 4 * 3), "{promised} of {free} MiB are promised");
+        assert!(reserved <= free.saturating_sub(kept / 4 * 3), "{reserved} of {free} MiB are promised");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage, Volumes};
-use blixard_core::state_machine::state::Made;
+use blixard_core::state_machine::state::Creation;
 use blixard_types::spec::Account;
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
@@ -99,7 +99,7 @@ impl State {
         let made = match &image.origin {
             ImageOrigin::Shared { .. } => return Ok(false),
             ImageOrigin::Local { made, .. } => *made,
-            ImageOrigin::Ephemeral { .. } => Made::Promised,
+            ImageOrigin::Ephemeral { .. } => Creation::Reserved,
         };
         let (volume, path) = (image.name.clone(), image.image.clone());
         let known = self.known.contains_key(&(vm.clone(), volume.clone()));
@@ -112,7 +112,7 @@ impl State {
                 Err(VolumeError::NotImported { volume: VolumeId { vm: vm.clone(), name: volume }, path })
             }
             Some(_) => Err(VolumeError::Foreign { volume, image: path }),
-            None if made == Made::Made => Err(VolumeError::Missing { volume, image: path }),
+            None if made == Creation::Created => Err(VolumeError::Missing { volume, image: path }),
             None => {
                 let file = Content { text: String::new(), size_mib: image.size_mib };
                 self.files.insert((vm.clone(), path), file);

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::spec::Account;
 use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeName};
 
-use crate::state_machine::state::{ClusterState, Made, Presence, Run, Vm, Volume, VolumeFate};
+use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeFate};
 
 pub use index::{Index, Touched};
 pub use standby::{KeptCopy, Wanted};
@@ -102,7 +102,7 @@ pub struct VolumeInstance {
     /// The placement that it was made for, or is made for.
     pub epoch: Epoch,
     /// Whether it was: then an image that is missing is not made again.
-    pub made: Made,
+    pub made: Creation,
 }
 
 /// What the state grants a host.
@@ -181,7 +181,8 @@ impl Index {
 
 fn volumes(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeMap<VolumeName, VolumeInstance> {
     // What may have been begun may also be missing, and is made then.
-    let made = |record: &Volume| if record.made == Made::Begun { Made::Promised } else { record.made };
+    let made =
+        |record: &Volume| if record.made == Creation::Begun { Creation::Reserved } else { record.made };
     let instance = |record: &Volume| VolumeInstance { epoch: record.instance, made: made(record) };
     let recorded = state.local_volumes(id, spec);
     recorded.filter_map(|(name, _, record)| Some((name, instance(record?)))).collect()

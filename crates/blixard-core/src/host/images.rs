@@ -60,7 +60,7 @@ mod tests {
     use super::*;
     use crate::fencing::assignment::VolumeInstance;
     use crate::fixture::{closure, spec, volume};
-    use crate::state_machine::state::Made;
+    use crate::state_machine::state::Creation;
 
     fn run() -> RunIntent {
         let mut spec = spec(100);
@@ -69,7 +69,7 @@ mod tests {
             volume("scratch", 20, VolumeKind::Ephemeral),
             volume("media", 1, VolumeKind::Shared),
         ];
-        let instance = VolumeInstance { epoch: Epoch(3), made: Made::Made };
+        let instance = VolumeInstance { epoch: Epoch(3), made: Creation::Created };
         let generation = blixard_types::GenerationNumber(1);
         let volumes = [("data".parse().unwrap(), instance)].into();
         RunIntent { generation, closure: closure("a"), spec, sources: vec![], volumes }
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(
             origins,
             [
-                ImageOrigin::Local { instance: Epoch(3), made: Made::Made },
+                ImageOrigin::Local { instance: Epoch(3), made: Creation::Created },
                 ImageOrigin::Ephemeral { instance: Epoch(7) },
                 ImageOrigin::Shared { path: path.clone() }
             ]

@@ -4,7 +4,7 @@ use blixard_types::spec::{Account, FileSystem, NoAccount};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
 use super::BoxFuture;
-use crate::state_machine::state::Made;
+use crate::state_machine::state::Creation;
 
 /// An imported disk waits in the VM's directory under the volume's name and this suffix.
 pub const IMPORT_SUFFIX: &str = ".import";
@@ -54,7 +54,7 @@ pub enum ImageOrigin {
         /// The placement that it was made for, or is made for.
         instance: Epoch,
         /// Whether it was made before.
-        made: Made,
+        made: Creation,
     },
     /// It is of this placement. One of another is removed.
     Ephemeral {

@@ -8,7 +8,7 @@ use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::ports::{BootMillis, BoxFuture, Clock, RawMillis};
-use blixard_core::state_machine::state::{Made, NodeFacts, Terms};
+use blixard_core::state_machine::state::{Creation, NodeFacts, Terms};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, GROUND};
@@ -139,8 +139,8 @@ fn order(epoch: u64, instance: u64) -> StartOrder {
     let (name, image) = ("data".to_owned(), "data.img".to_owned());
     let data = Volume { name, image, size_mib: 1, kind: VolumeKind::Local, fs_type: None, label: None };
     let spec = Spec { volumes: vec![data], ..Spec::minimal(1, 128) };
-    let promised = VolumeInstance { epoch: Epoch(instance), made: Made::Promised };
-    let volumes = [("data".parse().unwrap(), promised)].into();
+    let reserved = VolumeInstance { epoch: Epoch(instance), made: Creation::Reserved };
+    let volumes = [("data".parse().unwrap(), reserved)].into();
     let run = RunIntent { generation: GenerationNumber(1), closure, spec, sources: Vec::new(), volumes };
     StartOrder { epoch: Epoch(epoch), run, lease: None, wanted: watch::channel(Wanted::Yes).1 }
 }

@@ -14,7 +14,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_core::state_machine::state::Made;
+use blixard_core::state_machine::state::Creation;
 use blixard_types::{VolumeName, chain};
 
 use crate::volume::image::Home;
@@ -149,7 +149,7 @@ impl Work {
         });
         waiting.retain(|name| imported.iter().all(|image| image.name != *name));
         let starts_empty = |image: &&VolumeImage| {
-            matches!(image.origin, ImageOrigin::Local { made, .. } if made != Made::Made)
+            matches!(image.origin, ImageOrigin::Local { made, .. } if made != Creation::Created)
                 && self.register.get(&image.name).is_none()
         };
         if let (Some(name), Some(empty)) = (waiting.pop(), others.iter().find(starts_empty)) {

@@ -9,7 +9,7 @@ mod real_disk {
     use std::time::Duration;
 
     use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
-    use blixard_core::state_machine::state::Made;
+    use blixard_core::state_machine::state::Creation;
     use blixard_fakes::volumes::contract::{self, Content, Ground};
     use blixard_linux::volume::DiskVolumes;
     use blixard_types::spec::{Account, FileSystem, OwnNumber};
@@ -47,7 +47,7 @@ mod real_disk {
         }
     }
 
-    fn local(image: &str, made: Made) -> VolumeImage {
+    fn local(image: &str, made: Creation) -> VolumeImage {
         let origin = ImageOrigin::Local { instance: Epoch(1), made };
         VolumeImage { image: image.to_owned(), origin, ..contract::local(4, 1, made) }
     }
@@ -81,7 +81,7 @@ mod real_disk {
     #[tokio::test]
     async fn an_image_is_sparse_private_and_leaves_nothing_beside_it() {
         let scene = scene();
-        scene.prepare(local("data.img", Made::Promised)).await.unwrap();
+        scene.prepare(local("data.img", Creation::Reserved)).await.unwrap();
         let image = scene.disk.path(&scene.vm, "data.img");
         let found = image.metadata().unwrap();
         // ZFS counts its own node of the file.
@@ -106,7 +106,7 @@ mod real_disk {
     }
 
     fn with_file_system() -> VolumeImage {
-        VolumeImage { fs_type: Some(FileSystem::Ext4), ..local("data.img", Made::Promised) }
+        VolumeImage { fs_type: Some(FileSystem::Ext4), ..local("data.img", Creation::Reserved) }
     }
 
     #[tokio::test]
@@ -142,7 +142,7 @@ mod real_disk {
             .await
             .unwrap();
         let other: VmId = "web".parse().unwrap();
-        volumes.prepare(other.clone(), None, vec![local("data.img", Made::Promised)]).await.unwrap();
+        volumes.prepare(other.clone(), None, vec![local("data.img", Creation::Reserved)]).await.unwrap();
         assert!(first.try_join_next().is_none());
         assert!(scene.disk.path(&other, "data.img").exists());
         word.write_all(b"go\n").unwrap();
@@ -152,7 +152,7 @@ mod real_disk {
     #[tokio::test]
     async fn what_a_power_cut_has_left_half_made_is_made_again() {
         let scene = scene();
-        let wanted = local("data.img", Made::Promised);
+        let wanted = local("data.img", Creation::Reserved);
         scene.prepare(wanted.clone()).await.unwrap();
         fs::rename(scene.disk.path(&scene.vm, "data.img"), scene.disk.path(&scene.vm, ".data.new")).unwrap();
         fs::write(scene.disk.0.join("volumes/default/db/.data.new"), "{").unwrap();
@@ -171,7 +171,7 @@ mod real_disk {
             assert_eq!(fs::read_to_string(path).unwrap(), "secret");
             assert_eq!(fs::read_dir(&outside).unwrap().count(), 1);
         };
-        let wanted = local("disks/data.img", Made::Promised);
+        let wanted = local("disks/data.img", Creation::Reserved);
         scene.prepare(wanted.clone()).await.unwrap();
         let (image, disks) =
             (scene.disk.path(&scene.vm, "disks/data.img"), scene.disk.path(&scene.vm, "disks"));
@@ -193,7 +193,7 @@ mod real_disk {
         assert!(matches!(refused, Err(VolumeError::NotPlain { .. })), "{refused:?}");
         untouched(&outside.join("data.img"));
         for image in ["../data.img", "/etc/data.img", "a/../../x", "", "a//b"] {
-            let refused = scene.prepare(local(image, Made::Promised)).await;
+            let refused = scene.prepare(local(image, Creation::Reserved)).await;
             assert!(
                 matches!(refused, Err(VolumeError::NotPlain { .. } | VolumeError::Foreign { .. })),
                 "{image}: {refused:?}"
@@ -205,7 +205,7 @@ mod real_disk {
     async fn an_image_belongs_to_the_account_of_its_vm() {
         let scene = scene();
         let account = |user: &str| Some(Account { user: user.to_owned(), group: "daemon".to_owned() });
-        let wanted = || vec![local("disks/data.img", Made::Promised)];
+        let wanted = || vec![local("disks/data.img", Creation::Reserved)];
         let nobody = scene.volumes.prepare(scene.vm.clone(), account("no-such-user"), wanted()).await;
         assert!(matches!(nobody, Err(VolumeError::NoAccount(_))), "{nobody:?}");
         if fs::metadata("/proc/self").unwrap().uid() != 0 {
@@ -225,7 +225,7 @@ mod real_disk {
         let path = media.to_str().unwrap().to_owned();
         let wanted = VolumeImage {
             origin: ImageOrigin::Shared { path: path.clone() },
-            ..local("data.img", Made::Promised)
+            ..local("data.img", Creation::Reserved)
         };
         let refused = scene.prepare(wanted.clone()).await;
         assert!(matches!(refused, Err(VolumeError::NotThere { .. })), "{refused:?}");
@@ -255,7 +255,7 @@ mod real_disk {
         fs::set_permissions(&media, fs::Permissions::from_mode(0o600)).unwrap();
         let origin = ImageOrigin::Shared { path: media.to_str().unwrap().to_owned() };
         let wanted =
-            || vec![VolumeImage { origin: origin.clone(), ..local("disks/data.img", Made::Promised) }];
+            || vec![VolumeImage { origin: origin.clone(), ..local("disks/data.img", Creation::Reserved) }];
         let (own, owner) = (OwnNumber::after(6), |path: &Path| path.metadata().unwrap().uid());
         let named = Account { user: "daemon".to_owned(), group: "daemon".to_owned() };
         scene.volumes.prepare(scene.vm.clone(), Some(named), wanted()).await.unwrap();
@@ -274,7 +274,7 @@ mod real_disk {
             fs_type: Some(fs_type),
             label: Some("data".to_owned()),
             size_mib: 8,
-            ..local("data.img", Made::Promised)
+            ..local("data.img", Creation::Reserved)
         };
         let image = scene.disk.path(&scene.vm, "data.img");
         // No machine of ours has it.
@@ -313,7 +313,7 @@ mod real_disk {
         let elsewhere = scene.folder.path().join("shared.img");
         fs::write(&elsewhere, "everybody's").unwrap();
         let path = elsewhere.to_str().unwrap().to_owned();
-        let local = local("data.img", Made::Promised);
+        let local = local("data.img", Creation::Reserved);
         let shared = VolumeImage { origin: ImageOrigin::Shared { path }, ..local.clone() };
         scene.prepare(shared).await.unwrap();
         scene.prepare(local).await.unwrap();

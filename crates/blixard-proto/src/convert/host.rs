@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Intent, KeptCopy, RunIntent, Unreadable};
 use blixard_core::fencing::assignment::{VolumeInstance, Wanted};
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, Pace, RunningVm};
-use blixard_core::state_machine::state::{Made, NodeFacts, VmReport};
+use blixard_core::state_machine::state::{Creation, NodeFacts, VmReport};
 use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName};
 
 use super::{
@@ -219,11 +219,15 @@ fn copy_from(copy: v1::KeptCopy) -> Result<(VmId, KeptCopy), ConvertError> {
 }
 
 fn held_to((name, instance): (&VolumeName, &VolumeInstance)) -> v1::HeldVolume {
-    v1::HeldVolume { name: name.to_string(), epoch: instance.epoch.0, made: instance.made == Made::Made }
+    v1::HeldVolume {
+        name: name.to_string(),
+        epoch: instance.epoch.0,
+        made: instance.made == Creation::Created,
+    }
 }
 
 fn held_from(held: &v1::HeldVolume) -> Result<(VolumeName, VolumeInstance), ConvertError> {
-    let made = if held.made { Made::Made } else { Made::Promised };
+    let made = if held.made { Creation::Created } else { Creation::Reserved };
     Ok((volume_name(&held.name)?, VolumeInstance { epoch: Epoch(held.epoch), made }))
 }
 

@@ -129,7 +129,7 @@ mod tests {
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
-    use blixard_core::state_machine::state::{Made, Volume, VolumeFate};
+    use blixard_core::state_machine::state::{Creation, Volume, VolumeFate};
     use blixard_core::state_machine::version::RULES;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
@@ -143,7 +143,7 @@ mod tests {
             instance: Epoch(1),
             size_mib: 1,
             image: "data.img".to_owned(),
-            made: Made::Made,
+            made: Creation::Created,
             fate: VolumeFate::Keep,
         };
         let (vm, name): (VmId, VolumeName) = ("db".parse().unwrap(), "data".parse().unwrap());

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use blixard_core::ports::volumes::{ImageOrigin, Import, VolumeError, VolumeImage, Volumes};
-use blixard_core::state_machine::state::Made;
+use blixard_core::state_machine::state::Creation;
 use blixard_types::{Epoch, VmId};
 
 /// What is in a file.
@@ -26,7 +26,7 @@ pub trait Ground {
 
 /// An image of the volume `data`.
 #[must_use]
-pub fn local(size_mib: u64, instance: u64, made: Made) -> VolumeImage {
+pub fn local(size_mib: u64, instance: u64, made: Creation) -> VolumeImage {
     image("data", size_mib, ImageOrigin::Local { instance: Epoch(instance), made })
 }
 
@@ -69,13 +69,16 @@ async fn local_ones_stay_and_grow(
     vm: &VmId,
 ) -> anyhow::Result<()> {
     let prepare = |wanted: VolumeImage| volumes.prepare(vm.clone(), None, vec![wanted]);
-    prepare(local(2, 1, Made::Promised)).await?;
+    prepare(local(2, 1, Creation::Reserved)).await?;
     ensure!(ground.read(vm, DATA) == Some(Content { text: String::new(), size_mib: 2 }), "it is not made");
     ground.write(vm, DATA, "precious");
     let holds = |size_mib| ground.read(vm, DATA) == Some(Content { text: "precious".to_owned(), size_mib });
-    for (size_mib, has, made) in
-        [(2, 2, Made::Promised), (2, 2, Made::Made), (5, 5, Made::Made), (3, 5, Made::Made)]
-    {
+    for (size_mib, has, made) in [
+        (2, 2, Creation::Reserved),
+        (2, 2, Creation::Created),
+        (5, 5, Creation::Created),
+        (3, 5, Creation::Created),
+    ] {
         prepare(local(size_mib, 1, made)).await?;
         ensure!(holds(has), "{size_mib} MiB of {made:?}: {:?}", ground.read(vm, DATA));
     }
@@ -83,10 +86,10 @@ async fn local_ones_stay_and_grow(
     ensure!(holds(5), "the end of a placement takes what is local");
     // What was promised may be made again; what was made may not.
     ground.lose(vm, DATA);
-    let missing = prepare(local(5, 1, Made::Made)).await;
+    let missing = prepare(local(5, 1, Creation::Created)).await;
     ensure!(matches!(missing, Err(VolumeError::Missing { .. })), "an empty one takes its place: {missing:?}");
     ensure!(ground.read(vm, DATA).is_none(), "a failure has made one");
-    prepare(local(5, 1, Made::Promised)).await?;
+    prepare(local(5, 1, Creation::Reserved)).await?;
     ensure!(ground.read(vm, DATA).is_some(), "what was only promised is not made again");
     Ok(())
 }
@@ -94,7 +97,7 @@ async fn local_ones_stay_and_grow(
 async fn lives_are_not_mixed_up(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
     let prepare = |wanted: VolumeImage| volumes.prepare(vm.clone(), None, vec![wanted]);
     ground.write(vm, DATA, "somebody's");
-    for made in [Made::Promised, Made::Made] {
+    for made in [Creation::Reserved, Creation::Created] {
         let foreign = prepare(local(1, 1, made)).await;
         ensure!(
             matches!(foreign, Err(VolumeError::NotImported { .. })),
@@ -103,16 +106,16 @@ async fn lives_are_not_mixed_up(volumes: &dyn Volumes, ground: &dyn Ground, vm: 
     }
     ensure!(ground.read(vm, DATA).is_some_and(|file| file.text == "somebody's"), "it was touched");
     ground.lose(vm, DATA);
-    prepare(local(1, 1, Made::Promised)).await?;
+    prepare(local(1, 1, Creation::Reserved)).await?;
     ground.write(vm, DATA, "first");
-    prepare(local(1, 4, Made::Promised)).await?;
+    prepare(local(1, 4, Creation::Reserved)).await?;
     ensure!(ground.read(vm, DATA).is_some_and(|file| file.text.is_empty()), "a leftover is taken for it");
     let aside = || ground.read(vm, "data.life-1");
     ensure!(aside().is_some_and(|file| file.text == "first"), "what was given up is not kept");
     volumes.delete(vm.clone(), "data".parse()?, Epoch(1)).await?;
     ensure!(aside().is_none(), "what was given up cannot be removed");
     ensure!(ground.read(vm, DATA).is_some(), "the one in its place is removed");
-    let other = prepare(local(1, 1, Made::Made)).await;
+    let other = prepare(local(1, 1, Creation::Created)).await;
     ensure!(matches!(other, Err(VolumeError::Missing { .. })), "it takes one of another life: {other:?}");
     Ok(())
 }
@@ -142,7 +145,7 @@ async fn ephemeral_ones_are_of_a_placement(
 
 async fn new_ones_are_told(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
     let prepare = |images| volumes.prepare(vm.clone(), None, images);
-    let (data, scratch) = (local(1, 1, Made::Promised), ephemeral(1, 1));
+    let (data, scratch) = (local(1, 1, Creation::Reserved), ephemeral(1, 1));
     // The second one is somebody else's file.
     ground.write(vm, SCRATCH, "somebody's");
     let refused = prepare(vec![data.clone(), scratch.clone()]).await;
@@ -157,7 +160,7 @@ async fn new_ones_are_told(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId
 }
 
 async fn removal_is_of_one_life(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
-    let data = local(1, 3, Made::Promised);
+    let data = local(1, 3, Creation::Reserved);
     volumes.prepare(vm.clone(), None, vec![data.clone()]).await?;
     let delete = |instance| volumes.delete(vm.clone(), data.name.clone(), Epoch(instance));
     delete(2).await?;
@@ -165,13 +168,13 @@ async fn removal_is_of_one_life(volumes: &dyn Volumes, ground: &dyn Ground, vm: 
     delete(3).await?;
     delete(3).await?;
     ensure!(ground.read(vm, DATA).is_none(), "it stays");
-    volumes.prepare(vm.clone(), None, vec![local(1, 5, Made::Promised)]).await?;
+    volumes.prepare(vm.clone(), None, vec![local(1, 5, Creation::Reserved)]).await?;
     ensure!(ground.read(vm, DATA).is_some(), "it is not made after that");
     // A vm whose directory is gone begins anew.
     ground.lose(vm, DATA);
     volumes.forget(vm.clone()).await?;
     volumes.forget(vm.clone()).await?;
-    volumes.prepare(vm.clone(), None, vec![local(1, 6, Made::Promised)]).await?;
+    volumes.prepare(vm.clone(), None, vec![local(1, 6, Creation::Reserved)]).await?;
     Ok(())
 }
 
@@ -198,11 +201,11 @@ async fn import_is_adopted_at_the_first_start(
     store(volumes, import_of(vm, "data")?, "old disk").await?;
     // The cluster forgets the volumes of a start that fails, and the next start has another life.
     ground.write(vm, SCRATCH, "unknown");
-    ensure!(prepare(vec![local(2, 1, Made::Promised), ephemeral(1, 1)]).await.is_err());
+    ensure!(prepare(vec![local(2, 1, Creation::Reserved), ephemeral(1, 1)]).await.is_err());
     ground.write(vm, DATA, "copied by hand");
-    let made = prepare(vec![local(2, 2, Made::Promised)]).await?;
+    let made = prepare(vec![local(2, 2, Creation::Reserved)]).await?;
     ensure!(made.is_empty(), "a failed start would delete the imported disk: {made:?}");
-    prepare(vec![local(2, 2, Made::Made)]).await?;
+    prepare(vec![local(2, 2, Creation::Created)]).await?;
     let found = ground.read(vm, DATA);
     ensure!(found == Some(Content { text: "old disk".to_owned(), size_mib: 2 }), "{found:?}");
     ensure!(text_of(ground, vm, "data.replaced-1") == "copied by hand", "the file in its place is lost");
@@ -214,14 +217,14 @@ async fn import_keeps_the_disk_that_it_replaces(
     ground: &dyn Ground,
     vm: &VmId,
 ) -> anyhow::Result<()> {
-    volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Promised)]).await?;
+    volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Reserved)]).await?;
     ground.write(vm, DATA, "current");
     let refused = store(volumes, import_of(vm, "data")?, "unwanted").await;
     ensure!(matches!(refused, Err(VolumeError::Exists { .. })), "{refused:?}");
     for text in ["first", "second"] {
         store(volumes, Import { replace: true, ..import_of(vm, "data")? }, text).await?;
     }
-    volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Made)]).await?;
+    volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Created)]).await?;
     let texts = [DATA, "data.replaced-1", "data.replaced-2"].map(|path| text_of(ground, vm, path));
     ensure!(texts == ["second", "first", "current"], "{texts:?}");
     Ok(())
@@ -230,7 +233,7 @@ async fn import_keeps_the_disk_that_it_replaces(
 async fn import_is_atomic(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
     let mut writer = volumes.import(import_of(vm, "data")?).await?;
     writer.write(0, "half".into()).await?;
-    volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Promised)]).await?;
+    volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Reserved)]).await?;
     ensure!(text_of(ground, vm, DATA).is_empty(), "a start adopted an incomplete import");
     let late = writer.commit().await;
     ensure!(matches!(late, Err(VolumeError::Exists { .. })), "the volume was created meanwhile: {late:?}");
@@ -244,7 +247,7 @@ async fn misnamed_import_prevents_an_empty_start(
     vm: &VmId,
 ) -> anyhow::Result<()> {
     store(volumes, import_of(vm, "dta")?, "old disk").await?;
-    let refused = volumes.prepare(vm.clone(), None, vec![local(1, 1, Made::Promised)]).await;
+    let refused = volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Reserved)]).await;
     ensure!(matches!(refused, Err(VolumeError::UnmatchedImport { .. })), "{refused:?}");
     ensure!(ground.read(vm, DATA).is_none() && text_of(ground, vm, "dta.import") == "old disk");
     Ok(())

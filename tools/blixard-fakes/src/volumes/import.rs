@@ -4,7 +4,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::volumes::{
     IMPORT_SUFFIX, ImageOrigin, Import, ImportWriter, VolumeError, VolumeImage,
 };
-use blixard_core::state_machine::state::Made;
+use blixard_core::state_machine::state::Creation;
 use blixard_types::{VmId, VolumeId, VolumeName};
 
 use super::contract::Content;
@@ -82,7 +82,7 @@ impl State {
         });
         waiting.retain(|name| imported.iter().all(|image| image.name != *name));
         let starts_empty = |image: &&VolumeImage| {
-            matches!(image.origin, ImageOrigin::Local { made, .. } if made != Made::Made)
+            matches!(image.origin, ImageOrigin::Local { made, .. } if made != Creation::Created)
                 && !self.known.contains_key(&(vm.clone(), image.name.clone()))
         };
         if let (Some(name), Some(empty)) = (waiting.pop(), others.iter().find(starts_empty)) {

@@ -68,13 +68,13 @@ enum Need {
 
 /// The memory that copies would take of their hosts if the vms came.
 #[derive(Debug, Default)]
-struct Promised {
+struct Reserved {
     all: BTreeMap<NodeId, u64>,
     /// By the host of the vms and that of their copies.
     between: BTreeMap<(NodeId, NodeId), u64>,
 }
 
-impl Promised {
+impl Reserved {
     fn add(&mut self, from: NodeId, to: NodeId, shape: &Shape) {
         *self.all.entry(to).or_default() += shape.takes.memory_mib;
         *self.between.entry((from, to)).or_default() += shape.takes.memory_mib;
@@ -92,7 +92,7 @@ impl Planner {
     /// Chooses hosts for copies. At most so many vms are decided, beginning after the one where the last look ended.
     pub fn standbys(&mut self, state: &ClusterState, after: Option<&VmId>, most: usize) -> StandbyPlan {
         self.follow(state);
-        let mut promised = Promised::default();
+        let mut reserved = Reserved::default();
         let mut due = Vec::new();
         for (id, vm) in &state.vms {
             let Run::Placed { node: host, epoch, phase } = &vm.run else { continue };
@@ -100,7 +100,7 @@ impl Planner {
             let runs = matches!(phase, Phase::Running { .. }) && vm.wanted_there();
             match self.need(state, (id, vm), shape, runs) {
                 Need::Nothing => {}
-                Need::Kept(node) => promised.add(*host, node, shape),
+                Need::Kept(node) => reserved.add(*host, node, shape),
                 Need::Host => due.push((id, vm, shape, Some(*host), *epoch)),
                 Need::Release => due.push((id, vm, shape, None, *epoch)),
             }
@@ -110,9 +110,9 @@ impl Planner {
         let mut plan = StandbyPlan::default();
         for (id, vm, shape, from, epoch) in due.into_iter().skip(begin).take(most) {
             plan.left = Some(id.clone()).filter(|_| left);
-            let node = from.and_then(|from| self.likely(state, vm, shape, from, &promised));
+            let node = from.and_then(|from| self.likely(state, vm, shape, from, &reserved));
             if let Some((from, node)) = from.zip(node) {
-                promised.add(from, node, shape);
+                reserved.add(from, node, shape);
             }
             if node.is_some() || from.is_none() {
                 plan.changes.push(StandbyChange { vm: id.clone(), epoch, node });
@@ -148,7 +148,7 @@ impl Planner {
         vm: &Vm,
         shape: &Shape,
         from: NodeId,
-        promised: &Promised,
+        reserved: &Reserved,
     ) -> Option<NodeId> {
         let good = |node: &NodeId| *node != from && self.would_do(state, *node, shape);
         let later = self.hosts.range((Excluded(from), Unbounded)).chain(self.hosts.range(..from));
@@ -158,7 +158,7 @@ impl Planner {
         near.chain(beside).max_by_key(|node| {
             let free = self.hosts.get(node).and_then(super::Host::room).map_or(0, |room| room.free_mib());
             let points = points.get(node).map_or(0, |points| points.total());
-            (points, i128::from(free) - promised.at(from, *node), Reverse(*node))
+            (points, i128::from(free) - reserved.at(from, *node), Reverse(*node))
         })
     }
 }

@@ -10,7 +10,7 @@ use super::lifecycle::try_again;
 use super::{Moment, Rejection, VolumeRejection as Refused};
 use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand};
 use crate::state_machine::state::{
-    ClusterState, EventKind, Hold, Made, Phase, Run, Unplaced, Vm, Volume, VolumeFate,
+    ClusterState, Creation, EventKind, Hold, Phase, Run, Unplaced, Vm, Volume, VolumeFate,
 };
 
 /// A volume that is larger than its vm's flake asks, as after a commit that is taken back.
@@ -153,7 +153,7 @@ impl ClusterState {
             .filter(|(_, _, record)| record.is_none())
             .map(|(name, wanted, _)| {
                 let (size_mib, image) = (wanted.size_mib, wanted.image.clone());
-                let (made, fate) = (Made::Promised, VolumeFate::Keep);
+                let (made, fate) = (Creation::Reserved, VolumeFate::Keep);
                 (name, Volume { node, instance: epoch, size_mib, image, made, fate })
             })
             .collect();
@@ -171,7 +171,7 @@ impl ClusterState {
             return;
         }
         let Some(records) = self.volumes.get_mut(id) else { return };
-        records.retain(|_, record| (record.made, record.instance) != (Made::Promised, epoch));
+        records.retain(|_, record| (record.made, record.instance) != (Creation::Reserved, epoch));
         if records.is_empty() {
             self.volumes.remove(id);
         }
@@ -181,8 +181,8 @@ impl ClusterState {
     /// written by then, and its images stay.
     pub(super) fn volumes_are_begun(&mut self, id: &VmId) {
         let records = self.volumes.get_mut(id).into_iter().flat_map(BTreeMap::values_mut);
-        for record in records.filter(|record| record.made == Made::Promised) {
-            record.made = Made::Begun;
+        for record in records.filter(|record| record.made == Creation::Reserved) {
+            record.made = Creation::Begun;
         }
     }
 
@@ -193,7 +193,7 @@ impl ClusterState {
         let Some(records) = self.volumes.get_mut(id) else { return };
         for (name, _) in spec.volumes_of(VolumeKind::Local) {
             if let Some(record) = records.get_mut(&name).filter(|record| record.node == node) {
-                record.made = Made::Made;
+                record.made = Creation::Created;
             }
         }
     }

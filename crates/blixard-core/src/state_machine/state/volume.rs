@@ -37,7 +37,7 @@ pub struct Volume {
     /// Its image, relative to the vm's directory.
     pub image: String,
     /// Whether there is something in it.
-    pub made: Made,
+    pub made: Creation,
     /// Whether it is to go.
     pub fate: VolumeFate,
 }
@@ -45,14 +45,16 @@ pub struct Volume {
 /// Whether a volume's image was made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Made {
+pub enum Creation {
     /// Its host makes it when it starts the vm.
-    Promised,
+    #[serde(rename = "promised")]
+    Reserved,
     /// The same, but its host has begun to start a generation and then turned to another, or its daemon was replaced: there
     /// may be an image, and something in it.
     Begun,
     /// The vm has run with it: if the image is missing, data is lost, and no empty one takes its place.
-    Made,
+    #[serde(rename = "made")]
+    Created,
 }
 
 /// Whether a volume is to go.

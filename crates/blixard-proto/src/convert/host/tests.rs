@@ -32,7 +32,7 @@ fn vm(text: &str) -> VmId {
     text.parse().unwrap()
 }
 
-fn volume(name: &str, epoch: u64, made: Made) -> (VolumeName, VolumeInstance) {
+fn volume(name: &str, epoch: u64, made: Creation) -> (VolumeName, VolumeInstance) {
     (name.parse().unwrap(), VolumeInstance { epoch: Epoch(epoch), made })
 }
 
@@ -45,7 +45,7 @@ fn run(epoch: u64) -> Assignment {
         closure,
         spec: Spec::minimal(2, 512),
         sources: vec![NodeId(3)],
-        volumes: [volume("data", 2, Made::Promised), volume("more", 1, Made::Made)].into(),
+        volumes: [volume("data", 2, Creation::Reserved), volume("more", 1, Creation::Created)].into(),
     };
     Assignment { epoch: Epoch(epoch), intent: Intent::Run(Box::new(run)) }
 }

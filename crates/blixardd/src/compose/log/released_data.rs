@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileExt as _;
 
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
-use blixard_core::state_machine::state::{ClusterState, Desired, Made};
+use blixard_core::state_machine::state::{ClusterState, Creation, Desired};
 use blixard_linux::volume::DiskVolumes;
 use blixard_types::{Epoch, VmId, VolumeName};
 use tempfile::TempDir;
@@ -51,7 +51,7 @@ async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError>
         name: "data".parse().unwrap(),
         image: "data.img".to_owned(),
         size_mib: 4,
-        origin: ImageOrigin::Local { instance: Epoch(1), made: Made::Made },
+        origin: ImageOrigin::Local { instance: Epoch(1), made: Creation::Created },
         fs_type: None,
         label: None,
     };

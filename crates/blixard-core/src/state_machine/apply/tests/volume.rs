@@ -14,7 +14,7 @@ use crate::scheduler::{RefusalReason, WaitingOn, plan};
 use crate::state_machine::apply::{MembershipRejection, Rejection, VolumeRejection};
 use crate::state_machine::command::{Command, MembershipCommand, Outcome, VolumeCommand};
 use crate::state_machine::state::{
-    Desired, HealthStatus, Made, NodeFacts, Resource, Role, SharedStorage, Shortage, Usage, VmReport,
+    Creation, Desired, HealthStatus, NodeFacts, Resource, Role, SharedStorage, Shortage, Usage, VmReport,
     VolumeFate,
 };
 
@@ -79,14 +79,14 @@ fn a_placement_promises_a_volume_and_the_first_run_makes_it() {
     cluster.deploy("db", "a", local(100));
     assert!(cluster.state.volumes.is_empty(), "a deployment makes none");
     cluster.ok(place("db", 2, 1));
-    let promised = record(&cluster, "db:data");
-    assert_eq!((promised.node, promised.instance, promised.made), (NodeId(2), Epoch(1), Made::Promised));
+    let reserved = record(&cluster, "db:data");
+    assert_eq!((reserved.node, reserved.instance, reserved.made), (NodeId(2), Epoch(1), Creation::Reserved));
     let granted = assignments_of(&cluster.state, NodeId(2));
     let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
-    let instance = VolumeInstance { epoch: Epoch(1), made: Made::Promised };
+    let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved };
     assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
     cluster.ok(report(2, "db", 1, running(1, HealthStatus::Pending)));
-    assert_eq!(record(&cluster, "db:data").made, Made::Made);
+    assert_eq!(record(&cluster, "db:data").made, Creation::Created);
     // Later placements find it as it is.
     cluster.ok(report(2, "db", 1, VmReport::Stopped));
     cluster.ok(place("db", 2, 2));
@@ -164,7 +164,7 @@ fn a_volume_that_is_given_up_lets_its_vm_run_elsewhere_with_one_of_another_life(
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(2));
     cluster.ok(place("db", 2, 2));
     let new = record(&cluster, "db:data");
-    assert_eq!((new.node, new.instance, new.made), (NodeId(2), Epoch(2), Made::Promised));
+    assert_eq!((new.node, new.instance, new.made), (NodeId(2), Epoch(2), Creation::Reserved));
     let none = refused(cluster.apply(forget_volumes("db", Some("other"))));
     assert_eq!(none, VolumeRejection::Unknown { id: id("db:other") });
     cluster.deploy("web", "a", spec(1));
@@ -319,7 +319,7 @@ fn volumes_outlive_their_vm_unless_it_is_deleted_with_them() {
     let mut cluster = scene();
     cluster.ok(delete("db"));
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
-    assert_eq!(record(&cluster, "db:data").made, Made::Made);
+    assert_eq!(record(&cluster, "db:data").made, Creation::Created);
     let leaving = Command::Membership(MembershipCommand::RemoveNode { node: NodeId(1) });
     cluster.ok(crate::fixture::register(3, &[crate::state_machine::state::Role::Server]));
     let name = "n1".parse().unwrap();
@@ -461,7 +461,7 @@ fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
     cluster.ok(place("db", 1, 2));
     cluster.ok(lost(1));
-    assert_eq!(record(&cluster, "db:data").made, Made::Made);
+    assert_eq!(record(&cluster, "db:data").made, Creation::Created);
 }
 
 #[test]
@@ -472,9 +472,9 @@ fn a_volume_that_an_interrupted_start_may_not_have_made_is_made_by_the_next_one(
     cluster.ok(report(1, "db", 1, starting(1)));
     cluster.deploy("db", "b", local(100));
     cluster.ok(report(1, "db", 1, starting(2)));
-    assert_eq!(record(&cluster, "db:data").made, Made::Begun);
+    assert_eq!(record(&cluster, "db:data").made, Creation::Begun);
     let granted = assignments_of(&cluster.state, NodeId(1));
     let Intent::Run(run) = &granted.assignments[&vm("db")].intent else { panic!("{granted:?}") };
-    let instance = VolumeInstance { epoch: Epoch(1), made: Made::Promised };
+    let instance = VolumeInstance { epoch: Epoch(1), made: Creation::Reserved };
     assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
 }

@@ -15,7 +15,7 @@ use crate::scheduler::{Planner, plan};
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Command, VolumeCommand};
 use crate::state_machine::state::{
-    ClusterState, Desired, HealthStatus, Made, NodeFacts, Phase, Run, Vm, VmReport, Volume, VolumeFate,
+    ClusterState, Creation, Desired, HealthStatus, NodeFacts, Phase, Run, Vm, VmReport, Volume, VolumeFate,
 };
 
 const VMS: [&str; 2] = ["db", "a/db"];
@@ -275,9 +275,9 @@ impl Witness {
 fn may_go(command: &Command, id: &VolumeId, before: &ClusterState) -> bool {
     let record = &before.volumes[&id.vm][&id.name];
     let run = before.vms.get(&id.vm).map(|vm| &vm.run);
-    let promised =
+    let reserved =
         matches!(run, Some(Run::Placed { epoch, phase: Phase::Assigned, .. }) if *epoch == record.instance);
-    let unmade = promised && record.made == Made::Promised;
+    let unmade = reserved && record.made == Creation::Reserved;
     match command {
         Command::Report { vm, report: VmReport::Stopped | VmReport::Failed { .. }, .. } if *vm == id.vm => {
             unmade
