@@ -97,7 +97,7 @@ pub(crate) fn suits(node: &Node, system: &str, spec: &Spec) -> Result<(), Refusa
 
 /// What a vm that has failed waits for before it is tried again.
 fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> {
-    let Run::Unplaced { why: Unplaced::Failed { at, hindered, .. } } = &vm.run else {
+    let Run::Unplaced { why: Unplaced::Failed { at, host_failed, .. } } = &vm.run else {
         return None;
     };
     // A new generation resets the count: it is tried at once.
@@ -110,7 +110,7 @@ fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> 
         _ => (FAILURES_MAX, BACKOFF_FIRST_MS),
     };
     // What hindered its host may be over at any time, and nobody is asked to say so.
-    if failures >= tries && !hindered {
+    if failures >= tries && !host_failed {
         return Some(WaitingOn::Operator { failures });
     }
     let doubled = first_ms.saturating_mul(1 << (tried - 1).min(20));

@@ -176,24 +176,24 @@ impl NewDisks {
 }
 
 impl Failure {
-    fn hindered(reason: String) -> Self {
-        Self { exit: Exit::Hindered, reason, made: Vec::new() }
+    fn host_failed(reason: String) -> Self {
+        Self { exit: Exit::HostFailed, reason, made: Vec::new() }
     }
 
     /// Its configuration does not let vms have what this one wants.
     fn of_terms(error: &dyn Display) -> Self {
-        Self::hindered(format!("this host {error}"))
+        Self::host_failed(format!("this host {error}"))
     }
 
     /// Nothing of the vm has been tried yet.
     fn of_host(error: &(dyn std::error::Error + 'static)) -> Self {
-        Self::hindered(chain(error))
+        Self::host_failed(chain(error))
     }
 
     /// The unit was not started, after the disks were made. The servers forget the new disks of what was hindered, and place
     /// it anywhere. So where one stays, the start counts as failed, and the vm comes back to it.
     fn of_unit(error: &UnitError, new: NewDisks) -> Self {
-        let hindered = Self::hindered(chain(error));
+        let host_failed = Self::host_failed(chain(error));
         let fails = match error {
             // Nobody knows what systemd did after it was last heard.
             UnitError::Unreachable { .. } => new.any(),
@@ -203,7 +203,11 @@ impl Failure {
             UnitError::Job { .. } => true,
             _ => !new.found.is_empty(),
         };
-        if fails { Self { exit: Exit::Failed, ..hindered } } else { Self { made: new.made, ..hindered } }
+        if fails {
+            Self { exit: Exit::Failed, ..host_failed }
+        } else {
+            Self { made: new.made, ..host_failed }
+        }
     }
 }
 
@@ -217,7 +221,7 @@ enum Attempt {
 async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt, Failure> {
     let StartOrder { epoch, run, lease, wanted } = order;
     let kept = keep(host, vm, run.generation, &run.closure.root).await;
-    if kept.map_err(Failure::hindered)? == Rooted::NotThere {
+    if kept.map_err(Failure::host_failed)? == Rooted::NotThere {
         return Ok(Attempt::Lacking);
     }
     let run = &account::given(host, vm, run).await.map_err(|error| Failure::of_host(&error))?;

@@ -20,7 +20,7 @@ pub(crate) async fn fetch(host: Host, vm: VmId, epoch: Epoch, run: RunIntent) ->
         Err(reason) => {
             tracing::warn!(%vm, %epoch, %generation, reason, "could not fetch");
             let reason = format!("fetching {}: {reason}", run.closure.root);
-            Done::NotFetched { vm, ended: Ended::hindered(epoch, generation, reason) }
+            Done::NotFetched { vm, ended: Ended::host_failed(epoch, generation, reason) }
         }
     }
 }

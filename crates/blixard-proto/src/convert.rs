@@ -202,7 +202,7 @@ pub(crate) fn report_to(report: &VmReport) -> v1::VmReport {
         VmReport::Failed { generation, reason } => {
             Report::Failed(Failed { generation: generation.0, reason: reason.clone() })
         }
-        VmReport::Hindered { generation, reason } => {
+        VmReport::HostFailed { generation, reason } => {
             Report::Hindered(Failed { generation: generation.0, reason: reason.clone() })
         }
     };
@@ -240,7 +240,7 @@ pub(crate) fn report_from(report: Option<v1::VmReport>) -> Result<VmReport, Conv
             VmReport::Failed { generation: GenerationNumber(failed.generation), reason: failed.reason }
         }
         Report::Hindered(failed) => {
-            VmReport::Hindered { generation: GenerationNumber(failed.generation), reason: failed.reason }
+            VmReport::HostFailed { generation: GenerationNumber(failed.generation), reason: failed.reason }
         }
     })
 }

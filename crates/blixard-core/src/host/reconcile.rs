@@ -92,7 +92,7 @@ pub enum Exit {
     /// As it should not have, or as it was told.
     Failed,
     /// Its host could not run it, which says nothing of the vm.
-    Hindered,
+    HostFailed,
     /// It was to run once, and has done so.
     Succeeded,
     /// It was asked to shut down, did not, and was killed.
@@ -121,8 +121,8 @@ impl Ended {
 
     /// A run that its host could not begin, for reasons of its own or of others.
     #[must_use]
-    pub fn hindered(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
-        Self { epoch, generation, exit: Exit::Hindered, reason }
+    pub fn host_failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
+        Self { epoch, generation, exit: Exit::HostFailed, reason }
     }
 
     /// A daemon before this one has ended it, and what it was to say is not known any more.
@@ -143,7 +143,9 @@ impl Ended {
             _ if self.was_told() => VmReport::Stopped,
             Exit::Succeeded => VmReport::Succeeded { generation: self.generation },
             Exit::Failed => VmReport::Failed { generation: self.generation, reason: self.reason.clone() },
-            Exit::Hindered => VmReport::Hindered { generation: self.generation, reason: self.reason.clone() },
+            Exit::HostFailed => {
+                VmReport::HostFailed { generation: self.generation, reason: self.reason.clone() }
+            }
         }
     }
 }

@@ -294,12 +294,12 @@ proptest! {
 #[test]
 fn what_hindered_its_host_is_tried_again_for_ever_and_no_more_often_than_every_five_minutes() {
     let mut cluster = failed_times(7);
-    let hindered = |epoch| {
+    let host_failed = |epoch| {
         let (generation, reason) = (GenerationNumber(1), "nobody has it".to_owned());
-        report(1, "web", epoch, VmReport::Hindered { generation, reason })
+        report(1, "web", epoch, VmReport::HostFailed { generation, reason })
     };
     cluster.ok(place("web", 1, 8));
-    cluster.ok(hindered(8));
+    cluster.ok(host_failed(8));
     let text = shown(&cluster.state, 1000);
     assert_eq!(text, "default/web: failed 8 times, tried again later\nagain at 301000\n");
     // A guest that fails then is left to a person, as before.
@@ -326,7 +326,7 @@ fn what_hinders_its_hosts_uses_up_none_of_a_guests_own_tries() {
     for epoch in 2..=20 {
         cluster.ok(place("web", 1, epoch));
         let (generation, reason) = (GenerationNumber(1), "the disk is full".to_owned());
-        cluster.ok(report(1, "web", epoch, VmReport::Hindered { generation, reason }));
+        cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
     }
     for epoch in 21..=23 {
         cluster.ok(place("web", 1, epoch));

@@ -158,7 +158,7 @@ async fn a_vm_that_its_host_cannot_start_leaves_no_disk_there_however_often_it_i
         units.fail_next(Operation::Start, no_credential());
         let done = start(host.clone(), vm.clone(), order(epoch, epoch)).await;
         let Done::Ended { ended, .. } = done else { panic!("{done:?}") };
-        assert_eq!(ended.exit, Exit::Hindered, "{}", ended.reason);
+        assert_eq!(ended.exit, Exit::HostFailed, "{}", ended.reason);
         assert_eq!(volumes.files(&vm), [""; 0]);
     }
 }
@@ -171,12 +171,12 @@ async fn a_new_disk_that_may_be_asked_for_again_or_was_written_to_stays() {
     // Promised by a placement before, which a start that was interrupted may have had; or run with. The servers would
     // forget what is new with this placement, if that was hindered.
     for (error, instance, exit) in [
-        (no_credential(), 1, Exit::Hindered),
-        (unheard(), 1, Exit::Hindered),
+        (no_credential(), 1, Exit::HostFailed),
+        (unheard(), 1, Exit::HostFailed),
         (unheard(), 2, Exit::Failed),
         (job("timeout"), 1, Exit::Failed),
         (job("timeout"), 2, Exit::Failed),
-        (job("dependency"), 1, Exit::Hindered),
+        (job("dependency"), 1, Exit::HostFailed),
         (job("dependency"), 2, Exit::Failed),
     ] {
         let folder = tempfile::tempdir().unwrap();
@@ -210,7 +210,7 @@ async fn a_fetch_in_vain_has_ended_nothing_when_it_is_given_up() {
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
     let (host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
     let done = crate::fetch::fetch(host.clone(), vm.clone(), Epoch(1), order(1, 1).run).await;
-    assert!(matches!(&done, Done::NotFetched { ended, .. } if ended.exit == Exit::Hindered), "{done:?}");
+    assert!(matches!(&done, Done::NotFetched { ended, .. } if ended.exit == Exit::HostFailed), "{done:?}");
     assert_eq!(units.calls(), []);
     assert!(!epoch_tombstone::is_over(host.files(), &vm, Epoch(1)).await.unwrap());
 }

@@ -88,7 +88,7 @@ fn shown_report(report: &VmReport) -> String {
         VmReport::VolumeGone { volume } => format!("{volume} gone"),
         VmReport::Succeeded { generation } => format!("succeeded {generation}"),
         VmReport::Failed { generation, reason } => format!("failed {generation}: {reason}"),
-        VmReport::Hindered { generation, reason } => format!("hindered {generation}: {reason}"),
+        VmReport::HostFailed { generation, reason } => format!("hindered {generation}: {reason}"),
     }
 }
 

@@ -32,7 +32,7 @@ fn absent(epoch: Epoch, what: &Unreadable, memory: &VmMemory) -> Step {
     let ended = match (begun(epoch, memory), what.generation) {
         // It may have written to new disks, which the servers forget of what was hindered.
         (Some(ran), _) => Ended::failed(epoch, ran, reason),
-        (None, Some(generation)) => Ended::hindered(epoch, generation, reason),
+        (None, Some(generation)) => Ended::host_failed(epoch, generation, reason),
         // Servers count what hinders a generation, and pause. Without one they would place it here again at once, for ever.
         (None, None) => return Step::Wait(None),
     };

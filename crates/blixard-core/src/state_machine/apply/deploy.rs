@@ -206,7 +206,7 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         heard: 0,
         in_partition: InPartition::default(),
         failures: 0,
-        hindrances: 0,
+        host_failures: 0,
         failed_on: BTreeSet::new(),
         preempted_by: None,
         returned: None,

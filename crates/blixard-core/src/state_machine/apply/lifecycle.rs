@@ -166,18 +166,18 @@ impl ClusterState {
                 let why = Unplaced::Succeeded { at: moment.at, generation: *generation };
                 Ok(self.end(id, epoch, why, moment))
             }
-            VmReport::Failed { generation, reason } | VmReport::Hindered { generation, reason } => {
-                let hindered = matches!(report, VmReport::Hindered { .. });
+            VmReport::Failed { generation, reason } | VmReport::HostFailed { generation, reason } => {
+                let host_failed = matches!(report, VmReport::HostFailed { .. });
                 // The end of an older generation says nothing of the one that is wanted now.
                 if *generation == vm.target {
-                    let count = if hindered { &mut vm.hindrances } else { &mut vm.failures };
+                    let count = if host_failed { &mut vm.host_failures } else { &mut vm.failures };
                     *count = count.saturating_add(1);
                     vm.failed_on.insert(node);
                 }
                 // Whoever is at fault, the vm is down, and the generation before may need less of its host.
                 let abandoned = *generation == vm.target && vm.tries() >= FAILURES_MAX;
                 let (at, generation) = (moment.at, *generation);
-                let why = Unplaced::Failed { reason: cut(reason), at, generation, hindered };
+                let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
                 let outcome = self.end(id, epoch, why, moment);
                 Ok(if abandoned {
                     self.cancel_move(id, cut_reason(reason), outcome, moment)

@@ -167,7 +167,7 @@ impl ClusterState {
     pub(super) fn unpromise_volumes(&mut self, id: &VmId, epoch: Epoch, why: &Unplaced) {
         let run = self.vms.get(id).map(|vm| &vm.run);
         let idle = matches!(run, Some(Run::Placed { phase: Phase::Assigned | Phase::Fetching { .. }, .. }));
-        if !idle && !matches!(why, Unplaced::Failed { hindered: true, .. }) {
+        if !idle && !matches!(why, Unplaced::Failed { host_failed: true, .. }) {
             return;
         }
         let Some(records) = self.volumes.get_mut(id) else { return };

@@ -81,7 +81,8 @@ pub struct Vm {
     pub failures: u32,
     /// Epochs since then in which its host could not run it, which says nothing of the generation.
     #[serde(default)]
-    pub hindrances: u32,
+    #[serde(rename = "hindrances")]
+    pub host_failures: u32,
     /// The hosts of those epochs.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_on: BTreeSet<NodeId>,
@@ -117,13 +118,13 @@ impl Vm {
 
     /// Its next try is a first one.
     pub(crate) fn forgive(&mut self) {
-        (self.failures, self.hindrances) = (0, 0);
+        (self.failures, self.host_failures) = (0, 0);
         self.failed_on.clear();
     }
 
     /// How often in a row it did not come up, for whatever reason.
     pub fn tries(&self) -> u32 {
-        self.failures.saturating_add(self.hindrances)
+        self.failures.saturating_add(self.host_failures)
     }
 
     /// The newest generation that was healthy: what one after it may return to.
@@ -371,7 +372,8 @@ pub enum Unplaced {
         generation: GenerationNumber,
         /// Whether it was the host that could not run it. Such a vm is tried again for ever.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        hindered: bool,
+        #[serde(rename = "hindered")]
+        host_failed: bool,
     },
 }
 
@@ -482,7 +484,7 @@ pub enum VmReport {
     },
     /// Its host could not run it, because of something that is not the vm's: a closure that nobody gave, a bus that is
     /// gone, a disk that is full. No process of it is left.
-    Hindered {
+    HostFailed {
         /// What it was to run.
         generation: GenerationNumber,
         /// What happened.

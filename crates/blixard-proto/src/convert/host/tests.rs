@@ -129,7 +129,7 @@ fn a_report_reads_back_as_it_was() {
         VmReport::FilesGone,
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
         VmReport::Failed { generation, reason: "boom".to_owned() },
-        VmReport::Hindered { generation, reason: "boom".to_owned() },
+        VmReport::HostFailed { generation, reason: "boom".to_owned() },
         VmReport::Copied { generation, trouble: None },
         VmReport::Copied { generation, trouble: Some("n2 is away".to_owned()) },
         VmReport::Preparing { generation, trouble: None },

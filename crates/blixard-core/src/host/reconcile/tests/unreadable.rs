@@ -27,8 +27,8 @@ fn what_runs_runs_on_when_its_host_cannot_read_what_comes_next() {
 fn what_cannot_be_read_is_not_started_and_its_host_says_why() {
     let sure = format!("make sure that 2 at 1 has ended: {REASON}");
     check(Some(unreadable(1, Some(2))), None, nothing(), &sure);
-    let hindered = Ended::hindered(Epoch(1), GenerationNumber(2), REASON.to_owned());
-    let memory = VmMemory { ended: Some(hindered), ..nothing() };
+    let host_failed = Ended::host_failed(Epoch(1), GenerationNumber(2), REASON.to_owned());
+    let memory = VmMemory { ended: Some(host_failed), ..nothing() };
     check(Some(unreadable(1, Some(2))), None, memory, &format!("report at 1: hindered 2: {REASON}"));
     check(Some(unreadable(1, None)), None, nothing(), "wait");
 }

@@ -91,7 +91,7 @@ fn one_for_which_hosts_lack_something_does_so_after_as_many_tries() {
         assert_eq!(target(&cluster), 2);
         cluster.ok(place("web", 1, epoch));
         let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
-        cluster.ok(report(1, "web", epoch, VmReport::Hindered { generation, reason }));
+        cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
     }
     assert_eq!((target(&cluster), cluster.vm("web").tries()), (1, 0), "and is tried at once");
 }

@@ -420,11 +420,11 @@ fn a_deletion_is_of_the_volume_that_was_looked_at_and_of_none_that_came_after_it
 
 #[test]
 fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
-    let hindered_by = |start, generation| {
+    let host_failure = |start, generation| {
         let (generation, reason) = (GenerationNumber(generation), "no mkfs.ext4".to_owned());
-        report_of(1, daemon(1, start), "db", 1, VmReport::Hindered { generation, reason })
+        report_of(1, daemon(1, start), "db", 1, VmReport::HostFailed { generation, reason })
     };
-    let hindered = |generation| hindered_by(1, generation);
+    let host_failed = |generation| host_failure(1, generation);
     let starts = || report(1, "db", 1, starting(1));
     let fetches =
         |generation| report(1, "db", 1, VmReport::Fetching { generation: GenerationNumber(generation) });
@@ -432,19 +432,19 @@ fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
     let turns =
         || vec![starts(), deploy(vec![definition("db", "b", local(100))]), report(1, "db", 1, starting(2))];
     for (ends, free) in [
-        (vec![hindered(1)], true),
-        (vec![starts(), hindered(1)], true),
-        (vec![starts(), fetches(1), hindered(1)], true),
+        (vec![host_failed(1)], true),
+        (vec![starts(), host_failed(1)], true),
+        (vec![starts(), fetches(1), host_failed(1)], true),
         (vec![lost(1)], true),
         (vec![report(1, "db", 1, VmReport::Stopped)], true),
         // It may have run by then, and have written something.
         (vec![starts(), lost(1)], false),
         (vec![starts(), report(1, "db", 1, failed(1, "boom"))], false),
-        ([turns(), vec![hindered(2)]].concat(), false),
+        ([turns(), vec![host_failed(2)]].concat(), false),
         ([turns(), vec![fetches(2), lost(1)]].concat(), false),
         // Nor does a new daemon know what the one before it has made.
-        (vec![starts(), session(1, 2, disk(1000)), hindered_by(2, 1)], false),
-        (vec![session(1, 2, disk(1000)), hindered_by(2, 1)], true),
+        (vec![starts(), session(1, 2, disk(1000)), host_failure(2, 1)], false),
+        (vec![session(1, 2, disk(1000)), host_failure(2, 1)], true),
     ] {
         let mut cluster = hosts();
         cluster.deploy("db", "a", local(100));

@@ -99,7 +99,7 @@ impl Host {
                 Action::Report { epoch, report } => {
                     if matches!(
                         report,
-                        VmReport::Stopped | VmReport::Failed { .. } | VmReport::Hindered { .. }
+                        VmReport::Stopped | VmReport::Failed { .. } | VmReport::HostFailed { .. }
                     ) {
                         self.over.insert((vm.clone(), epoch));
                     }
@@ -164,7 +164,7 @@ impl Host {
             Action::Fetch { epoch, run } => {
                 memory.lacking = None;
                 let reason = "nobody has it".to_owned();
-                memory.ended = Some(Ended::hindered(epoch, run.generation, reason));
+                memory.ended = Some(Ended::host_failed(epoch, run.generation, reason));
             }
             Action::Stop(cause) if good => {
                 memory.running = None;
