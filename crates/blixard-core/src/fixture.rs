@@ -132,7 +132,7 @@ pub(crate) fn standby(name: &str, epoch: u64, node: Option<u64>) -> Command {
 }
 
 pub(crate) fn copied(generation: u64, trouble: Option<&str>) -> VmReport {
-    VmReport::Copied { generation: GenerationNumber(generation), trouble: trouble.map(str::to_owned) }
+    VmReport::Prefetched { generation: GenerationNumber(generation), trouble: trouble.map(str::to_owned) }
 }
 
 pub(crate) fn running(generation: u64, health: HealthStatus) -> VmReport {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use blixard_core::fencing::assignment::{RunIntent, Wanted};
+use blixard_core::fencing::assignment::{RunIntent, WantedClosure};
 use blixard_core::host::reconcile::Ended;
 use blixard_core::ports::closure::FetchProgress;
 use blixard_types::{Epoch, VmId, chain};
@@ -27,7 +27,7 @@ pub(crate) async fn fetch(host: Host, vm: VmId, epoch: Epoch, run: RunIntent) ->
 
 /// Roots the closure of the generation that is to run next, or that may come here, and fetches it before where that is
 /// asked for. Nothing of what runs is touched.
-pub(crate) async fn prepare(host: Host, vm: VmId, wanted: Wanted, fetches: bool) -> Done {
+pub(crate) async fn prepare(host: Host, vm: VmId, wanted: WantedClosure, fetches: bool) -> Done {
     let (generation, root) = (wanted.generation, &wanted.closure.root);
     let outcome = match keep(&host, &vm, generation, root).await {
         Ok(Rooted::NotThere) if fetches => try_fetch(&host, &vm, &wanted).await.map(|()| Rooted::Yes),
@@ -43,8 +43,8 @@ pub(crate) async fn prepare(host: Host, vm: VmId, wanted: Wanted, fetches: bool)
     Done::Prepared { vm, outcome }
 }
 
-async fn try_fetch(host: &Host, vm: &VmId, wanted: &Wanted) -> Result<(), String> {
-    let Wanted { generation, closure, sources } = wanted;
+async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(), String> {
+    let WantedClosure { generation, closure, sources } = wanted;
     let begun = host.clock.boot();
     let fetched = host.closures.fetch(closure.clone(), sources.clone(), progress(vm)).await;
     let took_ms = host.clock.boot().since(begun);

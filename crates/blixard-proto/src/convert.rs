@@ -187,7 +187,7 @@ pub(crate) fn report_to(report: &VmReport) -> v1::VmReport {
         VmReport::Preparing { generation, trouble } => {
             Report::Preparing(Preparing { generation: generation.0, trouble: trouble.clone() })
         }
-        VmReport::Copied { generation, trouble } => {
+        VmReport::Prefetched { generation, trouble } => {
             Report::Copied(Preparing { generation: generation.0, trouble: trouble.clone() })
         }
         VmReport::Starting { generation } => Report::Starting(Starting { generation: generation.0 }),
@@ -221,7 +221,7 @@ pub(crate) fn report_from(report: Option<v1::VmReport>) -> Result<VmReport, Conv
             trouble: preparing.trouble,
         },
         Report::Copied(copied) => {
-            VmReport::Copied { generation: GenerationNumber(copied.generation), trouble: copied.trouble }
+            VmReport::Prefetched { generation: GenerationNumber(copied.generation), trouble: copied.trouble }
         }
         Report::Starting(starting) => {
             VmReport::Starting { generation: GenerationNumber(starting.generation) }

@@ -13,7 +13,7 @@ use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Spec, VmId, Vol
 use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeFate};
 
 pub use index::{Index, Touched};
-pub use standby::{KeptCopy, Wanted};
+pub use standby::{StandbyCopy, WantedClosure};
 
 /// Everything a host may run or must stop, at one revision. What is not in it has no business there.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -23,7 +23,7 @@ pub struct AssignmentSet {
     /// The generations whose roots the host keeps, running or not.
     pub retained: BTreeMap<VmId, BTreeSet<GenerationNumber>>,
     /// What the host keeps of vms that run elsewhere.
-    pub copies: BTreeMap<VmId, KeptCopy>,
+    pub copies: BTreeMap<VmId, StandbyCopy>,
     /// The vms whose files the host removes, with their last placement, which is over.
     pub discarded: BTreeMap<VmId, Epoch>,
     /// The volumes that the host removes, with the placements that they were made for.

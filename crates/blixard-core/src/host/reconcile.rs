@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Epoch, GenerationNumber, VmId, VolumeName};
 
-use crate::fencing::assignment::{Assignment, AssignmentSet, Intent, RunIntent, Wanted};
+use crate::fencing::assignment::{Assignment, AssignmentSet, Intent, RunIntent, WantedClosure};
 use crate::host::kill::TOLD_TO_STOP;
 use crate::host::unit::graceful_stop;
 use crate::ports::BootMillis;
@@ -195,7 +195,7 @@ pub enum Action {
         /// The placement.
         epoch: Epoch,
         /// What may run next.
-        wanted: Box<Wanted>,
+        wanted: Box<WantedClosure>,
         /// Whether what is not there is fetched: that it is missing has been said then.
         fetch: bool,
     },

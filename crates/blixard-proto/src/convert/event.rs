@@ -69,7 +69,7 @@ fn what_happened(event: &Event) -> v1::Event {
         EventKind::StandbySet { vm: id, node } => {
             v1::Event { node: node.map(|node| node.0), ..vm("standby-set", id) }
         }
-        EventKind::Copied { vm: id, node, generation, trouble } => {
+        EventKind::Prefetched { vm: id, node, generation, trouble } => {
             of_copy(vm("copied", id), (*node, *generation), trouble.as_deref())
         }
         EventKind::PhaseReached { vm: id, epoch, phase } => {

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Intent, KeptCopy, RunIntent, Unreadable};
-use blixard_core::fencing::assignment::{VolumeInstance, Wanted};
+use blixard_core::fencing::assignment::{
+    Assignment, AssignmentSet, Intent, RunIntent, StandbyCopy, Unreadable,
+};
+use blixard_core::fencing::assignment::{VolumeInstance, WantedClosure};
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, Pace, RunningVm};
 use blixard_core::state_machine::state::{Creation, NodeFacts, VmReport};
 use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName};
@@ -192,8 +194,8 @@ fn assignment_to((vm, assignment): (&VmId, &Assignment)) -> Result<v1::Assignmen
     Ok(v1::Assignment { vm: vm.to_string(), epoch: assignment.epoch.0, intent })
 }
 
-fn copy_to((vm, copy): (&VmId, &KeptCopy)) -> v1::KeptCopy {
-    let wanted = |wanted: &Wanted| v1::kept_copy::Wanted {
+fn copy_to((vm, copy): (&VmId, &StandbyCopy)) -> v1::KeptCopy {
+    let wanted = |wanted: &WantedClosure| v1::kept_copy::Wanted {
         generation: wanted.generation.0,
         closure: Some(closure_to(&wanted.closure)),
         sources: wanted.sources.iter().map(|node| node.0).collect(),
@@ -206,16 +208,16 @@ fn copy_to((vm, copy): (&VmId, &KeptCopy)) -> v1::KeptCopy {
     }
 }
 
-fn copy_from(copy: v1::KeptCopy) -> Result<(VmId, KeptCopy), ConvertError> {
+fn copy_from(copy: v1::KeptCopy) -> Result<(VmId, StandbyCopy), ConvertError> {
     let wanted = |wanted: v1::kept_copy::Wanted| {
         let sources = wanted.sources.into_iter().map(NodeId).collect();
         let (generation, closure) = (GenerationNumber(wanted.generation), closure_from(wanted.closure)?);
-        Ok::<_, ConvertError>(Box::new(Wanted { generation, closure, sources }))
+        Ok::<_, ConvertError>(Box::new(WantedClosure { generation, closure, sources }))
     };
     let retained = copy.generations.into_iter().map(GenerationNumber).collect();
     // What cannot be read is not fetched; the vm runs elsewhere all the same.
     let lacks = copy.lacks.and_then(|lacks| wanted(lacks).ok());
-    Ok((vm_id(&copy.vm)?, KeptCopy { epoch: Epoch(copy.epoch), retained, lacks }))
+    Ok((vm_id(&copy.vm)?, StandbyCopy { epoch: Epoch(copy.epoch), retained, lacks }))
 }
 
 fn held_to((name, instance): (&VolumeName, &VolumeInstance)) -> v1::HeldVolume {

@@ -3,7 +3,7 @@
 use blixard_core::deploy::rollout::runs_on;
 use blixard_core::scheduler::WaitingOn;
 use blixard_core::scheduler::explain::{Explanation, Verdict};
-use blixard_core::scheduler::standby::locations::whereabouts;
+use blixard_core::scheduler::standby::locations::closure_locations;
 use blixard_core::state_machine::state::{
     ClosureThere, ClusterState, Deletion, Desired, Generation, HealthStatus, Phase, Run, Unplaced, Vm,
 };
@@ -46,7 +46,7 @@ pub fn vm_view(
 ) -> Result<v1::Vm, ConvertError> {
     let (status, reason) = status(state, (id, vm), waiting);
     let node = vm.run.host().or(vm.last_host).and_then(|id| state.nodes.get(&id));
-    let whereabouts = whereabouts(state, id, vm);
+    let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
     Ok(v1::Vm {
         vm: id.to_string(),
@@ -62,8 +62,8 @@ pub fn vm_view(
         spec: state.target_spec(vm).map(spec_to).transpose()?.unwrap_or_default(),
         failures: vm.failures,
         wishes: vm.wishes,
-        closure_on: whereabouts.nodes.iter().filter_map(name).collect(),
-        closure_alone: whereabouts.alone.map(|why| why.to_string()).unwrap_or_default(),
+        closure_on: closure_locations.nodes.iter().filter_map(name).collect(),
+        closure_alone: closure_locations.alone.map(|why| why.to_string()).unwrap_or_default(),
         kill_reason: vm.kill_reason().unwrap_or_default().to_owned(),
     })
 }

@@ -6,7 +6,7 @@ use blixard_types::VmId;
 
 use super::prepare::AGAIN_AFTER_MS;
 use super::{Action, HostPlan, Prepared, Step, VmMemory, Work, report};
-use crate::fencing::assignment::{AssignmentSet, KeptCopy, Wanted};
+use crate::fencing::assignment::{AssignmentSet, StandbyCopy, WantedClosure};
 use crate::ports::BootMillis;
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
@@ -95,10 +95,10 @@ fn fetches(action: &Action) -> bool {
     matches!(action, Action::Fetch { .. } | Action::Prepare { .. })
 }
 
-fn step(copy: &KeptCopy, wanted: &Wanted, memory: &VmMemory, now: BootMillis) -> Step {
+fn step(copy: &StandbyCopy, wanted: &WantedClosure, memory: &VmMemory, now: BootMillis) -> Step {
     let (epoch, generation) = (copy.epoch, wanted.generation);
     let fetch = || Step::Do(Action::Prepare { epoch, wanted: Box::new(wanted.clone()), fetch: true });
-    let said = |trouble| report(memory, epoch, VmReport::Copied { generation, trouble }, None);
+    let said = |trouble| report(memory, epoch, VmReport::Prefetched { generation, trouble }, None);
     let ours = memory.preparation.as_ref().filter(|one| (one.epoch, one.generation) == (epoch, generation));
     match ours.and_then(|one| one.outcome.as_ref()) {
         None | Some(Prepared::Lacking) => fetch(),

@@ -73,8 +73,8 @@ fn shown_report(report: &VmReport) -> String {
         VmReport::Preparing { generation, trouble: Some(reason) } => {
             format!("preparing {generation}, in vain: {reason}")
         }
-        VmReport::Copied { generation, trouble: None } => format!("copied {generation}"),
-        VmReport::Copied { generation, trouble: Some(reason) } => {
+        VmReport::Prefetched { generation, trouble: None } => format!("copied {generation}"),
+        VmReport::Prefetched { generation, trouble: Some(reason) } => {
             format!("no copy of {generation}: {reason}")
         }
         VmReport::Starting { generation } => format!("starting {generation}"),

@@ -6,16 +6,16 @@ use crate::state_machine::state::{ClusterState, HealthStatus, Phase, Presence, R
 
 /// Who has the closure of the generation that a vm should run.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Whereabouts {
+pub struct ClosureLocations {
     /// The nodes that have it and are there, the vm's own first.
     pub nodes: Vec<NodeId>,
     /// Why it is not on two of them.
-    pub alone: Option<Alone>,
+    pub alone: Option<NoStandbyReason>,
 }
 
 /// Why no second node has what a vm should run: without that one it could not start anywhere.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Alone {
+pub enum NoStandbyReason {
     /// A deployment makes it anew.
     #[error("no node that is there has it; `blixard deploy` builds it again")]
     Nobody,
@@ -49,7 +49,7 @@ pub enum Alone {
 
 /// Who has what a vm should run.
 #[must_use]
-pub fn whereabouts(state: &ClusterState, id: &VmId, vm: &Vm) -> Whereabouts {
+pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLocations {
     let builder = vm.target_generation().and_then(|target| target.builder);
     let copies = vm.standbys.iter().filter(|one| one.has.contains(&vm.target)).map(|one| one.node);
     let here = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.presence == Presence::Present);
@@ -60,7 +60,7 @@ pub fn whereabouts(state: &ClusterState, id: &VmId, vm: &Vm) -> Whereabouts {
         }
     }
     let alone = (nodes.len() < 2).then(|| why(state, id, vm, nodes.is_empty()));
-    Whereabouts { nodes, alone }
+    ClosureLocations { nodes, alone }
 }
 
 /// The host of a vm once it has started what it should run.
@@ -73,29 +73,29 @@ fn on_its_host(vm: &Vm) -> Option<NodeId> {
     }
 }
 
-fn why(state: &ClusterState, id: &VmId, vm: &Vm, nobody: bool) -> Alone {
+fn why(state: &ClusterState, id: &VmId, vm: &Vm, nobody: bool) -> NoStandbyReason {
     if nobody {
-        return Alone::Nobody;
+        return NoStandbyReason::Nobody;
     }
     let spec = state.target_spec(vm);
     if state.is_task(vm) {
-        return Alone::Task;
+        return NoStandbyReason::Task;
     }
     if spec.is_some_and(|spec| state.pin(id, vm, spec).is_some()) {
-        return Alone::Volumes;
+        return NoStandbyReason::Volumes;
     }
     if let Some(next) = &vm.standbys.next {
         let host = state.nodes.get(&next.node).map(|node| node.name.to_string()).unwrap_or_default();
         return match &next.trouble {
-            Some(trouble) => Alone::Trouble { host, trouble: trouble.clone() },
-            None => Alone::Coming(host),
+            Some(trouble) => NoStandbyReason::Trouble { host, trouble: trouble.clone() },
+            None => NoStandbyReason::Coming(host),
         };
     }
     match &vm.run {
-        _ if spec.is_some_and(blixard_types::Spec::keeps_in_partition) => Alone::Stays,
+        _ if spec.is_some_and(blixard_types::Spec::keeps_in_partition) => NoStandbyReason::Stays,
         Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. } => {
-            Alone::NoHost(id.clone())
+            NoStandbyReason::NoHost(id.clone())
         }
-        Run::Placed { .. } | Run::Unplaced { .. } => Alone::NotYet,
+        Run::Placed { .. } | Run::Unplaced { .. } => NoStandbyReason::NotYet,
     }
 }

@@ -37,7 +37,7 @@ enum Happening {
     /// A host is to have a copy.
     Standby(u64, u64),
     /// The next one has it.
-    Copied(u64),
+    Prefetched(u64),
     Session {
         node: u64,
         start: u64,
@@ -78,7 +78,7 @@ fn happenings() -> impl Strategy<Value = Happening> {
         5 => Just(Happening::PlaceAsPlanned),
         2 => (vm.clone(), node.clone()).prop_map(|(vm, node)| Happening::Place(vm, node)),
         2 => (vm.clone(), node.clone()).prop_map(|(vm, node)| Happening::Standby(vm, node)),
-        2 => vm.prop_map(Happening::Copied),
+        2 => vm.prop_map(Happening::Prefetched),
         3 => session,
         2 => (node.clone(), any::<bool>()).prop_map(|(node, open)| Happening::Admission(node, open)),
         1 => node.clone().prop_map(Happening::Lost),
@@ -140,7 +140,7 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
             let epoch = cluster.state.vms.get(&vm(&name(of))).map_or(0, |vm| vm.last_epoch.0);
             crate::fixture::standby(&name(of), epoch, Some(node))
         }
-        Happening::Copied(of) => {
+        Happening::Prefetched(of) => {
             let Some(vm) = cluster.state.vms.get(&vm(&name(of))) else { return };
             let Some(next) = vm.standbys.next.clone() else { return };
             let Some(session) = &cluster.state.nodes[&next.node].session else { return };

@@ -104,7 +104,7 @@ impl ClusterState {
         if let VmReport::VolumeGone { volume } = report {
             return self.volume_gone(id, volume, (node, epoch), moment);
         }
-        if let VmReport::Copied { generation, trouble } = report {
+        if let VmReport::Prefetched { generation, trouble } = report {
             return self.copied(id, (node, epoch), (*generation, trouble.as_deref()), moment);
         }
         let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
@@ -158,7 +158,7 @@ impl ClusterState {
             }
             VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, moment)),
             // Said of an epoch that is over, and heard above.
-            VmReport::FilesGone | VmReport::VolumeGone { .. } | VmReport::Copied { .. } => {
+            VmReport::FilesGone | VmReport::VolumeGone { .. } | VmReport::Prefetched { .. } => {
                 Ok(Outcome::Unchanged)
             }
             VmReport::Succeeded { generation } => {

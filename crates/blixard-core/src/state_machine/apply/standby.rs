@@ -69,7 +69,7 @@ impl ClusterState {
         }
         standby.trouble.clone_from(&trouble);
         vm.standbys.relieve(vm.target);
-        self.note(moment, EventKind::Copied { vm: id.clone(), node, generation, trouble });
+        self.note(moment, EventKind::Prefetched { vm: id.clone(), node, generation, trouble });
         Ok(moment.changed())
     }
 }

@@ -62,7 +62,8 @@ pub enum EventKind {
     /// Another host is to keep a copy of what a vm runs, or none is any more.
     StandbySet { vm: VmId, node: Option<NodeId> },
     /// A host keeps a copy of what a vm runs elsewhere, or cannot have one.
-    Copied { vm: VmId, node: NodeId, generation: GenerationNumber, trouble: Option<String> },
+    #[serde(rename = "copied")]
+    Prefetched { vm: VmId, node: NodeId, generation: GenerationNumber, trouble: Option<String> },
     /// A placement has come further.
     PhaseReached { vm: VmId, epoch: Epoch, phase: Phase },
     /// A host has stopped a vm.
@@ -139,7 +140,7 @@ impl EventKind {
             | Self::Rebuilt { vm, .. }
             | Self::Preparing { vm, .. }
             | Self::StandbySet { vm, .. }
-            | Self::Copied { vm, .. }
+            | Self::Prefetched { vm, .. }
             | Self::PhaseReached { vm, .. }
             | Self::Stopped { vm, .. }
             | Self::Failed { vm, .. }

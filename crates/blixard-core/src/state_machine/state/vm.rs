@@ -443,7 +443,7 @@ pub enum VmReport {
     },
     /// It keeps a copy of this generation's closure, for a vm that is not placed there. Said of the placement at which it was
     /// asked to.
-    Copied {
+    Prefetched {
         /// What is kept.
         generation: GenerationNumber,
         /// Why it cannot be had; it is tried again.

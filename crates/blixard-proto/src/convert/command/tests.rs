@@ -82,7 +82,7 @@ fn reports() -> Vec<VmReport> {
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
         VmReport::Failed { generation: GenerationNumber(0), reason: reason() },
         VmReport::HostFailed { generation, reason: reason() },
-        VmReport::Copied { generation, trouble: Some(reason()) },
+        VmReport::Prefetched { generation, trouble: Some(reason()) },
         VmReport::Preparing { generation, trouble: None },
         VmReport::Preparing { generation, trouble: Some(reason()) },
     ]

@@ -55,12 +55,12 @@ fn unreadable(epoch: u64, generation: Option<u64>, reason: &str) -> Assignment {
     Assignment { epoch: Epoch(epoch), intent: Intent::Unreadable(Unreadable { generation, reason }) }
 }
 
-fn copy(of: Option<Assignment>) -> KeptCopy {
+fn copy(of: Option<Assignment>) -> StandbyCopy {
     let lacks = of.and_then(|of| match of.intent {
         Intent::Run(run) => Some(Box::new(run.wanted())),
         Intent::Stop | Intent::Unreadable(_) => None,
     });
-    KeptCopy { epoch: Epoch(8), retained: [6, 7].map(GenerationNumber).into(), lacks }
+    StandbyCopy { epoch: Epoch(8), retained: [6, 7].map(GenerationNumber).into(), lacks }
 }
 
 fn set() -> AssignmentSet {
@@ -130,8 +130,8 @@ fn a_report_reads_back_as_it_was() {
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
         VmReport::Failed { generation, reason: "boom".to_owned() },
         VmReport::HostFailed { generation, reason: "boom".to_owned() },
-        VmReport::Copied { generation, trouble: None },
-        VmReport::Copied { generation, trouble: Some("n2 is away".to_owned()) },
+        VmReport::Prefetched { generation, trouble: None },
+        VmReport::Prefetched { generation, trouble: Some("n2 is away".to_owned()) },
         VmReport::Preparing { generation, trouble: None },
         VmReport::Preparing { generation, trouble: Some("n2 is away".to_owned()) },
     ] {

@@ -207,7 +207,7 @@ fn troubles() -> Vec<Command> {
             epoch: Epoch(2),
             node: Some(NodeId(2)),
         }),
-        report(2, 4, "other", 2, VmReport::Copied { generation, trouble: None }),
+        report(2, 4, "other", 2, VmReport::Prefetched { generation, trouble: None }),
         deploy("other", "other-2", |_| {}),
         report(1, 11, "other", 2, unhealthy(2)),
         deploy("other", "other-3", |_| {}),

@@ -1,14 +1,18 @@
 //! Copies for vms that run elsewhere.
 
 use super::*;
-use crate::fencing::assignment::{KeptCopy, Wanted};
+use crate::fencing::assignment::{StandbyCopy, WantedClosure};
 use crate::fixture::copied;
 
-fn lacks(epoch: u64, generation: Option<u64>) -> KeptCopy {
+fn lacks(epoch: u64, generation: Option<u64>) -> StandbyCopy {
     let wanted = |generation| {
-        Box::new(Wanted { generation: GenerationNumber(generation), closure: closure("a"), sources: vec![] })
+        Box::new(WantedClosure {
+            generation: GenerationNumber(generation),
+            closure: closure("a"),
+            sources: vec![],
+        })
     };
-    KeptCopy { epoch: Epoch(epoch), retained: [GenerationNumber(1)].into(), lacks: generation.map(wanted) }
+    StandbyCopy { epoch: Epoch(epoch), retained: [GenerationNumber(1)].into(), lacks: generation.map(wanted) }
 }
 
 fn prepared(epoch: u64, generation: u64, outcome: Option<Prepared>) -> VmMemory {
@@ -18,7 +22,7 @@ fn prepared(epoch: u64, generation: u64, outcome: Option<Prepared>) -> VmMemory 
 
 /// What is done about these copies, with these assignments.
 fn next(
-    copies: &[(&str, KeptCopy)],
+    copies: &[(&str, StandbyCopy)],
     assignments: &[(&str, Assignment)],
     memory: &[(&str, VmMemory)],
     now: u64,
