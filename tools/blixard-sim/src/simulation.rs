@@ -72,7 +72,7 @@ pub struct Report {
     /// How often a host was given up.
     pub hosts_lost: usize,
     /// How many wishes of people were granted.
-    pub wishes: u64,
+    pub desired_state_requests: u64,
     /// How long it took, in simulated time.
     pub elapsed: Duration,
 }
@@ -94,8 +94,11 @@ impl fmt::Display for Report {
             write!(out, ", {} watchers had to list", self.compacted)?;
         }
         if self.executions > 0 {
-            let Self { executions, hosts_lost, wishes, .. } = self;
-            write!(out, ", {executions} starts of vms, {hosts_lost} hosts lost, {wishes} wishes granted")?;
+            let Self { executions, hosts_lost, desired_state_requests, .. } = self;
+            write!(
+                out,
+                ", {executions} starts of vms, {hosts_lost} hosts lost, {desired_state_requests} wishes granted"
+            )?;
         }
         Ok(())
     }
@@ -131,7 +134,7 @@ pub fn run(shape: &Shape, seed: u64) -> Report {
         compacted: shared.told.compacted(),
         executions: shared.executions.count(),
         hosts_lost: shared.chronicle.count("node-lost"),
-        wishes: shared.people.granted(),
+        desired_state_requests: shared.people.granted(),
         elapsed: world.sim.elapsed(),
     }
 }

@@ -10,7 +10,7 @@ use blixard_types::unit::FilesUnitName;
 use crate::fencing::assignment::RunIntent;
 use crate::host::paths::HostLayout;
 use crate::ports::units::{FilesUnit, TransientUnit};
-use crate::state_machine::state::{NoShare, Wish};
+use crate::state_machine::state::{NoShare, ShareRequirement};
 
 /// The word of `blixard-lease` that serves directories.
 pub const SERVE: &str = "serve";
@@ -25,7 +25,7 @@ pub fn with_shares(
     run: &RunIntent,
     layout: &HostLayout,
 ) -> Result<TransientUnit, NoShare> {
-    layout.sharing.grants(&Wish::of(&run.spec))?;
+    layout.sharing.grants(&ShareRequirement::of(&run.spec))?;
     let by = |protocol: ShareProtocol| run.spec.shares.iter().filter(move |share| share.protocol == protocol);
     let served: Vec<&Share> = by(ShareProtocol::Virtiofs).collect();
     let written_by_hypervisor = by(ShareProtocol::NineP).filter_map(written);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::spec::{Constraint, Hypervisor, KvmUse, LABEL_VM, Strategy, VolumeKind};
 use blixard_types::{Spec, TenantName, VmId, VolumeName};
 
-use crate::state_machine::state::{Generation, Usage, Wish};
+use crate::state_machine::state::{Generation, ShareRequirement, Usage};
 
 /// What a generation asks of a host. Generations with equal requirements share one order of the hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +17,7 @@ pub(super) struct Requirement {
     pub(super) constraints: Vec<Constraint>,
     pub(super) strategy: Strategy,
     pub(super) shared: BTreeSet<VolumeName>,
-    pub(super) wishes: BTreeSet<Wish>,
+    pub(super) desired_state_requests: BTreeSet<ShareRequirement>,
     pub(super) devices: BTreeSet<String>,
 }
 
@@ -32,7 +32,7 @@ impl Requirement {
             constraints: placement.constraints.clone(),
             strategy: placement.strategy,
             shared: spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).collect(),
-            wishes: Wish::of(spec),
+            desired_state_requests: ShareRequirement::of(spec),
             devices: spec.devices.iter().cloned().collect(),
         }
     }

@@ -61,7 +61,7 @@ pub fn vm_view(
         generations: vm.generations.iter().map(|one| generation_view(state, one)).collect(),
         spec: state.target_spec(vm).map(spec_to).transpose()?.unwrap_or_default(),
         failures: vm.failures,
-        wishes: vm.wishes,
+        wishes: vm.desired_state_requests,
         closure_on: closure_locations.nodes.iter().filter_map(name).collect(),
         closure_alone: closure_locations.alone.map(|why| why.to_string()).unwrap_or_default(),
         kill_reason: vm.kill_reason().unwrap_or_default().to_owned(),

@@ -279,7 +279,7 @@ impl ClusterState {
         if vm.deletion == Deletion::Requested {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
         }
-        vm.wishes += 1;
+        vm.desired_state_requests += 1;
         let again = desired == Desired::Running && try_again(vm);
         if desired == Desired::Stopped {
             (vm.moves_from, vm.preempted_by) = (None, None);

@@ -31,7 +31,7 @@ pub struct Sharing {
 
 /// What a share asks of a host: the same for shares that differ only in what the guest sees.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Wish {
+pub struct ShareRequirement {
     /// How it is carried.
     protocol: ShareProtocol,
     /// The directory, and what is done there; absent for the store.
@@ -56,7 +56,7 @@ pub enum NoShare {
     NoVirtiofs,
 }
 
-impl Wish {
+impl ShareRequirement {
     /// What the shares of a spec ask for.
     #[must_use]
     pub fn of(spec: &Spec) -> BTreeSet<Self> {
@@ -81,11 +81,14 @@ impl Sharing {
     ///
     /// # Errors
     /// The first wish that it does not fulfil, and why.
-    pub fn grants<'a>(&self, wishes: impl IntoIterator<Item = &'a Wish>) -> Result<(), NoShare> {
-        wishes.into_iter().try_for_each(|wish| self.grant(wish))
+    pub fn grants<'a>(
+        &self,
+        desired_state_requests: impl IntoIterator<Item = &'a ShareRequirement>,
+    ) -> Result<(), NoShare> {
+        desired_state_requests.into_iter().try_for_each(|wish| self.grant(wish))
     }
 
-    fn grant(&self, wish: &Wish) -> Result<(), NoShare> {
+    fn grant(&self, wish: &ShareRequirement) -> Result<(), NoShare> {
         if let Some((directory, wanted)) = &wish.directory {
             match self.directories.get(directory) {
                 None => return Err(NoShare::NotNamed { directory: directory.clone() }),
@@ -111,7 +114,9 @@ mod tests {
     fn refused(sharing: &Sharing, source: &str, protocol: ShareProtocol, read_only: bool) -> String {
         let mut spec = spec(100);
         spec.shares = vec![Share { read_only, ..share(source, protocol) }];
-        sharing.grants(&Wish::of(&spec)).map_or_else(|why| why.to_string(), |()| "shared".to_owned())
+        sharing
+            .grants(&ShareRequirement::of(&spec))
+            .map_or_else(|why| why.to_string(), |()| "shared".to_owned())
     }
 
     #[test]

@@ -38,7 +38,8 @@ pub struct Vm {
     pub desired: Desired,
     /// How many calls have started or stopped it, those that found it so already included.
     #[serde(default)]
-    pub wishes: u64,
+    #[serde(rename = "wishes")]
+    pub desired_state_requests: u64,
     /// Whether it goes away once it has stopped.
     pub deletion: Deletion,
     /// What becomes of its files then.

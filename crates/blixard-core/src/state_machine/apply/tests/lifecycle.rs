@@ -291,11 +291,11 @@ fn a_call_that_starts_or_stops_a_vm_counts_once_however_often_it_is_applied() {
         by: None,
         command: desired("web", Desired::Stopped),
     };
-    for (call, wishes) in [(201, 1), (201, 1), (202, 2), (201, 2)] {
+    for (call, desired_state_requests) in [(201, 1), (201, 1), (202, 2), (201, 2)] {
         let mut position = cluster.state.applied;
         position.index += 1;
         cluster.state.apply(&envelope(call), position).unwrap();
-        assert_eq!(cluster.vm("web").wishes, wishes, "after call {call}");
+        assert_eq!(cluster.vm("web").desired_state_requests, desired_state_requests, "after call {call}");
     }
 }
 
