@@ -19,7 +19,7 @@ use std::time::Instant;
 use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::{PlacementDecision, Planner};
 use blixard_core::state_machine::command::{Command, Deploy, Envelope, FenceCommand, TakeOver, VmDefinition};
-use blixard_core::state_machine::state::{ClusterState, NodeFacts, Role, Terms, Usage, VmReport};
+use blixard_core::state_machine::state::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
 use blixard_core::state_machine::version::RULES;
 use blixard_types::spec::{Constraint, ConstraintOperator, Strategy};
 use blixard_types::{
@@ -73,7 +73,7 @@ fn with_hosts() -> Cluster {
             disk_mib: Some(1 << 20),
             hypervisors: [].into(),
             nix_version: String::new(),
-            terms: Terms { labels, ..Terms::default() },
+            policy: HostPolicy { labels, ..HostPolicy::default() },
             shared: [].into(),
         };
         let session = Command::OpenSession { node, daemon: daemon(id), boot: String::new(), facts };

@@ -14,7 +14,7 @@ use crate::state_machine::command::{
 };
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{
-    Authority, ClusterState, Desired, Files, HealthStatus, NodeFacts, Role, Terms, VmReport,
+    Authority, ClusterState, Desired, Files, HealthStatus, HostPolicy, NodeFacts, Role, VmReport,
 };
 use crate::state_machine::version::RULES;
 
@@ -61,7 +61,7 @@ pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
         disk_mib: None,
         hypervisors: [].into(),
         nix_version: String::new(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
         shared: [].into(),
     }
 }

@@ -181,7 +181,7 @@ impl Failure {
     }
 
     /// Its configuration does not let vms have what this one wants.
-    fn of_terms(error: &dyn Display) -> Self {
+    fn of_policy(error: &dyn Display) -> Self {
         Self::host_failed(format!("this host {error}"))
     }
 
@@ -227,7 +227,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     let run = &account::given(host, vm, run).await.map_err(|error| Failure::of_host(&error))?;
     let tap_removals = make_taps(host, vm, run).await?;
     let unit = TransientUnit { tap_removals, ..run_unit(vm, *epoch, run, &host.layout, lease.as_ref()) };
-    let mut unit = with_shares(unit, vm, run, &host.layout).map_err(|error| Failure::of_terms(&error))?;
+    let mut unit = with_shares(unit, vm, run, &host.layout).map_err(|error| Failure::of_policy(&error))?;
     unit.devices.extend(devices(host, vm, run).await?);
     let images = images(*epoch, run, &host.layout).map_err(|error| Failure::of_host(&error))?;
     let made = host.volumes.prepare(vm.clone(), run.spec.account.clone(), images).await;
@@ -254,8 +254,8 @@ async fn make_taps(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<Vec<St
 
 /// What the hypervisor opens for the devices of the host that the vm gets.
 async fn devices(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<String>, Failure> {
-    let (given, spec) = (&host.hello.facts.terms.devices, &run.spec);
-    offers(given, &spec.devices).map_err(|error| Failure::of_terms(&error))?;
+    let (given, spec) = (&host.hello.facts.policy.devices, &run.spec);
+    offers(given, &spec.devices).map_err(|error| Failure::of_policy(&error))?;
     let handed = host.devices.prepare(vm.clone(), spec.account.clone(), spec.devices.clone()).await;
     handed.map_err(|error| Failure::of_host(&error))
 }

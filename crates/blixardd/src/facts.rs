@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use blixard_core::deploy::validate::is_supported;
 use blixard_core::ports::BoxFuture;
-use blixard_core::state_machine::state::{NodeFacts, Sharing, Terms};
+use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Sharing};
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
 use blixard_types::spec::Hypervisor;
@@ -42,13 +42,13 @@ pub(crate) fn facts(config: &Config) -> NodeFacts {
         disk_mib: config.host.disk_mib.or_else(|| disk_mib(&config.host.state_dir)),
         hypervisors: hypervisors(&path, &machine),
         nix_version: nix_version(&config.nix.store_command),
-        terms: terms(config),
+        policy: policy(config),
         shared: config.host.shared(),
     }
 }
 
-fn terms(config: &Config) -> Terms {
-    Terms {
+fn policy(config: &Config) -> HostPolicy {
+    HostPolicy {
         labels: config.node.labels.clone(),
         cpu_overcommit: config.host.cpu_overcommit,
         tenants: config.host.tenants.clone(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
-use blixard_core::state_machine::state::{NodeFacts, Terms};
+use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeWakefulness;
@@ -66,7 +66,7 @@ fn facts() -> NodeFacts {
         disk_mib: None,
         hypervisors: [].into(),
         nix_version: String::new(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
         shared: [].into(),
     }
 }

@@ -41,18 +41,18 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
     if requirement.kvm == Kvm::Needed && !facts.kvm {
         return Err(RefusalReason::Kvm);
     }
-    let terms = &facts.terms;
-    if !terms.hypervisors.is_empty() && !terms.hypervisors.contains(&requirement.hypervisor) {
+    let policy = &facts.policy;
+    if !policy.hypervisors.is_empty() && !policy.hypervisors.contains(&requirement.hypervisor) {
         return Err(RefusalReason::Hypervisor { hypervisor: requirement.hypervisor.name().to_owned() });
     }
-    if !terms.tenants.is_empty() && !terms.tenants.contains(&requirement.tenant) {
+    if !policy.tenants.is_empty() && !policy.tenants.contains(&requirement.tenant) {
         return Err(RefusalReason::Tenant { tenant: requirement.tenant.to_string() });
     }
     if let Some(volume) = requirement.shared.iter().find(|name| !facts.shared.contains_key(*name)) {
         return Err(RefusalReason::NotShared { volume: volume.clone() });
     }
-    terms.sharing.grants(&requirement.desired_state_requests).map_err(RefusalReason::Share)?;
-    offers(&terms.devices, &requirement.devices).map_err(RefusalReason::Device)?;
+    policy.sharing.grants(&requirement.desired_state_requests).map_err(RefusalReason::Share)?;
+    offers(&policy.devices, &requirement.devices).map_err(RefusalReason::Device)?;
     match requirement.constraints.iter().find(|one| !one.holds(node.label(&one.label))) {
         Some(constraint) => Err(RefusalReason::Constraint { constraint: constraint.to_string() }),
         None => Ok(()),

@@ -37,7 +37,7 @@ pub use fencing::{Admission, Authority, Deadlines, Fence, Fencing, Presence, Qua
 pub use node::{
     CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, Node, NodeFacts, Resource, Role, Roles, Session,
 };
-pub use node::{Shortage, Terms};
+pub use node::{HostPolicy, Shortage};
 pub use registry::{CERTIFICATES_KEPT, REMOVED_REMEMBERED, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS};
 pub use registry::{PeerStanding, Registry, RemovedNode, TOKENS_MAX, Token, TokenUse};
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};

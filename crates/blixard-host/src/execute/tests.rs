@@ -8,7 +8,7 @@ use blixard_core::host::unit::HostLayout;
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::ports::{BootMillis, BoxFuture, Clock, RawMillis};
-use blixard_core::state_machine::state::{Creation, NodeFacts, Terms};
+use blixard_core::state_machine::state::{Creation, HostPolicy, NodeFacts};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, GROUND};
@@ -80,7 +80,7 @@ fn facts() -> NodeFacts {
         disk_mib: None,
         hypervisors: [].into(),
         nix_version: String::new(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
         shared: [].into(),
     }
 }
@@ -228,7 +228,7 @@ async fn a_vm_may_open_the_devices_that_its_host_gives_to_vms_and_no_others() {
     let done = start(host.clone(), vm.clone(), with_disk(1)).await;
     let Done::Ended { ended, .. } = done else { panic!("{done:?}") };
     assert!(ended.reason.starts_with("this host does not give 0000:01:00.0 to vms"), "{}", ended.reason);
-    host.hello.facts.terms.devices = [DISK.to_owned()].into();
+    host.hello.facts.policy.devices = [DISK.to_owned()].into();
     let done = start(host, vm, with_disk(2)).await;
     assert!(matches!(done, Done::Started { .. }), "{done:?}");
     let Some(UnitCall::Start(unit)) = units.calls().pop() else { panic!("{:?}", units.calls()) };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_core::state_machine::state::{
-    CPU_OVERCOMMIT, DirectoryUse, NodeFacts, SharedStorage, Sharing, Terms,
+    CPU_OVERCOMMIT, DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing,
 };
 use blixard_types::VolumeName;
 use blixard_types::spec::Hypervisor;
@@ -22,7 +22,7 @@ pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
         disk_mib: facts.disk_mib,
         hypervisors: names(&facts.hypervisors),
         nix_version: facts.nix_version.clone(),
-        terms: Some(terms_to(&facts.terms)),
+        terms: Some(policy_to(&facts.policy)),
         shared_volumes: facts
             .shared
             .iter()
@@ -31,20 +31,20 @@ pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
     }
 }
 
-fn terms_to(terms: &Terms) -> v1::HostTerms {
+fn policy_to(policy: &HostPolicy) -> v1::HostTerms {
     v1::HostTerms {
-        labels: terms.labels.clone().into_iter().collect(),
-        cpu_overcommit: terms.cpu_overcommit,
-        tenants: terms.tenants.iter().map(ToString::to_string).collect(),
-        hypervisors: names(&terms.hypervisors),
-        shared_directories: terms
+        labels: policy.labels.clone().into_iter().collect(),
+        cpu_overcommit: policy.cpu_overcommit,
+        tenants: policy.tenants.iter().map(ToString::to_string).collect(),
+        hypervisors: names(&policy.hypervisors),
+        shared_directories: policy
             .sharing
             .directories
             .iter()
             .map(|(directory, allowed)| (directory.clone(), *allowed == DirectoryUse::Write))
             .collect(),
-        virtiofs: terms.sharing.virtiofs,
-        devices: terms.devices.iter().cloned().collect(),
+        virtiofs: policy.sharing.virtiofs,
+        devices: policy.devices.iter().cloned().collect(),
     }
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn facts_from(facts: Option<v1::NodeFacts>) -> Result<NodeFacts, Conv
         disk_mib: facts.disk_mib,
         hypervisors: hypervisors("facts.hypervisors", &facts.hypervisors)?,
         nix_version: facts.nix_version,
-        terms: facts.terms.map(terms_from).transpose()?.unwrap_or_default(),
+        policy: facts.terms.map(policy_from).transpose()?.unwrap_or_default(),
         shared: facts.shared_volumes.into_iter().map(shared_from).collect::<Result<_, _>>()?,
     })
 }
@@ -77,20 +77,20 @@ fn directory_from((directory, writable): (String, bool)) -> (String, DirectoryUs
     (directory, if writable { DirectoryUse::Write } else { DirectoryUse::Read })
 }
 
-fn terms_from(terms: v1::HostTerms) -> Result<Terms, ConvertError> {
-    let tenants = terms.tenants.iter().map(|tenant| tenant.parse());
+fn policy_from(policy: v1::HostTerms) -> Result<HostPolicy, ConvertError> {
+    let tenants = policy.tenants.iter().map(|tenant| tenant.parse());
     let tenants =
         tenants.collect::<Result<_, _>>().map_err(|error| ConvertError::of("terms.tenants", &error))?;
-    Ok(Terms {
-        labels: terms.labels.into_iter().collect(),
-        cpu_overcommit: if terms.cpu_overcommit == 0 { CPU_OVERCOMMIT } else { terms.cpu_overcommit },
+    Ok(HostPolicy {
+        labels: policy.labels.into_iter().collect(),
+        cpu_overcommit: if policy.cpu_overcommit == 0 { CPU_OVERCOMMIT } else { policy.cpu_overcommit },
         tenants,
-        hypervisors: hypervisors("terms.hypervisors", &terms.hypervisors)?,
+        hypervisors: hypervisors("terms.hypervisors", &policy.hypervisors)?,
         sharing: Sharing {
-            virtiofs: terms.virtiofs,
-            directories: terms.shared_directories.into_iter().map(directory_from).collect(),
+            virtiofs: policy.virtiofs,
+            directories: policy.shared_directories.into_iter().map(directory_from).collect(),
         },
-        devices: terms.devices.into_iter().collect(),
+        devices: policy.devices.into_iter().collect(),
     })
 }
 

@@ -93,7 +93,7 @@ mod tests {
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::state_machine::command::{Deploy, Envelope, TakeOver, VmDefinition};
-    use blixard_core::state_machine::state::{Desired, NodeFacts, Role, Terms};
+    use blixard_core::state_machine::state::{Desired, HostPolicy, NodeFacts, Role};
     use blixard_core::state_machine::version::RULES;
     use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId};
     use blixard_types::{Sha256Hash, Spec, StorePath};
@@ -144,7 +144,7 @@ mod tests {
             disk_mib: None,
             hypervisors: [].into(),
             nix_version: String::new(),
-            terms: Terms::default(),
+            policy: HostPolicy::default(),
             shared: [].into(),
         }
     }

@@ -75,7 +75,7 @@ fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
         lease_program: lease_program(config)?,
         epochs_dir: EPOCHS_DIR.to_owned(),
         shared: config.host.shared_paths(),
-        sharing: facts.terms.sharing.clone(),
+        sharing: facts.policy.sharing.clone(),
         virtiofsd: facts::virtiofsd(config).unwrap_or_default().display().to_string(),
         credentials_dir: config.host.credentials_dir.display().to_string(),
     })

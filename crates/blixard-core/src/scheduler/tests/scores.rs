@@ -10,7 +10,7 @@ use blixard_types::spec::{Spec, VolumeKind};
 use super::super::explain::explain;
 use super::*;
 use crate::fixture::{share, vm};
-use crate::state_machine::state::{DirectoryUse, NodeFacts, SharedStorage, Sharing, Terms};
+use crate::state_machine::state::{DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing};
 
 /// Hosts with these facts, numbered from 1.
 fn hosts(of: impl IntoIterator<Item = NodeFacts>) -> Cluster {
@@ -24,9 +24,9 @@ fn hosts(of: impl IntoIterator<Item = NodeFacts>) -> Cluster {
     cluster
 }
 
-fn with_terms(memory_mib: u64, change: impl FnOnce(&mut Terms)) -> NodeFacts {
+fn with_policy(memory_mib: u64, change: impl FnOnce(&mut HostPolicy)) -> NodeFacts {
     let mut facts = facts(memory_mib);
-    change(&mut facts.terms);
+    change(&mut facts.policy);
     facts
 }
 
@@ -78,11 +78,11 @@ fn told(cluster: &Cluster, name: &str) -> String {
 #[test]
 fn terms_and_labels_of_a_host_are_kept() {
     let mut cluster = hosts([
-        with_terms(1000, |terms| terms.hypervisors = [Hypervisor::Firecracker].into()),
-        with_terms(1000, |terms| terms.tenants = ["shop".parse().unwrap()].into()),
-        with_terms(1000, |terms| terms.labels = text(&[("zone", "b")])),
-        with_terms(1000, |terms| terms.labels = text(&[("zone", "a"), ("old", "")])),
-        with_terms(1000, |terms| terms.labels = text(&[("zone", "a")])),
+        with_policy(1000, |policy| policy.hypervisors = [Hypervisor::Firecracker].into()),
+        with_policy(1000, |policy| policy.tenants = ["shop".parse().unwrap()].into()),
+        with_policy(1000, |policy| policy.labels = text(&[("zone", "b")])),
+        with_policy(1000, |policy| policy.labels = text(&[("zone", "a"), ("old", "")])),
+        with_policy(1000, |policy| policy.labels = text(&[("zone", "a")])),
         facts(1000),
     ]);
     cluster.deploy(
@@ -123,7 +123,7 @@ fn room_is_counted_for_memory_processors_and_disk() {
     let mut small = facts(1000);
     small.disk_mib = Some(500);
     small.shared = [("data".parse().unwrap(), SharedStorage::Unfenced)].into();
-    let mut cluster = hosts([with_terms(2000, |terms| terms.cpu_overcommit = 1), small]);
+    let mut cluster = hosts([with_policy(2000, |policy| policy.cpu_overcommit = 1), small]);
     let disk = |size_mib, kind| {
         wants(move |spec| {
             let (name, image) = ("data".to_owned(), "data.img".to_owned());
@@ -197,9 +197,9 @@ fn vms_go_to_those_they_like_and_away_from_those_they_do_not() {
 #[test]
 fn vms_go_to_hosts_whose_labels_they_prefer_and_elsewhere_when_those_are_full() {
     let mut cluster = hosts([
-        with_terms(1000, |terms| terms.labels = text(&[("old", "")])),
-        with_terms(100, |terms| terms.labels = text(&[("disk", "ssd")])),
-        with_terms(100, |terms| terms.labels = text(&[("disk", "hdd")])),
+        with_policy(1000, |policy| policy.labels = text(&[("old", "")])),
+        with_policy(100, |policy| policy.labels = text(&[("disk", "ssd")])),
+        with_policy(100, |policy| policy.labels = text(&[("disk", "hdd")])),
     ]);
     let choosy = || {
         wants(|spec| {
@@ -286,7 +286,7 @@ fn a_vm_that_fails_is_tried_on_every_host_before_it_comes_back_to_one() {
 fn a_vm_is_where_its_host_shares_what_it_asks_for() {
     let sharing = |virtiofs, directory: &str, allowed| {
         let directories = [(directory.to_owned(), allowed)].into();
-        with_terms(1000, |terms| terms.sharing = Sharing { virtiofs, directories })
+        with_policy(1000, |policy| policy.sharing = Sharing { virtiofs, directories })
     };
     let mut cluster = hosts([
         facts(1000),

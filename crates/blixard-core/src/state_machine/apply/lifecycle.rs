@@ -40,7 +40,7 @@ impl ClusterState {
         }
         self.check_room(id, vm, node)?;
         self.check_pin(id, vm, node)?;
-        self.check_terms(id, vm, node)?;
+        self.check_policy(id, vm, node)?;
         let keeps = self.target_spec(vm).is_some_and(Spec::keeps_in_partition);
         let vm = self.known_vm(id)?;
         vm.in_partition = in_partition(vm, keeps);
@@ -72,7 +72,7 @@ impl ClusterState {
 
     /// A planner may have looked before the host's daemon said on which other terms it takes vms, or before a
     /// new generation asked for something else.
-    fn check_terms(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
+    fn check_policy(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
         let free = || match self.target_spec(vm) {
             Some(spec) => {

@@ -144,7 +144,8 @@ pub struct NodeFacts {
     pub nix_version: String,
     /// On which terms it takes vms.
     #[serde(default)]
-    pub terms: Terms,
+    #[serde(rename = "terms")]
+    pub policy: HostPolicy,
     /// The shared volumes that it has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared: BTreeMap<VolumeName, SharedStorage>,
@@ -153,7 +154,7 @@ pub struct NodeFacts {
 /// On which terms a machine takes vms, as its configuration says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Terms {
+pub struct HostPolicy {
     /// What constraints of vms match on.
     pub labels: BTreeMap<String, String>,
     /// Virtual processors placed per processor, at most.
@@ -170,7 +171,7 @@ pub struct Terms {
     pub devices: BTreeSet<String>,
 }
 
-impl Default for Terms {
+impl Default for HostPolicy {
     fn default() -> Self {
         let (labels, tenants, hypervisors) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         let (sharing, devices) = (Sharing::default(), BTreeSet::new());
@@ -184,8 +185,8 @@ impl Node {
         if key == LABEL_NODE {
             return Some(self.name.as_str());
         }
-        let terms = &self.session.as_ref()?.facts.terms;
-        terms.labels.get(key).map(String::as_str)
+        let policy = &self.session.as_ref()?.facts.policy;
+        policy.labels.get(key).map(String::as_str)
     }
 }
 
@@ -194,7 +195,7 @@ impl NodeFacts {
     pub fn capacity(&self) -> Capacity {
         Capacity {
             memory_mib: self.memory_mib,
-            vcpus: u64::from(self.cpus) * u64::from(self.terms.cpu_overcommit),
+            vcpus: u64::from(self.cpus) * u64::from(self.policy.cpu_overcommit),
             disk_mib: self.disk_mib,
         }
     }

@@ -6,7 +6,7 @@ use blixard_core::state_machine::command::{
 use blixard_core::state_machine::state::{
     Desired, DirectoryUse, Files, HealthStatus, NodeFacts, Preemption, Role, SharedStorage, Sharing,
 };
-use blixard_core::state_machine::state::{Terms, VmReport};
+use blixard_core::state_machine::state::{HostPolicy, VmReport};
 use blixard_types::spec::{Check, Hypervisor, OnPartition};
 use blixard_types::{CertificateSerial, ClosureRef, GenerationNumber, Sha256Hash, Spec, StorePath, VmId};
 
@@ -128,7 +128,7 @@ fn facts(cpus: u32, kvm: bool) -> NodeFacts {
         disk_mib: kvm.then_some(7),
         hypervisors: [Hypervisor::Qemu, Hypervisor::CloudHypervisor].into(),
         nix_version: "2.26".to_owned(),
-        terms: Terms {
+        policy: HostPolicy {
             labels: [("zone".to_owned(), "a".to_owned())].into(),
             cpu_overcommit: 2,
             tenants: ["shop".parse().unwrap()].into(),

@@ -1,6 +1,6 @@
 //! Heartbeats, grants and reports, over the wire and back.
 
-use blixard_core::state_machine::state::{HealthStatus, SharedStorage, Terms};
+use blixard_core::state_machine::state::{HealthStatus, HostPolicy, SharedStorage};
 use blixard_types::{ClosureRef, Sha256Hash, Spec};
 use prost::Message;
 
@@ -22,7 +22,7 @@ fn hello() -> Hello {
         disk_mib: Some(100),
         hypervisors: [].into(),
         nix_version: String::new(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
         shared: [("media".parse().unwrap(), SharedStorage::Fenced)].into(),
     };
     Hello { node: NodeId(2), daemon: DaemonId([5; 16]), boot: "boot".to_owned(), facts }

@@ -13,8 +13,8 @@ use blixard_core::state_machine::command::{
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{
-    Admission, Authority, Desired, EvaluationKey, HealthStatus, NodeFacts, Preemption, RememberedVm, Role,
-    Terms, VmReport,
+    Admission, Authority, Desired, EvaluationKey, HealthStatus, HostPolicy, NodeFacts, Preemption,
+    RememberedVm, Role, VmReport,
 };
 use blixard_types::spec::{OnPartition, VmKind, Volume, VolumeKind};
 use blixard_types::{
@@ -43,7 +43,7 @@ fn facts() -> NodeFacts {
         disk_mib: Some(10_000),
         hypervisors: [].into(),
         nix_version: "2.26".to_owned(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
         shared: [].into(),
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, Standing};
 use blixard_core::ports::{BootMillis, BoxFuture, BoxStream, Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::command::Outcome;
-use blixard_core::state_machine::state::{NodeFacts, Terms, VmReport};
+use blixard_core::state_machine::state::{HostPolicy, NodeFacts, VmReport};
 use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;
@@ -86,7 +86,7 @@ fn facts() -> NodeFacts {
         disk_mib: None,
         hypervisors: BTreeSet::new(),
         nix_version: String::new(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
         shared: BTreeMap::new(),
     }
 }

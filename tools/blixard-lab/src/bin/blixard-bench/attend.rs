@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::Context as _;
 use blixard_core::fencing::assignment::{AssignmentSet, Intent};
 use blixard_core::fencing::grant::{GrantContent, Heartbeat, RunningVm};
-use blixard_core::state_machine::state::{NodeFacts, Terms};
+use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::{HostMessage, host_message, server_message};
 use blixard_proto::{Hello, decode_grant, encode_heartbeat, encode_hello};
@@ -114,7 +114,7 @@ fn hello(node: NodeId) -> Hello {
         disk_mib: Some(1 << 20),
         hypervisors: [].into(),
         nix_version: "2.26".to_owned(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
         shared: [].into(),
     };
     let daemon = DaemonId(u128::from(node.0).to_be_bytes());

@@ -35,7 +35,7 @@ fn shown(cluster: &Cluster) -> String {
 
 fn labelled(cluster: &mut Cluster, node: u64, start: u64, zone: &str) {
     let mut facts = facts(1000);
-    facts.terms.labels.insert("zone".to_owned(), zone.to_owned());
+    facts.policy.labels.insert("zone".to_owned(), zone.to_owned());
     cluster.ok(session(node, start, facts));
 }
 

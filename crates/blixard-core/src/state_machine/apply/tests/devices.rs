@@ -16,7 +16,7 @@ fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     for node in [1, 2] {
         let mut facts = facts(1000);
-        facts.terms.devices = [DEVICE.to_owned()].into();
+        facts.policy.devices = [DEVICE.to_owned()].into();
         cluster.ok(session(node, 1, facts));
     }
     cluster

@@ -12,7 +12,7 @@ use crate::state_machine::state::NodeFacts;
 fn replaced(change: impl FnOnce(&mut NodeFacts), wants: impl FnOnce(&mut blixard_types::Spec)) -> String {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut before = facts(1000);
-    before.terms.labels.insert("zone".to_owned(), "a".to_owned());
+    before.policy.labels.insert("zone".to_owned(), "a".to_owned());
     cluster.ok(session(1, 2, before.clone()));
     let mut spec = spec(100);
     wants(&mut spec);
@@ -43,19 +43,19 @@ fn in_zone_a(spec: &mut blixard_types::Spec) {
 
 #[test]
 fn no_race_places_a_vm_against_the_labels_of_a_host() {
-    let reason = replaced(|facts| facts.terms.labels.clear(), in_zone_a);
+    let reason = replaced(|facts| facts.policy.labels.clear(), in_zone_a);
     assert_eq!(reason, "does not meet: label zone in [a]");
 }
 
 #[test]
 fn no_race_places_a_vm_of_a_tenant_that_a_host_does_not_take() {
-    let reason = replaced(|facts| facts.terms.tenants = ["other".parse().unwrap()].into(), |_| {});
+    let reason = replaced(|facts| facts.policy.tenants = ["other".parse().unwrap()].into(), |_| {});
     assert_eq!(reason, "takes no vms of the tenant default");
 }
 
 #[test]
 fn no_race_places_a_vm_under_a_hypervisor_that_a_host_does_not_allow() {
-    let reason = replaced(|facts| facts.terms.hypervisors = [Hypervisor::Firecracker].into(), |_| {});
+    let reason = replaced(|facts| facts.policy.hypervisors = [Hypervisor::Firecracker].into(), |_| {});
     assert_eq!(reason, "does not allow qemu");
 }
 

@@ -17,7 +17,7 @@ fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     for (node, zone) in [(1, "a"), (2, "b")] {
         let mut facts = NodeFacts { disk_mib: Some(1000), ..facts(1000) };
-        facts.terms.labels.insert("zone".to_owned(), zone.to_owned());
+        facts.policy.labels.insert("zone".to_owned(), zone.to_owned());
         cluster.ok(session(node, 1, facts));
     }
     for name in ["web", "db"] {

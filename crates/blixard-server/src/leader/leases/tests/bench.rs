@@ -10,7 +10,7 @@ use blixard_core::ports::members::{Membership, MembershipError, Progress, Storag
 use blixard_core::ports::{Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
-use blixard_core::state_machine::state::{NodeFacts, Role, Terms};
+use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Role};
 use blixard_core::state_machine::version::RULES;
 use blixard_pki::KeyFiles;
 use blixard_proto::{decode_envelope, encode_envelope, encode_outcome};
@@ -198,7 +198,7 @@ fn facts() -> NodeFacts {
         hypervisors: [].into(),
         shared: std::collections::BTreeMap::new(),
         nix_version: String::new(),
-        terms: Terms::default(),
+        policy: HostPolicy::default(),
     }
 }
 
