@@ -26,6 +26,6 @@ pub mod leader;
 mod tests;
 pub mod timings;
 
-pub use host::{Footing, HostLease};
-pub use leader::{Duty, LeaderLeases, Withheld};
+pub use host::{HostLease, LeaseStatus};
+pub use leader::{Duty, GrantDenied, LeaderLeases};
 pub use timings::{LeaseTimes, Profile, TimesError};

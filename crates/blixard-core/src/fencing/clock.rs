@@ -5,7 +5,7 @@
 //! machine is suspended and the boot clock does not: a machine that was suspended is not trusted either.
 
 use super::timings::CLOCK_RATE_ERROR;
-use crate::fencing::grant::Term;
+use crate::fencing::grant::LeaseDeadline;
 use crate::ports::{BootMillis, RawMillis};
 
 /// The shortest time over which two rates are compared, in milliseconds: long enough for the error of
@@ -28,11 +28,11 @@ pub enum Trust {
 /// Whether a host may ask for another lease, which runs on from then by its own clock. What has no end needs no clock.
 /// `leased` says whether what a daemon before this one was granted last has an end: this one may have been granted nothing.
 #[must_use]
-pub fn may_renew(trust: Trust, term: Term, leased: bool) -> bool {
+pub fn may_renew(trust: Trust, term: LeaseDeadline, leased: bool) -> bool {
     let ends = match term {
-        Term::Nothing => leased,
-        Term::Endless => false,
-        Term::Until(_) => true,
+        LeaseDeadline::Nothing => leased,
+        LeaseDeadline::Endless => false,
+        LeaseDeadline::Until(_) => true,
     };
     trust == Trust::Steady || !ends
 }
@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn a_host_renews_no_lease_by_a_clock_that_is_off_whichever_daemon_was_granted_it() {
-        let (nothing, endless, until) = (Term::Nothing, Term::Endless, Term::Until(BootMillis(1)));
+        let (nothing, endless, until) =
+            (LeaseDeadline::Nothing, LeaseDeadline::Endless, LeaseDeadline::Until(BootMillis(1)));
         for (term, leased) in [(until, false), (until, true), (nothing, true)] {
             assert!(!may_renew(Trust::Off, term, leased), "{term:?} {leased}");
             assert!(may_renew(Trust::Steady, term, leased), "{term:?} {leased}");

@@ -130,7 +130,7 @@ pub enum GrantRefusal {
 
 /// Until when a host may run what it was granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Term {
+pub enum LeaseDeadline {
     /// Nothing has been granted to this daemon.
     #[default]
     Nothing,
@@ -149,7 +149,7 @@ pub struct GrantGate {
     answered: u64,
     newest: Option<(Incarnation, Revision)>,
     held: Option<AssignmentSet>,
-    term: Term,
+    term: LeaseDeadline,
 }
 
 impl GrantGate {
@@ -175,16 +175,16 @@ impl GrantGate {
     }
 
     /// Until when they hold.
-    pub fn term(&self) -> Term {
+    pub fn term(&self) -> LeaseDeadline {
         self.term
     }
 
     /// Whether something may be started now because of what is held.
     pub fn may_start(&self, now: BootMillis) -> bool {
         match self.term {
-            Term::Nothing => false,
-            Term::Endless => true,
-            Term::Until(deadline) => now < deadline,
+            LeaseDeadline::Nothing => false,
+            LeaseDeadline::Endless => true,
+            LeaseDeadline::Until(deadline) => now < deadline,
         }
     }
 
@@ -193,7 +193,7 @@ impl GrantGate {
     /// # Errors
     /// When it is not an answer to an outstanding heartbeat of this daemon, older than what is held, or too
     /// late; nothing changes then.
-    pub fn take(&mut self, grant: Grant, now: BootMillis) -> Result<Term, GrantRefusal> {
+    pub fn take(&mut self, grant: Grant, now: BootMillis) -> Result<LeaseDeadline, GrantRefusal> {
         let sent_at = self.sent_at.get(&grant.n).filter(|_| grant.n > self.answered);
         let Some(&sent_at) = sent_at else {
             return Err(GrantRefusal::OtherHeartbeat { n: grant.n, outstanding: self.sent });
@@ -203,15 +203,15 @@ impl GrantGate {
             return Err(GrantRefusal::Older { incarnation: grant.incarnation, revision: grant.revision });
         }
         let term = match grant.lease_ms {
-            None => Term::Endless,
+            None => LeaseDeadline::Endless,
             Some(lease_ms) => {
                 let until = BootMillis(sent_at.0.saturating_add(lease_ms));
                 if until <= now {
                     return Err(GrantRefusal::Late { by_ms: now.since(until) });
                 }
                 match self.term {
-                    Term::Until(before) => Term::Until(until.max(before)),
-                    Term::Nothing | Term::Endless => Term::Until(until),
+                    LeaseDeadline::Until(before) => LeaseDeadline::Until(until.max(before)),
+                    LeaseDeadline::Nothing | LeaseDeadline::Endless => LeaseDeadline::Until(until),
                 }
             }
         };

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use blixard_types::VmId;
 use blixard_types::lease_watchdog::{ENV_LEASE, LeaseName, Until};
 
-use crate::fencing::grant::Term;
+use crate::fencing::grant::LeaseDeadline;
 use crate::host::reconcile::{Action, StopCause, VmMemory};
 use crate::host::unit::ENV_KEPT;
 use crate::ports::BootMillis;
@@ -24,7 +24,7 @@ use crate::ports::units::ObservedUnit;
 
 /// Under what something may be started.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Footing {
+pub enum LeaseStatus {
     /// The holder has not heard of what is granted.
     #[default]
     NotYet,
@@ -37,54 +37,59 @@ pub enum Footing {
 /// What a host knows of its lease.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostLease {
-    footing: Footing,
+    lease_status: LeaseStatus,
     /// The lease that was held last, if any.
     last: Option<LeaseName>,
-    term: Term,
+    term: LeaseDeadline,
 }
 
 /// What the holder is told of a grant; `None` before the first.
 #[must_use]
-pub fn order(term: Term) -> Option<Until> {
+pub fn order(term: LeaseDeadline) -> Option<Until> {
     match term {
-        Term::Nothing => None,
-        Term::Endless => Some(Until::Endless),
-        Term::Until(deadline) => Some(Until::At(deadline.0)),
+        LeaseDeadline::Nothing => None,
+        LeaseDeadline::Endless => Some(Until::Endless),
+        LeaseDeadline::Until(deadline) => Some(Until::At(deadline.0)),
     }
 }
 
 impl HostLease {
     /// Under what something may be started now. Once the end of what is granted has come, nothing may.
-    pub fn footing(&self, now: BootMillis) -> &Footing {
-        if is_over(self.term, now) { &Footing::NotYet } else { &self.footing }
+    pub fn lease_status(&self, now: BootMillis) -> &LeaseStatus {
+        if is_over(self.term, now) { &LeaseStatus::NotYet } else { &self.lease_status }
     }
 
     /// A grant is taken: until when it holds.
-    pub fn granted(&mut self, term: Term, now: BootMillis) {
-        let same_kind =
-            matches!((self.term, term), (Term::Endless, Term::Endless) | (Term::Until(_), Term::Until(_)));
+    pub fn granted(&mut self, term: LeaseDeadline, now: BootMillis) {
+        let same_kind = matches!(
+            (self.term, term),
+            (LeaseDeadline::Endless, LeaseDeadline::Endless)
+                | (LeaseDeadline::Until(_), LeaseDeadline::Until(_))
+        );
         if !same_kind || is_over(self.term, now) {
-            self.footing = Footing::NotYet;
+            self.lease_status = LeaseStatus::NotYet;
         }
         self.term = term;
     }
 
     /// The holder has heard this order. Gives the lease whose end it has brought, if another is held by now.
     pub fn held(&mut self, order: Until, lease: LeaseName) -> Option<LeaseName> {
-        let same_kind =
-            matches!((self.term, order), (Term::Endless, Until::Endless) | (Term::Until(_), Until::At(_)));
+        let same_kind = matches!(
+            (self.term, order),
+            (LeaseDeadline::Endless, Until::Endless) | (LeaseDeadline::Until(_), Until::At(_))
+        );
         let before = self.last.replace(lease.clone()).filter(|before| *before != lease);
         if same_kind {
-            self.footing = Footing::Held(lease);
+            self.lease_status = LeaseStatus::Held(lease);
         }
         before
     }
 
     /// There is no holder that hears. A host whose grants have no end runs without one.
     pub fn not_held(&mut self) {
-        self.footing = match self.term {
-            Term::Endless => Footing::Leaseless,
-            Term::Nothing | Term::Until(_) => Footing::NotYet,
+        self.lease_status = match self.term {
+            LeaseDeadline::Endless => LeaseStatus::Leaseless,
+            LeaseDeadline::Nothing | LeaseDeadline::Until(_) => LeaseStatus::NotYet,
         };
     }
 
@@ -96,7 +101,9 @@ impl HostLease {
         memories: &BTreeMap<VmId, VmMemory>,
         leaseless: impl Fn(&VmId) -> bool,
     ) -> bool {
-        let (Footing::Held(lease), Term::Until(_)) = (&self.footing, self.term) else { return false };
+        let (LeaseStatus::Held(lease), LeaseDeadline::Until(_)) = (&self.lease_status, self.term) else {
+            return false;
+        };
         let bound = |unit: &ObservedUnit| is_kept(unit) || lease_of(unit) == Some(&lease.0);
         let busy = |(vm, memory): (&VmId, &VmMemory)| memory.work.is_on_units() && leaseless(vm);
         units.values().all(bound) && !memories.iter().any(busy)
@@ -111,7 +118,7 @@ impl HostLease {
     /// Whether a step may be taken now. What seems to have ended by itself may have been ended with the
     /// lease; that is known once the next one is held.
     pub fn allows(&self, action: &Action, now: BootMillis) -> bool {
-        let not_yet = *self.footing(now) == Footing::NotYet;
+        let not_yet = *self.lease_status(now) == LeaseStatus::NotYet;
         match action {
             Action::Start { run, .. } => {
                 !is_over(self.term, now) && (!not_yet || run.spec.keeps_in_partition())
@@ -133,11 +140,11 @@ impl HostLease {
     }
 }
 
-fn is_over(term: Term, now: BootMillis) -> bool {
+fn is_over(term: LeaseDeadline, now: BootMillis) -> bool {
     match term {
-        Term::Nothing => true,
-        Term::Endless => false,
-        Term::Until(deadline) => deadline <= now,
+        LeaseDeadline::Nothing => true,
+        LeaseDeadline::Endless => false,
+        LeaseDeadline::Until(deadline) => deadline <= now,
     }
 }
 

@@ -46,7 +46,7 @@ pub struct LeaderLeases {
 
 /// Why a heartbeat is not answered with a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Withheld {
+pub enum GrantDenied {
     /// The leadership that the heartbeat came to is over.
     #[error("the leadership of term {term} is over")]
     Deposed {
@@ -124,22 +124,22 @@ impl LeaderLeases {
         heartbeat: &Heartbeat,
         received: BootMillis,
         authority: Authority,
-    ) -> Result<Option<u64>, Withheld> {
+    ) -> Result<Option<u64>, GrantDenied> {
         let node = heartbeat.node;
         if authority != self.authority {
-            return Err(Withheld::Deposed { term: authority.term });
+            return Err(GrantDenied::Deposed { term: authority.term });
         }
-        let host = speaker(state, node, heartbeat.daemon).ok_or(Withheld::StaleSession { node })?;
+        let host = speaker(state, node, heartbeat.daemon).ok_or(GrantDenied::StaleSession { node })?;
         if state.fencing.quarantine == Quarantine::Waiting && state.fencing.since.is_some() {
-            return Err(Withheld::Quarantine);
+            return Err(GrantDenied::Quarantine);
         }
         match host.presence {
             Presence::Present => {}
-            Presence::DeclaredLost => return Err(Withheld::DeclaredLost { node }),
-            Presence::Lost => return Err(Withheld::Lost { node }),
+            Presence::DeclaredLost => return Err(GrantDenied::DeclaredLost { node }),
+            Presence::Lost => return Err(GrantDenied::Lost { node }),
         }
         if self.declaring_lost.contains(&node) {
-            return Err(Withheld::DeclaringLost { node });
+            return Err(GrantDenied::DeclaringLost { node });
         }
         let answered = self.answered.entry(node).or_default();
         *answered = received.max(*answered);

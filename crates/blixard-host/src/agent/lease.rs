@@ -8,7 +8,7 @@ use blixard_core::fencing::clock::{ClockWatch, Trust, may_renew};
 use blixard_core::fencing::grant::{Grant, Pace};
 use blixard_core::fencing::host::order;
 use blixard_core::fencing::timings::patience_ms;
-use blixard_core::fencing::{Footing, HostLease};
+use blixard_core::fencing::{HostLease, LeaseStatus};
 use blixard_core::host::unit::UnitLease;
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::lease_watchdog::WatchdogError;
@@ -174,9 +174,11 @@ impl Agent {
 
     /// Under what a vm is started now; `None` outside if it cannot be.
     pub(super) fn start_under(&mut self, vm: &VmId, now: BootMillis) -> Option<UnitLease> {
-        match self.lease.host.footing(now) {
-            Footing::Held(name) => Some(UnitLease { name: name.clone(), grace_ms: self.lease.pace.grace_ms }),
-            Footing::Leaseless | Footing::NotYet => {
+        match self.lease.host.lease_status(now) {
+            LeaseStatus::Held(name) => {
+                Some(UnitLease { name: name.clone(), grace_ms: self.lease.pace.grace_ms })
+            }
+            LeaseStatus::Leaseless | LeaseStatus::NotYet => {
                 self.lease.leaseless.insert(vm.clone());
                 None
             }
@@ -187,7 +189,7 @@ impl Agent {
     pub(super) fn end_start(&mut self, vm: &VmId, epoch: Epoch, under: Option<&LeaseName>) {
         let now = self.host.clock.boot();
         let Some(under) = under else { return };
-        if !matches!(self.lease.host.footing(now), Footing::Held(held) if held == under) {
+        if !matches!(self.lease.host.lease_status(now), LeaseStatus::Held(held) if held == under) {
             self.memories.entry(vm.clone()).or_default().fenced = Some(epoch);
         }
     }

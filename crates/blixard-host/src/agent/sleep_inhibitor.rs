@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use blixard_core::fencing::grant::Term;
+use blixard_core::fencing::grant::LeaseDeadline;
 use blixard_core::host::unit::ENV_KEPT;
 use blixard_core::ports::sleep_inhibitor::{Awake, NotKeptAwake};
 use blixard_core::ports::units::ObservedUnit;
@@ -59,8 +59,12 @@ impl Agent {
 }
 
 /// Whether something is here, or is being started, that the end of a lease stops.
-fn must_stay_awake<'a>(term: Term, acts: bool, mut units: impl Iterator<Item = &'a ObservedUnit>) -> bool {
-    let leased = matches!(term, Term::Until(_));
+fn must_stay_awake<'a>(
+    term: LeaseDeadline,
+    acts: bool,
+    mut units: impl Iterator<Item = &'a ObservedUnit>,
+) -> bool {
+    let leased = matches!(term, LeaseDeadline::Until(_));
     leased && (acts || units.any(|unit| !unit.environment.contains_key(ENV_KEPT)))
 }
 
@@ -88,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_host_stays_awake_for_what_the_end_of_its_lease_stops() {
-        let (leased, kept, stops) = (Term::Until(BootMillis(1)), unit(&[ENV_KEPT]), unit(&[]));
+        let (leased, kept, stops) = (LeaseDeadline::Until(BootMillis(1)), unit(&[ENV_KEPT]), unit(&[]));
         assert!(must_stay_awake(leased, false, [&kept, &stops].into_iter()));
         assert!(must_stay_awake(leased, true, [].into_iter()), "something is being started");
         assert!(
@@ -100,7 +104,7 @@ mod tests {
 
     #[test]
     fn a_host_alone_may_sleep() {
-        for term in [Term::Endless, Term::Nothing] {
+        for term in [LeaseDeadline::Endless, LeaseDeadline::Nothing] {
             assert!(!must_stay_awake(term, true, [&unit(&[])].into_iter()));
         }
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::clock::{ClockWatch, Trust};
 use blixard_core::fencing::grant::{Heartbeat, Pace};
-use blixard_core::fencing::{LeaderLeases, LeaseTimes, Withheld};
+use blixard_core::fencing::{GrantDenied, LeaderLeases, LeaseTimes};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_core::state_machine::state::{Authority, ClusterState};
@@ -55,7 +55,7 @@ pub(crate) struct Granting {
 pub(crate) enum NotGranted {
     /// A rule forbids it.
     #[error(transparent)]
-    Withheld(#[from] Withheld),
+    GrantDenied(#[from] GrantDenied),
     /// There was no quorum round.
     #[error(transparent)]
     NoRound(#[from] LinearizeError),

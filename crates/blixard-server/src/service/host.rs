@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::fencing::Withheld;
+use blixard_core::fencing::GrantDenied;
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat};
 use blixard_core::ports::consensus::LinearizeError;
@@ -201,13 +201,13 @@ fn answered(answer: Result<Granting, NotGranted>) -> Result<Option<Granting>, St
     match answer {
         Ok(granting) => Ok(Some(granting)),
         // It says hello again.
-        Err(NotGranted::Withheld(Withheld::StaleSession { node })) => {
+        Err(NotGranted::GrantDenied(GrantDenied::StaleSession { node })) => {
             Err(status::rejection(&Rejection::StaleSession { node }))
         }
-        Err(NotGranted::Withheld(withheld @ Withheld::Deposed { .. })) => {
+        Err(NotGranted::GrantDenied(withheld @ GrantDenied::Deposed { .. })) => {
             Err(Status::unavailable(withheld.to_string()))
         }
-        Err(NotGranted::Withheld(withheld)) => {
+        Err(NotGranted::GrantDenied(withheld)) => {
             tracing::debug!(%withheld, "a heartbeat is not answered");
             Ok(None)
         }

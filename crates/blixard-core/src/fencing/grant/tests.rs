@@ -57,7 +57,7 @@ fn a_lease_runs_from_the_sending_of_its_heartbeat() {
     let mut gate = GrantGate::default();
     assert!(!gate.may_start(BootMillis(0)));
     gate.next_heartbeat(BootMillis(1000));
-    assert_eq!(gate.take(leased(1, 6000), BootMillis(6999)), Ok(Term::Until(BootMillis(7000))));
+    assert_eq!(gate.take(leased(1, 6000), BootMillis(6999)), Ok(LeaseDeadline::Until(BootMillis(7000))));
     assert!(gate.may_start(BootMillis(6999)) && !gate.may_start(BootMillis(7000)));
 }
 
@@ -76,7 +76,7 @@ fn a_shorter_lease_does_not_take_back_what_a_longer_one_gave() {
     gate.next_heartbeat(BootMillis(0));
     gate.next_heartbeat(BootMillis(100));
     gate.take(leased(1, 6000), BootMillis(200)).unwrap();
-    assert_eq!(gate.take(leased(2, 2000), BootMillis(200)), Ok(Term::Until(BootMillis(6000))));
+    assert_eq!(gate.take(leased(2, 2000), BootMillis(200)), Ok(LeaseDeadline::Until(BootMillis(6000))));
 }
 
 #[test]
@@ -85,6 +85,6 @@ fn a_host_that_is_alone_again_has_no_deadline() {
     gate.next_heartbeat(BootMillis(0));
     gate.next_heartbeat(BootMillis(100));
     gate.take(leased(1, 6000), BootMillis(200)).unwrap();
-    assert_eq!(gate.take(grant(2, 6, whole()), BootMillis(200)), Ok(Term::Endless));
+    assert_eq!(gate.take(grant(2, 6, whole()), BootMillis(200)), Ok(LeaseDeadline::Endless));
     assert!(gate.may_start(BootMillis(u64::MAX)));
 }

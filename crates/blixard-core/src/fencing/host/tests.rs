@@ -9,7 +9,7 @@ use crate::host::reconcile::{Ended, Work};
 use crate::ports::units::UnitState;
 use blixard_types::GenerationNumber;
 
-const END: Term = Term::Until(BootMillis(100));
+const END: LeaseDeadline = LeaseDeadline::Until(BootMillis(100));
 
 fn name(text: &str) -> LeaseName {
     LeaseName(text.to_owned())
@@ -43,45 +43,45 @@ fn fences(host: &HostLease, unit: ObservedUnit) -> bool {
 #[test]
 fn nothing_is_started_before_the_holder_has_heard_and_after_the_end() {
     let mut host = HostLease::default();
-    assert_eq!(*host.footing(BootMillis(0)), Footing::NotYet);
+    assert_eq!(*host.lease_status(BootMillis(0)), LeaseStatus::NotYet);
     host.granted(END, BootMillis(0));
-    assert_eq!(*host.footing(BootMillis(0)), Footing::NotYet);
+    assert_eq!(*host.lease_status(BootMillis(0)), LeaseStatus::NotYet);
     host.held(Until::At(100), name("a"));
-    assert_eq!(*host.footing(BootMillis(99)), Footing::Held(name("a")));
-    assert_eq!(*host.footing(BootMillis(100)), Footing::NotYet);
+    assert_eq!(*host.lease_status(BootMillis(99)), LeaseStatus::Held(name("a")));
+    assert_eq!(*host.lease_status(BootMillis(100)), LeaseStatus::NotYet);
 }
 
 #[test]
 fn a_grant_that_comes_after_the_end_waits_for_the_holder_again() {
     let mut host = holding("a");
-    host.granted(Term::Until(BootMillis(300)), BootMillis(100));
-    assert_eq!(*host.footing(BootMillis(101)), Footing::NotYet);
+    host.granted(LeaseDeadline::Until(BootMillis(300)), BootMillis(100));
+    assert_eq!(*host.lease_status(BootMillis(101)), LeaseStatus::NotYet);
     assert_eq!(host.held(Until::At(300), name("b")), Some(name("a")));
-    assert_eq!(*host.footing(BootMillis(101)), Footing::Held(name("b")));
+    assert_eq!(*host.lease_status(BootMillis(101)), LeaseStatus::Held(name("b")));
     // One that comes in time does not.
-    host.granted(Term::Until(BootMillis(400)), BootMillis(200));
-    assert_eq!(*host.footing(BootMillis(201)), Footing::Held(name("b")));
+    host.granted(LeaseDeadline::Until(BootMillis(400)), BootMillis(200));
+    assert_eq!(*host.lease_status(BootMillis(201)), LeaseStatus::Held(name("b")));
 }
 
 #[test]
 fn a_host_that_is_alone_runs_without_a_holder_and_one_among_others_does_not() {
     let mut host = HostLease::default();
-    host.granted(Term::Endless, BootMillis(0));
+    host.granted(LeaseDeadline::Endless, BootMillis(0));
     host.not_held();
-    assert_eq!(*host.footing(BootMillis(0)), Footing::Leaseless);
+    assert_eq!(*host.lease_status(BootMillis(0)), LeaseStatus::Leaseless);
     host.granted(END, BootMillis(0));
-    assert_eq!(*host.footing(BootMillis(0)), Footing::NotYet);
+    assert_eq!(*host.lease_status(BootMillis(0)), LeaseStatus::NotYet);
     host.not_held();
-    assert_eq!(*host.footing(BootMillis(0)), Footing::NotYet);
+    assert_eq!(*host.lease_status(BootMillis(0)), LeaseStatus::NotYet);
 }
 
 #[test]
 fn what_the_holder_has_heard_of_another_kind_of_grant_does_not_count() {
     let mut host = HostLease::default();
-    host.granted(Term::Endless, BootMillis(0));
+    host.granted(LeaseDeadline::Endless, BootMillis(0));
     host.granted(END, BootMillis(0));
     host.held(Until::Endless, name("a"));
-    assert_eq!(*host.footing(BootMillis(0)), Footing::NotYet);
+    assert_eq!(*host.lease_status(BootMillis(0)), LeaseStatus::NotYet);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn a_host_is_fenced_when_all_that_may_stop_runs_under_the_lease_that_is_held() {
         assert!(host.fences(&BTreeMap::new(), &memories, |_| false));
     }
     let mut alone = HostLease::default();
-    alone.granted(Term::Endless, BootMillis(0));
+    alone.granted(LeaseDeadline::Endless, BootMillis(0));
     alone.held(Until::Endless, name("a"));
     assert!(!fences(&alone, unit(&[(ENV_LEASE, "a")])), "without an end nothing is fenced");
 }

@@ -104,7 +104,7 @@ fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_known()
     let ask = |leases: &mut LeaderLeases| {
         leases.grant(&cluster.state, &heartbeat(1), BootMillis(8000), authority(1))
     };
-    assert_eq!(ask(&mut leases), Err(Withheld::DeclaringLost { node: NodeId(1) }));
+    assert_eq!(ask(&mut leases), Err(GrantDenied::DeclaringLost { node: NodeId(1) }));
     leases.declared_lost(NodeId(1));
     assert_eq!(ask(&mut leases), Ok(Some(6000)));
 }
@@ -118,7 +118,7 @@ fn a_lost_host_is_granted_nothing_before_the_log_says_that_it_is_back() {
     let ask = |leases: &mut LeaderLeases, cluster: &Cluster| {
         leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1))
     };
-    assert_eq!(ask(&mut leases, &cluster), Err(Withheld::Lost { node: NodeId(1) }));
+    assert_eq!(ask(&mut leases, &cluster), Err(GrantDenied::Lost { node: NodeId(1) }));
     let back = leases.heard(&cluster.state, &heartbeat(1)).unwrap();
     cluster.ok(fence(back));
     assert_eq!(ask(&mut leases, &cluster), Ok(Some(6000)));
@@ -130,9 +130,9 @@ fn only_the_daemon_whose_session_is_open_is_granted_anything() {
     cluster.ok(session(1, 2, facts(1000)));
     let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
     let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1));
-    assert_eq!(asked, Err(Withheld::StaleSession { node: NodeId(1) }));
+    assert_eq!(asked, Err(GrantDenied::StaleSession { node: NodeId(1) }));
     let other = leases.grant(&cluster.state, &heartbeat(2), BootMillis(1), authority(2));
-    assert_eq!(other, Err(Withheld::Deposed { term: 2 }));
+    assert_eq!(other, Err(GrantDenied::Deposed { term: 2 }));
 }
 
 #[test]
@@ -190,7 +190,7 @@ fn a_host_that_was_declared_lost_is_waited_for_although_it_is_granted_nothing() 
     assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)), "what stops is waited for");
     let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
     let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1));
-    assert_eq!(asked, Err(Withheld::DeclaredLost { node: NodeId(1) }));
+    assert_eq!(asked, Err(GrantDenied::DeclaredLost { node: NodeId(1) }));
     assert!(tick_until(&mut leases, &cluster, 0, W + 250).contains(&lost(1)));
 }
 

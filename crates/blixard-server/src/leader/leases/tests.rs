@@ -30,9 +30,9 @@ fn lease(answer: &Answer) -> Option<u64> {
     answer.as_ref().expect("a grant").lease_ms
 }
 
-fn withheld(answer: Answer) -> Withheld {
+fn withheld(answer: Answer) -> GrantDenied {
     match answer {
-        Err(NotGranted::Withheld(why)) => why,
+        Err(NotGranted::GrantDenied(why)) => why,
         other => panic!("not withheld: {other:?}"),
     }
 }
@@ -206,7 +206,7 @@ async fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_k
     bench.pass(W + 2 * TICK).await;
     assert_eq!(bench.log.commands(), [lost(1)]);
     let why = withheld(bench.granted(HOST).await);
-    assert_eq!(why, Withheld::DeclaringLost { node: NodeId(HOST) });
+    assert_eq!(why, GrantDenied::DeclaringLost { node: NodeId(HOST) });
     assert!(bench.granted(OPEN).await.is_ok(), "the others are granted what is theirs");
     release.send(()).unwrap();
     settle().await;
@@ -214,7 +214,7 @@ async fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_k
     assert_eq!(presence, Presence::Lost);
     let (_never, held) = tokio::sync::oneshot::channel();
     bench.log.next_fate(Fate::Held(held));
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::Lost { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
 }
 
 #[tokio::test(start_paused = true)]
@@ -223,14 +223,14 @@ async fn an_unknown_outcome_is_asked_for_under_the_same_request_until_it_is_know
     bench.log.next_fate(Fate::Unknown);
     bench.log.next_fate(Fate::Unknown);
     bench.pass(W + 2 * TICK).await;
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::DeclaringLost { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
     let proposed = bench.log.proposed();
     let requests: std::collections::BTreeSet<_> = proposed.iter().map(|(request, _)| *request).collect();
     assert_eq!((proposed.len(), requests.len()), (3, 1), "{proposed:?}");
     let (_never, held) = tokio::sync::oneshot::channel();
     bench.log.next_fate(Fate::Held(held));
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::Lost { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
 }
 
 #[tokio::test(start_paused = true)]
@@ -239,7 +239,7 @@ async fn what_there_was_no_room_for_is_asked_again_until_there_is() {
     bench.log.next_fate(Fate::NoRoom);
     bench.log.next_fate(Fate::NoRoom);
     bench.pass(W + 2 * TICK).await;
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::DeclaringLost { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
     let presence = bench.server.replica.read(|state| state.nodes[&NodeId(HOST)].presence);
     assert_eq!(presence, Presence::Lost);
@@ -258,9 +258,9 @@ async fn a_lost_host_that_speaks_is_granted_something_once_the_log_says_that_it_
     bench.pass(W + 2 * TICK).await;
     let (release, held) = tokio::sync::oneshot::channel();
     bench.log.next_fate(Fate::Held(held));
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::Lost { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
     assert_eq!(bench.log.commands(), [lost(1), back(1)]);
-    assert_eq!(withheld(bench.granted(HOST).await), Withheld::Lost { node: NodeId(HOST) });
+    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
     assert_eq!(bench.log.commands(), [lost(1), back(1)], "it is proposed once");
     release.send(()).unwrap();
     settle().await;

@@ -11,7 +11,7 @@ use super::cluster::{MACHINES, SECOND, Weather, World, node_id};
 use super::event::{Event, Message, Order, Outcome, Step};
 use super::machine::{Process, Watchdog};
 use crate::fencing::assignment::{AssignmentSet, Intent};
-use crate::fencing::grant::{Grant, GrantGate, Heartbeat, Term};
+use crate::fencing::grant::{Grant, GrantGate, Heartbeat, LeaseDeadline};
 use crate::ports::BootMillis;
 use crate::state_machine::command::Command;
 use crate::state_machine::state::{HealthStatus, VmReport};
@@ -69,7 +69,7 @@ impl Agent {
 impl Agent {
     /// Whether what it is granted has no end.
     pub(super) fn is_endless(&self) -> bool {
-        self.gate.term() == Term::Endless
+        self.gate.term() == LeaseDeadline::Endless
     }
 }
 
@@ -85,7 +85,7 @@ impl World {
         let agent = self.agent(node);
         let leased = matches!(agent.ready, Ready::Lease(_));
         let fenced = bound && leased && !agent.busy.values().any(|&unleased| unleased);
-        let until = matches!(agent.gate.term(), Term::Until(_));
+        let until = matches!(agent.gate.term(), LeaseDeadline::Until(_));
         let holds = agent.gate.holds();
         let heartbeat = Heartbeat {
             node: node_id(node),
@@ -125,7 +125,7 @@ impl World {
         let before = agent.gate.term();
         let Ok(term) = agent.gate.take(grant.clone(), now) else { return };
         agent.pushed = None;
-        if (before == Term::Endless) != (term == Term::Endless) {
+        if (before == LeaseDeadline::Endless) != (term == LeaseDeadline::Endless) {
             agent.ready = Ready::NotYet;
         }
         let delay = self.task();
@@ -134,14 +134,14 @@ impl World {
 
     /// The holder is told; it is started if there is none, and what ran without it is bound to it. A host
     /// that is alone again has a holder without a deadline, or none.
-    pub(super) fn feed(&mut self, node: usize, term: Term, lease_ms: u64) {
+    pub(super) fn feed(&mut self, node: usize, term: LeaseDeadline, lease_ms: u64) {
         let (now, era) = (self.clock(node), self.fresh());
-        if (self.agent(node).gate.term() == Term::Endless) != (term == Term::Endless) {
+        if (self.agent(node).gate.term() == LeaseDeadline::Endless) != (term == LeaseDeadline::Endless) {
             return;
         }
         let relative = self.flaw == Some(Flaw::RelativeFeed);
         let machine = &mut self.machines[node];
-        let Term::Until(until) = term else {
+        let LeaseDeadline::Until(until) = term else {
             machine.bound = machine.watchdog.is_some();
             if let Some(watchdog) = &mut machine.watchdog {
                 watchdog.deadline = None;

@@ -6,7 +6,7 @@ use blixard_types::{DaemonId, Epoch, NodeId, VmId};
 
 use super::raft::RaftMessage;
 use crate::fencing::assignment::AssignmentSet;
-use crate::fencing::grant::{Grant, Heartbeat, Term};
+use crate::fencing::grant::{Grant, Heartbeat, LeaseDeadline};
 use crate::ports::BootMillis;
 use crate::state_machine::command::Envelope;
 use crate::state_machine::state::Authority;
@@ -83,7 +83,7 @@ pub(super) enum Step {
     Propose(Rc<Envelope>),
     /// The holder is told its deadline.
     Feed {
-        term: Term,
+        term: LeaseDeadline,
         lease_ms: u64,
     },
     /// An order to the service manager goes out.

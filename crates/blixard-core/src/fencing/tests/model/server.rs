@@ -11,7 +11,7 @@ use super::event::{Event, Message, Step};
 use super::raft::{Output, Payload, Raft, RaftMessage};
 use crate::fencing::assignment::{AssignmentSet, assignments_of};
 use crate::fencing::grant::{Grant, GrantContent, Heartbeat, Pace};
-use crate::fencing::{LeaderLeases, Withheld};
+use crate::fencing::{GrantDenied, LeaderLeases};
 use crate::ports::BootMillis;
 use crate::scheduler;
 use crate::state_machine::command::{Command, Envelope, FenceCommand};
@@ -271,7 +271,7 @@ impl World {
         let to = heartbeat.node;
         let lease_ms = match leading.leases.grant(state, heartbeat, received, authority) {
             Ok(lease_ms) => lease_ms,
-            Err(Withheld::StaleSession { .. }) => {
+            Err(GrantDenied::StaleSession { .. }) => {
                 let daemon = heartbeat.daemon;
                 if state.nodes.get(&to).is_some_and(|host| host.replaced.contains(&daemon)) {
                     return self.send(node, node_index(to), Message::Replaced { daemon });
