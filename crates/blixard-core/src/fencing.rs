@@ -1,6 +1,6 @@
 //! Leases: at most one host runs a vm, whatever partitions, pauses, crashes and clocks do.
 //!
-//! Owns: how long a lease lasts and how long a silent host is waited for ([`times`]), what a leader may
+//! Owns: how long a lease lasts and how long a silent host is waited for ([`timings`]), what a leader may
 //! grant and when it may give a host up ([`leader`]), what a host may start while its holder keeps the
 //! deadline ([`host`]), and whether a clock may be trusted ([`clock`]). Which grants a host takes is
 //! [`crate::fencing::grant`]'s, what the log says is [`crate::state_machine::state::Fencing`]. Refuses to know: how a
@@ -28,4 +28,4 @@ pub mod timings;
 
 pub use host::{HostLease, LeaseStatus};
 pub use leader::{Duty, GrantDenied, LeaderLeases};
-pub use timings::{LeaseTimes, Profile, TimesError};
+pub use timings::{LeaseTimings, Profile, TimingsError};

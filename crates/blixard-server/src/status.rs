@@ -60,10 +60,10 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         | Rejection::Cordoned { .. }
         | Rejection::BesideUnfenced { .. }
         | Rejection::OtherIncarnation { .. } => Status::failed_precondition(text),
-        Rejection::Quarantine | Rejection::StillSettling => {
+        Rejection::Quarantine | Rejection::TimingChangePending => {
             with_hint(Status::unavailable(text), "try again in a minute")
         }
-        Rejection::LeaseTimes { .. } => Status::invalid_argument(text),
+        Rejection::LeaseTimings { .. } => Status::invalid_argument(text),
         Rejection::Claimed { .. } => {
             let hint = "give one of them another; a vm that is gone from its flake keeps its own until `blixard vm delete`";
             with_hint(Status::failed_precondition(text), hint)

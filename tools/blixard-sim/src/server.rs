@@ -115,7 +115,7 @@ pub(crate) fn start_duties(
     asks: LeaseRequests,
     tasks: &mut JoinSet<()>,
 ) -> Option<()> {
-    let times = Some(Profile::Fast.times());
+    let timings = Some(Profile::Fast.timings());
     let log: SharedConsensus = match shared.shape.broken {
         Some(BrokenRule::GrantsUnasked) => Arc::new(Unasked(node.clone())),
         _ => Arc::clone(&server.log),
@@ -123,7 +123,7 @@ pub(crate) fn start_duties(
     let granting = Server { log, ..server.clone() };
     tasks.spawn(leader::run(server.clone()));
     tasks.spawn(leader::members::run(server.clone()));
-    tasks.spawn(leader::leases::run(granting, asks, times));
+    tasks.spawn(leader::leases::run(granting, asks, timings));
     tasks.spawn(leader::digest_check::run(server.clone()));
     let (name, announced) = (name(&node_name(server.node))?, server.clone());
     tasks.spawn(async move {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId};
 
-use crate::fencing::LeaseTimes;
+use crate::fencing::LeaseTimings;
 use crate::fencing::assignment::AssignmentSet;
 use crate::ports::BootMillis;
 
@@ -77,15 +77,15 @@ pub struct Pace {
 
 impl Default for Pace {
     fn default() -> Self {
-        Self::of(&LeaseTimes::default())
+        Self::of(&LeaseTimings::default())
     }
 }
 
 impl Pace {
     /// That of these times.
     #[must_use]
-    pub const fn of(times: &LeaseTimes) -> Self {
-        Self { heartbeat_ms: times.heartbeat_ms, grace_ms: times.grace_ms }
+    pub const fn of(timings: &LeaseTimings) -> Self {
+        Self { heartbeat_ms: timings.heartbeat_ms, grace_ms: timings.grace_ms }
     }
 }
 

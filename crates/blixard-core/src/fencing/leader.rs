@@ -38,7 +38,7 @@ pub struct LeaderLeases {
     /// The hosts that are being given up; some of it may be in the log although no outcome was heard.
     declaring_lost: BTreeSet<NodeId>,
     /// The change of times that this leadership settles, and since when it has seen it.
-    settling: Option<(Revision, BootMillis)>,
+    pending_change: Option<(Revision, BootMillis)>,
     /// Since when it has seen a quarantine.
     quarantined: Option<BootMillis>,
     trust: Trust,
@@ -96,7 +96,7 @@ impl LeaderLeases {
             answered: BTreeMap::new(),
             watched: BTreeMap::new(),
             declaring_lost: BTreeSet::new(),
-            settling: None,
+            pending_change: None,
             quarantined: None,
             trust: Trust::Steady,
         }
@@ -162,7 +162,7 @@ impl LeaderLeases {
     /// Looks at the clock: what is to be proposed now. A host in it is granted nothing until
     /// [`Self::declared_lost`] says that the outcome is known.
     pub fn tick(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
-        let late = now.since(self.ticked) > state.fencing.times.lease_ms / 2;
+        let late = now.since(self.ticked) > state.fencing.timings.lease_ms / 2;
         self.ticked = now;
         // Heartbeats may have waited as long as this leader did: nobody was silent. Nor is anybody by a clock that is off.
         if late || self.trust == Trust::Off {
@@ -200,10 +200,11 @@ impl LeaderLeases {
         let (fencing, from, authority) = (&state.fencing, self.from, self.authority);
         let waited = |since: BootMillis| now.since(since.max(from));
         // One change may follow another between two ticks: each is waited for on its own.
-        let seen = self.settling.filter(|(of, _)| *of == fencing.settling_since);
-        self.settling = fencing.settling.map(|_| seen.unwrap_or((fencing.settling_since, now)));
-        let settled = self.settling.filter(|(_, since)| waited(*since) > fencing.silence_ms());
-        let settle = settled.map(|(since, _)| FenceCommand::SettleLeases { authority, since });
+        let seen = self.pending_change.filter(|(of, _)| *of == fencing.pending_change_since);
+        self.pending_change =
+            fencing.pending_change.map(|_| seen.unwrap_or((fencing.pending_change_since, now)));
+        let settled = self.pending_change.filter(|(_, since)| waited(*since) > fencing.silence_ms());
+        let settle = settled.map(|(since, _)| FenceCommand::CommitLeaseTimings { authority, since });
 
         let waiting = fencing.quarantine == Quarantine::Waiting;
         self.quarantined = waiting.then(|| self.quarantined.unwrap_or(now));

@@ -29,7 +29,7 @@ const LONGEST_MS: u64 = 86_400_000;
 /// How often a host asks, how long it may run what it was granted, and when it is given up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct LeaseTimes {
+pub struct LeaseTimings {
     /// Pause between two heartbeats of a host, in milliseconds.
     pub heartbeat_ms: u64,
     /// L: how long a lease lasts from the sending of its heartbeat, in milliseconds.
@@ -59,9 +59,9 @@ pub enum Profile {
 
 impl Profile {
     /// Its times.
-    pub const fn times(self) -> LeaseTimes {
+    pub const fn timings(self) -> LeaseTimings {
         match self {
-            Self::Fast => LeaseTimes {
+            Self::Fast => LeaseTimings {
                 heartbeat_ms: 300,
                 lease_ms: 2000,
                 grace_ms: 500,
@@ -69,7 +69,7 @@ impl Profile {
                 tick_ms: 100,
                 election_ms: 400,
             },
-            Self::Default => LeaseTimes {
+            Self::Default => LeaseTimings {
                 heartbeat_ms: 1000,
                 lease_ms: 6000,
                 grace_ms: 1000,
@@ -77,7 +77,7 @@ impl Profile {
                 tick_ms: 250,
                 election_ms: 400,
             },
-            Self::Relaxed => LeaseTimes {
+            Self::Relaxed => LeaseTimings {
                 heartbeat_ms: 5000,
                 lease_ms: 30_000,
                 grace_ms: 5000,
@@ -107,16 +107,16 @@ impl FromStr for Profile {
 #[error("{0:?} is no profile of leases; there are fast, default and relaxed")]
 pub struct UnknownProfile(String);
 
-impl Default for LeaseTimes {
+impl Default for LeaseTimings {
     fn default() -> Self {
-        Profile::Default.times()
+        Profile::Default.timings()
     }
 }
 
 /// Why times cannot be used. Each says the numbers.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the fields are named in each message")]
-pub enum TimesError {
+pub enum TimingsError {
     /// A time of nothing, or of days.
     #[error("{name} is {ms} ms, it must be between {least_ms} and {LONGEST_MS}")]
     OutOfRange { name: &'static str, ms: u64, least_ms: u64 },
@@ -135,7 +135,7 @@ pub enum TimesError {
     TooShort { lease_ms: u64, heartbeat_ms: u64, election_ms: u64, least_ms: u64 },
 }
 
-impl LeaseTimes {
+impl LeaseTimings {
     /// How long everything that a lease allows may go on after its heartbeat was sent, as a clock that is
     /// fast counts it while the host's is slow: (L + G)(1 + ρ)/(1 − ρ), rounded up.
     #[must_use]
@@ -161,7 +161,7 @@ impl LeaseTimes {
     ///
     /// # Errors
     /// The first of the rules that the times break.
-    pub const fn check(&self) -> Result<(), TimesError> {
+    pub const fn check(&self) -> Result<(), TimingsError> {
         let Self { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = *self;
         if let Err(error) = in_range("the pause between heartbeats", heartbeat_ms, 1) {
             return Err(error);
@@ -177,11 +177,11 @@ impl LeaseTimes {
         }
         let (lasts_ms, least_ms) = (self.lasts_ms(), self.least_silence_ms());
         if silence_ms < least_ms {
-            return Err(TimesError::Unsafe { silence_ms, lease_ms, grace_ms, lasts_ms, tick_ms, least_ms });
+            return Err(TimingsError::Unsafe { silence_ms, lease_ms, grace_ms, lasts_ms, tick_ms, least_ms });
         }
         let least_ms = self.least_lease_ms();
         if lease_ms < least_ms {
-            return Err(TimesError::TooShort { lease_ms, heartbeat_ms, election_ms, least_ms });
+            return Err(TimingsError::TooShort { lease_ms, heartbeat_ms, election_ms, least_ms });
         }
         Ok(())
     }
@@ -196,9 +196,9 @@ pub fn patience_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
     heartbeat_ms.saturating_mul(2).saturating_add(ANSWER_MS).min(left.max(heartbeat_ms))
 }
 
-const fn in_range(name: &'static str, ms: u64, least_ms: u64) -> Result<(), TimesError> {
+const fn in_range(name: &'static str, ms: u64, least_ms: u64) -> Result<(), TimingsError> {
     if ms < least_ms || ms > LONGEST_MS {
-        return Err(TimesError::OutOfRange { name, ms, least_ms });
+        return Err(TimingsError::OutOfRange { name, ms, least_ms });
     }
     Ok(())
 }
@@ -210,11 +210,11 @@ mod tests {
     #[test]
     fn a_silent_leader_is_given_up_after_the_election_and_in_time_for_the_next_one() {
         for heartbeat_ms in [100, 300, 500, 5000] {
-            let times = LeaseTimes { heartbeat_ms, ..Profile::Fast.times() };
-            let lease_ms = times.least_lease_ms();
+            let timings = LeaseTimings { heartbeat_ms, ..Profile::Fast.timings() };
+            let lease_ms = timings.least_lease_ms();
             let patience = patience_ms(heartbeat_ms, Some(lease_ms));
             assert!(heartbeat_ms + patience + RECONNECT_MS <= lease_ms, "{heartbeat_ms}: {patience}");
-            assert!(patience >= times.election_ms, "{heartbeat_ms}: {patience}");
+            assert!(patience >= timings.election_ms, "{heartbeat_ms}: {patience}");
         }
         assert_eq!([Some(6000), None].map(|lease_ms| patience_ms(1000, lease_ms)), [2300, 2300]);
     }
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn every_profile_keeps_the_inequalities() {
         for profile in [Profile::Fast, Profile::Default, Profile::Relaxed] {
-            assert_eq!(profile.times().check(), Ok(()), "{profile:?}");
+            assert_eq!(profile.timings().check(), Ok(()), "{profile:?}");
         }
         assert_eq!("relaxed".parse(), Ok(Profile::Relaxed));
         insta::assert_snapshot!("slow".parse::<Profile>().unwrap_err(), @r#""slow" is no profile of leases; there are fast, default and relaxed"#);
@@ -230,24 +230,24 @@ mod tests {
 
     #[test]
     fn times_that_break_a_rule_are_refused_with_their_numbers() {
-        let mut times = LeaseTimes { silence_ms: 7000, ..LeaseTimes::default() };
-        insta::assert_snapshot!(times.check().unwrap_err(), @"a host is given up after 7000 ms of silence, but a lease of 6000 ms and a grace of 1000 ms, on clocks that are off by 1 % each, may last 7142 ms, and the leader looks every 250 ms: it must be at least 7392 ms");
-        times = LeaseTimes { lease_ms: 2500, ..LeaseTimes::default() };
-        insta::assert_snapshot!(times.check().unwrap_err(), @"a lease of 2500 ms is too short for a heartbeat every 1000 ms: two heartbeats, an election of 400 ms, two round trips of 50 ms and a pause of 500 ms take 3000 ms");
-        times = LeaseTimes { grace_ms: 0, ..LeaseTimes::default() };
-        insta::assert_snapshot!(times.check().unwrap_err(), @"the grace is 0 ms, it must be between 200 and 86400000");
+        let mut timings = LeaseTimings { silence_ms: 7000, ..LeaseTimings::default() };
+        insta::assert_snapshot!(timings.check().unwrap_err(), @"a host is given up after 7000 ms of silence, but a lease of 6000 ms and a grace of 1000 ms, on clocks that are off by 1 % each, may last 7142 ms, and the leader looks every 250 ms: it must be at least 7392 ms");
+        timings = LeaseTimings { lease_ms: 2500, ..LeaseTimings::default() };
+        insta::assert_snapshot!(timings.check().unwrap_err(), @"a lease of 2500 ms is too short for a heartbeat every 1000 ms: two heartbeats, an election of 400 ms, two round trips of 50 ms and a pause of 500 ms take 3000 ms");
+        timings = LeaseTimings { grace_ms: 0, ..LeaseTimings::default() };
+        insta::assert_snapshot!(timings.check().unwrap_err(), @"the grace is 0 ms, it must be between 200 and 86400000");
     }
 
     #[test]
     fn the_bounds_are_exact() {
-        let times = LeaseTimes::default();
-        let exactly = LeaseTimes { silence_ms: times.least_silence_ms(), ..times };
+        let timings = LeaseTimings::default();
+        let exactly = LeaseTimings { silence_ms: timings.least_silence_ms(), ..timings };
         assert_eq!(exactly.check(), Ok(()));
-        assert!(LeaseTimes { silence_ms: exactly.silence_ms - 1, ..times }.check().is_err());
-        assert_eq!(LeaseTimes { grace_ms: 200, ..times }.check(), Ok(()));
-        assert!(LeaseTimes { grace_ms: 199, ..times }.check().is_err());
-        let exactly = LeaseTimes { lease_ms: times.least_lease_ms(), ..times };
+        assert!(LeaseTimings { silence_ms: exactly.silence_ms - 1, ..timings }.check().is_err());
+        assert_eq!(LeaseTimings { grace_ms: 200, ..timings }.check(), Ok(()));
+        assert!(LeaseTimings { grace_ms: 199, ..timings }.check().is_err());
+        let exactly = LeaseTimings { lease_ms: timings.least_lease_ms(), ..timings };
         assert_eq!(exactly.check(), Ok(()));
-        assert!(LeaseTimes { lease_ms: exactly.lease_ms - 1, ..times }.check().is_err());
+        assert!(LeaseTimings { lease_ms: exactly.lease_ms - 1, ..timings }.check().is_err());
     }
 }

@@ -90,8 +90,8 @@ fn what_happened(event: &Event) -> v1::Event {
         EventKind::AdmissionSet { node: id, admission } => {
             v1::Event { detail: admission_view(admission), ..node("admission-set", *id) }
         }
-        EventKind::LeaseTimesSet { times } => {
-            v1::Event { detail: format!("{} ms", times.lease_ms), ..of("lease-times-set") }
+        EventKind::LeaseTimingsSet { timings } => {
+            v1::Event { detail: format!("{} ms", timings.lease_ms), ..of("lease-times-set") }
         }
         EventKind::RebalanceBegun { moves } => {
             v1::Event { detail: format!("{moves} moves"), ..of("rebalance-begun") }

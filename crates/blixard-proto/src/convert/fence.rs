@@ -1,6 +1,6 @@
 //! Commands about hosts and their leases.
 
-use blixard_core::fencing::LeaseTimes;
+use blixard_core::fencing::LeaseTimings;
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::FenceCommand;
 use blixard_core::state_machine::state::{Admission, Authority};
@@ -23,8 +23,8 @@ pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
             let daemon_id = bytes::Bytes::copy_from_slice(&daemon.0);
             To::FenceArmed(message::FenceArmed { node: node.0, daemon_id, held: held.0 })
         }
-        FenceCommand::SetLeaseTimes { times } => To::SetLeaseTimes(times_to(times)),
-        FenceCommand::SettleLeases { authority, since } => {
+        FenceCommand::SetLeaseTimings { timings } => To::SetLeaseTimes(timings_to(timings)),
+        FenceCommand::CommitLeaseTimings { authority, since } => {
             let authority = Some(authority_to(authority));
             To::SettleLeases(message::SettleLeases { authority, since: since.0 })
         }
@@ -69,8 +69,8 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
             daemon: DaemonId(random_id("daemon_id", &armed.daemon_id)?),
             held: Revision(armed.held),
         },
-        From::SetLeaseTimes(times) => FenceCommand::SetLeaseTimes { times: times_from(&times) },
-        From::SettleLeases(settle) => FenceCommand::SettleLeases {
+        From::SetLeaseTimes(timings) => FenceCommand::SetLeaseTimings { timings: timings_from(&timings) },
+        From::SettleLeases(settle) => FenceCommand::CommitLeaseTimings(settle) => FenceCommand::CommitLeaseTimings {
             authority: authority_from(settle.authority.as_ref())?,
             since: Revision(settle.since),
         },
@@ -101,15 +101,15 @@ fn authority_from(authority: Option<&message::Authority>) -> Result<Authority, C
 }
 
 /// The times of leases.
-pub(crate) fn times_to(times: LeaseTimes) -> v1::LeaseTimes {
-    let LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = times;
+pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
+    let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = timings;
     v1::LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms }
 }
 
 /// The times of leases; `apply` says whether they are safe.
-pub(crate) fn times_from(times: &v1::LeaseTimes) -> LeaseTimes {
-    let &v1::LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = times;
-    LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms }
+pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
+    let &v1::LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = timings;
+    LeaseTimings { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms }
 }
 
 /// Whether vms are placed on a host, how many are moved away at a time, and until when.
@@ -147,7 +147,7 @@ mod tests {
     #[test]
     fn every_command_reads_back_as_it_was() {
         let authority = Authority { incarnation: Incarnation(2), term: 7 };
-        let (node, times) = (NodeId(3), LeaseTimes::default());
+        let (node, timings) = (NodeId(3), LeaseTimings::default());
         let admissions =
             [Admission::Open, Admission::Cordoned, Admission::Draining { max_parallel: 2, deadline: None }];
         let dated = Admission::Draining { max_parallel: 1, deadline: Some(UnixMillis(9)) };
@@ -156,8 +156,8 @@ mod tests {
             FenceCommand::NodeBack { node, authority },
             FenceCommand::DeclareLost { node },
             FenceCommand::FenceArmed { node, daemon: DaemonId([9; 16]), held: Revision(40) },
-            FenceCommand::SetLeaseTimes { times },
-            FenceCommand::SettleLeases { authority, since: Revision(7) },
+            FenceCommand::SetLeaseTimings { timings },
+            FenceCommand::CommitLeaseTimings { authority, since: Revision(7) },
             FenceCommand::BeginIncarnation { incarnation: Incarnation(2), survivor: None },
             FenceCommand::BeginIncarnation { incarnation: Incarnation(3), survivor: Some(NodeId(2)) },
             FenceCommand::EndQuarantine { authority },

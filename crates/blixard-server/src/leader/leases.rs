@@ -18,7 +18,7 @@ use std::time::Duration;
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::clock::{ClockWatch, Trust};
 use blixard_core::fencing::grant::{Heartbeat, Pace};
-use blixard_core::fencing::{GrantDenied, LeaderLeases, LeaseTimes};
+use blixard_core::fencing::{GrantDenied, LeaderLeases, LeaseTimings};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_core::state_machine::state::{Authority, ClusterState};
@@ -107,7 +107,7 @@ struct Round {
 struct LeaseManager {
     server: Server,
     /// As the configuration says; absent where it says nothing.
-    times: Option<LeaseTimes>,
+    timings: Option<LeaseTimings>,
     leases: Option<LeaderLeases>,
     waiting: Vec<Ask>,
     /// At most one: a round that is under way has begun before what waits.
@@ -123,13 +123,13 @@ struct LeaseManager {
 }
 
 /// Keeps leases for as long as this server runs. The configuration may say how long they last.
-pub async fn run(server: Server, asks: LeaseRequests, times: Option<LeaseTimes>) {
+pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimings>) {
     let LeaseRequests(mut asks) = asks;
     let duties = Duties::new(&server);
     let (rounds, watch, trust) = (FuturesUnordered::new(), ClockWatch::default(), Trust::Steady);
     let (leases, waiting, rests, hands_over_at) = (None, Vec::new(), false, None);
     let mut manager =
-        LeaseManager { server, times, leases, waiting, rounds, rests, duties, watch, trust, hands_over_at };
+        LeaseManager { server, timings, leases, waiting, rounds, rests, duties, watch, trust, hands_over_at };
     let mut tick_at = Instant::now();
     loop {
         tokio::select! {
@@ -163,7 +163,7 @@ impl LeaseManager {
     }
 
     fn tick_every(&self) -> Duration {
-        Duration::from_millis(self.server.replica.read(|state| state.fencing.times.tick_ms))
+        Duration::from_millis(self.server.replica.read(|state| state.fencing.timings.tick_ms))
     }
 
     fn hear(&mut self, ask: Ask) {
@@ -228,7 +228,7 @@ impl LeaseManager {
         for Ask { heartbeat, received, reply } in asks {
             let answer = self.server.replica.read(|state| {
                 let lease_ms = leases.grant(state, &heartbeat, received, authority)?;
-                let (revision, pace) = (state.applied.revision(), Pace::of(&state.fencing.times));
+                let (revision, pace) = (state.applied.revision(), Pace::of(&state.fencing.timings));
                 let set = self.server.replica.assignments(state, heartbeat.node);
                 Ok(Granting { term, incarnation, revision, lease_ms, pace, set })
             });
@@ -249,7 +249,7 @@ impl LeaseManager {
         for duty in duties {
             self.duties.propose(duty);
         }
-        self.duties.set_times(&self.server, self.times);
+        self.duties.set_times(&self.server, self.timings);
     }
 
     /// A leader whose clock is off gives no host up, so that what ran on a dead one stays down: it lets another one lead.

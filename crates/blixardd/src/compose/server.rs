@@ -99,7 +99,7 @@ async fn serve(
     for duty in [
         Box::pin(leader::run(server.clone())) as std::pin::Pin<Box<dyn Future<Output = ()> + Send>>,
         Box::pin(leader::members::run(server.clone())),
-        Box::pin(leader::leases::run(server.clone(), asks, config.fencing.times())),
+        Box::pin(leader::leases::run(server.clone(), asks, config.fencing.timings())),
         Box::pin(leader::digest_check::run(server.clone())),
     ] {
         parts.spawn(run_until_stopped(duty));

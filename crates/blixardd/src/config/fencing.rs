@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::fencing::{LeaseTimes, Profile};
+use blixard_core::fencing::{LeaseTimings, Profile};
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;
 
@@ -26,12 +26,12 @@ pub(crate) struct Fencing {
 
 impl Fencing {
     /// The times that the cluster is to have; none if it keeps those that it has.
-    pub(crate) fn times(&self) -> Option<LeaseTimes> {
+    pub(crate) fn timings(&self) -> Option<LeaseTimings> {
         if *self == Self::default() {
             return None;
         }
-        let usual = self.profile.unwrap_or_default().times();
-        Some(LeaseTimes {
+        let usual = self.profile.unwrap_or_default().timings();
+        Some(LeaseTimings {
             heartbeat_ms: self.heartbeat_ms.unwrap_or(usual.heartbeat_ms),
             lease_ms: self.lease_ms.unwrap_or(usual.lease_ms),
             grace_ms: self.grace_ms.unwrap_or(usual.grace_ms),
@@ -55,7 +55,7 @@ impl Fencing {
 
     /// What the types do not express.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
-        let times = self.times()?;
-        times.check().err().map(|error| ("fencing", error.to_string()))
+        let timings = self.timings()?;
+        timings.check().err().map(|error| ("fencing", error.to_string()))
     }
 }

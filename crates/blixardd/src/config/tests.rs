@@ -42,14 +42,14 @@ fn the_documented_file_shows_every_key_with_its_default() {
     expected.host.devices = ["0000:01:00.0".to_owned()].into();
     expected.host.virtiofsd_command = Some("/usr/libexec/virtiofsd".into());
     expected.host.lease_command = Some("/usr/local/bin/blixard-lease".into());
-    let times = Profile::Default.times();
+    let timings = Profile::Default.timings();
     expected.fencing = Fencing {
         profile: Some(Profile::Default),
-        heartbeat_ms: Some(times.heartbeat_ms),
-        lease_ms: Some(times.lease_ms),
-        grace_ms: Some(times.grace_ms),
-        silence_ms: Some(times.silence_ms),
-        tick_ms: Some(times.tick_ms),
+        heartbeat_ms: Some(timings.heartbeat_ms),
+        lease_ms: Some(timings.lease_ms),
+        grace_ms: Some(timings.grace_ms),
+        silence_ms: Some(timings.silence_ms),
+        tick_ms: Some(timings.tick_ms),
     };
     (expected.builder.max_jobs, expected.builder.cores) = (Some(4), Some(2));
     expected.transfer.fetch_bytes_per_s = Some(50_000_000);

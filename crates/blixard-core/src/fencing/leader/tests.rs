@@ -3,7 +3,7 @@
 use blixard_types::{Epoch, Incarnation, NodeId, Revision};
 
 use super::*;
-use crate::fencing::LeaseTimes;
+use crate::fencing::LeaseTimings;
 use crate::fixture::facts;
 use crate::fixture::{Cluster, daemon, place, register, session, spec, vm};
 use crate::state_machine::apply::Rejection;
@@ -227,49 +227,49 @@ fn a_person_s_word_ends_at_once_only_what_no_generation_of_the_epoch_stops() {
 #[test]
 fn the_longest_lease_counts_until_none_of_it_can_be_left() {
     let mut cluster = two_hosts();
-    let times = LeaseTimes { silence_ms: 2800, ..crate::fencing::Profile::Fast.times() };
-    cluster.ok(fence(FenceCommand::SetLeaseTimes { times }));
-    let again = FenceCommand::SetLeaseTimes { times: LeaseTimes::default() };
-    assert_eq!(cluster.apply(fence(again)), Err(Rejection::StillSettling));
+    let timings = LeaseTimings { silence_ms: 2800, ..crate::fencing::Profile::Fast.timings() };
+    cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
+    let again = FenceCommand::SetLeaseTimings { timings: LeaseTimings::default() };
+    assert_eq!(cluster.apply(fence(again)), Err(Rejection::TimingChangePending));
     let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W), [], "as long as it was before");
     let duties = leases.tick(&cluster.state, BootMillis(W + 250));
-    let since = cluster.state.fencing.settling_since;
-    let settle = FenceCommand::SettleLeases { authority: authority(1), since };
+    let since = cluster.state.fencing.pending_change_since;
+    let settle = FenceCommand::CommitLeaseTimings { authority: authority(1), since };
     assert_eq!(duties, [settle.clone(), lost(1), lost(2)]);
     cluster.ok(fence(settle));
     assert_eq!(cluster.state.fencing.silence_ms(), 2800);
-    let unsafe_times = LeaseTimes { silence_ms: 2000, ..times };
+    let unsafe_timings = LeaseTimings { silence_ms: 2000, ..timings };
     assert!(matches!(
-        cluster.apply(fence(FenceCommand::SetLeaseTimes { times: unsafe_times })),
-        Err(Rejection::LeaseTimes { .. })
+        cluster.apply(fence(FenceCommand::SetLeaseTimings { timings: unsafe_timings })),
+        Err(Rejection::LeaseTimings { .. })
     ));
 }
 
 #[test]
 fn a_change_of_times_right_after_another_is_waited_for_anew() {
     let mut cluster = two_hosts();
-    let set = |times| fence(FenceCommand::SetLeaseTimes { times });
-    cluster.ok(set(crate::fencing::Profile::Fast.times()));
+    let set = |timings| fence(FenceCommand::SetLeaseTimings { timings });
+    cluster.ok(set(crate::fencing::Profile::Fast.timings()));
     let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W), []);
-    let since = cluster.state.fencing.settling_since;
-    let settle = fence(FenceCommand::SettleLeases { authority: authority(1), since });
+    let since = cluster.state.fencing.pending_change_since;
+    let settle = fence(FenceCommand::CommitLeaseTimings { authority: authority(1), since });
     cluster.ok(settle.clone());
     // No tick comes in between, and what was decided about the one before comes late.
-    cluster.ok(set(LeaseTimes::default()));
+    cluster.ok(set(LeaseTimings::default()));
     assert_eq!(tick_until(&mut leases, &cluster, W, W), [], "nothing has settled yet");
     assert_eq!(cluster.apply(settle), Ok(crate::state_machine::command::Outcome::Unchanged));
-    assert!(cluster.state.fencing.settling.is_some());
+    assert!(cluster.state.fencing.pending_change.is_some());
 }
 
 #[test]
 fn times_that_are_set_before_there_were_two_hosts_count_at_once() {
-    let times = crate::fencing::Profile::Fast.times();
-    let set = || fence(FenceCommand::SetLeaseTimes { times });
+    let timings = crate::fencing::Profile::Fast.timings();
+    let set = || fence(FenceCommand::SetLeaseTimings { timings });
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(set());
-    assert_eq!((cluster.state.fencing.settling, cluster.state.fencing.silence_ms()), (None, 2800));
+    assert_eq!((cluster.state.fencing.pending_change, cluster.state.fencing.silence_ms()), (None, 2800));
     cluster.ok(register(2, &[Role::Host]));
     cluster.ok(session(2, 1, facts(1000)));
     // A leader of such a cluster gives a host up after its own times, not after those of nobody's lease.
@@ -285,7 +285,7 @@ fn a_lease_that_the_last_host_holds_from_before_the_others_left_is_waited_for() 
     let mut cluster = two_hosts();
     cluster.ok(register(2, &[Role::Server]));
     assert_eq!(cluster.state.fencing.since, None, "one host is left");
-    cluster.ok(fence(FenceCommand::SetLeaseTimes { times: crate::fencing::Profile::Fast.times() }));
+    cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
     assert_eq!(cluster.state.fencing.silence_ms(), W);
 }
 
@@ -297,18 +297,18 @@ fn incarnation(number: u64) -> Command {
 fn a_restored_cluster_waits_for_leases_that_its_backup_knows_nothing_of() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(incarnation(2));
-    cluster.ok(fence(FenceCommand::SetLeaseTimes { times: crate::fencing::Profile::Fast.times() }));
+    cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
     assert_eq!(cluster.state.fencing.silence_ms(), W);
 }
 
 #[test]
 fn a_quarantine_is_as_long_as_the_longest_times_that_there_ever_were() {
     let mut cluster = two_hosts();
-    let long = crate::fencing::LeaseTimes { silence_ms: 90_000, ..crate::fencing::LeaseTimes::default() };
-    for times in [long, crate::fencing::Profile::Fast.times()] {
-        cluster.ok(fence(FenceCommand::SetLeaseTimes { times }));
-        let since = cluster.state.fencing.settling_since;
-        cluster.ok(fence(FenceCommand::SettleLeases { authority: authority(1), since }));
+    let long = crate::fencing::LeaseTimings { silence_ms: 90_000, ..crate::fencing::LeaseTimings::default() };
+    for timings in [long, crate::fencing::Profile::Fast.timings()] {
+        cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
+        let since = cluster.state.fencing.pending_change_since;
+        cluster.ok(fence(FenceCommand::CommitLeaseTimings { authority: authority(1), since }));
     }
     assert_eq!(cluster.state.fencing.silence_ms(), 2800);
     assert_eq!(cluster.state.fencing.quarantine_ms(), 90_000);
@@ -351,7 +351,7 @@ fn a_server_whose_clock_is_off_grants_and_gives_nobody_up_before_w_has_passed_on
 #[test]
 fn nothing_that_has_to_be_waited_for_is_over_by_a_clock_that_is_off() {
     let mut cluster = two_hosts();
-    cluster.ok(fence(FenceCommand::SetLeaseTimes { times: crate::fencing::Profile::Fast.times() }));
+    cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
     let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
     leases.set_trust(Trust::Off);
     assert_eq!(tick_until(&mut leases, &cluster, 0, 3 * W), []);

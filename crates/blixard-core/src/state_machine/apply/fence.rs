@@ -3,7 +3,7 @@
 use blixard_types::{CertificateSerial, DaemonId, Epoch, Incarnation, NodeId, Revision, VmId};
 
 use super::{Moment, Rejection};
-use crate::fencing::LeaseTimes;
+use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::command::{FenceCommand, Outcome};
 use crate::state_machine::state::{
@@ -27,14 +27,14 @@ impl ClusterState {
             FenceCommand::NodeBack { node, authority } => self.node_back(node, authority, moment),
             FenceCommand::DeclareLost { node } => self.declare_lost(node, moment),
             FenceCommand::FenceArmed { node, daemon, held } => self.fence_armed(node, daemon, held, moment),
-            FenceCommand::SetLeaseTimes { times } => self.set_lease_times(times, moment),
-            FenceCommand::SettleLeases { authority, since } => {
+            FenceCommand::SetLeaseTimings { timings } => self.set_lease_times(timings, moment),
+            FenceCommand::CommitLeaseTimings { authority, since } => {
                 self.check_authority(authority, moment)?;
                 // Who has waited for one change has not waited for the next.
-                if since != self.fencing.settling_since {
+                if since != self.fencing.pending_change_since {
                     return Ok(Outcome::Unchanged);
                 }
-                let settled = self.fencing.settling.take();
+                let settled = self.fencing.pending_change.take();
                 Ok(settled.map_or(Outcome::Unchanged, |_| moment.changed()))
             }
             FenceCommand::BeginIncarnation { incarnation, survivor } => {
@@ -165,20 +165,20 @@ impl ClusterState {
         Ok(moment.changed())
     }
 
-    fn set_lease_times(&mut self, times: LeaseTimes, moment: Moment) -> Result<Outcome, Rejection> {
-        if self.fencing.times == times {
+    fn set_lease_times(&mut self, timings: LeaseTimings, moment: Moment) -> Result<Outcome, Rejection> {
+        if self.fencing.timings == timings {
             return Ok(Outcome::Unchanged);
         }
-        times.check().map_err(|error| Rejection::LeaseTimes { reason: error.to_string() })?;
-        if self.fencing.settling.is_some() {
-            return Err(Rejection::StillSettling);
+        timings.check().map_err(|error| Rejection::LeaseTimings { reason: error.to_string() })?;
+        if self.fencing.pending_change.is_some() {
+            return Err(Rejection::TimingChangePending);
         }
         // What nobody can hold needs no waiting for: a young cluster gets the times of its configuration.
-        self.fencing.settling_since = moment.revision;
-        self.fencing.settling = self.fencing.may_be_held().then_some(self.fencing.times);
+        self.fencing.pending_change_since = moment.revision;
+        self.fencing.pending_change = self.fencing.may_be_held().then_some(self.fencing.timings);
         self.fencing.longest_silence_ms = self.fencing.longest_silence_ms.max(self.fencing.silence_ms());
-        self.fencing.times = times;
-        self.note(moment, EventKind::LeaseTimesSet { times });
+        self.fencing.timings = timings;
+        self.note(moment, EventKind::LeaseTimingsSet { timings });
         Ok(moment.changed())
     }
 

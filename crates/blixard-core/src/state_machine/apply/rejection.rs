@@ -92,10 +92,12 @@ pub enum Rejection {
     OtherIncarnation { incarnation: Incarnation },
     /// Times that are not safe.
     #[error("these lease times are refused: {reason}")]
-    LeaseTimes { reason: String },
+    #[serde(rename = "lease-times")]
+    LeaseTimings { reason: String },
     /// The times were changed not long ago.
     #[error("the last change of the lease times is not over yet")]
-    StillSettling,
+    #[serde(rename = "still-settling")]
+    TimingChangePending,
     /// The vm does not fit. What runs has its disks until it is gone, and a volume grows at once: to make ephemeral space
     /// part of a larger volume, the vm is stopped first.
     #[error("vm {vm} does not fit on node {node}: {shortage}")]

@@ -2,7 +2,7 @@
 
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
-use crate::fencing::LeaseTimes;
+use crate::fencing::LeaseTimings;
 use crate::state_machine::state::{Admission, Authority};
 
 /// A change of what the log says of hosts and their leases.
@@ -37,12 +37,12 @@ pub enum FenceCommand {
         held: Revision,
     },
     /// Changes how long leases last.
-    SetLeaseTimes {
+    SetLeaseTimings {
         /// The new times.
-        times: LeaseTimes,
+        timings: LeaseTimings,
     },
     /// No lease from before the last change of the times can be left.
-    SettleLeases {
+    CommitLeaseTimings {
         /// Whose decision it is.
         authority: Authority,
         /// The revision of that change: another one may have followed.

@@ -6,7 +6,7 @@ use blixard_types::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, Revi
 use serde::{Deserialize, Serialize};
 
 use super::{Admission, Desired, Phase, Preemption, Roles};
-use crate::fencing::LeaseTimes;
+use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
@@ -85,7 +85,11 @@ pub enum EventKind {
     /// Whether vms are placed on a node has changed.
     AdmissionSet { node: NodeId, admission: Admission },
     /// Leases last for another time.
-    LeaseTimesSet { times: LeaseTimes },
+    #[serde(rename = "lease-times-set")]
+    LeaseTimingsSet {
+        #[serde(rename = "times")]
+        timings: LeaseTimings,
+    },
     /// Vms are moved to where they are better placed.
     RebalanceBegun { moves: u64 },
     /// No more are.
@@ -153,7 +157,7 @@ impl EventKind {
             | Self::VolumeForgotten { vm, .. } => Subject::Vm(vm),
             Self::IncarnationBegun { .. } => Subject::Everything,
             Self::TokenCreated { .. }
-            | Self::LeaseTimesSet { .. }
+            | Self::LeaseTimingsSet { .. }
             | Self::RebalanceBegun { .. }
             | Self::RebalanceEnded
             | Self::PreemptionSet { .. } => Subject::Nothing,

@@ -10,7 +10,7 @@ use blixard_types::{Incarnation, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
-use crate::fencing::{LeaseTimes, Profile};
+use crate::fencing::{LeaseTimings, Profile};
 use crate::ports::UnixMillis;
 
 /// What the log says of leases.
@@ -23,12 +23,15 @@ pub struct Fencing {
     #[serde(default)]
     pub deadlines: Deadlines,
     /// How long leases last.
-    pub times: LeaseTimes,
+    #[serde(rename = "times")]
+    pub timings: LeaseTimings,
     /// How long they lasted before the last change, until none of those can be left.
-    pub settling: Option<LeaseTimes>,
+    #[serde(rename = "settling")]
+    pub pending_change: Option<LeaseTimings>,
     /// The revision of that change.
     #[serde(default)]
-    pub settling_since: Revision,
+    #[serde(rename = "settlingSince")]
+    pub pending_change_since: Revision,
     /// The longest that a host was ever waited for, in milliseconds; 0 while that never changed.
     #[serde(default)]
     pub longest_silence_ms: u64,
@@ -122,14 +125,14 @@ impl Fencing {
     /// What the next grant says of its deadline, in milliseconds.
     #[must_use]
     pub fn lease_ms(&self) -> Option<u64> {
-        self.since.map(|_| self.times.lease_ms)
+        self.since.map(|_| self.timings.lease_ms)
     }
 
     /// W: how long any lease that may have been granted can last, as the leader counts it (rule R12).
     #[must_use]
     pub fn silence_ms(&self) -> u64 {
-        let before = self.settling.map_or(0, |times| times.silence_ms);
-        self.times.silence_ms.max(before)
+        let before = self.pending_change.map_or(0, |timings| timings.silence_ms);
+        self.timings.silence_ms.max(before)
     }
 
     /// How long a new incarnation waits for what the one before has granted (rule R10): as long as any times that the
@@ -143,7 +146,7 @@ impl Fencing {
     /// of times that were set since: never shorter than with the longest of the profiles.
     #[must_use]
     pub fn recovery_quarantine_ms(&self) -> u64 {
-        self.quarantine_ms().max(Profile::Relaxed.times().silence_ms)
+        self.quarantine_ms().max(Profile::Relaxed.timings().silence_ms)
     }
 }
 

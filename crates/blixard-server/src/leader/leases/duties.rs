@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use blixard_core::fencing::LeaseTimes;
+use blixard_core::fencing::LeaseTimings;
 use blixard_core::ports::consensus::ProposeError;
 use blixard_core::state_machine::command::{Command, FenceCommand};
 use blixard_core::state_machine::state::Authority;
@@ -58,13 +58,15 @@ impl Duties {
     }
 
     /// Has the state say what this server's configuration says.
-    pub(super) fn set_times(&mut self, server: &Server, times: Option<LeaseTimes>) {
-        let Some(times) = times else { return };
+    pub(super) fn set_times(&mut self, server: &Server, timings: Option<LeaseTimings>) {
+        let Some(timings) = timings else { return };
         let wanted = server.replica.read(|state| {
-            state.identity.is_some() && state.fencing.times != times && state.fencing.settling.is_none()
+            state.identity.is_some()
+                && state.fencing.timings != timings
+                && state.fencing.pending_change.is_none()
         });
         if wanted {
-            self.propose(FenceCommand::SetLeaseTimes { times });
+            self.propose(FenceCommand::SetLeaseTimings { timings });
         }
     }
 

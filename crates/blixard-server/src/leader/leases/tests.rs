@@ -101,7 +101,7 @@ async fn a_round_that_another_leadership_has_outlived_grants_nothing() {
 async fn what_was_applied_during_the_round_is_in_the_grant() {
     let bench = Bench::leading().await;
     let asked = bench.ask(HOST).await;
-    bench.log.append(Command::Fence(FenceCommand::SetLeaseTimes { times: Profile::Fast.times() }));
+    bench.log.append(Command::Fence(FenceCommand::SetLeaseTimings { timings: Profile::Fast.timings() }));
     let applied = bench.server.replica.read(|state| state.applied.revision());
     bench.log.end_round(Ok(())).await;
     let granting = asked.answer().await.unwrap().unwrap();
@@ -317,10 +317,10 @@ async fn a_server_that_is_elected_with_a_slewed_clock_grants_and_hands_over_afte
 
 #[tokio::test(start_paused = true)]
 async fn the_log_gets_the_times_of_the_configuration_and_both_count_until_the_old_ones_are_over() {
-    let bench = Bench::elected(Some(Profile::Fast.times()));
+    let bench = Bench::elected(Some(Profile::Fast.timings()));
     bench.log.end_round(Ok(())).await;
     bench.pass(2 * TICK).await;
-    let set = Command::Fence(FenceCommand::SetLeaseTimes { times: Profile::Fast.times() });
+    let set = Command::Fence(FenceCommand::SetLeaseTimings { timings: Profile::Fast.timings() });
     assert_eq!(bench.log.commands(), std::slice::from_ref(&set));
     assert_eq!(lease(&bench.granted(HOST).await), Some(2000));
     // A lease of six seconds may be held by whoever was granted one a moment before.
@@ -329,7 +329,7 @@ async fn the_log_gets_the_times_of_the_configuration_and_both_count_until_the_ol
     bench.pass(2000).await;
     let authority = Authority { incarnation: Incarnation(1), term: 1 };
     let settles = |command: &Command| match command {
-        Command::Fence(FenceCommand::SettleLeases { authority: by, since }) => {
+        Command::Fence(FenceCommand::CommitLeaseTimings { authority: by, since }) => {
             *by == authority && since.0 > 0
         }
         _ => false,

@@ -174,10 +174,10 @@ fn unhealthy(generation: u64) -> VmReport {
 /// Drains, losses, changes of times, a recovery.
 fn troubles() -> Vec<Command> {
     let authority = |incarnation| Authority { incarnation: Incarnation(incarnation), term: 1 };
-    let (incarnation, node, times) = (Incarnation(2), NodeId(1), Profile::Relaxed.times());
+    let (incarnation, node, timings) = (Incarnation(2), NodeId(1), Profile::Relaxed.timings());
     let (generation, health) = (GenerationNumber(1), HealthStatus::Healthy);
     let fence = [
-        FenceCommand::SetLeaseTimes { times },
+        FenceCommand::SetLeaseTimings { timings },
         FenceCommand::NodeLost { node, authority: authority(1) },
         FenceCommand::NodeBack { node, authority: authority(1) },
         FenceCommand::DeclareLost { node },

@@ -23,7 +23,7 @@ const SUSPEND_REST: u64 = 1_300_000;
 /// Kinds of faults; two numbers make one twice as likely.
 const FAULTS: u64 = 17;
 /// The one that changes how long leases last.
-const CHANGE_TIMES: u64 = 13;
+const CHANGE_TIMINGS: u64 = 13;
 
 /// Some of them, as bits.
 pub(super) const PAUSES: u64 = 1 << 3 | 1 << 4;
@@ -51,7 +51,7 @@ impl World {
             9 => self.end_watchdog(node),
             10 | 11 => self.order_something(),
             12 => self.change_voters(),
-            CHANGE_TIMES => self.change_times(),
+            CHANGE_TIMINGS => self.change_timings(),
             14 => {
                 let declare = FenceCommand::DeclareLost { node: node_id(node) };
                 self.call(Command::Fence(declare));
@@ -146,7 +146,7 @@ impl World {
         if !machine.up || machine.suspended_until + SUSPEND_REST > self.now && machine.suspended_until > 0 {
             return;
         }
-        let fast = self.faults & 1 << CHANGE_TIMES != 0;
+        let fast = self.faults & 1 << CHANGE_TIMINGS != 0;
         let most = if fast { SUSPEND_MOST } else { SUSPEND_MOST_DEFAULT };
         machine.suspended_until = self.now + most;
         if self.flaw == Some(Flaw::Monotonic) {
@@ -190,9 +190,9 @@ impl World {
         raft.append(leader, &mut machine.disk, Payload::Voters(voters));
     }
 
-    fn change_times(&mut self) {
+    fn change_timings(&mut self) {
         let profile = [Profile::Fast, Profile::Default][self.rng.pick(2)];
-        self.call(Command::Fence(FenceCommand::SetLeaseTimes { times: profile.times() }));
+        self.call(Command::Fence(FenceCommand::SetLeaseTimings { timings: profile.timings() }));
     }
 
     fn back_up(&mut self, node: usize) {

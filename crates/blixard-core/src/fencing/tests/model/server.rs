@@ -65,7 +65,7 @@ impl World {
             }
             Step::LeaderTick => self.leader_tick(node),
             Step::HeartbeatTimer => {
-                let every_ms = self.raft(node).state.fencing.times.heartbeat_ms;
+                let every_ms = self.raft(node).state.fencing.timings.heartbeat_ms;
                 self.write_heartbeat(node, every_ms);
             }
             Step::AgentTimer => self.agent_timer(node),
@@ -203,7 +203,7 @@ impl World {
                     Command::Fence(FenceCommand::NodeLost { .. }) => "lost",
                     Command::Fence(FenceCommand::NodeBack { .. }) => "back",
                     Command::Fence(FenceCommand::FenceArmed { .. }) => "armed",
-                    Command::Fence(FenceCommand::SettleLeases { .. }) => "settled",
+                    Command::Fence(FenceCommand::CommitLeaseTimings { .. }) => "settled",
                     Command::Fence(FenceCommand::EndQuarantine { .. }) => "quarantine over",
                     Command::Place { .. } => "placed",
                     _ => "applied",
@@ -288,7 +288,7 @@ impl World {
         let content = if held.is_some() { GrantContent::Unchanged } else { GrantContent::Whole(set.clone()) };
         leading.granted.insert(to, ((incarnation, revision), set));
         let term = authority.term;
-        let pace = Pace::of(&state.fencing.times);
+        let pace = Pace::of(&state.fencing.timings);
         let grant = Grant { n: heartbeat.n, term, incarnation, revision, lease_ms, pace, content };
         let (daemon, delay) = (heartbeat.daemon, self.task());
         self.step(node, delay, Step::SendGrant { node: to, daemon, grant: grant.into() });
@@ -298,7 +298,7 @@ impl World {
         let (now, wall) = (self.clock(node), self.wall());
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
-        let tick_ms = daemon.raft.state.fencing.times.tick_ms;
+        let tick_ms = daemon.raft.state.fencing.timings.tick_ms;
         let mut commands = Vec::new();
         if let Some(leading) = &mut daemon.leading {
             let state = &daemon.raft.state;

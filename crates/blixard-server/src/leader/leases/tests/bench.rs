@@ -58,7 +58,7 @@ impl Bench {
     }
 
     /// The same before its first round has ended.
-    pub(crate) fn elected(times: Option<LeaseTimes>) -> Self {
+    pub(crate) fn elected(timings: Option<LeaseTimings>) -> Self {
         let replica = Arc::new(Replica::default());
         let (log, elsewhere) = (Log::new(&replica), Log::new(&Arc::new(Replica::default())));
         log.append(Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest });
@@ -89,7 +89,7 @@ impl Bench {
             builder: None,
         };
         let mut manager = JoinSet::new();
-        manager.spawn(run(server.clone(), asks, times));
+        manager.spawn(run(server.clone(), asks, timings));
         Self { server, log, elsewhere, clock, members, _manager: manager, _keys: keys }
     }
 
