@@ -176,7 +176,8 @@ impl LeaderLeases {
                 continue;
             }
             let since = *self.watched.entry(node).or_insert(now);
-            if self.silence(node, since, now) > state.fencing.silence_ms() && self.declaring_lost.insert(node)
+            if self.silence(node, since, now) > state.fencing.heartbeat_timeout_ms()
+                && self.declaring_lost.insert(node)
             {
                 duties.push(FenceCommand::NodeLost { node, authority: self.authority });
             }
@@ -203,7 +204,8 @@ impl LeaderLeases {
         let seen = self.pending_change.filter(|(of, _)| *of == fencing.pending_change_since);
         self.pending_change =
             fencing.pending_change.map(|_| seen.unwrap_or((fencing.pending_change_since, now)));
-        let settled = self.pending_change.filter(|(_, since)| waited(*since) > fencing.silence_ms());
+        let settled =
+            self.pending_change.filter(|(_, since)| waited(*since) > fencing.heartbeat_timeout_ms());
         let settle = settled.map(|(since, _)| FenceCommand::CommitLeaseTimings { authority, since });
 
         let waiting = fencing.quarantine == Quarantine::Waiting;

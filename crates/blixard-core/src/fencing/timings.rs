@@ -37,7 +37,8 @@ pub struct LeaseTimings {
     /// G: how long the kernel may take to end everything once a lease is over, in milliseconds.
     pub grace_ms: u64,
     /// W: how long a host is silent before it is given up, in milliseconds.
-    pub silence_ms: u64,
+    #[serde(rename = "silenceMs")]
+    pub heartbeat_timeout_ms: u64,
     /// How often the leader looks, in milliseconds; also the room for rounding.
     pub tick_ms: u64,
     /// How long the servers take to have a leader again, in milliseconds.
@@ -65,7 +66,7 @@ impl Profile {
                 heartbeat_ms: 300,
                 lease_ms: 2000,
                 grace_ms: 500,
-                silence_ms: 2800,
+                heartbeat_timeout_ms: 2800,
                 tick_ms: 100,
                 election_ms: 400,
             },
@@ -73,7 +74,7 @@ impl Profile {
                 heartbeat_ms: 1000,
                 lease_ms: 6000,
                 grace_ms: 1000,
-                silence_ms: 7500,
+                heartbeat_timeout_ms: 7500,
                 tick_ms: 250,
                 election_ms: 400,
             },
@@ -81,7 +82,7 @@ impl Profile {
                 heartbeat_ms: 5000,
                 lease_ms: 30_000,
                 grace_ms: 5000,
-                silence_ms: 37_000,
+                heartbeat_timeout_ms: 37_000,
                 tick_ms: 1000,
                 election_ms: 4000,
             },
@@ -122,11 +123,18 @@ pub enum TimingsError {
     OutOfRange { name: &'static str, ms: u64, least_ms: u64 },
     /// A host could be given up while it still runs.
     #[error(
-        "a host is given up after {silence_ms} ms of silence, but a lease of {lease_ms} ms and a grace of {grace_ms} ms, \
+        "a host is given up after {heartbeat_timeout_ms} ms of silence, but a lease of {lease_ms} ms and a grace of {grace_ms} ms, \
          on clocks that are off by 1 % each, may last {lasts_ms} ms, and the leader looks every {tick_ms} ms: \
          it must be at least {least_ms} ms"
     )]
-    Unsafe { silence_ms: u64, lease_ms: u64, grace_ms: u64, lasts_ms: u64, tick_ms: u64, least_ms: u64 },
+    Unsafe {
+        heartbeat_timeout_ms: u64,
+        lease_ms: u64,
+        grace_ms: u64,
+        lasts_ms: u64,
+        tick_ms: u64,
+        least_ms: u64,
+    },
     /// A lease would end although nothing is wrong.
     #[error(
         "a lease of {lease_ms} ms is too short for a heartbeat every {heartbeat_ms} ms: two heartbeats, an election \
@@ -146,7 +154,7 @@ impl LeaseTimings {
 
     /// The least W that is safe.
     #[must_use]
-    pub const fn least_silence_ms(&self) -> u64 {
+    pub const fn min_heartbeat_timeout_ms(&self) -> u64 {
         self.lasts_ms().saturating_add(self.tick_ms)
     }
 
@@ -162,7 +170,7 @@ impl LeaseTimings {
     /// # Errors
     /// The first of the rules that the times break.
     pub const fn check(&self) -> Result<(), TimingsError> {
-        let Self { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = *self;
+        let Self { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } = *self;
         if let Err(error) = in_range("the pause between heartbeats", heartbeat_ms, 1) {
             return Err(error);
         }
@@ -175,9 +183,16 @@ impl LeaseTimings {
         if let Err(error) = in_range("the tick", tick_ms, 1) {
             return Err(error);
         }
-        let (lasts_ms, least_ms) = (self.lasts_ms(), self.least_silence_ms());
-        if silence_ms < least_ms {
-            return Err(TimingsError::Unsafe { silence_ms, lease_ms, grace_ms, lasts_ms, tick_ms, least_ms });
+        let (lasts_ms, least_ms) = (self.lasts_ms(), self.min_heartbeat_timeout_ms());
+        if heartbeat_timeout_ms < least_ms {
+            return Err(TimingsError::Unsafe {
+                heartbeat_timeout_ms,
+                lease_ms,
+                grace_ms,
+                lasts_ms,
+                tick_ms,
+                least_ms,
+            });
         }
         let least_ms = self.least_lease_ms();
         if lease_ms < least_ms {
@@ -230,7 +245,7 @@ mod tests {
 
     #[test]
     fn times_that_break_a_rule_are_refused_with_their_numbers() {
-        let mut timings = LeaseTimings { silence_ms: 7000, ..LeaseTimings::default() };
+        let mut timings = LeaseTimings { heartbeat_timeout_ms: 7000, ..LeaseTimings::default() };
         insta::assert_snapshot!(timings.check().unwrap_err(), @"a host is given up after 7000 ms of silence, but a lease of 6000 ms and a grace of 1000 ms, on clocks that are off by 1 % each, may last 7142 ms, and the leader looks every 250 ms: it must be at least 7392 ms");
         timings = LeaseTimings { lease_ms: 2500, ..LeaseTimings::default() };
         insta::assert_snapshot!(timings.check().unwrap_err(), @"a lease of 2500 ms is too short for a heartbeat every 1000 ms: two heartbeats, an election of 400 ms, two round trips of 50 ms and a pause of 500 ms take 3000 ms");
@@ -241,9 +256,13 @@ mod tests {
     #[test]
     fn the_bounds_are_exact() {
         let timings = LeaseTimings::default();
-        let exactly = LeaseTimings { silence_ms: timings.least_silence_ms(), ..timings };
+        let exactly = LeaseTimings { heartbeat_timeout_ms: timings.min_heartbeat_timeout_ms(), ..timings };
         assert_eq!(exactly.check(), Ok(()));
-        assert!(LeaseTimings { silence_ms: exactly.silence_ms - 1, ..timings }.check().is_err());
+        assert!(
+            LeaseTimings { heartbeat_timeout_ms: exactly.heartbeat_timeout_ms - 1, ..timings }
+                .check()
+                .is_err()
+        );
         assert_eq!(LeaseTimings { grace_ms: 200, ..timings }.check(), Ok(()));
         assert!(LeaseTimings { grace_ms: 199, ..timings }.check().is_err());
         let exactly = LeaseTimings { lease_ms: timings.least_lease_ms(), ..timings };

@@ -102,14 +102,28 @@ fn authority_from(authority: Option<&message::Authority>) -> Result<Authority, C
 
 /// The times of leases.
 pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
-    let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = timings;
-    v1::LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms }
+    let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } =
+        timings;
+    v1::LeaseTimes { heartbeat_ms,
+        lease_ms,
+        grace_ms,
+        silence_ms: heartbeat_timeout_ms,
+        tick_ms,
+        election_ms,
+    }
 }
 
 /// The times of leases; `apply` says whether they are safe.
 pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
-    let &v1::LeaseTimes { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms } = timings;
-    LeaseTimings { heartbeat_ms, lease_ms, grace_ms, silence_ms, tick_ms, election_ms }
+    let &v1::LeaseTimes {
+        heartbeat_ms,
+        lease_ms,
+        grace_ms,
+        silence_ms: heartbeat_timeout_ms,
+        tick_ms,
+        election_ms } =
+        timings;
+    LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms }
 }
 
 /// Whether vms are placed on a host, how many are moved away at a time, and until when.

@@ -13,7 +13,7 @@ use blixard_proto::v1::deploy_event::{Event, Finished};
 use blixard_types::VmId;
 use tonic::Status;
 
-use super::unresponsive_hosts::{SilentHosts, Still};
+use super::unresponsive_hosts::{Still, UnresponsiveHosts};
 use super::{Events, send, tell};
 use crate::Server;
 
@@ -37,7 +37,7 @@ struct Waiting {
 }
 
 pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events) -> Result<(), Status> {
-    let hosts = SilentHosts::default();
+    let hosts = UnresponsiveHosts::default();
     tokio::select! {
         biased;
         ended = until_final(server, vms, &hosts, events) => ended,
@@ -49,7 +49,7 @@ pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
 async fn until_final(
     server: &Server,
     vms: &[DeployedVm],
-    hosts: &SilentHosts,
+    hosts: &UnresponsiveHosts,
     events: &Events,
 ) -> Result<(), Status> {
     let mut changes = server.replica.changes();
@@ -80,7 +80,7 @@ fn current(
     server: &Server,
     vms: &[DeployedVm],
     (wall, now): (UnixMillis, BootMillis),
-    (hosts, since): (&SilentHosts, &mut Waiting),
+    (hosts, since): (&UnresponsiveHosts, &mut Waiting),
 ) -> Vec<(VmId, Stage, DeployEvent)> {
     server.replica.read(|state| {
         // Entries and grants wait while the whole cluster is planned.

@@ -34,12 +34,12 @@ const ANSWER_LIMIT: Duration = Duration::from_secs(3);
 
 /// The hosts that do not answer, and since when.
 #[derive(Debug, Default)]
-pub(super) struct SilentHosts(Mutex<BTreeMap<NodeId, BootMillis>>);
+pub(super) struct UnresponsiveHosts(Mutex<BTreeMap<NodeId, BootMillis>>);
 
 /// Since when vms are where they are.
 pub(super) type Still = BTreeMap<VmId, (Stage, BootMillis)>;
 
-impl SilentHosts {
+impl UnresponsiveHosts {
     fn since(&self) -> MutexGuard<'_, BTreeMap<NodeId, BootMillis>> {
         // Nothing in here panics half way through a change.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)

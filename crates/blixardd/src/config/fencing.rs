@@ -19,7 +19,8 @@ pub(crate) struct Fencing {
     /// G: how long the kernel may take to end everything then.
     pub(crate) grace_ms: Option<u64>,
     /// W: how long a host is silent before its vms are started elsewhere.
-    pub(crate) silence_ms: Option<u64>,
+    #[serde(rename = "silence_ms")]
+    pub(crate) heartbeat_timeout_ms: Option<u64>,
     /// How often the leader looks.
     pub(crate) tick_ms: Option<u64>,
 }
@@ -35,7 +36,7 @@ impl Fencing {
             heartbeat_ms: self.heartbeat_ms.unwrap_or(usual.heartbeat_ms),
             lease_ms: self.lease_ms.unwrap_or(usual.lease_ms),
             grace_ms: self.grace_ms.unwrap_or(usual.grace_ms),
-            silence_ms: self.silence_ms.unwrap_or(usual.silence_ms),
+            heartbeat_timeout_ms: self.heartbeat_timeout_ms.unwrap_or(usual.heartbeat_timeout_ms),
             tick_ms: self.tick_ms.unwrap_or(usual.tick_ms),
             election_ms: usual.election_ms,
         })

@@ -48,7 +48,7 @@ fn the_documented_file_shows_every_key_with_its_default() {
         heartbeat_ms: Some(timings.heartbeat_ms),
         lease_ms: Some(timings.lease_ms),
         grace_ms: Some(timings.grace_ms),
-        silence_ms: Some(timings.silence_ms),
+        heartbeat_timeout_ms: Some(timings.heartbeat_timeout_ms),
         tick_ms: Some(timings.tick_ms),
     };
     (expected.builder.max_jobs, expected.builder.cores) = (Some(4), Some(2));

@@ -227,7 +227,7 @@ fn a_person_s_word_ends_at_once_only_what_no_generation_of_the_epoch_stops() {
 #[test]
 fn the_longest_lease_counts_until_none_of_it_can_be_left() {
     let mut cluster = two_hosts();
-    let timings = LeaseTimings { silence_ms: 2800, ..crate::fencing::Profile::Fast.timings() };
+    let timings = LeaseTimings { heartbeat_timeout_ms: 2800, ..crate::fencing::Profile::Fast.timings() };
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
     let again = FenceCommand::SetLeaseTimings { timings: LeaseTimings::default() };
     assert_eq!(cluster.apply(fence(again)), Err(Rejection::TimingChangePending));
@@ -238,8 +238,8 @@ fn the_longest_lease_counts_until_none_of_it_can_be_left() {
     let settle = FenceCommand::CommitLeaseTimings { authority: authority(1), since };
     assert_eq!(duties, [settle.clone(), lost(1), lost(2)]);
     cluster.ok(fence(settle));
-    assert_eq!(cluster.state.fencing.silence_ms(), 2800);
-    let unsafe_timings = LeaseTimings { silence_ms: 2000, ..timings };
+    assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), 2800);
+    let unsafe_timings = LeaseTimings { heartbeat_timeout_ms: 2000, ..timings };
     assert!(matches!(
         cluster.apply(fence(FenceCommand::SetLeaseTimings { timings: unsafe_timings })),
         Err(Rejection::LeaseTimings { .. })
@@ -269,7 +269,10 @@ fn times_that_are_set_before_there_were_two_hosts_count_at_once() {
     let set = || fence(FenceCommand::SetLeaseTimings { timings });
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(set());
-    assert_eq!((cluster.state.fencing.pending_change, cluster.state.fencing.silence_ms()), (None, 2800));
+    assert_eq!(
+        (cluster.state.fencing.pending_change, cluster.state.fencing.heartbeat_timeout_ms()),
+        (None, 2800)
+    );
     cluster.ok(register(2, &[Role::Host]));
     cluster.ok(session(2, 1, facts(1000)));
     // A leader of such a cluster gives a host up after its own times, not after those of nobody's lease.
@@ -286,7 +289,7 @@ fn a_lease_that_the_last_host_holds_from_before_the_others_left_is_waited_for() 
     cluster.ok(register(2, &[Role::Server]));
     assert_eq!(cluster.state.fencing.since, None, "one host is left");
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
-    assert_eq!(cluster.state.fencing.silence_ms(), W);
+    assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), W);
 }
 
 fn incarnation(number: u64) -> Command {
@@ -298,19 +301,22 @@ fn a_restored_cluster_waits_for_leases_that_its_backup_knows_nothing_of() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(incarnation(2));
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
-    assert_eq!(cluster.state.fencing.silence_ms(), W);
+    assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), W);
 }
 
 #[test]
 fn a_quarantine_is_as_long_as_the_longest_times_that_there_ever_were() {
     let mut cluster = two_hosts();
-    let long = crate::fencing::LeaseTimings { silence_ms: 90_000, ..crate::fencing::LeaseTimings::default() };
+    let long = crate::fencing::LeaseTimings {
+        heartbeat_timeout_ms: 90_000,
+        ..crate::fencing::LeaseTimings::default()
+    };
     for timings in [long, crate::fencing::Profile::Fast.timings()] {
         cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
         let since = cluster.state.fencing.pending_change_since;
         cluster.ok(fence(FenceCommand::CommitLeaseTimings { authority: authority(1), since }));
     }
-    assert_eq!(cluster.state.fencing.silence_ms(), 2800);
+    assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), 2800);
     assert_eq!(cluster.state.fencing.quarantine_ms(), 90_000);
 }
 

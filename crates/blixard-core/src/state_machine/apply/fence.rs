@@ -176,7 +176,8 @@ impl ClusterState {
         // What nobody can hold needs no waiting for: a young cluster gets the times of its configuration.
         self.fencing.pending_change_since = moment.revision;
         self.fencing.pending_change = self.fencing.may_be_held().then_some(self.fencing.timings);
-        self.fencing.longest_silence_ms = self.fencing.longest_silence_ms.max(self.fencing.silence_ms());
+        self.fencing.max_heartbeat_timeout_ms =
+            self.fencing.max_heartbeat_timeout_ms.max(self.fencing.heartbeat_timeout_ms());
         self.fencing.timings = timings;
         self.note(moment, EventKind::LeaseTimingsSet { timings });
         Ok(moment.changed())
@@ -208,7 +209,7 @@ impl ClusterState {
         self.retired_epoch = self.retired_epoch.max(floor);
         self.vms.values_mut().for_each(|vm| vm.last_epoch = vm.last_epoch.max(floor));
         if let Some(survivor) = survivor {
-            self.fencing.longest_silence_ms = self.fencing.recovery_quarantine_ms();
+            self.fencing.max_heartbeat_timeout_ms = self.fencing.recovery_quarantine_ms();
             self.cut_off_all_but(survivor, incarnation);
             self.review_rules();
         }

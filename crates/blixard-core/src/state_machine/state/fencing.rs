@@ -34,7 +34,8 @@ pub struct Fencing {
     pub pending_change_since: Revision,
     /// The longest that a host was ever waited for, in milliseconds; 0 while that never changed.
     #[serde(default)]
-    pub longest_silence_ms: u64,
+    #[serde(rename = "longestSilenceMs")]
+    pub max_heartbeat_timeout_ms: u64,
     /// Whether a new incarnation waits for what the one before has granted to end.
     pub quarantine: Quarantine,
 }
@@ -130,23 +131,23 @@ impl Fencing {
 
     /// W: how long any lease that may have been granted can last, as the leader counts it (rule R12).
     #[must_use]
-    pub fn silence_ms(&self) -> u64 {
-        let before = self.pending_change.map_or(0, |timings| timings.silence_ms);
-        self.timings.silence_ms.max(before)
+    pub fn heartbeat_timeout_ms(&self) -> u64 {
+        let before = self.pending_change.map_or(0, |timings| timings.heartbeat_timeout_ms);
+        self.timings.heartbeat_timeout_ms.max(before)
     }
 
     /// How long a new incarnation waits for what the one before has granted (rule R10): as long as any times that the
     /// state knows of would have it. It knows nothing of times that were set after the backup that it comes from.
     #[must_use]
     pub fn quarantine_ms(&self) -> u64 {
-        self.silence_ms().max(self.longest_silence_ms)
+        self.heartbeat_timeout_ms().max(self.max_heartbeat_timeout_ms)
     }
 
     /// The same when a server goes on alone with what it has. Its state may be as old as a copy can be, and know nothing
     /// of times that were set since: never shorter than with the longest of the profiles.
     #[must_use]
     pub fn recovery_quarantine_ms(&self) -> u64 {
-        self.quarantine_ms().max(Profile::Relaxed.timings().silence_ms)
+        self.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms)
     }
 }
 

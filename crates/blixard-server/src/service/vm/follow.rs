@@ -81,11 +81,11 @@ impl VmApi {
         if status::was_said(&lost) {
             return Err(lost);
         }
-        let (name, silence_ms) =
-            self.server.replica.read(|state| (state.name_of(host), state.fencing.silence_ms()));
+        let (name, heartbeat_timeout_ms) =
+            self.server.replica.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
         self.say(outgoing, format!("-- {name} does not answer; waiting for it, or for {vm} elsewhere --"))
             .await?;
-        let patience = Duration::from_millis(silence_ms) + PLACED_WITHIN;
+        let patience = Duration::from_millis(heartbeat_timeout_ms) + PLACED_WITHIN;
         let goes_on = async {
             loop {
                 let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), follow: false };
