@@ -49,7 +49,7 @@ pub(crate) enum GuardError {
     },
     /// The epoch was ended.
     #[error("epoch {epoch} is over, as is every one up to {over}")]
-    EpochOver {
+    EpochEnded {
         /// That of the start.
         epoch: u64,
         /// The newest one that is over.
@@ -100,8 +100,8 @@ pub(crate) fn check(status: &Path, lease: &LeaseName) -> Result<(), GuardError> 
 
 /// Whether something may still start.
 fn may_start(status: &Path, start: &Start<'_>) -> Result<(), GuardError> {
-    if let Some(over) = newest_over(start.mark)?.filter(|&over| start.epoch <= over) {
-        return Err(GuardError::EpochOver { epoch: start.epoch, over });
+    if let Some(over) = newest_ended(start.mark)?.filter(|&over| start.epoch <= over) {
+        return Err(GuardError::EpochEnded { epoch: start.epoch, over });
     }
     match &start.under {
         StartUnder::Lease(lease) => check(status, lease),
@@ -111,7 +111,7 @@ fn may_start(status: &Path, start: &Start<'_>) -> Result<(), GuardError> {
 }
 
 /// The newest epoch that is over, if one is. What cannot be read is not taken for none.
-fn newest_over(mark: &Path) -> Result<Option<u64>, GuardError> {
+fn newest_ended(mark: &Path) -> Result<Option<u64>, GuardError> {
     let unknown = |cause| GuardError::NoMark { mark: mark.to_owned(), cause };
     match std::fs::read_to_string(mark) {
         Ok(text) => match epoch_over(&text) {
@@ -191,7 +191,7 @@ mod tests {
             std::fs::write(&mark, "3\n").unwrap();
             for epoch in [1, 3] {
                 let refused = may_start(&status, &start(epoch)).unwrap_err();
-                assert!(matches!(refused, GuardError::EpochOver { over: 3, .. }), "{refused}");
+                assert!(matches!(refused, GuardError::EpochEnded { over: 3, .. }), "{refused}");
             }
             assert!(may_start(&status, &start(4)).is_ok());
             std::fs::write(&mark, "three").unwrap();

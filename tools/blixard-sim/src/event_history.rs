@@ -49,7 +49,7 @@ impl Chronicle {
                 Err(_) => inner.lost = true,
             }
             inner.up_to = newest;
-            inner.over = state.vms.iter().map(|(id, vm)| (id.clone(), newest_over(vm))).collect();
+            inner.over = state.vms.iter().map(|(id, vm)| (id.clone(), newest_ended(vm))).collect();
             inner.retired = state.retired_epoch;
         });
     }
@@ -111,7 +111,7 @@ impl Chronicle {
     }
 }
 
-fn newest_over(vm: &Vm) -> Epoch {
+fn newest_ended(vm: &Vm) -> Epoch {
     match vm.run {
         Run::Placed { epoch, .. } => Epoch(epoch.0.saturating_sub(1)),
         Run::Unplaced { .. } => vm.last_epoch,

@@ -28,7 +28,7 @@ impl Executions {
         let (vm, epoch) = (run.vm.to_string(), run.epoch.0);
         // Before the log ends a placement its host has seen to it that nothing starts any more, or holds no lease.
         if shared.chronicle.is_over(&run.vm, run.epoch) {
-            shared.audit.violate(Violation::RunsWhenOver { vm: vm.clone(), epoch, node });
+            shared.audit.violate(Violation::RunsAfterEpochEnded { vm: vm.clone(), epoch, node });
         }
         for (&other, ground) in shared.grounds.iter().filter(|(other, _)| **other != node) {
             for there in ground.running().iter().filter(|there| there.vm == run.vm) {

@@ -123,7 +123,7 @@ pub enum Violation {
         nodes: [NodeId; 2],
     },
     /// A placement was executed after the log had ended it.
-    RunsWhenOver {
+    RunsAfterEpochEnded {
         /// The vm.
         vm: String,
         /// The epoch.
@@ -188,7 +188,7 @@ impl fmt::Display for Violation {
             Self::EpochTwice { vm, epoch, nodes: [one, other] } => {
                 write!(out, "epoch {epoch} of vm {vm} was executed on nodes {one} and {other}")
             }
-            Self::RunsWhenOver { vm, epoch, node } => {
+            Self::RunsAfterEpochEnded { vm, epoch, node } => {
                 write!(out, "node {node} has executed vm {vm} at epoch {epoch}, which was over")
             }
             Self::Stuck { waiting_for } => {

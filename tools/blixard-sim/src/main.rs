@@ -71,7 +71,7 @@ impl Rule {
             Self::Grant => BrokenRule::GrantsUnasked,
             Self::Stop => BrokenRule::StopsTooEarly,
             Self::Lease => BrokenRule::OutlivesItsLease,
-            Self::Over => BrokenRule::StartsWhatIsOver,
+            Self::Over => BrokenRule::IgnoresTombstone,
         }
     }
 }

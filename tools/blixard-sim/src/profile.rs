@@ -128,7 +128,7 @@ pub enum BrokenRule {
     /// What runs under a lease goes on when that is over.
     OutlivesItsLease,
     /// A start does not look whether its epoch is over.
-    StartsWhatIsOver,
+    IgnoresTombstone,
 }
 
 impl Shape {

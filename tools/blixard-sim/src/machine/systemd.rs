@@ -75,8 +75,8 @@ impl Systemd {
         let dice = &self.0.0.dice;
         let late = match self.0.state().broken {
             Some(BrokenRule::StopsTooEarly) => 400,
-            Some(BrokenRule::StartsWhatIsOver) if first_start => 700,
-            Some(BrokenRule::StartsWhatIsOver) => 0,
+            Some(BrokenRule::IgnoresTombstone) if first_start => 700,
+            Some(BrokenRule::IgnoresTombstone) => 0,
             _ => 80,
         };
         if dice.chance(late) { dice.millis(100, most) } else { dice.millis(1, 40) }
@@ -221,7 +221,7 @@ impl State {
             // Epochs begin with 1.
             Err(_) => 0,
         };
-        if epoch <= over && self.broken != Some(BrokenRule::StartsWhatIsOver) {
+        if epoch <= over && self.broken != Some(BrokenRule::IgnoresTombstone) {
             return None;
         }
         let may = match under {

@@ -72,5 +72,5 @@ fn a_start_that_does_not_look_whether_its_epoch_is_over_is_noticed() {
     // It takes a daemon that dies while PID 1 is late, so nothing else goes wrong.
     let faults = vec![(Fault::Daemon, 1)];
     let shape = Shape { faults, pause: (400, 2500), ..Shape::cluster() };
-    noticed_from(shape, BrokenRule::StartsWhatIsOver, 1, HOST_SEEDS);
+    noticed_from(shape, BrokenRule::IgnoresTombstone, 1, HOST_SEEDS);
 }
