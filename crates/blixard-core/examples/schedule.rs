@@ -20,7 +20,7 @@ use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::{PlacementDecision, Planner};
 use blixard_core::state_machine::command::{Command, Deploy, Envelope, FenceCommand, TakeOver, VmDefinition};
 use blixard_core::state_machine::state::{ClusterState, HostPolicy, NodeFacts, Role, Usage, VmReport};
-use blixard_core::state_machine::version::RULES;
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_types::spec::{Constraint, ConstraintOperator, Strategy};
 use blixard_types::{
     ClosureRef, ClusterId, DaemonId, DeploymentId, LogPosition, NodeId, RequestId, Sha256Hash, Spec, VmId,
@@ -58,7 +58,10 @@ fn daemon(node: u64) -> DaemonId {
 
 fn with_hosts() -> Cluster {
     let mut cluster = Cluster::default();
-    cluster.apply(Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest });
+    cluster.apply(Command::InitCluster {
+        cluster: ClusterId([1; 16]),
+        machine_version: SUPPORTED_VERSIONS.newest,
+    });
     for id in 1..=HOSTS {
         let (node, name) = (NodeId(id), format!("n{id}").parse().unwrap());
         cluster.apply(Command::RegisterNode { node, name, roles: [Role::Host].into() });

@@ -16,7 +16,7 @@ use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{
     Authority, ClusterState, Desired, Files, HealthStatus, HostPolicy, NodeFacts, Role, VmReport,
 };
-use crate::state_machine::version::RULES;
+use crate::state_machine::version::SUPPORTED_VERSIONS;
 
 /// The platform of every host and vm that says nothing else.
 pub(crate) const SYSTEM: &str = "x86_64-linux";
@@ -223,7 +223,10 @@ impl Cluster {
     /// An initialised cluster with these hosts, each with its memory and its first daemon.
     pub(crate) fn with_hosts(hosts: &[(u64, u64)]) -> Self {
         let mut cluster = Self::default();
-        cluster.ok(Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest });
+        cluster.ok(Command::InitCluster {
+            cluster: ClusterId([1; 16]),
+            machine_version: SUPPORTED_VERSIONS.newest,
+        });
         for &(node, memory_mib) in hosts {
             cluster.ok(register(node, &[Role::Host]));
             cluster.ok(session(node, 1, facts(memory_mib)));

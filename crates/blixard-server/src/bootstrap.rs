@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::{Command, MembershipCommand};
 use blixard_core::state_machine::state::{ClusterState, Roles};
-use blixard_core::state_machine::version::RULES;
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 
 use crate::proposer::Proposer;
@@ -21,7 +21,10 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
     if server.replica.read(|state| state.identity.is_none()) {
         let cluster = ClusterId(server.entropy.id());
         match proposer
-            .propose(proposer.fresh_request(), Command::InitCluster { cluster, rules: RULES.newest })
+            .propose(
+                proposer.fresh_request(),
+                Command::InitCluster { cluster, machine_version: SUPPORTED_VERSIONS.newest },
+            )
             .await
         {
             Ok(_) => tracing::info!(%cluster, "a new cluster"),
@@ -91,14 +94,14 @@ pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
 }
 
 /// Says which rules this program knows: the cluster goes by newer ones once every server has.
-async fn announce_rules(server: &Server) -> Result<(), ProposeFailure> {
-    let (node, newest) = (server.node, RULES.newest);
-    if server.replica.read(|state| state.knows_rules(node, newest)) {
+async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
+    let (node, newest) = (server.node, SUPPORTED_VERSIONS.newest);
+    if server.replica.read(|state| state.has_announced(node, newest)) {
         return Ok(());
     }
     let proposer = server.proposer();
-    proposer.propose(proposer.fresh_request(), Command::KnowRules { node, newest }).await?;
-    let active = server.replica.read(|state| state.rules);
+    proposer.propose(proposer.fresh_request(), Command::AnnounceVersion { node, newest }).await?;
+    let active = server.replica.read(|state| state.machine_version);
     if active < newest {
         tracing::info!(%active, %newest, "newer rules are known here, and wait until every server knows them");
     }
@@ -156,7 +159,7 @@ async fn attempt(
     let (name, roles) = (name.clone(), roles.clone());
     let taken = introduce(server, &server.proposer(), &Introduction { node, name, roles, address }).await?;
     announce_key(server).await?;
-    announce_rules(server).await?;
+    announce_version(server).await?;
     Ok(taken)
 }
 
@@ -178,7 +181,7 @@ mod tests {
         let bench = Bench::elected(None);
         let (cluster, host) = (ClusterId([1; 16]), NodeId(HOST));
         let fingerprint = Sha256Hash([7; 32]);
-        bench.elsewhere.append(Command::InitCluster { cluster, rules: RULES.newest });
+        bench.elsewhere.append(Command::InitCluster { cluster, machine_version: SUPPORTED_VERSIONS.newest });
         bench.elsewhere.append(register(HERE, "n1", Role::Server));
         bench.log.append(Command::Membership(MembershipCommand::AdoptAuthority { fingerprint }));
         let address: NodeAddress = "here:7440".parse().unwrap();
@@ -191,7 +194,7 @@ mod tests {
         let said = bench.elsewhere.commands();
         let moved = Command::Membership(MembershipCommand::SetAddress { node: HERE, address });
         assert!(said.contains(&moved), "{said:?}");
-        assert!(said.iter().any(|command| matches!(command, Command::KnowRules { .. })), "{said:?}");
+        assert!(said.iter().any(|command| matches!(command, Command::AnnounceVersion { .. })), "{said:?}");
         let renamed = register(HERE, "n3", Role::Server);
         assert!(!said.contains(&renamed), "{said:?}");
         bench.log.append(register(host, "another", Role::Host));

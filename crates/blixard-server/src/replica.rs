@@ -12,7 +12,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
 use blixard_core::state_machine::state::ClusterState;
-use blixard_core::state_machine::version::{KnownRules, RULES, Rules};
+use blixard_core::state_machine::version::{SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions};
 use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{LogPosition, NodeId, Revision, Sha256Hash};
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ pub struct Replica {
     changes: Teller,
     digests: Arc<Digests>,
     assigned: Assigned,
-    known: KnownRules,
+    known: SupportedVersions,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -72,7 +72,8 @@ fn unsupported_version(found: u32) -> RestoreError {
 #[derive(Deserialize)]
 struct StateHead {
     #[serde(default)]
-    rules: Rules,
+    #[serde(rename = "rules")]
+    machine_version: StateMachineVersion,
 }
 
 impl Default for Replica {
@@ -85,10 +86,10 @@ impl Replica {
     /// One whose state is compared with the other servers' every so many entries.
     #[must_use]
     pub fn auditing_every(entries: u64) -> Self {
-        Self::knowing(RULES, entries)
+        Self::knowing(SUPPORTED_VERSIONS, entries)
     }
 
-    fn knowing(known: KnownRules, entries: u64) -> Self {
+    fn knowing(known: SupportedVersions, entries: u64) -> Self {
         let (digests, assigned) = (Arc::new(Digests::every(entries)), Assigned::default());
         Self { state: RwLock::default(), changes: Teller::default(), digests, assigned, known }
     }
@@ -140,12 +141,12 @@ impl ReplicatedMachine for Replica {
         self.digests.check(&envelope, self.known).map_err(halt)?;
         let outcome = {
             let mut state = self.state.write().map_err(|_| halt("an earlier command panicked".to_owned()))?;
-            let (before, rules) = (state.applied, state.rules);
+            let (before, machine_version) = (state.applied, state.machine_version);
             let outcome = state.apply(&envelope, position);
             self.assigned.follow(&state, &envelope.command);
-            if state.rules != rules {
-                self.known.check(state.rules).map_err(|unknown| halt(unknown.to_string()))?;
-                tracing::info!(rules = %state.rules, revision = %position.revision(), "new rules hold from here on");
+            if state.machine_version != machine_version {
+                self.known.check(state.machine_version).map_err(|unknown| halt(unknown.to_string()))?;
+                tracing::info!(machine_version = %state.machine_version, revision = %position.revision(), "new rules hold from here on");
             }
             if self.digests.is_due(before, position) {
                 self.digests.take(state.clone());
@@ -174,13 +175,13 @@ impl ReplicatedMachine for Replica {
                 return unsupported_version(version);
             }
             let head = serde_json::from_slice::<Head>(checkpoint);
-            let unknown = head.ok().and_then(|head| self.known.check(head.state.rules).err());
+            let unknown = head.ok().and_then(|head| self.known.check(head.state.machine_version).err());
             refuse(unknown.map_or_else(|| error.to_string(), |unknown| unknown.to_string()))
         })?;
         if file.version != CHECKPOINT_VERSION {
             return Err(unsupported_version(file.version));
         }
-        self.known.check(file.state.rules).map_err(|unknown| refuse(unknown.to_string()))?;
+        self.known.check(file.state.machine_version).map_err(|unknown| refuse(unknown.to_string()))?;
         {
             let mut state =
                 self.state.write().map_err(|_| refuse("an earlier command panicked".to_owned()))?;

@@ -21,7 +21,7 @@ use blixard_core::ports::Clock;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::state_machine::command::{Command, MembershipCommand};
 use blixard_core::state_machine::state::{ClusterState, EVENTS_KEPT, Role, Roles};
-use blixard_core::state_machine::version::RULES;
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_pki::KeyFiles;
 use blixard_raft::RaftNode;
 use blixard_server::leader::leases::LeaseRequests;
@@ -175,7 +175,10 @@ fn name(text: &str) -> Option<NodeName> {
 
 /// Gives a new cluster its first state.
 pub(crate) async fn prepare(shared: Shared, server: Server) {
-    let mut commands = vec![Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest }];
+    let mut commands = vec![Command::InitCluster {
+        cluster: ClusterId([1; 16]),
+        machine_version: SUPPORTED_VERSIONS.newest,
+    }];
     for node in shared.founders() {
         let Some(name) = name(&node_name(node)) else { continue };
         if !shared.shape.program.hosts() {

@@ -68,7 +68,9 @@ impl ClusterState {
             return Err(Rejection::NotInitialised);
         }
         match command {
-            Command::InitCluster { cluster, rules } => self.init_cluster(*cluster, *rules, moment),
+            Command::InitCluster { cluster, machine_version } => {
+                self.init_cluster(*cluster, *machine_version, moment)
+            }
             Command::RegisterNode { node, name, roles } => self.register_node(*node, name, roles, moment),
             Command::OpenSession { node, daemon, boot, facts } => {
                 self.open_session(*node, *daemon, boot, facts, moment)
@@ -94,7 +96,7 @@ impl ClusterState {
             Command::Placement(command) => self.change_placement(command, moment),
             Command::Fence(command) => self.fence(command, moment),
             Command::Membership(command) => self.change_membership(command, moment),
-            Command::KnowRules { node, newest } => self.know_rules(*node, *newest, moment),
+            Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, moment),
             // What it says is compared by whoever holds the state; the state itself is not changed.
             Command::Audit { .. } => Ok(Outcome::Unchanged),
         }

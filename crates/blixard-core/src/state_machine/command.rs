@@ -22,7 +22,7 @@ use crate::state_machine::signature::{BuilderSignature, NodeKey};
 use crate::state_machine::state::{
     Desired, EvaluationKey, Files, NodeFacts, RememberedVm, Roles, SourceId, VmReport,
 };
-use crate::state_machine::version::Rules;
+use crate::state_machine::version::StateMachineVersion;
 pub use fence::FenceCommand;
 pub use placement::PlacementCommand;
 pub use volume::VolumeCommand;
@@ -52,7 +52,7 @@ pub enum Command {
         /// The identity.
         cluster: ClusterId,
         /// The rules by which what follows is applied.
-        rules: Rules,
+        machine_version: StateMachineVersion,
     },
     /// Adds a node, or renames it and changes its roles.
     RegisterNode {
@@ -159,14 +159,14 @@ pub enum Command {
         /// The digest of the state after it.
         digest: Sha256Hash,
         /// The rules that held after it.
-        rules: Rules,
+        machine_version: StateMachineVersion,
     },
     /// A server says which rules its program knows.
-    KnowRules {
+    AnnounceVersion {
         /// The server.
         node: NodeId,
         /// The newest of them.
-        newest: Rules,
+        newest: StateMachineVersion,
     },
 }
 
@@ -195,7 +195,7 @@ impl Command {
             )
             | Self::Fence(_)
             | Self::Audit { .. }
-            | Self::KnowRules { .. } => Asker::Cluster,
+            | Self::AnnounceVersion { .. } => Asker::Cluster,
             Self::InitCluster { .. }
             | Self::RegisterNode { .. }
             | Self::SetNodeKey { .. }

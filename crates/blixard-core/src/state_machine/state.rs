@@ -26,7 +26,7 @@ use blixard_types::{
 use serde::{Deserialize, Serialize};
 
 use crate::scheduler::rebalance::execute::Rebalancing;
-use crate::state_machine::version::Rules;
+use crate::state_machine::version::StateMachineVersion;
 
 pub use device::{NoDevice, offers};
 pub use evaluation::{EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache};
@@ -58,8 +58,9 @@ pub struct ClusterState {
     /// Who the cluster is; absent before the first command.
     pub identity: Option<Identity>,
     /// The rules by which the next entry is applied.
-    #[serde(default, skip_serializing_if = "Rules::are_unnumbered")]
-    pub rules: Rules,
+    #[serde(default, skip_serializing_if = "StateMachineVersion::are_unnumbered")]
+    #[serde(rename = "rules")]
+    pub machine_version: StateMachineVersion,
     /// The last entry that is part of this state.
     pub applied: LogPosition,
     /// The machines.

@@ -15,26 +15,27 @@ use crate::state_machine::state::ClusterState;
 
 /// Rules, by their number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
-pub struct Rules(pub u32);
+pub struct StateMachineVersion(pub u32);
 
 /// What this program applies entries by.
 ///
 /// `newest` grows by one with every change of what `apply` makes of an entry that could be in a log already; the change
-/// asks [`ClusterState::rules`] whether it holds. `oldest` grows when branches of old rules are removed.
-pub const RULES: KnownRules = KnownRules { oldest: Rules(1), newest: Rules(1) };
+/// asks [`ClusterState::machine_version`] whether it holds. `oldest` grows when branches of old rules are removed.
+pub const SUPPORTED_VERSIONS: SupportedVersions =
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion(1) };
 
 /// The rules that a program knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct KnownRules {
+pub struct SupportedVersions {
     /// The oldest.
-    pub oldest: Rules,
+    pub oldest: StateMachineVersion,
     /// The newest.
-    pub newest: Rules,
+    pub newest: StateMachineVersion,
 }
 
 /// Why a program cannot go on with a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum UnknownRules {
+pub enum UnsupportedVersion {
     /// Newer programs have moved on.
     #[error(
         "the cluster goes by rules {active}, which are newer than what this program knows ({newest}): upgrade \
@@ -42,9 +43,9 @@ pub enum UnknownRules {
     )]
     Newer {
         /// What holds.
-        active: Rules,
+        active: StateMachineVersion,
         /// What is known.
-        newest: Rules,
+        newest: StateMachineVersion,
     },
     /// The cluster has missed a version.
     #[error(
@@ -53,13 +54,13 @@ pub enum UnknownRules {
     )]
     Forgotten {
         /// What holds.
-        active: Rules,
+        active: StateMachineVersion,
         /// What is known.
-        oldest: Rules,
+        oldest: StateMachineVersion,
     },
 }
 
-impl Rules {
+impl StateMachineVersion {
     /// Those of logs of before rules had numbers. No program promises to make of such a log what another one did.
     pub const UNNUMBERED: Self = Self(0);
 
@@ -69,29 +70,29 @@ impl Rules {
     }
 }
 
-impl std::fmt::Display for Rules {
+impl std::fmt::Display for StateMachineVersion {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.fmt(out)
     }
 }
 
-impl KnownRules {
+impl SupportedVersions {
     /// Whether a program with these makes of an entry what every other one makes of it by those rules.
     #[must_use]
-    pub fn contain(self, rules: Rules) -> bool {
-        (self.oldest..=self.newest).contains(&rules)
+    pub fn contain(self, machine_version: StateMachineVersion) -> bool {
+        (self.oldest..=self.newest).contains(&machine_version)
     }
 
     /// Whether a program with these can go on where those hold.
     ///
     /// # Errors
     /// When it would make something else of the next entry than the other servers do.
-    pub fn check(self, active: Rules) -> Result<(), UnknownRules> {
+    pub fn check(self, active: StateMachineVersion) -> Result<(), UnsupportedVersion> {
         let Self { oldest, newest } = self;
         match active {
-            _ if active > newest => Err(UnknownRules::Newer { active, newest }),
-            _ if active < oldest && active != Rules::UNNUMBERED => {
-                Err(UnknownRules::Forgotten { active, oldest })
+            _ if active > newest => Err(UnsupportedVersion::Newer { active, newest }),
+            _ if active < oldest && active != StateMachineVersion::UNNUMBERED => {
+                Err(UnsupportedVersion::Forgotten { active, oldest })
             }
             _ => Ok(()),
         }
@@ -101,7 +102,7 @@ impl KnownRules {
 impl ClusterState {
     /// Whether a server has said that these are the newest rules it knows.
     #[must_use]
-    pub fn knows_rules(&self, server: NodeId, rules: Rules) -> bool {
-        self.nodes.get(&server).is_some_and(|node| node.rules == rules)
+    pub fn has_announced(&self, server: NodeId, machine_version: StateMachineVersion) -> bool {
+        self.nodes.get(&server).is_some_and(|node| node.machine_version == machine_version)
     }
 }

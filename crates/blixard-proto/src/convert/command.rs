@@ -7,7 +7,7 @@ use blixard_core::state_machine::command::{
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, NodeKey};
 use blixard_core::state_machine::state::{EvaluationKey, Files, RememberedVm};
-use blixard_core::state_machine::version::Rules;
+use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
 
@@ -92,8 +92,8 @@ fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertEr
 fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
     Ok(match command {
-        Command::InitCluster { cluster, rules } => {
-            To::InitCluster(envelope::InitCluster { cluster_id: id(cluster.0), rules: rules.0 })
+        Command::InitCluster { cluster, machine_version } => {
+            To::InitCluster(envelope::InitCluster { cluster_id: id(cluster.0), rules: machine_version.0 })
         }
         Command::RegisterNode { node, name, roles } => To::RegisterNode(envelope::RegisterNode {
             node: node.0,
@@ -131,7 +131,8 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
             let discard_files = *files == Files::Discard;
             let source = source.as_ref().map(ToString::to_string).unwrap_or_default();
             let begun = begun.map(|revision| revision.0);
-            To::DeleteVm(envelope::DeleteVm { vm: vm.to_string(), discard_files, source, begun })
+            To::DeleteVm(envelope::DeleteVm {
+                vm: vm.to_string(), discard_files, source, begun })
         }
         Command::ForgetGenerations { keep } => {
             To::ForgetGenerations(envelope::ForgetGenerations { keep: *keep })
@@ -141,10 +142,12 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Placement(command) => To::Placement(placement_to(command)),
         Command::Fence(command) => To::Fence(fence_to(command)),
         Command::Membership(command) => To::Membership(membership_to(command)),
-        Command::Audit { revision, digest, rules } => {
-            To::Audit(envelope::Audit { revision: revision.0, digest: hash_bytes(*digest), rules: rules.0 })
-        }
-        Command::KnowRules { node, newest } => {
+        Command::Audit { revision, digest, machine_version } => To::Audit(envelope::Audit {
+            revision: revision.0,
+            digest: hash_bytes(*digest),
+            rules: machine_version.0,
+        }),
+        Command::AnnounceVersion { node, newest } => {
             To::KnowRules(envelope::KnowRules { node: node.0, newest: newest.0 })
         }
     })
@@ -155,7 +158,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
     Ok(match command {
         From::InitCluster(init) => Command::InitCluster {
             cluster: ClusterId(random_id("cluster_id", &init.cluster_id)?),
-            rules: Rules(init.rules),
+            machine_version: StateMachineVersion(init.rules),
         },
         From::RegisterNode(register) => Command::RegisterNode {
             node: NodeId(register.node),
@@ -204,9 +207,11 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::Audit(audit) => Command::Audit {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,
-            rules: Rules(audit.rules),
+            machine_version: StateMachineVersion(audit.rules),
         },
-        From::KnowRules(know) => Command::KnowRules { node: NodeId(know.node), newest: Rules(know.newest) },
+        From::KnowRules(know) => {
+            Command::AnnounceVersion { node: NodeId(know.node), newest: StateMachineVersion(know.newest) }
+        }
     })
 }
 

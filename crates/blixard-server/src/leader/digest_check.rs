@@ -9,12 +9,13 @@ pub async fn run(server: Server) {
     let mut digests = server.replica.digests();
     while digests.changed().await.is_ok() {
         let newest = *digests.borrow_and_update();
-        let Some(StateDigest { revision, rules, digest }) = newest.filter(|_| server.log.standing().leads())
+        let Some(StateDigest { revision, machine_version, digest }) =
+            newest.filter(|_| server.log.standing().leads())
         else {
             continue;
         };
         let proposer = server.proposer();
-        let audit = Command::Audit { revision, digest, rules };
+        let audit = Command::Audit { revision, digest, machine_version };
         if let Err(failure) = proposer.propose(proposer.fresh_request(), audit).await {
             tracing::info!(%revision, %failure, "the state was not compared");
         }
@@ -28,7 +29,7 @@ mod tests {
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::state_machine::command::Envelope;
-    use blixard_core::state_machine::version::RULES;
+    use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, LogPosition, RequestId, Revision};
     use tokio::task::JoinSet;
@@ -39,7 +40,8 @@ mod tests {
 
     /// Applies an entry from a thread without a runtime, where the digest is taken before this returns.
     fn apply(replica: &Replica, index: u64) {
-        let command = Command::InitCluster { cluster: ClusterId([7; 16]), rules: RULES.newest };
+        let command =
+            Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: SUPPORTED_VERSIONS.newest };
         let envelope = Envelope { request: RequestId([1; 16]), at: UnixMillis(5), by: None, command };
         let bytes = encode_envelope(&envelope).unwrap();
         let applied = || replica.apply(LogPosition { term: 1, index }, &bytes);
@@ -57,10 +59,10 @@ mod tests {
             apply(&replica, index);
             settle().await;
         }
-        let StateDigest { revision, rules, digest } = replica.digests().borrow().unwrap();
+        let StateDigest { revision, machine_version, digest } = replica.digests().borrow().unwrap();
         assert_eq!(revision, Revision(8));
         let mut said = bench.elsewhere.commands();
         said.retain(|command| matches!(command, Command::Audit { .. }));
-        assert_eq!(said, [Command::Audit { revision, digest, rules }]);
+        assert_eq!(said, [Command::Audit { revision, digest, machine_version }]);
     }
 }

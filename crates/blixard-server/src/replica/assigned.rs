@@ -94,7 +94,7 @@ mod tests {
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::state_machine::command::{Deploy, Envelope, TakeOver, VmDefinition};
     use blixard_core::state_machine::state::{Desired, HostPolicy, NodeFacts, Role};
-    use blixard_core::state_machine::version::RULES;
+    use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
     use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, RequestId};
     use blixard_types::{Sha256Hash, Spec, StorePath};
 
@@ -159,7 +159,7 @@ mod tests {
         apply(
             &mut state,
             assigned,
-            Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest },
+            Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },
         );
         apply(&mut state, assigned, register(HOST, "n1"));
         let (daemon, boot) = (DaemonId([1; 16]), "boot".to_owned());

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use blixard_core::state_machine::command::{Command, Envelope};
 use blixard_core::state_machine::state::ClusterState;
-use blixard_core::state_machine::version::{KnownRules, Rules};
+use blixard_core::state_machine::version::{StateMachineVersion, SupportedVersions};
 use blixard_types::{LogPosition, Revision, Sha256Hash};
 use tokio::sync::watch;
 
@@ -35,7 +35,7 @@ pub struct StateDigest {
     /// The entry.
     pub revision: Revision,
     /// The rules that hold after it.
-    pub rules: Rules,
+    pub machine_version: StateMachineVersion,
     /// SHA-256 of the state.
     pub digest: Sha256Hash,
 }
@@ -67,8 +67,8 @@ impl Digests {
     pub(super) fn take(self: &Arc<Self>, state: ClusterState) {
         let this = Arc::clone(self);
         let work = move || {
-            let (revision, rules) = (state.applied.revision(), state.rules);
-            let taken = StateDigest { revision, rules, digest: of(&state) };
+            let (revision, machine_version) = (state.applied.revision(), state.machine_version);
+            let taken = StateDigest { revision, machine_version, digest: of(&state) };
             let mut remembered = this.remembered.lock().unwrap_or_else(PoisonError::into_inner);
             remembered.push_back(taken);
             if remembered.len() > REMEMBERED {
@@ -84,16 +84,16 @@ impl Digests {
 
     /// Compares, if this is what the command asks for, the digest is remembered, and these rules make the same state
     /// everywhere.
-    pub(super) fn check(&self, envelope: &Envelope, known: KnownRules) -> Result<(), String> {
-        let &Command::Audit { revision, digest, rules } = &envelope.command else { return Ok(()) };
+    pub(super) fn check(&self, envelope: &Envelope, known: SupportedVersions) -> Result<(), String> {
+        let &Command::Audit { revision, digest, machine_version } = &envelope.command else { return Ok(()) };
         let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(own) = remembered.iter().find(|taken| taken.revision == revision) else { return Ok(()) };
         let own = own.digest;
         if own == digest {
             return Ok(());
         }
-        if !known.contain(rules) {
-            tracing::info!(%revision, %rules, "a state by rules that are not known here is not compared");
+        if !known.contain(machine_version) {
+            tracing::info!(%revision, %machine_version, "a state by rules that are not known here is not compared");
             return Ok(());
         }
         Err(format!(

@@ -15,7 +15,8 @@ fn position(index: u64) -> LogPosition {
 }
 
 fn init() -> Vec<u8> {
-    let command = Command::InitCluster { cluster: ClusterId([7; 16]), rules: RULES.newest };
+    let command =
+        Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: SUPPORTED_VERSIONS.newest };
     encode_envelope(&Envelope { request: RequestId([1; 16]), at: UnixMillis(5), by: None, command }).unwrap()
 }
 
@@ -103,8 +104,8 @@ fn marks(replica: &Replica, wish: &str) {
 }
 
 fn audit(said: StateDigest) -> Vec<u8> {
-    let StateDigest { revision, rules, digest } = said;
-    let command = Command::Audit { revision, digest, rules };
+    let StateDigest { revision, machine_version, digest } = said;
+    let command = Command::Audit { revision, digest, machine_version };
     encode_envelope(&Envelope { request: RequestId([8; 16]), at: UnixMillis(9), by: None, command }).unwrap()
 }
 
@@ -116,7 +117,7 @@ fn a_server_whose_state_differs_from_the_leaders_stops_and_says_so() {
         replica
     });
     let said = leader.digests().borrow().unwrap();
-    assert_eq!((said.revision, said.rules), (Revision(4), RULES.newest));
+    assert_eq!((said.revision, said.machine_version), (Revision(4), SUPPORTED_VERSIONS.newest));
     same.apply(position(6), &audit(said)).unwrap();
     let halt = other.apply(position(6), &audit(said)).unwrap_err();
     assert!(halt.reason.contains("at revision 4"), "{halt}");

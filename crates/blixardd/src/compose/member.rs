@@ -130,7 +130,7 @@ mod tests {
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
     use blixard_core::state_machine::state::{Creation, Volume, VolumeFate};
-    use blixard_core::state_machine::version::RULES;
+    use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
 
@@ -168,7 +168,7 @@ mod tests {
     fn a_server_that_has_moved_is_reached_where_the_configuration_says() {
         let replica = Arc::new(Replica::default());
         let commands = [
-            Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest },
+            Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },
             Command::RegisterNode {
                 node: NodeId(2),
                 name: "beta".parse().unwrap(),

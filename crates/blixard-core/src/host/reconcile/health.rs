@@ -21,11 +21,11 @@ pub(super) enum Health {
 
 /// How it does that runs as it should.
 pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, now: BootMillis) -> Health {
-    let rules = &run.spec.health;
+    let machine_version = &run.spec.health;
     let this =
         |started: &Started| unit.epoch == Some(started.epoch) && unit.generation == Some(started.generation);
     let started = memory.running.filter(this).map_or(now, |started| started.at);
-    let deadline = BootMillis(started.0.saturating_add(rules.deadline_ms));
+    let deadline = BootMillis(started.0.saturating_add(machine_version.deadline_ms));
     // What is not healthy yet is pending until its deadline and unhealthy after it.
     let not_yet = |reason: &str, again: Option<BootMillis>| {
         if now < deadline {
@@ -43,11 +43,11 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     if run.spec.kind == VmKind::Task {
         return Health::Known(HealthStatus::Healthy, None);
     }
-    let steady = BootMillis(spell.since.0.saturating_add(rules.active_for_ms));
+    let steady = BootMillis(spell.since.0.saturating_add(machine_version.active_for_ms));
     if !run.spec.notify && now < steady {
         return not_yet("it did not stay up long enough within its deadline", Some(steady));
     }
-    if rules.checks.is_empty() {
+    if machine_version.checks.is_empty() {
         return Health::Known(HealthStatus::Healthy, None);
     }
     match &memory.checks {

@@ -10,7 +10,7 @@ use crate::fencing::assignment::{Assignment, AssignmentSet, Index, Intent, Touch
 use crate::fixture::vm;
 use crate::state_machine::command::{Command, FenceCommand};
 use crate::state_machine::state::{Admission, Authority};
-use crate::state_machine::version::RULES;
+use crate::state_machine::version::SUPPORTED_VERSIONS;
 
 const NODES: u64 = 4;
 const VMS: u64 = 8;
@@ -165,7 +165,7 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
         Happening::EndQuarantine => Command::Fence(FenceCommand::EndQuarantine { authority }),
         Happening::Token => {
             let (revision, digest) = (Revision(1), Sha256Hash([0; 32]));
-            Command::Audit { revision, digest, rules: RULES.newest }
+            Command::Audit { revision, digest, machine_version: SUPPORTED_VERSIONS.newest }
         }
     };
     let _ = cluster.apply(command);

@@ -211,7 +211,7 @@ impl ClusterState {
         if let Some(survivor) = survivor {
             self.fencing.max_heartbeat_timeout_ms = self.fencing.recovery_quarantine_ms();
             self.cut_off_all_but(survivor, incarnation);
-            self.review_rules();
+            self.review_version();
         }
         Ok(moment.changed())
     }

@@ -8,20 +8,20 @@ use crate::state_machine::signature::NodeKey;
 use crate::state_machine::state::{
     ClusterState, DAEMONS_REMEMBERED, EventKind, Identity, Node, NodeFacts, Phase, Role, Roles, Run, Session,
 };
-use crate::state_machine::version::Rules;
+use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     pub(super) fn init_cluster(
         &mut self,
         cluster: ClusterId,
-        rules: Rules,
+        machine_version: StateMachineVersion,
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
         if self.identity.is_some() {
             return Err(Rejection::AlreadyInitialised);
         }
         self.identity = Some(Identity { cluster, incarnation: Incarnation(1) });
-        self.rules = rules;
+        self.machine_version = machine_version;
         Ok(moment.changed())
     }
 
@@ -47,7 +47,7 @@ impl ClusterState {
         self.nodes.insert(id, node);
         self.registry.highest_node = self.registry.highest_node.max(id);
         self.review_fencing(moment);
-        self.review_rules();
+        self.review_version();
         self.note(moment, EventKind::NodeRegistered { node: id, name });
         Ok(moment.changed())
     }

@@ -32,7 +32,7 @@ use crate::state_machine::command::{Command, Outcome, TakeOver};
 use crate::state_machine::state::{
     ClusterState, Desired, EVENTS_KEPT, REQUESTS_KEPT_MS, REQUESTS_MAX, Resource, Role, Shortage, VmReport,
 };
-use crate::state_machine::version::RULES;
+use crate::state_machine::version::SUPPORTED_VERSIONS;
 
 /// Hosts 1 and 2, a server 3 that runs no vms, a host 4 whose daemon has not spoken; vms in every
 /// stage of life, and `big`, which fits nowhere.
@@ -176,7 +176,10 @@ fn a_vm_of_another_source_is_refused_without_take_over() {
 
 #[test]
 fn a_cluster_has_one_identity_and_nothing_comes_before_it() {
-    let init = |byte| Command::InitCluster { cluster: ClusterId([byte; 16]), rules: RULES.newest };
+    let init = |byte| Command::InitCluster {
+        cluster: ClusterId([byte; 16]),
+        machine_version: SUPPORTED_VERSIONS.newest,
+    };
     check(init(2), &Rejection::AlreadyInitialised);
     check(init(1), &Rejection::AlreadyInitialised);
     for command in [

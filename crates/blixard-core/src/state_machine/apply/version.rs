@@ -5,29 +5,29 @@ use blixard_types::NodeId;
 use super::{Moment, Rejection};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, Role};
-use crate::state_machine::version::Rules;
+use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     /// A server says up to which rules its program knows them. Fewer than before, after a downgrade, count too.
-    pub(super) fn know_rules(
+    pub(super) fn announce_version(
         &mut self,
         server: NodeId,
-        newest: Rules,
+        newest: StateMachineVersion,
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
         let node = self.known_node(server)?;
-        if std::mem::replace(&mut node.rules, newest) == newest {
+        if std::mem::replace(&mut node.machine_version, newest) == newest {
             return Ok(Outcome::Unchanged);
         }
-        self.review_rules();
+        self.review_version();
         Ok(moment.changed())
     }
 
     /// From the next entry on, what all servers know holds. It never becomes less: what was applied by newer rules
     /// cannot be gone on with by older ones.
-    pub(super) fn review_rules(&mut self) {
+    pub(super) fn review_version(&mut self) {
         let servers = self.nodes.values().filter(|node| node.roles.contains(&Role::Server));
-        let known_to_all = servers.map(|node| node.rules).min();
-        self.rules = self.rules.max(known_to_all.unwrap_or_default());
+        let known_to_all = servers.map(|node| node.machine_version).min();
+        self.machine_version = self.machine_version.max(known_to_all.unwrap_or_default());
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Admission, Fence, Presence, SharedStorage, Sharing, Usage};
 use crate::state_machine::signature::NodeKey;
-use crate::state_machine::version::Rules;
+use crate::state_machine::version::StateMachineVersion;
 
 /// Virtual processors placed per processor of a host, at most, unless its configuration says otherwise.
 /// OpenStack's default ratio; most guests idle most of the time.
@@ -67,8 +67,9 @@ pub struct Node {
     #[serde(default)]
     pub key: Option<NodeKey>,
     /// The newest rules that it knows, if it is a server and has said so.
-    #[serde(default, skip_serializing_if = "Rules::are_unnumbered")]
-    pub rules: Rules,
+    #[serde(default, skip_serializing_if = "StateMachineVersion::are_unnumbered")]
+    #[serde(rename = "rules")]
+    pub machine_version: StateMachineVersion,
 }
 
 /// Whether a node is to go.
@@ -98,7 +99,7 @@ impl Node {
             certificates: VecDeque::new(),
             departure: Departure::Stays,
             key: None,
-            rules: Rules::UNNUMBERED,
+            machine_version: StateMachineVersion::UNNUMBERED,
         }
     }
 }

@@ -112,8 +112,9 @@ fn membership() -> Vec<Command> {
         MembershipCommand::ForgetNode { node },
     ];
     let (revision, digest) = (Revision(u64::MAX), hash("state"));
-    let audits = [Rules::UNNUMBERED, Rules(u32::MAX)].map(|rules| Command::Audit { revision, digest, rules });
-    let know = Command::KnowRules { node, newest: Rules(2) };
+    let audits = [StateMachineVersion::UNNUMBERED, StateMachineVersion(u32::MAX)]
+        .map(|machine_version| Command::Audit { revision, digest, machine_version });
+    let know = Command::AnnounceVersion { node, newest: StateMachineVersion(2) };
     all.into_iter().map(Command::Membership).chain(audits).chain([know]).collect()
 }
 
@@ -169,8 +170,11 @@ fn commands() -> Vec<Command> {
         Command::Report { node, daemon, sequence, vm: vm.clone(), epoch, report }
     };
     let mut all = vec![
-        Command::InitCluster { cluster: ClusterId([0; 16]), rules: Rules::UNNUMBERED },
-        Command::InitCluster { cluster: ClusterId([7; 16]), rules: Rules(3) },
+        Command::InitCluster {
+            cluster: ClusterId([0; 16]),
+            machine_version: StateMachineVersion::UNNUMBERED,
+        },
+        Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: StateMachineVersion(3) },
         register(&[]),
         Command::SetNodeKey { node, key: NodeKey([8; 32]) },
         Command::ForgetGenerations { keep: 3 },
@@ -250,7 +254,7 @@ fn kind(command: &Command) -> usize {
         Command::Volume(_) => 240,
         Command::Placement(_) => 260,
         Command::Audit { .. } => 10,
-        Command::KnowRules { .. } => 142,
+        Command::AnnounceVersion { .. } => 142,
         Command::Membership(command) => match command {
             MembershipCommand::AdoptAuthority { .. } => 11,
             MembershipCommand::SetAddress { .. } => 12,

@@ -1,7 +1,7 @@
 //! What `apply` makes of a log is as it was, for every version of the rules.
 //!
 //! When this fails after a change of `apply`, or of what is in the state, then servers with the change and servers
-//! without it have different states: do not accept the new digests. Count `RULES.newest` up, ask `state.rules` where
+//! without it have different states: do not accept the new digests. Count `SUPPORTED_VERSIONS.newest` up, ask `state.machine_version` where
 //! the change is made, let these digests be as they are, and add the same log by the new rules (docs/ARCHITECTURE.md).
 
 use std::fmt::Write as _;
@@ -85,11 +85,12 @@ fn admission(node: u64, admission: Admission) -> Command {
 
 /// Two servers that are hosts, and one node that comes with a token and goes.
 fn members() -> Vec<Command> {
-    let mut log = vec![Command::InitCluster { cluster: ClusterId([1; 16]), rules: Rules(1) }];
+    let mut log =
+        vec![Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: StateMachineVersion(1) }];
     for node in 1..=2 {
         let (node, name, boot) = (NodeId(node), format!("n{node}").parse().unwrap(), "boot".to_owned());
         log.push(Command::RegisterNode { node, name, roles: [Role::Server, Role::Host].into() });
-        log.push(Command::KnowRules { node, newest: Rules(1) });
+        log.push(Command::AnnounceVersion { node, newest: StateMachineVersion(1) });
         log.push(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: facts() });
     }
     let held = Revision(6);

@@ -8,7 +8,10 @@ use super::*;
 const EVERY: u64 = 4;
 
 fn knowing(oldest: u32, newest: u32) -> Replica {
-    Replica::knowing(KnownRules { oldest: Rules(oldest), newest: Rules(newest) }, EVERY)
+    Replica::knowing(
+        SupportedVersions { oldest: StateMachineVersion(oldest), newest: StateMachineVersion(newest) },
+        EVERY,
+    )
 }
 
 fn encode(index: u8, command: Command) -> Vec<u8> {
@@ -21,10 +24,10 @@ fn log(founded: u32, newest: u32) -> Vec<Vec<u8>> {
     let node = NodeId(1);
     let (name, roles) = ("n1".parse().unwrap(), [Role::Server].into());
     let commands = [
-        Command::InitCluster { cluster: ClusterId([7; 16]), rules: Rules(founded) },
+        Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: StateMachineVersion(founded) },
         Command::RegisterNode { node, name, roles },
         Command::DeleteVm { vm: "web".parse().unwrap(), files: Files::Keep, source: None, begun: None },
-        Command::KnowRules { node, newest: Rules(newest) },
+        Command::AnnounceVersion { node, newest: StateMachineVersion(newest) },
         Command::DeleteVm { vm: "db".parse().unwrap(), files: Files::Keep, source: None, begun: None },
     ];
     (1..).zip(commands).map(|(index, command)| encode(index, command)).collect()
@@ -35,28 +38,32 @@ fn apply_all(replica: &Replica, log: &[Vec<u8>]) -> Result<(), ApplyHalt> {
 }
 
 /// What a leader says whose state at this entry was another one.
-fn other(rules: u32) -> Vec<u8> {
+fn other(machine_version: u32) -> Vec<u8> {
     let digest = Sha256Hash::of(b"another state");
-    audit(StateDigest { revision: Revision(EVERY), rules: Rules(rules), digest })
+    audit(StateDigest {
+        revision: Revision(EVERY),
+        machine_version: StateMachineVersion(machine_version),
+        digest,
+    })
 }
 
 #[test]
 fn a_log_of_before_is_read_whatever_its_leaders_made_of_it() {
     let replica = knowing(1, 2);
     apply_all(&replica, &log(0, 0)).unwrap();
-    assert_eq!(replica.digests().borrow().unwrap().rules, Rules::UNNUMBERED);
+    assert_eq!(replica.digests().borrow().unwrap().machine_version, StateMachineVersion::UNNUMBERED);
     replica.apply(position(6), &other(0)).unwrap();
 }
 
 #[test]
 fn a_state_that_differs_by_the_same_rules_still_stops_its_server() {
-    for rules in [1, 2] {
+    for machine_version in [1, 2] {
         let replica = knowing(1, 2);
-        apply_all(&replica, &log(1, rules)).unwrap();
+        apply_all(&replica, &log(1, machine_version)).unwrap();
         let own = replica.digests().borrow().unwrap();
-        assert_eq!(own.rules, Rules(rules));
+        assert_eq!(own.machine_version, StateMachineVersion(machine_version));
         replica.apply(position(6), &audit(own)).unwrap();
-        let halt = replica.apply(position(7), &other(rules)).unwrap_err();
+        let halt = replica.apply(position(7), &other(machine_version)).unwrap_err();
         assert!(halt.reason.contains("at revision 4"), "{halt}");
     }
     // Who is the only one to go on without numbers has not the state of the others.

@@ -14,7 +14,7 @@ use blixard_core::ports::consensus::Consensus as _;
 use blixard_core::ports::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::command::{Command, Deploy, TakeOver, VmDefinition};
 use blixard_core::state_machine::state::{ClusterState, Role};
-use blixard_core::state_machine::version::RULES;
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_raft::{Place, RaftNode, RaftOptions};
@@ -148,7 +148,11 @@ fn server(
 }
 
 async fn prepare(server: &Server, hosts: u64) -> anyhow::Result<()> {
-    propose(server, Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest }).await?;
+    propose(
+        server,
+        Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },
+    )
+    .await?;
     for number in HERE.0..FIRST_HOST + hosts {
         let role = if number == HERE.0 { Role::Server } else { Role::Host };
         let (node, name) = (NodeId(number), format!("n{number}").parse()?);

@@ -231,7 +231,7 @@ impl Witness {
             | Command::Volume(_)
             | Command::Placement(_)
             | Command::Audit { .. }
-            | Command::KnowRules { .. }
+            | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }
             | Command::RestartVm { .. }

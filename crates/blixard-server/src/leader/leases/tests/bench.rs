@@ -11,7 +11,7 @@ use blixard_core::ports::{Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Role};
-use blixard_core::state_machine::version::RULES;
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_pki::KeyFiles;
 use blixard_proto::{decode_envelope, encode_envelope, encode_outcome};
 use blixard_types::{ClosureRef, ClusterId, DaemonId, DeploymentId, Epoch, LogPosition, NodeId, RequestId};
@@ -61,7 +61,10 @@ impl Bench {
     pub(crate) fn elected(timings: Option<LeaseTimings>) -> Self {
         let replica = Arc::new(Replica::default());
         let (log, elsewhere) = (Log::new(&replica), Log::new(&Arc::new(Replica::default())));
-        log.append(Command::InitCluster { cluster: ClusterId([1; 16]), rules: RULES.newest });
+        log.append(Command::InitCluster {
+            cluster: ClusterId([1; 16]),
+            machine_version: SUPPORTED_VERSIONS.newest,
+        });
         let registered = [(1, Role::Server), (OPEN, Role::Host), (HOST, Role::Host)];
         for (node, role) in registered {
             let (node, name) = (NodeId(node), format!("n{node}").parse().unwrap());
