@@ -22,7 +22,7 @@ use assigned::Assigned;
 use changes::Teller;
 pub use changes::{Changes, NoMoreChanges};
 pub use digest::StateDigest;
-use digest::{AUDIT_EVERY, Digests};
+use digest::{DIGEST_CHECK_INTERVAL, Digests};
 
 /// The version of the checkpoint's format that this program writes and reads.
 const CHECKPOINT_VERSION: u32 = 1;
@@ -78,7 +78,7 @@ struct StateHead {
 
 impl Default for Replica {
     fn default() -> Self {
-        Self::auditing_every(AUDIT_EVERY)
+        Self::auditing_every(DIGEST_CHECK_INTERVAL)
     }
 }
 

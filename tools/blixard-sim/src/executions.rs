@@ -28,19 +28,19 @@ impl Executions {
         let (vm, epoch) = (run.vm.to_string(), run.epoch.0);
         // Before the log ends a placement its host has seen to it that nothing starts any more, or holds no lease.
         if shared.chronicle.is_over(&run.vm, run.epoch) {
-            shared.audit.violate(Violation::RunsAfterEpochEnded { vm: vm.clone(), epoch, node });
+            shared.invariants.violate(Violation::RunsAfterEpochEnded { vm: vm.clone(), epoch, node });
         }
         for (&other, ground) in shared.grounds.iter().filter(|(other, _)| **other != node) {
             for there in ground.running().iter().filter(|there| there.vm == run.vm) {
                 let on = [(other, there.epoch.0), (node, epoch)];
-                shared.audit.violate(Violation::RunsTwice { vm: vm.clone(), on });
+                shared.invariants.violate(Violation::RunsTwice { vm: vm.clone(), on });
             }
         }
         let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         inner.count += 1;
         let before = *inner.placements.entry((run.vm.clone(), run.epoch)).or_insert(node);
         if before != node {
-            shared.audit.violate(Violation::EpochTwice { vm, epoch, nodes: [before, node] });
+            shared.invariants.violate(Violation::EpochTwice { vm, epoch, nodes: [before, node] });
         }
     }
 

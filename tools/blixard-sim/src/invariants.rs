@@ -200,7 +200,7 @@ impl fmt::Display for Violation {
 
 /// What was seen; clones see the same.
 #[derive(Debug, Clone, Default)]
-pub struct Audit(Arc<Mutex<Inner>>);
+pub struct InvariantChecker(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -209,7 +209,7 @@ struct Inner {
     violations: Vec<Violation>,
 }
 
-impl Audit {
+impl InvariantChecker {
     /// Looks at who leads; returns whether that is news.
     pub fn standing(&self, standing: &Standing) -> bool {
         let Some(leader) = standing.leader else { return false };

@@ -47,7 +47,7 @@ pub(crate) async fn join(shared: &Shared, id: NodeId) {
         Ok(()) => shared.event(&format!("node {id} has joined")),
         Err(error) => {
             let reason = format!("it has not joined: {error:#}");
-            shared.audit.violate(Violation::Stopped { node: id, reason });
+            shared.invariants.violate(Violation::Stopped { node: id, reason });
         }
     }
 }

@@ -12,7 +12,7 @@
 //! | [`world`] | a run from its beginning to its report |
 //! | [`net`] | the network |
 //! | [`disk`] | the disk of a node, and what a crash leaves of it |
-//! | [`audit`] | the promises, looked at all the time |
+//! | [`invariants`] | the promises, looked at all the time |
 //! | `server` | the code of a server on a node, its clients, and watchers |
 //! | `ground`, `host` | the machine under a node, and the host agent on it |
 //! | `join` | a machine that joins |

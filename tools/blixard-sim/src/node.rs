@@ -43,7 +43,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
     }
     let (machine, replicated): (_, Arc<dyn ReplicatedMachine>) = match shared.shape.program {
         Program::Registers => {
-            let registers = Registers::new(id, shared.audit.clone());
+            let registers = Registers::new(id, shared.invariants.clone());
             (Machine::Registers(Arc::clone(&registers)), registers)
         }
         Program::Servers | Program::Cluster => {
@@ -82,7 +82,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
         if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
             let reason = message(&*panic).to_owned();
             shared.event(&format!("a task of node {id} has panicked: {reason}"));
-            shared.audit.violate(Violation::Panicked { node: id, reason });
+            shared.invariants.violate(Violation::Panicked { node: id, reason });
         }
     }
     std::future::pending().await
@@ -148,7 +148,7 @@ fn failed(shared: &Shared, id: NodeId, reason: &str) {
     shared.event(&format!("node {id} has stopped: {reason}"));
     shared.set_status(id, Status::Failed);
     if !shared.troubled(id) && shared.disk(id).is_on() {
-        shared.audit.violate(Violation::Stopped { node: id, reason: reason.to_owned() });
+        shared.invariants.violate(Violation::Stopped { node: id, reason: reason.to_owned() });
     }
 }
 
@@ -156,7 +156,7 @@ fn failed(shared: &Shared, id: NodeId, reason: &str) {
 async fn watch(shared: Shared, id: NodeId, node: RaftNode) {
     let mut standings = node.standings();
     while let Some(standing) = standings.next().await {
-        if shared.audit.standing(&standing)
+        if shared.invariants.standing(&standing)
             && let Some(leader) = standing.leader
         {
             shared.event(&format!("node {leader} leads term {}", standing.term));

@@ -7,7 +7,7 @@ use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, R
 use blixard_types::{LogPosition, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::invariants::Audit;
+use crate::invariants::InvariantChecker;
 
 /// Sets a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,14 +47,14 @@ impl State {
 #[derive(Debug)]
 pub struct Registers {
     node: NodeId,
-    audit: Audit,
+    invariants: InvariantChecker,
     state: Mutex<State>,
 }
 
 impl Registers {
     /// An empty machine.
-    pub fn new(node: NodeId, audit: Audit) -> Arc<Self> {
-        Arc::new(Self { node, audit, state: Mutex::default() })
+    pub fn new(node: NodeId, invariants: InvariantChecker) -> Arc<Self> {
+        Arc::new(Self { node, invariants, state: Mutex::default() })
     }
 
     /// What is in a register.
@@ -78,7 +78,7 @@ impl ReplicatedMachine for Registers {
             .map_err(|error| ApplyHalt { position, reason: error.to_string() })?;
         let mut state = self.lock();
         let last = state.entries.last().map_or(0, |entry| entry.0);
-        self.audit.applied(self.node, last, position, set.value);
+        self.invariants.applied(self.node, last, position, set.value);
         state.registers.insert(set.register, set.value);
         state.entries.push((position.index, position.term, set.value));
         Ok(Vec::new())
@@ -92,7 +92,7 @@ impl ReplicatedMachine for Registers {
     fn restore(&self, checkpoint: &[u8]) -> Result<(), RestoreError> {
         let state: State =
             serde_json::from_slice(checkpoint).map_err(|error| RestoreError { reason: error.to_string() })?;
-        self.audit.restored(self.node, &state.entries);
+        self.invariants.restored(self.node, &state.entries);
         *self.lock() = state;
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::disk::Disk;
 use crate::event_history::Chronicle;
 use crate::executions::Executions;
 use crate::history::History;
-use crate::invariants::Audit;
+use crate::invariants::InvariantChecker;
 use crate::machine::{Ground, Now};
 use crate::net::Net;
 use crate::profile::Shape;
@@ -71,7 +71,7 @@ pub(crate) struct Shared {
     pub(crate) shape: Shape,
     pub(crate) dice: Dice,
     pub(crate) net: Net,
-    pub(crate) audit: Audit,
+    pub(crate) invariants: InvariantChecker,
     pub(crate) history: History,
     pub(crate) told: Told,
     pub(crate) chronicle: Chronicle,
@@ -110,7 +110,7 @@ impl Shared {
             shape,
             net,
             dice,
-            audit: Audit::default(),
+            invariants: InvariantChecker::default(),
             history: History::default(),
             told: Told::default(),
             chronicle: Chronicle::default(),

@@ -117,18 +117,18 @@ pub fn run(shape: &Shape, seed: u64) -> Report {
     let shared = Shared::new(shape.clone(), seed);
     let mut world = World::new(shared.clone(), seed);
     world.form();
-    if shared.audit.violations().is_empty() {
+    if shared.invariants.violations().is_empty() {
         world.chaos();
         world.settle();
     }
     Report {
         shape: shape.name,
         seed,
-        violations: shared.audit.violations(),
+        violations: shared.invariants.violations(),
         events: shared.events(),
         digest: shared.net.digest(),
         acknowledged: shared.history.acknowledged().len(),
-        terms: shared.audit.terms(),
+        terms: shared.invariants.terms(),
         crashes: world.crashes,
         resumed: shared.told.resumed(),
         compacted: shared.told.compacted(),
@@ -183,7 +183,7 @@ impl World {
     fn step(&mut self) {
         if let Err(error) = self.sim.step() {
             let waiting_for = format!("the simulation itself failed: {error}");
-            self.shared.audit.violate(Violation::Stuck { waiting_for });
+            self.shared.invariants.violate(Violation::Stuck { waiting_for });
         }
         let now = self.sim.elapsed();
         self.shared.time.set(now);
@@ -253,7 +253,7 @@ impl World {
         }
         let waiting_for = format!("{waiting_for}{}", hosts::trouble(&self.shared));
         self.event(&format!("stuck: {waiting_for}"));
-        self.shared.audit.violate(Violation::Stuck { waiting_for });
+        self.shared.invariants.violate(Violation::Stuck { waiting_for });
         false
     }
 
@@ -407,6 +407,6 @@ impl World {
             }
         }
         let waiting_for = "all nodes are members".to_owned();
-        self.shared.audit.violate(Violation::Stuck { waiting_for });
+        self.shared.invariants.violate(Violation::Stuck { waiting_for });
     }
 }

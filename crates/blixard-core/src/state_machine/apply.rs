@@ -98,7 +98,7 @@ impl ClusterState {
             Command::Membership(command) => self.change_membership(command, moment),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, moment),
             // What it says is compared by whoever holds the state; the state itself is not changed.
-            Command::Audit { .. } => Ok(Outcome::Unchanged),
+            Command::CheckDigest { .. } => Ok(Outcome::Unchanged),
         }
     }
 

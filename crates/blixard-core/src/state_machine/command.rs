@@ -153,7 +153,7 @@ pub enum Command {
     /// Changes who belongs to the cluster.
     Membership(MembershipCommand),
     /// Says what the state was at an earlier entry. A server whose state was another one stops.
-    Audit {
+    CheckDigest {
         /// The entry.
         revision: Revision,
         /// The digest of the state after it.
@@ -194,7 +194,7 @@ impl Command {
                 | PlacementCommand::SetStandby { .. },
             )
             | Self::Fence(_)
-            | Self::Audit { .. }
+            | Self::CheckDigest { .. }
             | Self::AnnounceVersion { .. } => Asker::Cluster,
             Self::InitCluster { .. }
             | Self::RegisterNode { .. }

@@ -142,7 +142,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Placement(command) => To::Placement(placement_to(command)),
         Command::Fence(command) => To::Fence(fence_to(command)),
         Command::Membership(command) => To::Membership(membership_to(command)),
-        Command::Audit { revision, digest, machine_version } => To::Audit(envelope::Audit {
+        Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
             rules: machine_version.0,
@@ -203,8 +203,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         From::Volume(command) => Command::Volume(volume_from(command)?),
         From::Fence(command) => Command::Fence(fence_from(command)?),
         From::Membership(change) => Command::Membership(membership_from(change)?),
-        From::Membership(change) => Command::Membership(membership_from(change)?),
-        From::Audit(audit) => Command::Audit {
+        From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,
             machine_version: StateMachineVersion(audit.rules),

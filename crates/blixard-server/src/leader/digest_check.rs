@@ -15,8 +15,8 @@ pub async fn run(server: Server) {
             continue;
         };
         let proposer = server.proposer();
-        let audit = Command::Audit { revision, digest, machine_version };
-        if let Err(failure) = proposer.propose(proposer.fresh_request(), audit).await {
+        let check_digests = Command::CheckDigest { revision, digest, machine_version };
+        if let Err(failure) = proposer.propose(proposer.fresh_request(), check_digests).await {
             tracing::info!(%revision, %failure, "the state was not compared");
         }
     }
@@ -62,7 +62,7 @@ mod tests {
         let StateDigest { revision, machine_version, digest } = replica.digests().borrow().unwrap();
         assert_eq!(revision, Revision(8));
         let mut said = bench.elsewhere.commands();
-        said.retain(|command| matches!(command, Command::Audit { .. }));
-        assert_eq!(said, [Command::Audit { revision, digest, machine_version }]);
+        said.retain(|command| matches!(command, Command::CheckDigest { .. }));
+        assert_eq!(said, [Command::CheckDigest { revision, digest, machine_version }]);
     }
 }

@@ -1,6 +1,6 @@
 //! Digests of the state, to be compared with those of the other servers.
 //!
-//! Every server takes one after the same entries. The leader says its own in the log (`Audit`); who
+//! Every server takes one after the same entries. The leader says its own in the log (`CheckDigest`); who
 //! remembers another one for that entry stops: what it would answer is not what the cluster decided. A digest by
 //! rules that this program does not know says nothing about its own state, and is not compared.
 
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// Entries between two digests. A state is copied and hashed for each; at this distance that is a small
 /// part of what the entries cost.
-pub(super) const AUDIT_EVERY: u64 = 4096;
+pub(super) const DIGEST_CHECK_INTERVAL: u64 = 4096;
 
 /// Digests remembered. The leader says one long before the next is due.
 const REMEMBERED: usize = 8;
@@ -85,7 +85,9 @@ impl Digests {
     /// Compares, if this is what the command asks for, the digest is remembered, and these rules make the same state
     /// everywhere.
     pub(super) fn check(&self, envelope: &Envelope, known: SupportedVersions) -> Result<(), String> {
-        let &Command::Audit { revision, digest, machine_version } = &envelope.command else { return Ok(()) };
+        let &Command::CheckDigest { revision, digest, machine_version } = &envelope.command else {
+            return Ok(());
+        };
         let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(own) = remembered.iter().find(|taken| taken.revision == revision) else { return Ok(()) };
         let own = own.digest;

@@ -103,9 +103,9 @@ fn marks(replica: &Replica, wish: &str) {
     }
 }
 
-fn audit(said: StateDigest) -> Vec<u8> {
+fn check_digests(said: StateDigest) -> Vec<u8> {
     let StateDigest { revision, machine_version, digest } = said;
-    let command = Command::Audit { revision, digest, machine_version };
+    let command = Command::CheckDigest { revision, digest, machine_version };
     encode_envelope(&Envelope { request: RequestId([8; 16]), at: UnixMillis(9), by: None, command }).unwrap()
 }
 
@@ -118,11 +118,11 @@ fn a_server_whose_state_differs_from_the_leaders_stops_and_says_so() {
     });
     let said = leader.digests().borrow().unwrap();
     assert_eq!((said.revision, said.machine_version), (Revision(4), SUPPORTED_VERSIONS.newest));
-    same.apply(position(6), &audit(said)).unwrap();
-    let halt = other.apply(position(6), &audit(said)).unwrap_err();
+    same.apply(position(6), &check_digests(said)).unwrap();
+    let halt = other.apply(position(6), &check_digests(said)).unwrap_err();
     assert!(halt.reason.contains("at revision 4"), "{halt}");
     // Who does not remember that entry, as after a restart, has nothing to compare.
-    Replica::default().apply(position(6), &audit(said)).unwrap();
+    Replica::default().apply(position(6), &check_digests(said)).unwrap();
 }
 
 #[test]

@@ -174,7 +174,7 @@ async fn follow(
             }
             Some(Answer::Compacted(compacted)) => {
                 if compacted.oldest <= after {
-                    shared.audit.violate(Violation::ToldOtherwise { watcher: me, revision: after });
+                    shared.invariants.violate(Violation::ToldOtherwise { watcher: me, revision: after });
                 }
                 // Some may have been told before the rest was forgotten.
                 let after = shared.told.story(me, Story::begin_again);
@@ -205,6 +205,6 @@ async fn list(shared: &Shared, me: NodeId, channel: Channel, after: u64) -> Resu
 fn heard(shared: &Shared, me: NodeId, event: Event) {
     let revision = event.revision;
     if shared.told.story(me, |story| story.hear(event)) {
-        shared.audit.violate(Violation::ToldAgain { watcher: me, revision });
+        shared.invariants.violate(Violation::ToldAgain { watcher: me, revision });
     }
 }

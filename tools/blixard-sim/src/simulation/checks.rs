@@ -29,7 +29,7 @@ pub(super) fn at_the_end(shared: &Shared) {
     logs(shared);
     for (register, operations) in shared.history.registers() {
         if let Err(why) = linear::check(&operations) {
-            shared.audit.violate(Violation::NotLinearizable { register, why });
+            shared.invariants.violate(Violation::NotLinearizable { register, why });
         }
     }
 }
@@ -58,24 +58,24 @@ fn servers(shared: &Shared) {
     if let Some(((id, _), written)) = replicas.first().zip(written) {
         for value in shared.history.acknowledged() {
             if written.binary_search(&value).is_err() {
-                shared.audit.violate(Violation::Lost { node: *id, value });
+                shared.invariants.violate(Violation::Lost { node: *id, value });
             }
         }
         for pair in written.windows(2) {
             if let [one, other] = pair
                 && one == other
             {
-                shared.audit.violate(Violation::Twice { node: *id, value: *one });
+                shared.invariants.violate(Violation::Twice { node: *id, value: *one });
             }
         }
     }
     for violation in shared.told.check(&shared.chronicle) {
-        shared.audit.violate(violation);
+        shared.invariants.violate(violation);
     }
     if let Some(((one, first), others)) = replicas.split_first() {
         for (other, replica) in others {
             if replica.digest_now() != first.digest_now() {
-                shared.audit.violate(Violation::StatesDiffer { nodes: [*one, *other] });
+                shared.invariants.violate(Violation::StatesDiffer { nodes: [*one, *other] });
             }
         }
     }
@@ -90,14 +90,14 @@ fn registers(shared: &Shared) {
     for (id, state) in &states {
         for value in shared.history.acknowledged() {
             if !state.has(value) {
-                shared.audit.violate(Violation::Lost { node: *id, value });
+                shared.invariants.violate(Violation::Lost { node: *id, value });
             }
         }
     }
     if let Some(((one, first), others)) = states.split_first() {
         for (other, state) in others {
             if state != first {
-                shared.audit.violate(Violation::StatesDiffer { nodes: [*one, *other] });
+                shared.invariants.violate(Violation::StatesDiffer { nodes: [*one, *other] });
             }
         }
     }
@@ -110,7 +110,7 @@ pub(super) fn written(shared: &Shared) -> bool {
 
 fn logs(shared: &Shared) {
     for (nodes, index) in differences(shared) {
-        shared.audit.violate(Violation::LogsDiffer { nodes, index });
+        shared.invariants.violate(Violation::LogsDiffer { nodes, index });
     }
 }
 

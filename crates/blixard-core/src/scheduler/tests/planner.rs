@@ -165,7 +165,7 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
         Happening::EndQuarantine => Command::Fence(FenceCommand::EndQuarantine { authority }),
         Happening::Token => {
             let (revision, digest) = (Revision(1), Sha256Hash([0; 32]));
-            Command::Audit { revision, digest, machine_version: SUPPORTED_VERSIONS.newest }
+            Command::CheckDigest { revision, digest, machine_version: SUPPORTED_VERSIONS.newest }
         }
     };
     let _ = cluster.apply(command);

@@ -113,7 +113,7 @@ fn membership() -> Vec<Command> {
     ];
     let (revision, digest) = (Revision(u64::MAX), hash("state"));
     let audits = [StateMachineVersion::UNNUMBERED, StateMachineVersion(u32::MAX)]
-        .map(|machine_version| Command::Audit { revision, digest, machine_version });
+        .map(|machine_version| Command::CheckDigest { revision, digest, machine_version });
     let know = Command::AnnounceVersion { node, newest: StateMachineVersion(2) };
     all.into_iter().map(Command::Membership).chain(audits).chain([know]).collect()
 }
@@ -253,7 +253,7 @@ fn kind(command: &Command) -> usize {
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
         Command::Placement(_) => 260,
-        Command::Audit { .. } => 10,
+        Command::CheckDigest { .. } => 10,
         Command::AnnounceVersion { .. } => 142,
         Command::Membership(command) => match command {
             MembershipCommand::AdoptAuthority { .. } => 11,

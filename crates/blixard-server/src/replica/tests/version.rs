@@ -40,7 +40,7 @@ fn apply_all(replica: &Replica, log: &[Vec<u8>]) -> Result<(), ApplyHalt> {
 /// What a leader says whose state at this entry was another one.
 fn other(machine_version: u32) -> Vec<u8> {
     let digest = Sha256Hash::of(b"another state");
-    audit(StateDigest {
+    check_digests(StateDigest {
         revision: Revision(EVERY),
         machine_version: StateMachineVersion(machine_version),
         digest,
@@ -62,7 +62,7 @@ fn a_state_that_differs_by_the_same_rules_still_stops_its_server() {
         apply_all(&replica, &log(1, machine_version)).unwrap();
         let own = replica.digests().borrow().unwrap();
         assert_eq!(own.machine_version, StateMachineVersion(machine_version));
-        replica.apply(position(6), &audit(own)).unwrap();
+        replica.apply(position(6), &check_digests(own)).unwrap();
         let halt = replica.apply(position(7), &other(machine_version)).unwrap_err();
         assert!(halt.reason.contains("at revision 4"), "{halt}");
     }

@@ -230,7 +230,7 @@ impl Witness {
             | Command::Fence(_)
             | Command::Volume(_)
             | Command::Placement(_)
-            | Command::Audit { .. }
+            | Command::CheckDigest { .. }
             | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }
