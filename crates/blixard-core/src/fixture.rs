@@ -14,7 +14,7 @@ use crate::state_machine::command::{
 };
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{
-    Authority, ClusterState, Desired, Files, HealthStatus, HostPolicy, NodeFacts, Role, VmReport,
+    ClusterState, Desired, Files, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Role, VmReport,
 };
 use crate::state_machine::version::SUPPORTED_VERSIONS;
 
@@ -180,16 +180,16 @@ pub(crate) fn volume_gone(node: u64, name: &str, volume: &str, instance: u64) ->
     report(node, name, instance, VmReport::VolumeGone { volume: volume.parse().unwrap() })
 }
 
-const AUTHORITY: Authority = Authority { incarnation: Incarnation(1), term: 1 };
+const AUTHORITY: LeaderStamp = LeaderStamp { incarnation: Incarnation(1), term: 1 };
 
 /// A host is given up.
 pub(crate) fn lost(node: u64) -> Command {
-    Command::Fence(FenceCommand::NodeLost { node: NodeId(node), authority: AUTHORITY })
+    Command::Fence(FenceCommand::NodeLost { node: NodeId(node), stamp: AUTHORITY })
 }
 
 /// A host that was given up is back.
 pub(crate) fn back(node: u64) -> Command {
-    Command::Fence(FenceCommand::NodeBack { node: NodeId(node), authority: AUTHORITY })
+    Command::Fence(FenceCommand::NodeBack { node: NodeId(node), stamp: AUTHORITY })
 }
 
 pub(crate) fn restart(name: &str) -> Command {

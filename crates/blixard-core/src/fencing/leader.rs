@@ -19,7 +19,7 @@ use super::clock::Trust;
 use crate::fencing::grant::Heartbeat;
 use crate::ports::BootMillis;
 use crate::state_machine::command::FenceCommand;
-use crate::state_machine::state::{Authority, ClusterState, Fence, Node, Presence, Quarantine};
+use crate::state_machine::state::{ClusterState, Fence, LeaderStamp, Node, Presence, Quarantine};
 
 /// What one leadership knows of the hosts' silence.
 ///
@@ -27,7 +27,7 @@ use crate::state_machine::state::{Authority, ClusterState, Fence, Node, Presence
 /// state may lack what an earlier leader has decided.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderLeases {
-    authority: Authority,
+    stamp: LeaderStamp,
     /// Silence counts from here at the earliest: the beginning, or the last tick that came late.
     from: BootMillis,
     ticked: BootMillis,
@@ -88,9 +88,9 @@ pub type Duty = FenceCommand;
 impl LeaderLeases {
     /// Begins with a leadership whose first entry has been applied here.
     #[must_use]
-    pub fn begin(authority: Authority, now: BootMillis) -> Self {
+    pub fn begin(stamp: LeaderStamp, now: BootMillis) -> Self {
         Self {
-            authority,
+            stamp,
             from: now,
             ticked: now,
             answered: BTreeMap::new(),
@@ -104,8 +104,8 @@ impl LeaderLeases {
 
     /// Whose decisions these are.
     #[must_use]
-    pub fn authority(&self) -> Authority {
-        self.authority
+    pub fn stamp(&self) -> LeaderStamp {
+        self.stamp
     }
 
     /// How far the clock may be trusted since the last tick: while it may not, nothing is counted by it.
@@ -123,11 +123,11 @@ impl LeaderLeases {
         state: &ClusterState,
         heartbeat: &Heartbeat,
         received: BootMillis,
-        authority: Authority,
+        stamp: LeaderStamp,
     ) -> Result<Option<u64>, GrantDenied> {
         let node = heartbeat.node;
-        if authority != self.authority {
-            return Err(GrantDenied::Deposed { term: authority.term });
+        if stamp != self.stamp {
+            return Err(GrantDenied::Deposed { term: stamp.term });
         }
         let host = speaker(state, node, heartbeat.daemon).ok_or(GrantDenied::StaleSession { node })?;
         if state.fencing.quarantine == Quarantine::Waiting && state.fencing.since.is_some() {
@@ -152,7 +152,7 @@ impl LeaderLeases {
         let Heartbeat { node, daemon, .. } = *heartbeat;
         let host = speaker(state, node, daemon)?;
         if host.presence == Presence::Lost {
-            return Some(FenceCommand::NodeBack { node, authority: self.authority });
+            return Some(FenceCommand::NodeBack { node, stamp: self.stamp });
         }
         let held = heartbeat.fenced_by?;
         let armed = host.fence == Fence::Open && state.fencing.since.is_some_and(|since| held >= since);
@@ -179,7 +179,7 @@ impl LeaderLeases {
             if self.silence(node, since, now) > state.fencing.heartbeat_timeout_ms()
                 && self.declaring_lost.insert(node)
             {
-                duties.push(FenceCommand::NodeLost { node, authority: self.authority });
+                duties.push(FenceCommand::NodeLost { node, stamp: self.stamp });
             }
         }
         duties
@@ -198,7 +198,7 @@ impl LeaderLeases {
     /// What only the passing of time under one leadership settles: leases of other times, or of an earlier
     /// incarnation.
     fn settle(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
-        let (fencing, from, authority) = (&state.fencing, self.from, self.authority);
+        let (fencing, from, stamp) = (&state.fencing, self.from, self.stamp);
         let waited = |since: BootMillis| now.since(since.max(from));
         // One change may follow another between two ticks: each is waited for on its own.
         let seen = self.pending_change.filter(|(of, _)| *of == fencing.pending_change_since);
@@ -206,12 +206,12 @@ impl LeaderLeases {
             fencing.pending_change.map(|_| seen.unwrap_or((fencing.pending_change_since, now)));
         let settled =
             self.pending_change.filter(|(_, since)| waited(*since) > fencing.heartbeat_timeout_ms());
-        let settle = settled.map(|(since, _)| FenceCommand::CommitLeaseTimings { authority, since });
+        let settle = settled.map(|(since, _)| FenceCommand::CommitLeaseTimings { stamp, since });
 
         let waiting = fencing.quarantine == Quarantine::Waiting;
         self.quarantined = waiting.then(|| self.quarantined.unwrap_or(now));
         let over = self.quarantined.is_some_and(|since| waited(since) > fencing.quarantine_ms());
-        let end = over.then_some(FenceCommand::EndQuarantine { authority });
+        let end = over.then_some(FenceCommand::EndQuarantine { stamp });
         settle.into_iter().chain(end).collect()
     }
 }

@@ -3,7 +3,7 @@
 use blixard_core::fencing::LeaseTimings;
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::FenceCommand;
-use blixard_core::state_machine::state::{Admission, Authority};
+use blixard_core::state_machine::state::{Admission, LeaderStamp};
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
 use super::{ConvertError, random_id};
@@ -12,11 +12,11 @@ use crate::v1::{self, fence_command as message};
 pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
     use message::Command as To;
     let command = match *command {
-        FenceCommand::NodeLost { node, authority } => {
-            To::NodeLost(message::NodeLost { node: node.0, authority: Some(authority_to(authority)) })
+        FenceCommand::NodeLost { node, stamp } => {
+            To::NodeLost(message::NodeLost { node: node.0, authority: Some(stamp_to(stamp)) })
         }
-        FenceCommand::NodeBack { node, authority } => {
-            To::NodeBack(message::NodeBack { node: node.0, authority: Some(authority_to(authority)) })
+        FenceCommand::NodeBack { node, stamp } => {
+            To::NodeBack(message::NodeBack { node: node.0, authority: Some(stamp_to(stamp)) })
         }
         FenceCommand::DeclareLost { node } => To::DeclareLost(message::DeclareLost { node: node.0 }),
         FenceCommand::FenceArmed { node, daemon, held } => {
@@ -24,16 +24,16 @@ pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
             To::FenceArmed(message::FenceArmed { node: node.0, daemon_id, held: held.0 })
         }
         FenceCommand::SetLeaseTimings { timings } => To::SetLeaseTimes(timings_to(timings)),
-        FenceCommand::CommitLeaseTimings { authority, since } => {
-            let authority = Some(authority_to(authority));
-            To::SettleLeases(message::SettleLeases { authority, since: since.0 })
+        FenceCommand::CommitLeaseTimings { stamp, since } => {
+            let stamp = Some(stamp_to(stamp));
+            To::SettleLeases(message::SettleLeases { authority: stamp, since: since.0 })
         }
         FenceCommand::BeginIncarnation { incarnation, survivor } => {
             let survivor = survivor.map(|node| node.0);
             To::BeginIncarnation(message::BeginIncarnation { incarnation: incarnation.0, survivor })
         }
-        FenceCommand::EndQuarantine { authority } => {
-            To::EndQuarantine(message::EndQuarantine { authority: Some(authority_to(authority)) })
+        FenceCommand::EndQuarantine { stamp } => {
+            To::EndQuarantine(message::EndQuarantine { authority: Some(stamp_to(stamp)) })
         }
         FenceCommand::Drain { node, max_parallel, within_ms } => {
             To::Drain(message::Drain { node: node.0, max_parallel, within_ms })
@@ -55,14 +55,12 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
     use message::Command as From;
     let unknown = || ConvertError::of("fence", "is unknown to this server");
     Ok(match command.command.ok_or_else(unknown)? {
-        From::NodeLost(lost) => FenceCommand::NodeLost {
-            node: NodeId(lost.node),
-            authority: authority_from(lost.authority.as_ref())?,
-        },
-        From::NodeBack(back) => FenceCommand::NodeBack {
-            node: NodeId(back.node),
-            authority: authority_from(back.authority.as_ref())?,
-        },
+        From::NodeLost(lost) => {
+            FenceCommand::NodeLost { node: NodeId(lost.node), stamp: stamp_from(lost.authority.as_ref())? }
+        }
+        From::NodeBack(back) => {
+            FenceCommand::NodeBack { node: NodeId(back.node), stamp: stamp_from(back.authority.as_ref())? }
+        }
         From::DeclareLost(declare) => FenceCommand::DeclareLost { node: NodeId(declare.node) },
         From::FenceArmed(armed) => FenceCommand::FenceArmed {
             node: NodeId(armed.node),
@@ -70,8 +68,8 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
             held: Revision(armed.held),
         },
         From::SetLeaseTimes(timings) => FenceCommand::SetLeaseTimings { timings: timings_from(&timings) },
-        From::SettleLeases(settle) => FenceCommand::CommitLeaseTimings(settle) => FenceCommand::CommitLeaseTimings {
-            authority: authority_from(settle.authority.as_ref())?,
+        From::SettleLeases(settle) => FenceCommand::CommitLeaseTimings {
+            stamp: stamp_from(settle.authority.as_ref())?,
             since: Revision(settle.since),
         },
         From::BeginIncarnation(begin) => FenceCommand::BeginIncarnation {
@@ -79,8 +77,13 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
             survivor: begin.survivor.map(NodeId),
         },
         From::EndQuarantine(end) => {
-            FenceCommand::EndQuarantine { authority: authority_from(end.authority.as_ref())? }
+            FenceCommand::EndQuarantine { stamp: stamp_from(end.authority.as_ref())? }
         }
+        From::BeginIncarnation(begin) => FenceCommand::BeginIncarnation {
+            incarnation: Incarnation(begin.incarnation),
+            survivor: begin.survivor.map(NodeId),
+        },
+        From::EndQuarantine(end) => FenceCommand::EndQuarantine { stamp: stamp_from(end.stamp.as_ref())? },
         From::Drain(message::Drain { node, max_parallel, within_ms }) => {
             FenceCommand::Drain { node: NodeId(node), max_parallel, within_ms }
         }
@@ -91,13 +94,13 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
     })
 }
 
-fn authority_to(authority: Authority) -> message::Authority {
-    message::Authority { incarnation: authority.incarnation.0, term: authority.term }
+fn stamp_to(stamp: LeaderStamp) -> message::Authority {
+    message::Authority { incarnation: stamp.incarnation.0, term: stamp.term }
 }
 
-fn authority_from(authority: Option<&message::Authority>) -> Result<Authority, ConvertError> {
-    let authority = authority.ok_or_else(|| ConvertError::missing("authority"))?;
-    Ok(Authority { incarnation: Incarnation(authority.incarnation), term: authority.term })
+fn stamp_from(stamp: Option<&message::Authority>) -> Result<LeaderStamp, ConvertError> {
+    let stamp = stamp.ok_or_else(|| ConvertError::missing("authority"))?;
+    Ok(LeaderStamp { incarnation: Incarnation(stamp.incarnation), term: stamp.term })
 }
 
 /// The times of leases.
@@ -121,8 +124,8 @@ pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
         grace_ms,
         silence_ms: heartbeat_timeout_ms,
         tick_ms,
-        election_ms } =
-        timings;
+        election_ms,
+    } = timings;
     LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms }
 }
 
@@ -160,21 +163,21 @@ mod tests {
 
     #[test]
     fn every_command_reads_back_as_it_was() {
-        let authority = Authority { incarnation: Incarnation(2), term: 7 };
+        let stamp = LeaderStamp { incarnation: Incarnation(2), term: 7 };
         let (node, timings) = (NodeId(3), LeaseTimings::default());
         let admissions =
             [Admission::Open, Admission::Cordoned, Admission::Draining { max_parallel: 2, deadline: None }];
         let dated = Admission::Draining { max_parallel: 1, deadline: Some(UnixMillis(9)) };
         let mut commands = vec![
-            FenceCommand::NodeLost { node, authority },
-            FenceCommand::NodeBack { node, authority },
+            FenceCommand::NodeLost { node, stamp },
+            FenceCommand::NodeBack { node, stamp },
             FenceCommand::DeclareLost { node },
             FenceCommand::FenceArmed { node, daemon: DaemonId([9; 16]), held: Revision(40) },
             FenceCommand::SetLeaseTimings { timings },
-            FenceCommand::CommitLeaseTimings { authority, since: Revision(7) },
+            FenceCommand::CommitLeaseTimings { stamp, since: Revision(7) },
             FenceCommand::BeginIncarnation { incarnation: Incarnation(2), survivor: None },
             FenceCommand::BeginIncarnation { incarnation: Incarnation(3), survivor: Some(NodeId(2)) },
-            FenceCommand::EndQuarantine { authority },
+            FenceCommand::EndQuarantine { stamp },
             FenceCommand::Drain { node, max_parallel: 2, within_ms: None },
             FenceCommand::Drain { node, max_parallel: 0, within_ms: Some(0) },
         ];

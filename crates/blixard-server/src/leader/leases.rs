@@ -21,7 +21,7 @@ use blixard_core::fencing::grant::{Heartbeat, Pace};
 use blixard_core::fencing::{GrantDenied, LeaderLeases, LeaseTimings};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::consensus::LinearizeError;
-use blixard_core::state_machine::state::{Authority, ClusterState};
+use blixard_core::state_machine::state::{ClusterState, LeaderStamp};
 use blixard_types::{Incarnation, Revision};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -144,8 +144,8 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
             },
             Some(round) = manager.rounds.next() => manager.answer(round),
             Some(lost) = manager.duties.next() => {
-                if let (Some((node, authority)), Some(leases)) = (lost, &mut manager.leases)
-                    && authority == leases.authority()
+                if let (Some((node, stamp)), Some(leases)) = (lost, &mut manager.leases)
+                    && stamp == leases.stamp()
                 {
                     leases.declared_lost(node);
                 }
@@ -187,7 +187,7 @@ impl LeaseManager {
             }
             return;
         };
-        let begun = self.leases.as_ref().is_some_and(|leases| leases.authority().term == term);
+        let begun = self.leases.as_ref().is_some_and(|leases| leases.stamp().term == term);
         let nobody_asks = self.waiting.is_empty() && (begun || self.rests);
         if !self.rounds.is_empty() || nobody_asks {
             return;
@@ -215,11 +215,11 @@ impl LeaseManager {
             return;
         }
         let incarnation = self.server.replica.read(ClusterState::incarnation);
-        let authority = Authority { incarnation, term };
+        let stamp = LeaderStamp { incarnation, term };
         let now = self.server.clock.boot();
-        let fresh = || LeaderLeases::begin(authority, now);
+        let fresh = || LeaderLeases::begin(stamp, now);
         let leases = match &mut self.leases {
-            Some(leases) if leases.authority() == authority => leases,
+            Some(leases) if leases.stamp() == stamp => leases,
             leases => {
                 tracing::info!(term, "this server grants leases");
                 leases.insert(fresh())
@@ -227,7 +227,7 @@ impl LeaseManager {
         };
         for Ask { heartbeat, received, reply } in asks {
             let answer = self.server.replica.read(|state| {
-                let lease_ms = leases.grant(state, &heartbeat, received, authority)?;
+                let lease_ms = leases.grant(state, &heartbeat, received, stamp)?;
                 let (revision, pace) = (state.applied.revision(), Pace::of(&state.fencing.timings));
                 let set = self.server.replica.assignments(state, heartbeat.node);
                 Ok(Granting { term, incarnation, revision, lease_ms, pace, set })
@@ -241,7 +241,7 @@ impl LeaseManager {
         self.rests = false;
         self.look_at_clock();
         let Some(term) = self.leads() else { return };
-        let Some(leases) = self.leases.as_mut().filter(|leases| leases.authority().term == term) else {
+        let Some(leases) = self.leases.as_mut().filter(|leases| leases.stamp().term == term) else {
             return;
         };
         leases.set_trust(self.trust);

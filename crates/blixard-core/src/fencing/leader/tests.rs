@@ -20,8 +20,8 @@ impl LeaderLeases {
     }
 }
 
-fn authority(term: u64) -> Authority {
-    Authority { incarnation: Incarnation(1), term }
+fn stamp(term: u64) -> LeaderStamp {
+    LeaderStamp { incarnation: Incarnation(1), term }
 }
 
 fn heartbeat(node: u64) -> Heartbeat {
@@ -41,7 +41,7 @@ fn fence(command: FenceCommand) -> Command {
 }
 
 fn lost(node: u64) -> FenceCommand {
-    FenceCommand::NodeLost { node: NodeId(node), authority: authority(1) }
+    FenceCommand::NodeLost { node: NodeId(node), stamp: stamp(1) }
 }
 
 fn armed(node: u64, held: u64) -> Command {
@@ -70,10 +70,10 @@ fn tick_until(leases: &mut LeaderLeases, cluster: &Cluster, from: u64, until: u6
 #[test]
 fn a_host_is_given_up_once_it_was_silent_for_longer_than_w_and_not_before() {
     let cluster = two_hosts();
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     let state = &cluster.state;
-    assert_eq!(leases.grant(state, &heartbeat(1), BootMillis(1000), authority(1)), Ok(Some(6000)));
-    assert_eq!(leases.grant(state, &heartbeat(2), BootMillis(9000), authority(1)), Ok(Some(6000)));
+    assert_eq!(leases.grant(state, &heartbeat(1), BootMillis(1000), stamp(1)), Ok(Some(6000)));
+    assert_eq!(leases.grant(state, &heartbeat(2), BootMillis(9000), stamp(1)), Ok(Some(6000)));
     assert_eq!(tick_until(&mut leases, &cluster, 0, 1000 + W), []);
     assert_eq!(leases.tick(state, BootMillis(1001 + W)), [lost(1)]);
     assert_eq!(leases.tick(state, BootMillis(1251 + W)), [], "it is proposed once");
@@ -82,7 +82,7 @@ fn a_host_is_given_up_once_it_was_silent_for_longer_than_w_and_not_before() {
 #[test]
 fn a_new_leader_counts_silence_anew() {
     let cluster = two_hosts();
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(50_000));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(50_000));
     assert_eq!(tick_until(&mut leases, &cluster, 50_000, 50_000 + W), []);
     assert_eq!(leases.tick(&cluster.state, BootMillis(50_001 + W)), [lost(1), lost(2)]);
 }
@@ -90,7 +90,7 @@ fn a_new_leader_counts_silence_anew() {
 #[test]
 fn a_leader_that_has_stalled_counts_silence_anew() {
     let cluster = two_hosts();
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     tick_until(&mut leases, &cluster, 0, 1000);
     assert_eq!(tick_until(&mut leases, &cluster, 21_000, 21_000 + W), []);
     assert_eq!(leases.tick(&cluster.state, BootMillis(21_001 + W)).len(), 2);
@@ -99,11 +99,10 @@ fn a_leader_that_has_stalled_counts_silence_anew() {
 #[test]
 fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_known() {
     let cluster = two_hosts();
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W + 250).len(), 2);
-    let ask = |leases: &mut LeaderLeases| {
-        leases.grant(&cluster.state, &heartbeat(1), BootMillis(8000), authority(1))
-    };
+    let ask =
+        |leases: &mut LeaderLeases| leases.grant(&cluster.state, &heartbeat(1), BootMillis(8000), stamp(1));
     assert_eq!(ask(&mut leases), Err(GrantDenied::DeclaringLost { node: NodeId(1) }));
     leases.declared_lost(NodeId(1));
     assert_eq!(ask(&mut leases), Ok(Some(6000)));
@@ -114,9 +113,9 @@ fn a_lost_host_is_granted_nothing_before_the_log_says_that_it_is_back() {
     let mut cluster = two_hosts();
     cluster.ok(fence(lost(1)));
     assert_eq!(cluster.vm("web").run, Run::Unplaced { why: Unplaced::Lost { node: NodeId(1) } });
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     let ask = |leases: &mut LeaderLeases, cluster: &Cluster| {
-        leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1))
+        leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1))
     };
     assert_eq!(ask(&mut leases, &cluster), Err(GrantDenied::Lost { node: NodeId(1) }));
     let back = leases.heard(&cluster.state, &heartbeat(1)).unwrap();
@@ -128,18 +127,18 @@ fn a_lost_host_is_granted_nothing_before_the_log_says_that_it_is_back() {
 fn only_the_daemon_whose_session_is_open_is_granted_anything() {
     let mut cluster = two_hosts();
     cluster.ok(session(1, 2, facts(1000)));
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
-    let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1));
     assert_eq!(asked, Err(GrantDenied::StaleSession { node: NodeId(1) }));
-    let other = leases.grant(&cluster.state, &heartbeat(2), BootMillis(1), authority(2));
+    let other = leases.grant(&cluster.state, &heartbeat(2), BootMillis(1), stamp(2));
     assert_eq!(other, Err(GrantDenied::Deposed { term: 2 }));
 }
 
 #[test]
 fn one_host_has_no_deadline_and_is_never_given_up() {
     let cluster = Cluster::with_hosts(&[(1, 1000)]);
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
-    assert_eq!(leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1)), Ok(None));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    assert_eq!(leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1)), Ok(None));
     assert_eq!(tick_until(&mut leases, &cluster, 0, 100_000), []);
 }
 
@@ -154,9 +153,9 @@ fn nothing_is_placed_on_a_second_host_before_the_first_holds_its_lease() {
     let refused = cluster.apply(place("db", 2, 1)).unwrap_err();
     assert_eq!(refused, Rejection::BesideUnfenced { node: NodeId(2), other: NodeId(1) });
     // Its silence says nothing yet.
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, 20_000), [], "the second one holds nothing else");
-    let early = FenceCommand::NodeLost { node: NodeId(1), authority: authority(1) };
+    let early = FenceCommand::NodeLost { node: NodeId(1), stamp: stamp(1) };
     assert_eq!(cluster.apply(fence(early)), Err(Rejection::NoDeadline { node: NodeId(1) }));
     // A lease of a grant from before does not count, one from since does.
     let since = cluster.state.fencing.since.unwrap().0;
@@ -172,8 +171,8 @@ fn nothing_is_placed_on_a_second_host_before_the_first_holds_its_lease() {
 fn a_decision_of_another_term_or_incarnation_is_refused() {
     let mut cluster = two_hosts();
     for (incarnation, term) in [(1, 2), (2, 1)] {
-        let authority = Authority { incarnation: Incarnation(incarnation), term };
-        let lost = FenceCommand::NodeLost { node: NodeId(1), authority };
+        let stamp = LeaderStamp { incarnation: Incarnation(incarnation), term };
+        let lost = FenceCommand::NodeLost { node: NodeId(1), stamp };
         assert_eq!(cluster.apply(fence(lost)), Err(Rejection::OtherLeadership { term }));
     }
 }
@@ -188,8 +187,8 @@ fn a_host_that_was_declared_lost_is_waited_for_although_it_is_granted_nothing() 
     cluster.ok(fence(FenceCommand::DeclareLost { node: NodeId(1) }));
     assert_eq!(cluster.vm("kept").run, Run::Unplaced { why: Unplaced::Lost { node: NodeId(1) } });
     assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)), "what stops is waited for");
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
-    let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
+    let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1));
     assert_eq!(asked, Err(GrantDenied::DeclaredLost { node: NodeId(1) }));
     assert!(tick_until(&mut leases, &cluster, 0, W + 250).contains(&lost(1)));
 }
@@ -231,11 +230,11 @@ fn the_longest_lease_counts_until_none_of_it_can_be_left() {
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
     let again = FenceCommand::SetLeaseTimings { timings: LeaseTimings::default() };
     assert_eq!(cluster.apply(fence(again)), Err(Rejection::TimingChangePending));
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W), [], "as long as it was before");
     let duties = leases.tick(&cluster.state, BootMillis(W + 250));
     let since = cluster.state.fencing.pending_change_since;
-    let settle = FenceCommand::CommitLeaseTimings { authority: authority(1), since };
+    let settle = FenceCommand::CommitLeaseTimings { stamp: stamp(1), since };
     assert_eq!(duties, [settle.clone(), lost(1), lost(2)]);
     cluster.ok(fence(settle));
     assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), 2800);
@@ -251,10 +250,10 @@ fn a_change_of_times_right_after_another_is_waited_for_anew() {
     let mut cluster = two_hosts();
     let set = |timings| fence(FenceCommand::SetLeaseTimings { timings });
     cluster.ok(set(crate::fencing::Profile::Fast.timings()));
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W), []);
     let since = cluster.state.fencing.pending_change_since;
-    let settle = fence(FenceCommand::CommitLeaseTimings { authority: authority(1), since });
+    let settle = fence(FenceCommand::CommitLeaseTimings { stamp: stamp(1), since });
     cluster.ok(settle.clone());
     // No tick comes in between, and what was decided about the one before comes late.
     cluster.ok(set(LeaseTimings::default()));
@@ -278,7 +277,7 @@ fn times_that_are_set_before_there_were_two_hosts_count_at_once() {
     // A leader of such a cluster gives a host up after its own times, not after those of nobody's lease.
     let since = cluster.state.fencing.since.unwrap().0;
     cluster.ok(armed(1, since));
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, 2750), []);
     assert_eq!(tick_until(&mut leases, &cluster, 3000, 3000), [lost(1), lost(2)]);
 }
@@ -314,7 +313,7 @@ fn a_quarantine_is_as_long_as_the_longest_times_that_there_ever_were() {
     for timings in [long, crate::fencing::Profile::Fast.timings()] {
         cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
         let since = cluster.state.fencing.pending_change_since;
-        cluster.ok(fence(FenceCommand::CommitLeaseTimings { authority: authority(1), since }));
+        cluster.ok(fence(FenceCommand::CommitLeaseTimings { stamp: stamp(1), since }));
     }
     assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), 2800);
     assert_eq!(cluster.state.fencing.quarantine_ms(), 90_000);
@@ -330,12 +329,12 @@ fn a_new_incarnation_places_nothing_before_what_was_granted_has_ended_and_never_
     cluster.ok(session(2, 2, facts(1000)));
     let again = || Command::Place { vm: vm("web"), node: NodeId(2), epoch };
     assert_eq!(cluster.apply(again()), Err(Rejection::Quarantine));
-    let authority = Authority { incarnation: Incarnation(2), term: 1 };
-    let mut leases = LeaderLeases::begin(authority, BootMillis(0));
+    let stamp = LeaderStamp { incarnation: Incarnation(2), term: 1 };
+    let mut leases = LeaderLeases::begin(stamp, BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W), []);
     let duties = leases.tick(&cluster.state, BootMillis(W + 250));
-    assert!(duties.contains(&FenceCommand::EndQuarantine { authority }));
-    cluster.ok(fence(FenceCommand::EndQuarantine { authority }));
+    assert!(duties.contains(&FenceCommand::EndQuarantine { stamp }));
+    cluster.ok(fence(FenceCommand::EndQuarantine { stamp }));
     cluster.ok(again());
     let over = incarnation(1);
     assert_eq!(cluster.apply(over), Err(Rejection::OtherIncarnation { incarnation: Incarnation(1) }));
@@ -344,9 +343,9 @@ fn a_new_incarnation_places_nothing_before_what_was_granted_has_ended_and_never_
 #[test]
 fn a_server_whose_clock_is_off_grants_and_gives_nobody_up_before_w_has_passed_on_a_steady_one() {
     let cluster = two_hosts();
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     leases.set_trust(Trust::Off);
-    let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1));
+    let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1));
     assert_eq!(asked, Ok(Some(6000)));
     assert_eq!(tick_until(&mut leases, &cluster, 0, 3 * W), []);
     leases.set_trust(Trust::Steady);
@@ -358,12 +357,12 @@ fn a_server_whose_clock_is_off_grants_and_gives_nobody_up_before_w_has_passed_on
 fn nothing_that_has_to_be_waited_for_is_over_by_a_clock_that_is_off() {
     let mut cluster = two_hosts();
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     leases.set_trust(Trust::Off);
     assert_eq!(tick_until(&mut leases, &cluster, 0, 3 * W), []);
-    let authority = Authority { incarnation: Incarnation(2), term: 1 };
+    let stamp = LeaderStamp { incarnation: Incarnation(2), term: 1 };
     cluster.ok(incarnation(2));
-    let mut leases = LeaderLeases::begin(authority, BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp, BootMillis(0));
     leases.set_trust(Trust::Off);
     assert_eq!(tick_until(&mut leases, &cluster, 0, 3 * W), []);
 }
@@ -371,7 +370,7 @@ fn nothing_that_has_to_be_waited_for_is_over_by_a_clock_that_is_off() {
 #[test]
 fn a_host_by_itself_is_granted_what_it_runs_whatever_its_clock_does() {
     let cluster = Cluster::with_hosts(&[(1, 1000)]);
-    let mut leases = LeaderLeases::begin(authority(1), BootMillis(0));
+    let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     leases.set_trust(Trust::Off);
-    assert_eq!(leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), authority(1)), Ok(None));
+    assert_eq!(leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1)), Ok(None));
 }

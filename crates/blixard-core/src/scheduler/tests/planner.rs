@@ -9,7 +9,7 @@ use super::*;
 use crate::fencing::assignment::{Assignment, AssignmentSet, Index, Intent, Touched, assignments_of};
 use crate::fixture::vm;
 use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{Admission, Authority};
+use crate::state_machine::state::{Admission, LeaderStamp};
 use crate::state_machine::version::SUPPORTED_VERSIONS;
 
 const NODES: u64 = 4;
@@ -101,7 +101,7 @@ fn name(vm: u64) -> String {
 
 /// What a happening comes to; refusals are part of it.
 fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
-    let authority = Authority { incarnation: cluster.state.incarnation(), term: 1 };
+    let authority = LeaderStamp { incarnation: cluster.state.incarnation(), term: 1 };
     let command = match *happening {
         Happening::Deploy { vm, memory_mib, label, near, far, pack, priority } => {
             let mut wanted = spec(memory_mib);
@@ -156,13 +156,17 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
             node: NodeId(node),
             admission: if open { Admission::Open } else { Admission::Cordoned },
         }),
-        Happening::Lost(node) => Command::Fence(FenceCommand::NodeLost { node: NodeId(node), authority }),
-        Happening::Back(node) => Command::Fence(FenceCommand::NodeBack { node: NodeId(node), authority }),
+        Happening::Lost(node) => {
+            Command::Fence(FenceCommand::NodeLost { node: NodeId(node), stamp: authority })
+        }
+        Happening::Back(node) => {
+            Command::Fence(FenceCommand::NodeBack { node: NodeId(node), stamp: authority })
+        }
         Happening::Incarnation => Command::Fence(FenceCommand::BeginIncarnation {
             incarnation: Incarnation(cluster.state.incarnation().0 + 1),
             survivor: None,
         }),
-        Happening::EndQuarantine => Command::Fence(FenceCommand::EndQuarantine { authority }),
+        Happening::EndQuarantine => Command::Fence(FenceCommand::EndQuarantine { stamp: authority }),
         Happening::Token => {
             let (revision, digest) = (Revision(1), Sha256Hash([0; 32]));
             Command::CheckDigest { revision, digest, machine_version: SUPPORTED_VERSIONS.newest }

@@ -7,8 +7,8 @@ use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::command::{FenceCommand, Outcome};
 use crate::state_machine::state::{
-    Admission, Authority, ClusterState, Deadlines, EventKind, Fence, InPartition, Node, Presence, Quarantine,
-    Role, Run, Unplaced, Vm,
+    Admission, ClusterState, Deadlines, EventKind, Fence, InPartition, LeaderStamp, Node, Presence,
+    Quarantine, Role, Run, Unplaced, Vm,
 };
 
 /// Epochs of an incarnation, and certificates; each begins this much after the one before, so that the number says which
@@ -23,13 +23,13 @@ fn floor_of(incarnation: Incarnation) -> u64 {
 impl ClusterState {
     pub(super) fn fence(&mut self, command: &FenceCommand, moment: Moment) -> Result<Outcome, Rejection> {
         match *command {
-            FenceCommand::NodeLost { node, authority } => self.node_lost(node, authority, moment),
-            FenceCommand::NodeBack { node, authority } => self.node_back(node, authority, moment),
+            FenceCommand::NodeLost { node, stamp } => self.node_lost(node, stamp, moment),
+            FenceCommand::NodeBack { node, stamp } => self.node_back(node, stamp, moment),
             FenceCommand::DeclareLost { node } => self.declare_lost(node, moment),
             FenceCommand::FenceArmed { node, daemon, held } => self.fence_armed(node, daemon, held, moment),
             FenceCommand::SetLeaseTimings { timings } => self.set_lease_times(timings, moment),
-            FenceCommand::CommitLeaseTimings { authority, since } => {
-                self.check_authority(authority, moment)?;
+            FenceCommand::CommitLeaseTimings { stamp, since } => {
+                self.check_leader_stamp(stamp, moment)?;
                 // Who has waited for one change has not waited for the next.
                 if since != self.fencing.pending_change_since {
                     return Ok(Outcome::Unchanged);
@@ -40,8 +40,8 @@ impl ClusterState {
             FenceCommand::BeginIncarnation { incarnation, survivor } => {
                 self.begin_incarnation(incarnation, survivor, moment)
             }
-            FenceCommand::EndQuarantine { authority } => {
-                self.check_authority(authority, moment)?;
+            FenceCommand::EndQuarantine { stamp } => {
+                self.check_leader_stamp(stamp, moment)?;
                 let before = std::mem::take(&mut self.fencing.quarantine);
                 Ok(if before == Quarantine::Over { Outcome::Unchanged } else { moment.changed() })
             }
@@ -54,22 +54,17 @@ impl ClusterState {
     }
 
     /// What one leader has waited for, the next one has not.
-    fn check_authority(&self, authority: Authority, moment: Moment) -> Result<(), Rejection> {
-        let now = Authority { incarnation: self.incarnation(), term: moment.term };
-        if authority == now { Ok(()) } else { Err(Rejection::OtherLeadership { term: authority.term }) }
+    fn check_leader_stamp(&self, stamp: LeaderStamp, moment: Moment) -> Result<(), Rejection> {
+        let now = LeaderStamp { incarnation: self.incarnation(), term: moment.term };
+        if stamp == now { Ok(()) } else { Err(Rejection::OtherLeadership { term: stamp.term }) }
     }
 
     pub(super) fn known_node(&mut self, node: NodeId) -> Result<&mut Node, Rejection> {
         self.nodes.get_mut(&node).ok_or(Rejection::UnknownNode { node })
     }
 
-    fn node_lost(
-        &mut self,
-        node: NodeId,
-        authority: Authority,
-        moment: Moment,
-    ) -> Result<Outcome, Rejection> {
-        self.check_authority(authority, moment)?;
+    fn node_lost(&mut self, node: NodeId, stamp: LeaderStamp, moment: Moment) -> Result<Outcome, Rejection> {
+        self.check_leader_stamp(stamp, moment)?;
         let host = self.known_node(node)?;
         if host.presence == Presence::Lost {
             return Ok(Outcome::Unchanged);
@@ -87,13 +82,8 @@ impl ClusterState {
         Ok(moment.changed())
     }
 
-    fn node_back(
-        &mut self,
-        node: NodeId,
-        authority: Authority,
-        moment: Moment,
-    ) -> Result<Outcome, Rejection> {
-        self.check_authority(authority, moment)?;
+    fn node_back(&mut self, node: NodeId, stamp: LeaderStamp, moment: Moment) -> Result<Outcome, Rejection> {
+        self.check_leader_stamp(stamp, moment)?;
         let host = self.known_node(node)?;
         match host.presence {
             Presence::Present => Ok(Outcome::Unchanged),

@@ -3,7 +3,7 @@
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
 use crate::fencing::LeaseTimings;
-use crate::state_machine::state::{Admission, Authority};
+use crate::state_machine::state::{Admission, LeaderStamp};
 
 /// A change of what the log says of hosts and their leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,14 +13,14 @@ pub enum FenceCommand {
         /// The host.
         node: NodeId,
         /// Whose decision it is.
-        authority: Authority,
+        stamp: LeaderStamp,
     },
     /// A host that was lost speaks again.
     NodeBack {
         /// The host.
         node: NodeId,
         /// Whose decision it is.
-        authority: Authority,
+        stamp: LeaderStamp,
     },
     /// A person says that a machine is off.
     DeclareLost {
@@ -44,7 +44,7 @@ pub enum FenceCommand {
     /// No lease from before the last change of the times can be left.
     CommitLeaseTimings {
         /// Whose decision it is.
-        authority: Authority,
+        stamp: LeaderStamp,
         /// The revision of that change: another one may have followed.
         since: Revision,
     },
@@ -58,7 +58,7 @@ pub enum FenceCommand {
     /// No lease of an earlier incarnation can be left.
     EndQuarantine {
         /// Whose decision it is.
-        authority: Authority,
+        stamp: LeaderStamp,
     },
     /// Empties a host.
     Drain {

@@ -65,7 +65,7 @@ pub enum Quarantine {
 /// Under whose leadership a command was proposed. It is refused under any other: what one leader knows of
 /// a host's silence, the next one does not.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Authority {
+pub struct LeaderStamp {
     /// The cluster's incarnation.
     pub incarnation: Incarnation,
     /// The leader's term.

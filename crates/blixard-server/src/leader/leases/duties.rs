@@ -5,7 +5,7 @@ use std::time::Duration;
 use blixard_core::fencing::LeaseTimings;
 use blixard_core::ports::consensus::ProposeError;
 use blixard_core::state_machine::command::{Command, FenceCommand};
-use blixard_core::state_machine::state::Authority;
+use blixard_core::state_machine::state::LeaderStamp;
 use blixard_types::NodeId;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -47,12 +47,12 @@ impl Duties {
 
     /// The next outcome that is known: the host, if one was to be given up, and by which leadership. Another one may give
     /// it up again. None if nothing is under way.
-    pub(super) async fn next(&mut self) -> Option<Option<(NodeId, Authority)>> {
+    pub(super) async fn next(&mut self) -> Option<Option<(NodeId, LeaderStamp)>> {
         let done = self.under_way.next().await?;
         let Some(done) = done else { return Some(None) };
         self.known.retain(|known| *known != done);
         match done {
-            FenceCommand::NodeLost { node, authority } => Some(Some((node, authority))),
+            FenceCommand::NodeLost { node, stamp } => Some(Some((node, stamp))),
             _ => Some(None),
         }
     }

@@ -17,13 +17,13 @@ const W: u64 = 7500;
 const TICK: u64 = 250;
 
 fn lost(term: u64) -> Command {
-    let authority = Authority { incarnation: Incarnation(1), term };
-    Command::Fence(FenceCommand::NodeLost { node: NodeId(HOST), authority })
+    let stamp = LeaderStamp { incarnation: Incarnation(1), term };
+    Command::Fence(FenceCommand::NodeLost { node: NodeId(HOST), stamp })
 }
 
 fn back(term: u64) -> Command {
-    let authority = Authority { incarnation: Incarnation(1), term };
-    Command::Fence(FenceCommand::NodeBack { node: NodeId(HOST), authority })
+    let stamp = LeaderStamp { incarnation: Incarnation(1), term };
+    Command::Fence(FenceCommand::NodeBack { node: NodeId(HOST), stamp })
 }
 
 fn lease(answer: &Answer) -> Option<u64> {
@@ -327,11 +327,9 @@ async fn the_log_gets_the_times_of_the_configuration_and_both_count_until_the_ol
     bench.pass(W - 500).await;
     assert_eq!(bench.log.commands(), std::slice::from_ref(&set));
     bench.pass(2000).await;
-    let authority = Authority { incarnation: Incarnation(1), term: 1 };
+    let stamp = LeaderStamp { incarnation: Incarnation(1), term: 1 };
     let settles = |command: &Command| match command {
-        Command::Fence(FenceCommand::CommitLeaseTimings { authority: by, since }) => {
-            *by == authority && since.0 > 0
-        }
+        Command::Fence(FenceCommand::CommitLeaseTimings { stamp: by, since }) => *by == stamp && since.0 > 0,
         _ => false,
     };
     assert!(bench.log.commands().iter().any(settles), "{:?}", bench.log.commands());

@@ -13,7 +13,7 @@ use blixard_core::state_machine::command::{
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{
-    Admission, Authority, Desired, EvaluationKey, HealthStatus, HostPolicy, NodeFacts, Preemption,
+    Admission, Desired, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Preemption,
     RememberedVm, Role, VmReport,
 };
 use blixard_types::spec::{OnPartition, VmKind, Volume, VolumeKind};
@@ -174,18 +174,18 @@ fn unhealthy(generation: u64) -> VmReport {
 
 /// Drains, losses, changes of times, a recovery.
 fn troubles() -> Vec<Command> {
-    let authority = |incarnation| Authority { incarnation: Incarnation(incarnation), term: 1 };
+    let authority = |incarnation| LeaderStamp { incarnation: Incarnation(incarnation), term: 1 };
     let (incarnation, node, timings) = (Incarnation(2), NodeId(1), Profile::Relaxed.timings());
     let (generation, health) = (GenerationNumber(1), HealthStatus::Healthy);
     let fence = [
         FenceCommand::SetLeaseTimings { timings },
-        FenceCommand::NodeLost { node, authority: authority(1) },
-        FenceCommand::NodeBack { node, authority: authority(1) },
+        FenceCommand::NodeLost { node, stamp: authority(1) },
+        FenceCommand::NodeBack { node, stamp: authority(1) },
         FenceCommand::DeclareLost { node },
-        FenceCommand::NodeLost { node, authority: authority(1) },
-        FenceCommand::NodeBack { node, authority: authority(1) },
+        FenceCommand::NodeLost { node, stamp: authority(1) },
+        FenceCommand::NodeBack { node, stamp: authority(1) },
         FenceCommand::BeginIncarnation { incarnation, survivor: Some(NodeId(2)) },
-        FenceCommand::EndQuarantine { authority: authority(2) },
+        FenceCommand::EndQuarantine { stamp: authority(2) },
     ];
     let (moves, other) = (vec![("web".parse().unwrap(), Epoch(4))], "other".parse().unwrap());
     let mut log = vec![

@@ -9,7 +9,7 @@ use crate::fencing::assignment::AssignmentSet;
 use crate::fencing::grant::{Grant, Heartbeat, LeaseDeadline};
 use crate::ports::BootMillis;
 use crate::state_machine::command::Envelope;
-use crate::state_machine::state::Authority;
+use crate::state_machine::state::LeaderStamp;
 
 #[derive(Debug, Clone)]
 pub(super) enum Event {
@@ -73,7 +73,7 @@ pub(super) enum Step {
     Assemble {
         heartbeat: Rc<Heartbeat>,
         received: BootMillis,
-        authority: Authority,
+        stamp: LeaderStamp,
     },
     SendGrant {
         node: NodeId,

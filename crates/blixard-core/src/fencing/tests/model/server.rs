@@ -15,7 +15,7 @@ use crate::fencing::{GrantDenied, LeaderLeases};
 use crate::ports::BootMillis;
 use crate::scheduler;
 use crate::state_machine::command::{Command, Envelope, FenceCommand};
-use crate::state_machine::state::{Authority, ClusterState};
+use crate::state_machine::state::{ClusterState, LeaderStamp};
 
 const RAFT_EVERY: u64 = SECOND / 10;
 
@@ -70,8 +70,8 @@ impl World {
             }
             Step::AgentTimer => self.agent_timer(node),
             Step::SendHeartbeat(heartbeat) => self.send_heartbeat(node, heartbeat),
-            Step::Assemble { heartbeat, received, authority } => {
-                self.assemble(node, &heartbeat, received, authority);
+            Step::Assemble { heartbeat, received, stamp } => {
+                self.assemble(node, &heartbeat, received, stamp);
             }
             Step::SendGrant { node: to, daemon, grant } => {
                 self.send(node, node_index(to), Message::Grant { from: node, daemon, grant });
@@ -157,14 +157,14 @@ impl World {
             Some(Flaw::GrantBeforeFirstEntry) => daemon.raft.leads(),
             _ => daemon.raft.established(&machine.disk),
         };
-        let authority = Authority { incarnation: daemon.raft.state.incarnation(), term: machine.disk.term };
+        let stamp = LeaderStamp { incarnation: daemon.raft.state.incarnation(), term: machine.disk.term };
         if !established {
             self.machines[node].daemon.as_mut().unwrap().leading = None;
             return;
         }
-        let known = daemon.leading.as_ref().is_some_and(|leading| leading.leases.authority() == authority);
+        let known = daemon.leading.as_ref().is_some_and(|leading| leading.leases.stamp() == stamp);
         if !known {
-            let mut leases = LeaderLeases::begin(authority, self.clock(node));
+            let mut leases = LeaderLeases::begin(stamp, self.clock(node));
             if self.flaw == Some(Flaw::NoGraceAtElection) {
                 leases.skip_grace(&self.raft(node).state);
             }
@@ -186,10 +186,10 @@ impl World {
                 continue;
             };
             let mut envelope = Envelope::clone(envelope);
-            if let (Some(Flaw::LostInAnyTerm), Command::Fence(FenceCommand::NodeLost { authority, .. })) =
+            if let (Some(Flaw::LostInAnyTerm), Command::Fence(FenceCommand::NodeLost { stamp, .. })) =
                 (self.flaw, &mut envelope.command)
             {
-                *authority = Authority { incarnation: state.incarnation(), term: position.term };
+                *stamp = LeaderStamp { incarnation: state.incarnation(), term: position.term };
             }
             let outcome = state.apply(&envelope, position);
             if let Some(leading) = &mut daemon.leading
@@ -234,11 +234,11 @@ impl World {
             }
             return;
         };
-        let authority = leading.leases.authority();
+        let stamp = leading.leases.stamp();
         let duty = leading.leases.heard(&daemon.raft.state, &heartbeat);
         if self.flaw == Some(Flaw::LeaderLease) {
             let delay = self.task();
-            self.step(node, delay, Step::Assemble { heartbeat: Rc::clone(&heartbeat), received, authority });
+            self.step(node, delay, Step::Assemble { heartbeat: Rc::clone(&heartbeat), received, stamp });
         } else {
             let round = daemon.raft.begin_round(node);
             leading.waiting.push((round, Rc::clone(&heartbeat), received));
@@ -257,19 +257,19 @@ impl World {
         let daemon = machine.daemon.as_mut().unwrap();
         let confirmed = daemon.raft.confirmed(&machine.disk);
         let Some(leading) = &mut daemon.leading else { return };
-        let authority = leading.leases.authority();
+        let stamp = leading.leases.stamp();
         let ready: Vec<_> = leading.waiting.extract_if(.., |(round, ..)| *round <= confirmed).collect();
         for (_, heartbeat, received) in ready {
             let delay = self.task();
-            self.step(node, delay, Step::Assemble { heartbeat, received, authority });
+            self.step(node, delay, Step::Assemble { heartbeat, received, stamp });
         }
     }
 
-    fn assemble(&mut self, node: usize, heartbeat: &Heartbeat, received: BootMillis, authority: Authority) {
+    fn assemble(&mut self, node: usize, heartbeat: &Heartbeat, received: BootMillis, stamp: LeaderStamp) {
         let daemon = self.machines[node].daemon.as_mut().unwrap();
         let (Some(leading), state) = (&mut daemon.leading, &daemon.raft.state) else { return };
         let to = heartbeat.node;
-        let lease_ms = match leading.leases.grant(state, heartbeat, received, authority) {
+        let lease_ms = match leading.leases.grant(state, heartbeat, received, stamp) {
             Ok(lease_ms) => lease_ms,
             Err(GrantDenied::StaleSession { .. }) => {
                 let daemon = heartbeat.daemon;
@@ -287,7 +287,7 @@ impl World {
             leading.granted.get(&to).filter(|(stamp, last)| heartbeat.holds == Some(*stamp) && *last == set);
         let content = if held.is_some() { GrantContent::Unchanged } else { GrantContent::Whole(set.clone()) };
         leading.granted.insert(to, ((incarnation, revision), set));
-        let term = authority.term;
+        let term = stamp.term;
         let pace = Pace::of(&state.fencing.timings);
         let grant = Grant { n: heartbeat.n, term, incarnation, revision, lease_ms, pace, content };
         let (daemon, delay) = (heartbeat.daemon, self.task());
