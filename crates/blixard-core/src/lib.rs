@@ -4,7 +4,7 @@
 //! ports through which effects come in. Refuses to know: tokio, clocks, randomness, environment, file
 //! system, network.
 //!
-//! The path of a deployment, by module: [`admission`] checks what a flake gave, [`apply`] makes its
+//! The path of a deployment, by module: [`eligibility`] checks what a flake gave, [`apply`] makes its
 //! generations, [`schedule`] picks hosts, [`drain`] empties them, [`assignment`] says what a host is granted, [`reconcile`]
 //! what the host does about it, [`mod@unit`] what systemd is told, [`rollout`] how far it has come.
 

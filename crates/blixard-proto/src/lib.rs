@@ -32,7 +32,7 @@ pub use convert::command::{ENVELOPE_VERSION, decode_envelope, encode_envelope};
 pub use convert::deploy::{accepted, locked_source, offered_source, planned, stage_reached};
 pub use convert::directory::{directory_from, directory_to};
 pub use convert::event::event_view;
-pub use convert::fence::admission_from;
+pub use convert::fence::eligibility_from;
 pub use convert::host::{Hello, HostReport, SESSION_TAKEN};
 pub use convert::host::{decode_grant, decode_heartbeat, decode_host_report, encode_grant, encode_heartbeat};
 pub use convert::host::{decode_hello, encode_hello, encode_host_report};

@@ -281,10 +281,10 @@ impl People {
             desired: desired.into(),
             ..SetDesiredRequest::default()
         };
-        let admission = |node: &NodeId, admission: Admission, max_parallel| SetAdmissionRequest {
+        let eligibility = |node: &NodeId, eligibility: Admission, max_parallel| SetAdmissionRequest {
             request_id: request.clone(),
             node: node.to_string(),
-            admission: admission.into(),
+            admission: eligibility.into(),
             max_parallel,
             ..SetAdmissionRequest::default()
         };
@@ -305,8 +305,10 @@ impl People {
                 drop(cluster.remove_node(asked).await?);
             }
             Wish::Token => return self.make_token(request_id).await,
-            Wish::Drain(node) => drop(cluster.set_admission(admission(node, Admission::Draining, 2)).await?),
-            Wish::Open(node) => drop(cluster.set_admission(admission(node, Admission::Open, 0)).await?),
+            Wish::Drain(node) => {
+                drop(cluster.set_admission(eligibility(node, Admission::Draining, 2)).await?)
+            }
+            Wish::Open(node) => drop(cluster.set_admission(eligibility(node, Admission::Open, 0)).await?),
         }
         Ok(())
     }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use blixard_types::{ClosureRef, DeploymentId, GenerationNumber, NodeId, RequestId, Sha256Hash, VmId};
 
 use crate::deploy::microvm_nix::LABEL_DECLARED_IN;
-use crate::deploy::validate::AdmittedVm;
+use crate::deploy::validate::ValidatedVm;
 use crate::ports::UnixMillis;
 use crate::scheduler::{Planner, SchedulePlan, WaitingOn};
 use crate::state_machine::apply::Rejection;
@@ -60,7 +60,7 @@ pub fn preview(
     state: &ClusterState,
     source: &SourceId,
     (take_over, removed): (TakeOver, &BTreeSet<VmId>),
-    vms: Vec<AdmittedVm>,
+    vms: Vec<ValidatedVm>,
     now: UnixMillis,
 ) -> Result<Vec<VmPreview>, Rejection> {
     // Ids that nothing else has: no call is made with them, and nothing of the copy is kept.
@@ -133,9 +133,9 @@ pub fn unlisted(
 pub fn check_machine(
     state: &ClusterState,
     (source, by): (&SourceId, Option<Principal>),
-    vms: &[AdmittedVm],
+    vms: &[ValidatedVm],
 ) -> Result<(), Rejection> {
-    for AdmittedVm { vm, out, spec, .. } in vms {
+    for ValidatedVm { vm, out, spec, .. } in vms {
         let present = state.vms.get(vm);
         let other = present.and_then(|vm| other_machine(state, vm, (source, by)));
         let Some((theirs, ours)) = other else { continue };
@@ -163,8 +163,8 @@ fn other_machine(
 }
 
 /// The closure of a runner that is not built is not known; that it is another one is enough.
-fn definition(state: &ClusterState, vm: AdmittedVm) -> VmDefinition {
-    let AdmittedVm { vm, drv, out, system, spec } = vm;
+fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
+    let ValidatedVm { vm, drv, out, system, spec } = vm;
     let present = state.vms.get(&vm).and_then(Vm::target_generation).map(|generation| &generation.closure);
     let nothing = Sha256Hash([0; 32]);
     let closure = present.filter(|closure| closure.root == out).cloned().unwrap_or(ClosureRef {

@@ -21,7 +21,7 @@ const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
 /// A vm whose definition is sound; not built yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AdmittedVm {
+pub struct ValidatedVm {
     /// The vm.
     pub vm: VmId,
     /// The runner's derivation.
@@ -37,7 +37,7 @@ pub struct AdmittedVm {
 /// Why a vm cannot be deployed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {problem}", self.location())]
-pub struct AdmissionError {
+pub struct ValidationError {
     /// The flake's output.
     pub output: FlakeOutput,
     /// The attribute under that, or under `microvm.vms` of the host.
@@ -45,15 +45,15 @@ pub struct AdmissionError {
     /// The configuration that declares the VM in its `microvm.vms`.
     pub host: Option<String>,
     /// What is wrong.
-    pub problem: AdmissionProblem,
+    pub problem: ValidationProblem,
 }
 
-impl AdmissionError {
+impl ValidationError {
     /// Where to read more about the problem.
     #[must_use]
     pub const fn hint(&self) -> &'static str {
         match self.problem {
-            AdmissionProblem::MicrovmOption(_) => {
+            ValidationProblem::MicrovmOption(_) => {
                 "docs/guide/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
             }
             _ => "docs/spec-v1.schema.json describes every key of `blixard`",
@@ -63,7 +63,7 @@ impl AdmissionError {
     fn location(&self) -> String {
         let parent = parent_of(self.output, self.host.as_deref());
         // The problem quotes the name already.
-        if self.output == FlakeOutput::Configurations && matches!(self.problem, AdmissionProblem::Name(_)) {
+        if self.output == FlakeOutput::Configurations && matches!(self.problem, ValidationProblem::Name(_)) {
             return parent;
         }
         format!("{parent}.{}", shown(&self.attribute))
@@ -99,7 +99,7 @@ fn shown(attribute: &str) -> String {
 
 /// What is wrong with a vm.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AdmissionProblem {
+pub enum ValidationProblem {
     /// The attribute is not a name.
     #[error(transparent)]
     Name(#[from] NameError),
@@ -149,7 +149,7 @@ pub enum AdmissionProblem {
     },
 }
 
-impl AdmissionProblem {
+impl ValidationProblem {
     /// The same problem in the terms of microvm.nix, for a spec that was converted from its options.
     fn into_microvm_option(self) -> Self {
         let (key, problem) = match &self {
@@ -172,7 +172,7 @@ impl AdmissionProblem {
 ///
 /// # Errors
 /// All problems of all vms; of a spec that cannot be read, the first.
-pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<AdmittedVm>, Vec<AdmissionError>> {
+pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<ValidationError>> {
     let mut admitted = Vec::new();
     let mut problems = Vec::new();
     let mut seen = Seen::default();
@@ -187,12 +187,12 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<AdmittedVm>, Vec<Admissi
         let converted = refusals.is_some();
         let name = format!("{}.{}", parent_of(output, host.as_deref()), shown(&attribute));
         let checked = match refusals.filter(|refusals| !refusals.is_empty()) {
-            Some(refusals) => Err(refusals.into_iter().map(AdmissionProblem::MicrovmOption).collect()),
+            Some(refusals) => Err(refusals.into_iter().map(ValidationProblem::MicrovmOption).collect()),
             None => admit_one(vm).and_then(|vm| seen.take_in(name, vm)),
         };
         match checked {
             Ok(vm) => admitted.push(vm),
-            Err(found) => problems.extend(found.into_iter().map(|problem| AdmissionError {
+            Err(found) => problems.extend(found.into_iter().map(|problem| ValidationError {
                 output,
                 attribute: attribute.clone(),
                 host: host.clone(),
@@ -211,14 +211,14 @@ struct Seen {
 }
 
 impl Seen {
-    fn take_in(&mut self, name: String, vm: AdmittedVm) -> Result<AdmittedVm, Vec<AdmissionProblem>> {
+    fn take_in(&mut self, name: String, vm: ValidatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
         if let Some(other) = self.vms.get(&vm.vm) {
-            return Err(vec![AdmissionProblem::SameVm { other: other.clone(), vm: vm.vm }]);
+            return Err(vec![ValidationProblem::SameVm { other: other.clone(), vm: vm.vm }]);
         }
         let claims = vm.spec.claims();
         let taken = claims.iter().filter_map(|claim| Some((claim, self.claims.get(claim)?)));
         let taken: Vec<_> = taken
-            .map(|(claim, other)| AdmissionProblem::Claimed { claim: claim.clone(), other: other.clone() })
+            .map(|(claim, other)| ValidationProblem::Claimed { claim: claim.clone(), other: other.clone() })
             .collect();
         if !taken.is_empty() {
             return Err(taken);
@@ -229,22 +229,22 @@ impl Seen {
     }
 }
 
-fn admit_one(evaluated: EvaluatedVm) -> Result<AdmittedVm, Vec<AdmissionProblem>> {
+fn admit_one(evaluated: EvaluatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
     let EvaluatedVm { output: _, attribute, drv, out, system, spec } = evaluated;
-    let name = attribute.parse::<VmName>().map_err(AdmissionProblem::from);
+    let name = attribute.parse::<VmName>().map_err(ValidationProblem::from);
     let spec = admit_spec(&spec);
     match (name, spec) {
         (Ok(name), Ok(spec)) => {
             let vm = VmId::new(spec.tenant.clone(), name).map_err(|error| vec![error.into()])?;
-            Ok(AdmittedVm { vm, drv, out, system, spec })
+            Ok(ValidatedVm { vm, drv, out, system, spec })
         }
         (name, spec) => Err(name.err().into_iter().chain(spec.err().into_iter().flatten()).collect()),
     }
 }
 
-fn admit_spec(json: &Value) -> Result<Spec, Vec<AdmissionProblem>> {
+fn admit_spec(json: &Value) -> Result<Spec, Vec<ValidationProblem>> {
     if json.is_null() {
-        return Err(vec![AdmissionProblem::NoSpec]);
+        return Err(vec![ValidationProblem::NoSpec]);
     }
     let spec = Spec::from_json(json).map_err(|error| vec![error.into()])?;
     let mut problems = unsupported(&spec);
@@ -253,16 +253,16 @@ fn admit_spec(json: &Value) -> Result<Spec, Vec<AdmissionProblem>> {
 }
 
 /// Not a rule of specs themselves: logs may have larger ones.
-fn too_large(json: &Value) -> Option<AdmissionProblem> {
+fn too_large(json: &Value) -> Option<ValidationProblem> {
     let size = |value: &Value| value.to_string().len();
     let whole = size(json);
     let keys = json.as_object().filter(|_| whole > SPEC_MAX_BYTES)?;
     let (size, key) = keys.iter().map(|(key, value)| (size(value), key.clone())).max()?;
-    Some(AdmissionProblem::TooLarge { key, size, whole })
+    Some(ValidationProblem::TooLarge { key, size, whole })
 }
 
 /// What a spec may say that this version does not do.
-fn unsupported(spec: &Spec) -> Vec<AdmissionProblem> {
+fn unsupported(spec: &Spec) -> Vec<ValidationProblem> {
     let macvtap = |interface: &Interface| interface.kind == InterfaceKind::Macvtap;
     let asked = [
         (spec.interfaces.iter().any(macvtap), "interfaces", "macvtap interfaces"),
@@ -276,7 +276,7 @@ fn unsupported(spec: &Spec) -> Vec<AdmissionProblem> {
     asked
         .into_iter()
         .filter(|(asked, ..)| *asked)
-        .map(|(_, key, what)| AdmissionProblem::Unsupported { key, what })
+        .map(|(_, key, what)| ValidationProblem::Unsupported { key, what })
         .collect()
 }
 

@@ -17,7 +17,7 @@ use blixard_types::{Epoch, NodeId, VmId};
 use crate::ports::UnixMillis;
 use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange, WaitingOn};
-use crate::state_machine::state::{Admission, ClusterState, Run, Vm};
+use crate::state_machine::state::{ClusterState, Eligibility, Run, Vm};
 
 /// What leaves draining hosts now, and what does not.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -68,9 +68,9 @@ fn list(vms: &[VmId]) -> String {
 #[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     let mut plan = DrainPlan::default();
-    let drains = |(&node, of): (&NodeId, &crate::state_machine::state::Node)| match of.admission {
-        Admission::Draining { max_parallel, deadline } => Some((node, max_parallel, deadline)),
-        Admission::Open | Admission::Cordoned => None,
+    let drains = |(&node, of): (&NodeId, &crate::state_machine::state::Node)| match of.eligibility {
+        Eligibility::Draining { max_parallel, deadline } => Some((node, max_parallel, deadline)),
+        Eligibility::Open | Eligibility::Cordoned => None,
     };
     let drains: Vec<_> = state.nodes.iter().filter_map(drains).collect();
     if drains.is_empty() {

@@ -5,7 +5,7 @@ use blixard_types::NodeId;
 use super::reason::RefusalReason;
 use super::requirements::{Kvm, Requirement};
 use crate::state_machine::state::{
-    Admission, ClusterState, Departure, Node, Presence, Quarantine, Role, Vm, offers,
+    ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm, offers,
 };
 
 /// Whether the state of a host lets it be given something to run.
@@ -19,7 +19,7 @@ pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
     if node.presence != Presence::Present {
         return Err(RefusalReason::Lost);
     }
-    if node.admission != Admission::Open {
+    if node.eligibility != Eligibility::Open {
         return Err(RefusalReason::Cordoned);
     }
     Ok(())
@@ -28,7 +28,7 @@ pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
 /// Whether a host that is given nothing new is given a vm back that was there last, and was not to leave it.
 pub(super) fn takes_back(id: NodeId, node: &Node, vm: &Vm) -> bool {
     let stayed = vm.last_host == Some(id) && vm.moves_from != Some(id);
-    stayed && node.admission == Admission::Cordoned
+    stayed && node.eligibility == Eligibility::Cordoned
 }
 
 /// Whether a host is what a vm requires, room apart.

@@ -33,7 +33,7 @@ pub use evaluation::{EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, Evalua
 pub use evaluation::{EvaluationKey, RememberedVm};
 pub(crate) use event::Subject;
 pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
-pub use fencing::{Admission, Deadlines, Fence, Fencing, LeaderStamp, Presence, Quarantine};
+pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
 pub use node::{
     CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, Node, NodeFacts, Resource, Role, Roles, Session,
 };

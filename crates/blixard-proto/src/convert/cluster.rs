@@ -1,6 +1,6 @@
 //! Nodes as clients see them.
 
-use blixard_core::state_machine::state::{Admission, ClusterState, Departure, Node, Presence};
+use blixard_core::state_machine::state::{ClusterState, Departure, Eligibility, Node, Presence};
 use blixard_types::NodeId;
 
 use super::{facts_to, role_to};
@@ -30,13 +30,13 @@ pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
 /// Where a node is in its life.
 #[must_use]
 pub fn node_state(node: &Node) -> v1::NodeState {
-    match (node.departure, node.presence, node.admission) {
+    match (node.departure, node.presence, node.eligibility) {
         (Departure::Requested, ..) => v1::NodeState::Leaving,
         (_, Presence::Lost | Presence::DeclaredLost, _) => v1::NodeState::Lost,
-        (.., Admission::Draining { .. }) => v1::NodeState::Draining,
-        (.., Admission::Cordoned) => v1::NodeState::Cordoned,
-        (.., Admission::Open) if node.session.is_some() => v1::NodeState::Ready,
-        (.., Admission::Open) => v1::NodeState::Joining,
+        (.., Eligibility::Draining { .. }) => v1::NodeState::Draining,
+        (.., Eligibility::Cordoned) => v1::NodeState::Cordoned,
+        (.., Eligibility::Open) if node.session.is_some() => v1::NodeState::Ready,
+        (.., Eligibility::Open) => v1::NodeState::Joining,
     }
 }
 

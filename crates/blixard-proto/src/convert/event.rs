@@ -1,6 +1,6 @@
 //! What happened, as watchers see it.
 
-use blixard_core::state_machine::state::{Admission, ClusterState, Event, EventKind, HealthStatus, Phase};
+use blixard_core::state_machine::state::{ClusterState, Eligibility, Event, EventKind, HealthStatus, Phase};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
 
 use crate::v1;
@@ -87,8 +87,8 @@ fn what_happened(event: &Event) -> v1::Event {
         EventKind::NodeLost { node: id } => node("node-lost", *id),
         EventKind::NodeBack { node: id } => node("node-back", *id),
         EventKind::NodeFenced { node: id } => node("node-fenced", *id),
-        EventKind::AdmissionSet { node: id, admission } => {
-            v1::Event { detail: admission_view(admission), ..node("admission-set", *id) }
+        EventKind::EligibilitySet { node: id, eligibility } => {
+            v1::Event { detail: eligibility_view(eligibility), ..node("admission-set", *id) }
         }
         EventKind::LeaseTimingsSet { timings } => {
             v1::Event { detail: format!("{} ms", timings.lease_ms), ..of("lease-times-set") }
@@ -129,11 +129,11 @@ fn of_copy(event: v1::Event, (node, kept): (NodeId, GenerationNumber), trouble: 
     v1::Event { node: Some(node.0), generation: Some(kept.0), detail, ..event }
 }
 
-fn admission_view(admission: &Admission) -> String {
-    match admission {
-        Admission::Open => "open".to_owned(),
-        Admission::Cordoned => "cordoned".to_owned(),
-        Admission::Draining { max_parallel, .. } => format!("draining, {max_parallel} at a time"),
+fn eligibility_view(eligibility: &Eligibility) -> String {
+    match eligibility {
+        Eligibility::Open => "open".to_owned(),
+        Eligibility::Cordoned => "cordoned".to_owned(),
+        Eligibility::Draining { max_parallel, .. } => format!("draining, {max_parallel} at a time"),
     }
 }
 

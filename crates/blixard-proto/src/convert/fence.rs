@@ -3,7 +3,7 @@
 use blixard_core::fencing::LeaseTimings;
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::FenceCommand;
-use blixard_core::state_machine::state::{Admission, LeaderStamp};
+use blixard_core::state_machine::state::{Eligibility, LeaderStamp};
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
 use super::{ConvertError, random_id};
@@ -38,11 +38,11 @@ pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
         FenceCommand::Drain { node, max_parallel, within_ms } => {
             To::Drain(message::Drain { node: node.0, max_parallel, within_ms })
         }
-        FenceCommand::SetAdmission { node, admission } => {
-            let (admission, max_parallel, deadline) = admission_to(admission);
+        FenceCommand::SetEligibility { node, eligibility } => {
+            let (eligibility, max_parallel, deadline) = eligibility_to(eligibility);
             To::SetAdmission(message::SetAdmission {
                 node: node.0,
-                admission: admission.into(),
+                admission: eligibility.into(),
                 max_parallel,
                 deadline_ms: deadline.map(|at| at.0),
             })
@@ -79,17 +79,12 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
         From::EndQuarantine(end) => {
             FenceCommand::EndQuarantine { stamp: stamp_from(end.authority.as_ref())? }
         }
-        From::BeginIncarnation(begin) => FenceCommand::BeginIncarnation {
-            incarnation: Incarnation(begin.incarnation),
-            survivor: begin.survivor.map(NodeId),
-        },
-        From::EndQuarantine(end) => FenceCommand::EndQuarantine { stamp: stamp_from(end.stamp.as_ref())? },
         From::Drain(message::Drain { node, max_parallel, within_ms }) => {
             FenceCommand::Drain { node: NodeId(node), max_parallel, within_ms }
         }
-        From::SetAdmission(set) => FenceCommand::SetAdmission {
+        From::SetAdmission(set) => FenceCommand::SetEligibility {
             node: NodeId(set.node),
-            admission: admission_from(set.admission, set.max_parallel, set.deadline_ms.map(UnixMillis))?,
+            eligibility: eligibility_from(set.admission, set.max_parallel, set.deadline_ms.map(UnixMillis))?,
         },
     })
 }
@@ -107,7 +102,8 @@ fn stamp_from(stamp: Option<&message::Authority>) -> Result<LeaderStamp, Convert
 pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
     let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } =
         timings;
-    v1::LeaseTimes { heartbeat_ms,
+    v1::LeaseTimes {
+        heartbeat_ms,
         lease_ms,
         grace_ms,
         silence_ms: heartbeat_timeout_ms,
@@ -130,11 +126,11 @@ pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
 }
 
 /// Whether vms are placed on a host, how many are moved away at a time, and until when.
-pub(crate) fn admission_to(admission: Admission) -> (v1::Admission, u32, Option<UnixMillis>) {
-    match admission {
-        Admission::Open => (v1::Admission::Open, 0, None),
-        Admission::Cordoned => (v1::Admission::Cordoned, 0, None),
-        Admission::Draining { max_parallel, deadline } => (v1::Admission::Draining, max_parallel, deadline),
+pub(crate) fn eligibility_to(eligibility: Eligibility) -> (v1::Admission, u32, Option<UnixMillis>) {
+    match eligibility {
+        Eligibility::Open => (v1::Admission::Open, 0, None),
+        Eligibility::Cordoned => (v1::Admission::Cordoned, 0, None),
+        Eligibility::Draining { max_parallel, deadline } => (v1::Admission::Draining, max_parallel, deadline),
     }
 }
 
@@ -142,17 +138,17 @@ pub(crate) fn admission_to(admission: Admission) -> (v1::Admission, u32, Option<
 ///
 /// # Errors
 /// When the number has no meaning to this program.
-pub fn admission_from(
-    admission: i32,
+pub fn eligibility_from(
+    eligibility: i32,
     max_parallel: u32,
     deadline: Option<UnixMillis>,
-) -> Result<Admission, ConvertError> {
-    match v1::Admission::try_from(admission) {
-        Ok(v1::Admission::Open) => Ok(Admission::Open),
-        Ok(v1::Admission::Cordoned) => Ok(Admission::Cordoned),
-        Ok(v1::Admission::Draining) => Ok(Admission::Draining { max_parallel, deadline }),
+) -> Result<Eligibility, ConvertError> {
+    match v1::Admission::try_from(eligibility) {
+        Ok(v1::Admission::Open) => Ok(Eligibility::Open),
+        Ok(v1::Admission::Cordoned) => Ok(Eligibility::Cordoned),
+        Ok(v1::Admission::Draining) => Ok(Eligibility::Draining { max_parallel, deadline }),
         Ok(v1::Admission::Unspecified) | Err(_) => {
-            Err(ConvertError::of("admission", &format!("{admission} is unknown")))
+            Err(ConvertError::of("admission", &format!("{eligibility} is unknown")))
         }
     }
 }
@@ -165,9 +161,12 @@ mod tests {
     fn every_command_reads_back_as_it_was() {
         let stamp = LeaderStamp { incarnation: Incarnation(2), term: 7 };
         let (node, timings) = (NodeId(3), LeaseTimings::default());
-        let admissions =
-            [Admission::Open, Admission::Cordoned, Admission::Draining { max_parallel: 2, deadline: None }];
-        let dated = Admission::Draining { max_parallel: 1, deadline: Some(UnixMillis(9)) };
+        let admissions = [
+            Eligibility::Open,
+            Eligibility::Cordoned,
+            Eligibility::Draining { max_parallel: 2, deadline: None },
+        ];
+        let dated = Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(9)) };
         let mut commands = vec![
             FenceCommand::NodeLost { node, stamp },
             FenceCommand::NodeBack { node, stamp },
@@ -185,7 +184,7 @@ mod tests {
             admissions
                 .into_iter()
                 .chain([dated])
-                .map(|admission| FenceCommand::SetAdmission { node, admission }),
+                .map(|eligibility| FenceCommand::SetEligibility { node, eligibility }),
         );
         for command in commands {
             assert_eq!(fence_from(fence_to(&command)), Ok(command));
@@ -195,7 +194,7 @@ mod tests {
     #[test]
     fn what_is_unknown_is_refused() {
         assert!(fence_from(v1::FenceCommand { command: None }).is_err());
-        assert!(admission_from(9, 0, None).is_err() && admission_from(0, 0, None).is_err());
+        assert!(eligibility_from(9, 0, None).is_err() && eligibility_from(0, 0, None).is_err());
         let lost = message::Command::NodeLost(message::NodeLost { node: 1, authority: None });
         assert!(fence_from(v1::FenceCommand { command: Some(lost) }).is_err());
     }

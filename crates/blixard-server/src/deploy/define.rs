@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_core::deploy::validate::AdmittedVm;
+use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::host::unit::RUN_PROGRAM;
 use blixard_core::ports::nix::RootName;
 use blixard_core::state_machine::command::{DeployedVm, VmChange, VmDefinition};
@@ -47,20 +47,20 @@ pub(super) async fn define(
     server: &Server,
     builder: &Builder,
     deployment: DeploymentId,
-    admitted: Vec<AdmittedVm>,
+    admitted: Vec<ValidatedVm>,
     built: &BTreeSet<StorePath>,
 ) -> Result<Defined, Status> {
     let known = server.replica.read(|state| known(state, &admitted));
     let roots = builder.store.roots().await.map_err(|error| status::root(&error))?;
     let roots: BTreeMap<RootName, StorePath> = roots.into_iter().collect();
-    let kept = |vm: &AdmittedVm| {
+    let kept = |vm: &ValidatedVm| {
         let known = known.get(&vm.vm)?;
         let earlier = known.deployment != deployment;
         let rooted = earlier && roots.get(&build_root(known.deployment, &vm.vm)) == Some(&vm.out);
         let same = rooted && known.closure.root == vm.out && !built.contains(&vm.out);
         same.then_some(known)
     };
-    let same_spec = |vm: &AdmittedVm, known: &Known| vm.spec.digest().is_ok_and(|own| own == known.spec);
+    let same_spec = |vm: &ValidatedVm, known: &Known| vm.spec.digest().is_ok_and(|own| own == known.spec);
     let (mut closures, mut roots_of, mut new) = (BTreeMap::new(), Roots::default(), Vec::new());
     for vm in &admitted {
         let found = kept(vm);
@@ -113,8 +113,8 @@ impl Roots {
     }
 }
 
-fn known(state: &ClusterState, admitted: &[AdmittedVm]) -> BTreeMap<VmId, Known> {
-    let of = |vm: &AdmittedVm| {
+fn known(state: &ClusterState, admitted: &[ValidatedVm]) -> BTreeMap<VmId, Known> {
+    let of = |vm: &ValidatedVm| {
         let generation = state.vms.get(&vm.vm)?.target_generation()?;
         let (deployment, closure, spec) =
             (generation.deployment, generation.closure.clone(), generation.spec);
@@ -140,8 +140,8 @@ async fn root(builder: &Builder, roots: impl Iterator<Item = (RootName, StorePat
     })
 }
 
-async fn check_runners(builder: &Builder, vms: &[&AdmittedVm]) -> Result<(), Status> {
-    for AdmittedVm { vm, out, .. } in vms {
+async fn check_runners(builder: &Builder, vms: &[&ValidatedVm]) -> Result<(), Status> {
+    for ValidatedVm { vm, out, .. } in vms {
         if let Err(error) = builder.store.check_program(out.clone(), RUN_PROGRAM).await {
             let text = format!("vm {vm}: {out}/{RUN_PROGRAM} {error}");
             let hint = "a runner is a derivation whose output holds the program bin/microvm-run, as microvm.nix makes it";
@@ -164,8 +164,8 @@ async fn list(builder: &Builder, outs: Vec<StorePath>) -> Result<Vec<(StorePath,
     manifests.into_iter().map(reference).collect()
 }
 
-fn definition(closures: &BTreeMap<StorePath, ClosureRef>, vm: AdmittedVm) -> Result<VmDefinition, Status> {
-    let AdmittedVm { vm, drv, out, system, spec } = vm;
+fn definition(closures: &BTreeMap<StorePath, ClosureRef>, vm: ValidatedVm) -> Result<VmDefinition, Status> {
+    let ValidatedVm { vm, drv, out, system, spec } = vm;
     let unlisted = || Status::internal(format!("vm {vm}: the closure of {out} was not listed"));
     let closure = closures.get(&out).cloned().ok_or_else(unlisted)?;
     Ok(VmDefinition { vm, drv, system, closure, spec })

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::deploy::validate::{AdmittedVm, admit};
+use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
 use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, Command, RememberEvaluation};
 use blixard_core::state_machine::state::{ClusterState, EvaluationKey, RememberedVm};
@@ -21,7 +21,7 @@ use crate::{Builder, ProposeFailure, Server};
 
 /// A remembered evaluation that will do.
 pub(super) struct Recalled {
-    pub(super) vms: Vec<AdmittedVm>,
+    pub(super) vms: Vec<ValidatedVm>,
     /// Runners that have to be built; their derivations are there.
     pub(super) missing: BTreeSet<StorePath>,
     /// The names of all configurations of the flake, if all its vms were asked for and it can list them.
@@ -69,9 +69,9 @@ pub(super) fn memory(
     key: EvaluationKey,
     attributes: Vec<String>,
     configurations: Option<Vec<String>>,
-    admitted: &[AdmittedVm],
+    admitted: &[ValidatedVm],
 ) -> Option<RememberEvaluation> {
-    let vm = |(attribute, vm): (String, &AdmittedVm)| {
+    let vm = |(attribute, vm): (String, &ValidatedVm)| {
         let (drv, out, system) = (vm.drv.clone(), vm.out.clone(), vm.system.clone());
         Some(RememberedVm { attribute, drv, out, system, spec: vm.spec.digest().ok()? })
     };

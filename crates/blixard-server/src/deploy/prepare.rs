@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run;
-use blixard_core::deploy::validate::{AdmissionError, AdmittedVm, admit};
+use blixard_core::deploy::validate::{ValidatedVm, ValidationError, admit};
 use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
 use blixard_core::state_machine::command::{RememberEvaluation, TakeOver};
 use blixard_core::state_machine::state::{ClusterState, EvaluationKey};
@@ -75,7 +75,7 @@ pub(super) async fn root_inputs(
 
 /// Whether a runner is missing and its derivation, too. Nothing keeps derivations between the end of their evaluation
 /// and the start of their build, and their names are not known before.
-async fn lost_a_derivation(store: &dyn NixStore, vms: &[AdmittedVm]) -> bool {
+async fn lost_a_derivation(store: &dyn NixStore, vms: &[ValidatedVm]) -> bool {
     let paths = vms.iter().flat_map(|vm| [vm.out.clone(), vm.drv.clone()]).collect();
     // If the store cannot say, the build's own error is the one to tell.
     let missing: BTreeSet<StorePath> = store.missing(paths).await.into_iter().flatten().collect();
@@ -111,7 +111,7 @@ pub(super) async fn admitted(
 pub(super) fn check_machine(
     state: &ClusterState,
     order: &DeployOrder,
-    vms: &[AdmittedVm],
+    vms: &[ValidatedVm],
 ) -> Result<(), Status> {
     if order.take_over == TakeOver::Allow {
         return Ok(());
@@ -179,14 +179,14 @@ async fn evaluate(
     Ok((Recalled { vms, missing: missing.into_iter().collect(), configurations }, memory))
 }
 
-fn refused(problems: &[AdmissionError]) -> Status {
+fn refused(problems: &[ValidationError]) -> Status {
     let errors = problems.iter().map(|error| {
         // An admission error is displayed as `ATTRIBUTE: PROBLEM`.
         let (whole, problem) = (error.to_string(), error.problem.to_string());
         let attribute = whole.strip_suffix(&format!(": {problem}")).unwrap_or(&error.attribute);
         (attribute.to_owned(), problem)
     });
-    let hint = problems.first().map_or("", AdmissionError::hint);
+    let hint = problems.first().map_or("", ValidationError::hint);
     with_hint(Status::invalid_argument(group_vm_errors(errors)), hint)
 }
 
@@ -195,7 +195,7 @@ fn refused(problems: &[AdmissionError]) -> Status {
 async fn build(
     store: &dyn NixStore,
     deployment: DeploymentId,
-    vms: &[AdmittedVm],
+    vms: &[ValidatedVm],
     mut missing: BTreeSet<StorePath>,
     events: &Events,
 ) -> Result<BTreeSet<StorePath>, Status> {
@@ -232,7 +232,7 @@ mod tests {
         nix.evaluate(source, Selection::All, Arc::new(|_| ())).await.unwrap();
         let [new, there, gone] = fakes.map(|fake| fake.vm);
         nix.add_path(&there.out, &[], &[]);
-        let admitted = |vm: &EvaluatedVm| AdmittedVm {
+        let admitted = |vm: &EvaluatedVm| ValidatedVm {
             vm: format!("default/{}", vm.attribute).parse().unwrap(),
             drv: vm.drv.clone(),
             out: vm.out.clone(),

@@ -2,7 +2,7 @@
 //!
 //! Owns: the largest that its command can become. Refuses to know: the limit; the proposer has that.
 
-use blixard_core::deploy::validate::AdmittedVm;
+use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{Command, Deploy, Envelope, VmDefinition};
 use blixard_core::state_machine::signature::BuilderSignature;
@@ -13,7 +13,7 @@ use super::DeployOrder;
 use crate::{proposer, status};
 
 /// Refuses what would be refused when it is proposed.
-pub(super) fn check(order: &DeployOrder, vms: &[AdmittedVm]) -> Result<(), Status> {
+pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Status> {
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId(order.request.0),
         source: order.id.clone(),
@@ -28,8 +28,8 @@ pub(super) fn check(order: &DeployOrder, vms: &[AdmittedVm]) -> Result<(), Statu
 }
 
 /// The definition as it will be, but for the numbers of its closure, which are as long as they can be.
-fn largest(vm: &AdmittedVm) -> VmDefinition {
-    let AdmittedVm { vm, drv, out, system, spec } = vm.clone();
+fn largest(vm: &ValidatedVm) -> VmDefinition {
+    let ValidatedVm { vm, drv, out, system, spec } = vm.clone();
     let hash = Sha256Hash([u8::MAX; 32]);
     let closure = ClosureRef {
         root: out,
@@ -80,9 +80,9 @@ mod tests {
         }
     }
 
-    fn admitted(count: usize) -> Vec<AdmittedVm> {
+    fn admitted(count: usize) -> Vec<ValidatedVm> {
         let name = "n".repeat(40);
-        let vm = |number: usize| AdmittedVm {
+        let vm = |number: usize| ValidatedVm {
             vm: format!("{name}/{name}-{number}").parse().unwrap(),
             drv: store_path(&format!("microvm-{name}-{number}.drv")),
             out: store_path(&format!("microvm-{name}-{number}")),

@@ -17,7 +17,7 @@ use tonic::transport::server::Router;
 use super::RunError;
 use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
 use crate::net::incoming::incoming;
-use crate::net::socket::{Admission, admit_root};
+use crate::net::socket::{SocketAccess, admit_root};
 
 /// What a stranger has to say is a token, a key and a few names.
 const STRANGERS_MESSAGE_MAX: usize = 16 << 10;
@@ -28,12 +28,12 @@ pub(super) async fn local(
     stores: StoreService,
     agent: Option<Host>,
     listener: tokio::net::UnixListener,
-    admission: Admission,
+    access: SocketAccess,
 ) -> Result<(), RunError> {
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
     tonic::transport::Server::builder()
-        .layer(InterceptorLayer::new(move |request| admission.admit(request)))
+        .layer(InterceptorLayer::new(move |request| access.admit(request)))
         .add_service(services.vm)
         .add_service(services.volume)
         .add_service(services.placement)

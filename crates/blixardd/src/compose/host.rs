@@ -30,7 +30,7 @@ use crate::identity::{IdentityError, NodeFile, node_name};
 use crate::net::cluster::{self, Incoming, Mesh, Tls, calling_node};
 use crate::net::incoming::incoming;
 use crate::net::servers::{Book, Forwarded, Here, Servers};
-use crate::net::socket::{Admission, listen};
+use crate::net::socket::{SocketAccess, listen};
 use crate::notify;
 use crate::system::{KernelEntropy, SystemClock};
 
@@ -69,7 +69,7 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     let systemd = Arc::new(Systemd::connect().await?);
     let nix = nix(config, &systemd);
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
-    let (listener, admission) = listen(&config.api.socket, &config.api.group)?;
+    let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
     let shown = Shown::of(config, &nix, &clock, &book);
     parts.spawn(peers(Arc::clone(&keyring), book, shown, config.cluster.listen.clone(), tls));
     let name = node_name(config.node.name.clone())?;
@@ -82,7 +82,7 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     }
     let access = Arc::new(servers.clone());
     let host = agent(config, Surroundings { node, servers: access, mesh, systemd, nix, clock })?;
-    parts.spawn(local(servers, host.clone(), listener, admission));
+    parts.spawn(local(servers, host.clone(), listener, socket_access));
     parts.spawn(async { Ok(blixard_host::run(host).await?) });
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "ready, as a host that is no server");
@@ -97,11 +97,11 @@ async fn local(
     servers: Servers,
     host: Host,
     listener: tokio::net::UnixListener,
-    admission: Admission,
+    socket_access: SocketAccess,
 ) -> Result<(), RunError> {
     let servers = &servers;
     tonic::transport::Server::builder()
-        .layer(InterceptorLayer::new(move |request| admission.admit(request)))
+        .layer(InterceptorLayer::new(move |request| socket_access.admit(request)))
         .add_service(Forwarded::<VmServiceServer<()>>::to(servers))
         .add_service(Forwarded::<VolumeServiceServer<()>>::to(servers))
         .add_service(Forwarded::<PlacementServiceServer<()>>::to(servers))

@@ -77,7 +77,7 @@ async fn serve(
     let builds = BuildsInFlight::default();
     let made = services(&server, builds.clone(), Arc::new(access.clone()));
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
-    let (listener, admission) = listen(&config.api.socket, &config.api.group)?;
+    let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
     let stores = store_service(&server, nix.clone());
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
@@ -85,7 +85,7 @@ async fn serve(
         agent(config, Surroundings { node, servers, mesh, systemd, nix, clock })
     });
     let host = host.transpose()?;
-    parts.spawn(api::local(made.clone(), stores.clone(), host.clone(), listener, admission));
+    parts.spawn(api::local(made.clone(), stores.clone(), host.clone(), listener, socket_access));
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let listen_on = config.cluster.listen.clone();

@@ -38,12 +38,12 @@ pub(crate) enum SocketError {
 
 /// Who may call, beside root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Admission {
+pub(crate) struct SocketAccess {
     group: Option<u32>,
 }
 
 /// Listens on the socket, for root and the members of a group.
-pub(crate) fn listen(path: &Path, group: &str) -> Result<(UnixListener, Admission), SocketError> {
+pub(crate) fn listen(path: &Path, group: &str) -> Result<(UnixListener, SocketAccess), SocketError> {
     let step = |step| move |cause| SocketError::Step { step, path: path.to_owned(), cause };
     if let Some(folder) = path.parent() {
         fs::create_dir_all(folder).map_err(step("make the directory of"))?;
@@ -67,7 +67,7 @@ pub(crate) fn listen(path: &Path, group: &str) -> Result<(UnixListener, Admissio
     }
     let mode = if gid.is_some() { 0o660 } else { 0o600 };
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(step("set the mode of"))?;
-    Ok((listener, Admission { group: gid }))
+    Ok((listener, SocketAccess { group: gid }))
 }
 
 fn group_id(groups: &str, name: &str) -> Option<u32> {
@@ -93,7 +93,7 @@ fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     Ok(Caller { uid: credentials.uid(), gid: credentials.gid(), pid: credentials.pid() })
 }
 
-impl Admission {
+impl SocketAccess {
     /// Lets root and members of the group in, and says in the request who it is.
     pub(crate) fn admit(self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let caller = caller(&request)?;
@@ -148,8 +148,8 @@ mod tests {
     async fn a_second_daemon_does_not_take_the_socket_and_a_stale_one_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("run/blixardd.sock");
-        let (listener, admission) = listen(&path, "no-such-group").unwrap();
-        assert_eq!(admission, Admission { group: None });
+        let (listener, access) = listen(&path, "no-such-group").unwrap();
+        assert_eq!(access, SocketAccess { group: None });
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert!(matches!(listen(&path, "no-such-group"), Err(SocketError::InUse(_))));
         drop(listener);

@@ -7,12 +7,12 @@ use crate::fixture::{
 };
 use crate::state_machine::state::{Files, HealthStatus};
 
-fn admitted(name: &str, runner: &str, spec: Spec) -> AdmittedVm {
+fn admitted(name: &str, runner: &str, spec: Spec) -> ValidatedVm {
     let (drv, out) = (store_path(&format!("{runner}.drv")), store_path(runner));
-    AdmittedVm { vm: vm(name), drv, out, system: SYSTEM.to_owned(), spec }
+    ValidatedVm { vm: vm(name), drv, out, system: SYSTEM.to_owned(), spec }
 }
 
-fn previewed(cluster: &Cluster, source: &str, vms: Vec<AdmittedVm>) -> Result<Vec<VmPreview>, Rejection> {
+fn previewed(cluster: &Cluster, source: &str, vms: Vec<ValidatedVm>) -> Result<Vec<VmPreview>, Rejection> {
     without(cluster, &[].into(), source, vms)
 }
 
@@ -20,7 +20,7 @@ fn without(
     cluster: &Cluster,
     removed: &BTreeSet<VmId>,
     source: &str,
-    vms: Vec<AdmittedVm>,
+    vms: Vec<ValidatedVm>,
 ) -> Result<Vec<VmPreview>, Rejection> {
     let before = cluster.state.clone();
     let source = source.parse().unwrap();
@@ -31,7 +31,7 @@ fn without(
 
 /// One line for each vm.
 #[track_caller]
-fn check(cluster: &Cluster, vms: Vec<AdmittedVm>, expected: &[&str]) {
+fn check(cluster: &Cluster, vms: Vec<ValidatedVm>, expected: &[&str]) {
     let line = |seen: VmPreview| {
         let before = seen.before.map_or("-".to_owned(), |number| number.to_string());
         format!("{} {:?} {before}>{} {:?}", seen.vm, seen.change, seen.after, seen.fate)

@@ -80,7 +80,7 @@ fn an_attribute_that_could_lead_out_of_a_path_or_a_unit_name_is_no_name() {
         &long,
     ] {
         let problems = admit(vec![evaluated(name, spec(&json!({})))]).unwrap_err();
-        let [AdmissionError { attribute, problem: AdmissionProblem::Name(_), .. }] = problems.as_slice()
+        let [ValidationError { attribute, problem: ValidationProblem::Name(_), .. }] = problems.as_slice()
         else {
             panic!("{name:?}: {problems:?}")
         };
@@ -277,6 +277,6 @@ fn guest_of_a_host_is_named_once_by_its_place_in_microvm_vms() {
 fn hint_for_a_converted_guest_names_the_migration_guide() {
     let keys = json!({ "vsockCid": 2 });
     let hints = [converted("web", &keys), evaluated("db", spec(&keys))];
-    let hints: Vec<_> = admit(hints.to_vec()).unwrap_err().iter().map(AdmissionError::hint).collect();
+    let hints: Vec<_> = admit(hints.to_vec()).unwrap_err().iter().map(ValidationError::hint).collect();
     assert!(hints[0].contains("plain-microvm-nix.md") && hints[1].contains("schema.json"), "{hints:?}");
 }

@@ -3,7 +3,7 @@ use blixard_types::spec::OnPartition;
 use super::*;
 use crate::fixture::{Cluster, lost, place, spec, vm};
 use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::Admission;
+use crate::state_machine::state::Eligibility;
 
 fn said(cluster: &Cluster, node: u64, answers: Answers) -> Vec<String> {
     let all = objections(&cluster.state, NodeId(node), answers);
@@ -11,7 +11,7 @@ fn said(cluster: &Cluster, node: u64, answers: Answers) -> Vec<String> {
 }
 
 fn cordon(node: u64) -> Command {
-    Command::Fence(FenceCommand::SetAdmission { node: NodeId(node), admission: Admission::Cordoned })
+    Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility: Eligibility::Cordoned })
 }
 
 #[test]

@@ -8,12 +8,12 @@ use crate::scheduler;
 use crate::state_machine::command::{Command, FenceCommand};
 use crate::state_machine::state::{Desired, HealthStatus, VmReport};
 
-fn admission(node: u64, admission: Admission) -> Command {
-    Command::Fence(FenceCommand::SetAdmission { node: NodeId(node), admission })
+fn eligibility(node: u64, eligibility: Eligibility) -> Command {
+    Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility })
 }
 
-fn draining(max_parallel: u32, deadline: Option<u64>) -> Admission {
-    Admission::Draining { max_parallel, deadline: deadline.map(UnixMillis) }
+fn draining(max_parallel: u32, deadline: Option<u64>) -> Eligibility {
+    Eligibility::Draining { max_parallel, deadline: deadline.map(UnixMillis) }
 }
 
 /// Every host that is asked for a copy gets it at once.
@@ -62,7 +62,7 @@ fn cluster(max_parallel: u32, deadline: Option<u64>) -> Cluster {
         cluster.ok(place(name, 1, 1));
         cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
     }
-    cluster.ok(admission(1, draining(max_parallel, deadline)));
+    cluster.ok(eligibility(1, draining(max_parallel, deadline)));
     cluster
 }
 
@@ -132,11 +132,11 @@ fn a_vm_that_does_not_come_up_stops_the_drain_and_one_that_is_stopped_does_not()
 fn a_vm_that_came_back_to_a_host_is_not_on_its_way_from_it() {
     let mut cluster = cluster(1, None);
     lead(&mut cluster);
-    cluster.ok(admission(1, Admission::Open));
+    cluster.ok(eligibility(1, Eligibility::Open));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     cluster.ok(place("a", 1, 2));
     cluster.ok(report(1, "a", 2, running(1, HealthStatus::Healthy)));
-    cluster.ok(admission(1, draining(1, None)));
+    cluster.ok(eligibility(1, draining(1, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a leaves at 2
     default/b stays: default/a is on the way first, until healthy
@@ -148,9 +148,10 @@ fn a_vm_that_came_back_to_a_host_is_not_on_its_way_from_it() {
 fn only_what_has_a_place_elsewhere_is_stopped_until_the_deadline() {
     let mut cluster = cluster(9, Some(5000));
     cluster.deploy("d", "a", spec(100));
-    cluster.ok(Command::Fence(FenceCommand::SetAdmission { node: NodeId(1), admission: Admission::Open }));
+    cluster
+        .ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility: Eligibility::Open }));
     cluster.ok(place("d", 1, 1));
-    cluster.ok(admission(1, draining(9, Some(5000))));
+    cluster.ok(eligibility(1, draining(9, Some(5000))));
     insta::assert_snapshot!(shown(&cluster, 4999), @"
     default/a leaves at 1
     default/b leaves at 1
@@ -176,13 +177,13 @@ fn what_is_on_its_way_keeps_its_place() {
     default/b stays: is being stopped
     default/c stays: default/a, default/b are on the way first, until healthy
     ");
-    cluster.ok(admission(1, draining(3, None)));
+    cluster.ok(eligibility(1, draining(3, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/c leaves at 1
     default/b stays: is being stopped
     ");
     // A host less: what is on its way takes what there is.
-    cluster.ok(admission(2, Admission::Cordoned));
+    cluster.ok(eligibility(2, Eligibility::Cordoned));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b stays: is being stopped
     default/c stays: no host will do: n1: takes no new vms; n2: takes no new vms; n3: needs 100 MiB of memory, 0 free
@@ -206,7 +207,7 @@ fn a_move_is_of_one_placement() {
 #[test]
 fn nothing_is_planned_where_nothing_drains() {
     let mut cluster = cluster(1, None);
-    cluster.ok(admission(1, Admission::Cordoned));
+    cluster.ok(eligibility(1, Eligibility::Cordoned));
     assert_eq!(plan(&cluster.state, UnixMillis(u64::MAX)), DrainPlan::default());
 }
 
@@ -218,7 +219,7 @@ fn the_place_of_one_that_is_being_stopped_is_not_given_to_the_next() {
         cluster.ok(place(name, 1, 1));
         cluster.ok(report(1, name, 1, running(1, HealthStatus::Healthy)));
     }
-    cluster.ok(admission(1, draining(2, None)));
+    cluster.ok(eligibility(1, draining(2, None)));
     copy_all(&mut cluster);
     assert_eq!(plan(&cluster.state, UnixMillis(0)).moves, [(vm("a"), Epoch(1))]);
     cluster.ok(Command::MoveVm { vm: vm("a"), epoch: Epoch(1) });
@@ -236,7 +237,7 @@ fn the_time_of_a_drain_runs_by_the_clock_of_the_leader() {
         max_parallel: 1,
         within_ms: Some(5000),
     }));
-    assert_eq!(cluster.state.nodes[&NodeId(1)].admission, draining(1, Some(75_000)));
+    assert_eq!(cluster.state.nodes[&NodeId(1)].eligibility, draining(1, Some(75_000)));
 }
 
 #[test]
@@ -245,7 +246,7 @@ fn a_vm_leaves_once_the_host_where_it_goes_has_what_it_runs_or_the_deadline_is_o
     cluster.deploy("a", "a", spec(100));
     cluster.ok(place("a", 1, 1));
     cluster.ok(report(1, "a", 1, running(1, HealthStatus::Healthy)));
-    cluster.ok(admission(1, draining(1, Some(5000))));
+    cluster.ok(eligibility(1, draining(1, Some(5000))));
     insta::assert_snapshot!(shown_now(&cluster, 0), @"
     2 gets default/a
     default/a stays: waits until n2 has what it runs

@@ -20,7 +20,7 @@ use crate::scheduler::planner::Planner;
 use crate::scheduler::reason::RefusalReason;
 use crate::scheduler::rebalance::execute::MOVES_MAX;
 use crate::scheduler::score;
-use crate::state_machine::state::{Admission, ClusterState, HealthStatus, Phase, Run, Vm};
+use crate::state_machine::state::{ClusterState, Eligibility, HealthStatus, Phase, Run, Vm};
 
 /// How much less full the fuller of two hosts has to be after a move for the sake of room: a guest's restart is not
 /// free.
@@ -129,7 +129,7 @@ impl<'a> Rebalancer<'a> {
     fn of(state: &'a ClusterState) -> Self {
         let open = |node: NodeId| {
             let node = state.nodes.get(&node);
-            node.is_some_and(|node| node.admission == Admission::Open && filter::admits(node).is_ok())
+            node.is_some_and(|node| node.eligibility == Eligibility::Open && filter::admits(node).is_ok())
         };
         let settled = state.vms.iter().filter_map(|(id, vm)| Some((id.clone(), settled(vm)?)));
         // A task would begin anew.

@@ -9,7 +9,7 @@ use super::*;
 use crate::fencing::assignment::{Assignment, AssignmentSet, Index, Intent, Touched, assignments_of};
 use crate::fixture::vm;
 use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{Admission, LeaderStamp};
+use crate::state_machine::state::{Eligibility, LeaderStamp};
 use crate::state_machine::version::SUPPORTED_VERSIONS;
 
 const NODES: u64 = 4;
@@ -44,7 +44,7 @@ enum Happening {
         memory_mib: u64,
         kvm: bool,
     },
-    Admission(u64, bool),
+    Eligibility(u64, bool),
     Lost(u64),
     Back(u64),
     Incarnation,
@@ -80,7 +80,7 @@ fn happenings() -> impl Strategy<Value = Happening> {
         2 => (vm.clone(), node.clone()).prop_map(|(vm, node)| Happening::Standby(vm, node)),
         2 => vm.prop_map(Happening::Prefetched),
         3 => session,
-        2 => (node.clone(), any::<bool>()).prop_map(|(node, open)| Happening::Admission(node, open)),
+        2 => (node.clone(), any::<bool>()).prop_map(|(node, open)| Happening::Eligibility(node, open)),
         1 => node.clone().prop_map(Happening::Lost),
         1 => node.prop_map(Happening::Back),
         1 => Just(Happening::Incarnation),
@@ -152,9 +152,9 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
             facts.kvm = kvm;
             session(node, start, facts)
         }
-        Happening::Admission(node, open) => Command::Fence(FenceCommand::SetAdmission {
+        Happening::Eligibility(node, open) => Command::Fence(FenceCommand::SetEligibility {
             node: NodeId(node),
-            admission: if open { Admission::Open } else { Admission::Cordoned },
+            eligibility: if open { Eligibility::Open } else { Eligibility::Cordoned },
         }),
         Happening::Lost(node) => {
             Command::Fence(FenceCommand::NodeLost { node: NodeId(node), stamp: authority })

@@ -7,7 +7,7 @@ use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::command::{FenceCommand, Outcome};
 use crate::state_machine::state::{
-    Admission, ClusterState, Deadlines, EventKind, Fence, InPartition, LeaderStamp, Node, Presence,
+    ClusterState, Deadlines, Eligibility, EventKind, Fence, InPartition, LeaderStamp, Node, Presence,
     Quarantine, Role, Run, Unplaced, Vm,
 };
 
@@ -47,9 +47,11 @@ impl ClusterState {
             }
             FenceCommand::Drain { node, max_parallel, within_ms } => {
                 let deadline = within_ms.map(|ms| UnixMillis(moment.at.0.saturating_add(ms)));
-                self.set_admission(node, Admission::Draining { max_parallel, deadline }, moment)
+                self.set_admission(node, Eligibility::Draining { max_parallel, deadline }, moment)
             }
-            FenceCommand::SetAdmission { node, admission } => self.set_admission(node, admission, moment),
+            FenceCommand::SetEligibility { node, eligibility } => {
+                self.set_admission(node, eligibility, moment)
+            }
         }
     }
 
@@ -225,15 +227,15 @@ impl ClusterState {
     fn set_admission(
         &mut self,
         node: NodeId,
-        admission: Admission,
+        eligibility: Eligibility,
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
         let host = self.known_node(node)?;
-        if host.admission == admission {
+        if host.eligibility == eligibility {
             return Ok(Outcome::Unchanged);
         }
-        host.admission = admission;
-        self.note(moment, EventKind::AdmissionSet { node, admission });
+        host.eligibility = eligibility;
+        self.note(moment, EventKind::EligibilitySet { node, eligibility });
         Ok(moment.changed())
     }
 
@@ -245,7 +247,7 @@ impl ClusterState {
         if host.presence != Presence::Present {
             return Err(Rejection::HostLost { node });
         }
-        if host.admission != Admission::Open && !crate::scheduler::takes_back(node, host, vm) {
+        if host.eligibility != Eligibility::Open && !crate::scheduler::takes_back(node, host, vm) {
             return Err(Rejection::Cordoned { node });
         }
         match self.unfenced().find(|&other| other != node) {

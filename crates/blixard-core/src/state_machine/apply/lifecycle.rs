@@ -10,8 +10,8 @@ use super::{MembershipRejection, Moment, Rejection, Speaker};
 use crate::scheduler::{self, FAILURES_MAX, RefusalReason};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{
-    Admission, ClusterState, Deletion, Departure, Desired, EventKind, HealthStatus, Phase, Preparing, Proof,
-    Restart, Role, Run, Unplaced, Vm,
+    ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, HealthStatus, Phase, Preparing,
+    Proof, Restart, Role, Run, Unplaced, Vm,
 };
 use crate::state_machine::state::{Files, VmReport, cut_reason};
 
@@ -321,7 +321,7 @@ impl ClusterState {
     pub(super) fn move_vm(&mut self, id: &VmId, epoch: Epoch, moment: Moment) -> Result<Outcome, Rejection> {
         let balanced = self.is_rebalanced(id, epoch);
         let drained = self.vms.get(id).and_then(|vm| self.nodes.get(&vm.run.host()?));
-        let drained = drained.is_some_and(|host| matches!(host.admission, Admission::Draining { .. }));
+        let drained = drained.is_some_and(|host| matches!(host.eligibility, Eligibility::Draining { .. }));
         let vm = self.known_vm(id)?;
         let Run::Placed { node, epoch: at, .. } = vm.run else {
             return Err(Rejection::NotPlaced { vm: id.clone() });

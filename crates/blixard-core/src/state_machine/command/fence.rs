@@ -3,7 +3,7 @@
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
 use crate::fencing::LeaseTimings;
-use crate::state_machine::state::{Admission, LeaderStamp};
+use crate::state_machine::state::{Eligibility, LeaderStamp};
 
 /// A change of what the log says of hosts and their leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,10 +70,10 @@ pub enum FenceCommand {
         within_ms: Option<u64>,
     },
     /// Says whether vms are placed on a host.
-    SetAdmission {
+    SetEligibility {
         /// The host.
         node: NodeId,
         /// Whether.
-        admission: Admission,
+        eligibility: Eligibility,
     },
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use blixard_types::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, Revision, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::{Admission, Desired, Phase, Preemption, Roles};
+use super::{Desired, Eligibility, Phase, Preemption, Roles};
 use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
@@ -83,7 +83,12 @@ pub enum EventKind {
     /// A node holds a lease.
     NodeFenced { node: NodeId },
     /// Whether vms are placed on a node has changed.
-    AdmissionSet { node: NodeId, admission: Admission },
+    #[serde(rename = "admission-set")]
+    EligibilitySet {
+        node: NodeId,
+        #[serde(rename = "admission")]
+        eligibility: Eligibility,
+    },
     /// Leases last for another time.
     #[serde(rename = "lease-times-set")]
     LeaseTimingsSet {
@@ -133,7 +138,7 @@ impl EventKind {
             | Self::NodeLost { node }
             | Self::NodeBack { node }
             | Self::NodeFenced { node }
-            | Self::AdmissionSet { node, .. } => Subject::Node(*node),
+            | Self::EligibilitySet { node, .. } => Subject::Node(*node),
             Self::GenerationAdded { vm, .. }
             | Self::Returned { vm, .. }
             | Self::DesiredSet { vm, .. }

@@ -101,7 +101,7 @@ pub enum Presence {
 /// Whether vms are placed on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Admission {
+pub enum Eligibility {
     /// They are.
     #[default]
     Open,

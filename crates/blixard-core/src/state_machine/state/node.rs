@@ -6,7 +6,7 @@ use blixard_types::spec::{Hypervisor, LABEL_NODE};
 use blixard_types::{CertificateSerial, DaemonId, NodeAddress, NodeName, Revision, TenantName, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::{Admission, Fence, Presence, SharedStorage, Sharing, Usage};
+use super::{Eligibility, Fence, Presence, SharedStorage, Sharing, Usage};
 use crate::state_machine::signature::NodeKey;
 use crate::state_machine::version::StateMachineVersion;
 
@@ -53,7 +53,8 @@ pub struct Node {
     pub presence: Presence,
     /// Whether vms are placed there.
     #[serde(default)]
-    pub admission: Admission,
+    #[serde(rename = "admission")]
+    pub eligibility: Eligibility,
     /// Where other nodes reach it; absent where nobody has to.
     #[serde(default)]
     pub address: Option<NodeAddress>,
@@ -94,7 +95,7 @@ impl Node {
             replaced: VecDeque::new(),
             fence,
             presence: Presence::default(),
-            admission: Admission::default(),
+            eligibility: Eligibility::default(),
             address: None,
             certificates: VecDeque::new(),
             departure: Departure::Stays,

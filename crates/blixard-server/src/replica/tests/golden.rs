@@ -13,7 +13,7 @@ use blixard_core::state_machine::command::{
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{
-    Admission, Desired, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Preemption,
+    Desired, Eligibility, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Preemption,
     RememberedVm, Role, VmReport,
 };
 use blixard_types::spec::{OnPartition, VmKind, Volume, VolumeKind};
@@ -79,8 +79,8 @@ fn report(node: u64, sequence: u64, vm: &str, epoch: u64, report: VmReport) -> C
     Command::Report { node: NodeId(node), daemon, sequence, vm, epoch: Epoch(epoch), report }
 }
 
-fn admission(node: u64, admission: Admission) -> Command {
-    Command::Fence(FenceCommand::SetAdmission { node: NodeId(node), admission })
+fn eligibility(node: u64, eligibility: Eligibility) -> Command {
+    Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility })
 }
 
 /// Two servers that are hosts, and one node that comes with a token and goes.
@@ -189,11 +189,11 @@ fn troubles() -> Vec<Command> {
     ];
     let (moves, other) = (vec![("web".parse().unwrap(), Epoch(4))], "other".parse().unwrap());
     let mut log = vec![
-        admission(1, Admission::Draining { max_parallel: 1, deadline: Some(UnixMillis(90)) }),
+        eligibility(1, Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(90)) }),
         Command::MoveVm { vm: "web".parse().unwrap(), epoch: Epoch(3) },
         report(1, 9, "web", 3, VmReport::Stopped),
         place("web", 2, 4),
-        admission(1, Admission::Open),
+        eligibility(1, Eligibility::Open),
         Command::Placement(PlacementCommand::SetPreemption { preemption: Preemption::On }),
         Command::Placement(PlacementCommand::Rebalance { moves, max_parallel: 1 }),
         Command::MoveVm { vm: "web".parse().unwrap(), epoch: Epoch(4) },

@@ -10,7 +10,7 @@ use blixard_core::state_machine::state::ClusterState;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, StayingVm};
 use blixard_proto::v1::{NodeState, SetAdmissionRequest, SetAdmissionResponse};
-use blixard_proto::{admission_from, node_state, random_id};
+use blixard_proto::{eligibility_from, node_state, random_id};
 use blixard_types::{NodeId, RequestId};
 use tonic::Status;
 
@@ -24,18 +24,18 @@ impl ClusterApi {
         by: Option<Principal>,
     ) -> Result<SetAdmissionResponse, Status> {
         let id = RequestId(random_id("request_id", &request.request_id)?);
-        let admission = admission_from(request.admission, request.max_parallel, None)?;
+        let eligibility = eligibility_from(request.admission, request.max_parallel, None)?;
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
-        let command = match admission {
+        let command = match eligibility {
             // The leader looks whether the time is over, so it runs by the leader's clock.
-            state::Admission::Draining { max_parallel, .. } => {
+            state::Eligibility::Draining { max_parallel, .. } => {
                 FenceCommand::Drain { node, max_parallel, within_ms: request.deadline_in_ms }
             }
-            admission => FenceCommand::SetAdmission { node, admission },
+            eligibility => FenceCommand::SetEligibility { node, eligibility },
         };
         self.server.ask_for((id, by), Command::Fence(command)).await?;
-        if matches!(admission, state::Admission::Draining { .. }) {
+        if matches!(eligibility, state::Eligibility::Draining { .. }) {
             self.server.wait(request.wait_ms, |state| on(state, node) == 0).await?;
         }
         let now = self.server.clock.wall();

@@ -146,7 +146,7 @@ async fn send(
 mod tests {
     use blixard_core::ports::consensus::LinearizeError;
     use blixard_core::state_machine::command::{Command, FenceCommand};
-    use blixard_core::state_machine::state::{Admission, EVENTS_KEPT};
+    use blixard_core::state_machine::state::{EVENTS_KEPT, Eligibility};
     use blixard_types::NodeId;
     use futures_util::FutureExt as _;
 
@@ -159,8 +159,10 @@ mod tests {
         let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation: 1 };
         let mut watching = Box::pin(run(bench.server.clone(), request, outgoing));
         assert!(watching.as_mut().now_or_never().is_none(), "it asks for what was committed");
-        for admission in [Admission::Cordoned, Admission::Open].into_iter().cycle().take(cordons) {
-            bench.log.append(Command::Fence(FenceCommand::SetAdmission { node: NodeId(HOST), admission }));
+        for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(cordons) {
+            bench
+                .log
+                .append(Command::Fence(FenceCommand::SetEligibility { node: NodeId(HOST), eligibility }));
         }
         bench.elsewhere.end_round(Ok(())).await;
         drop(watching.as_mut().now_or_never());
@@ -191,8 +193,10 @@ mod tests {
     async fn who_has_missed_what_is_forgotten_is_told_from_where_one_can_go_on() {
         let bench = Bench::elected(None);
         // As many events as are kept: what was before is forgotten.
-        for admission in [Admission::Cordoned, Admission::Open].into_iter().cycle().take(EVENTS_KEPT) {
-            bench.log.append(Command::Fence(FenceCommand::SetAdmission { node: NodeId(HOST), admission }));
+        for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(EVENTS_KEPT) {
+            bench
+                .log
+                .append(Command::Fence(FenceCommand::SetEligibility { node: NodeId(HOST), eligibility }));
         }
         let kept =
             |state: &ClusterState| (state.events_forgotten.0, state.events.iter().next().unwrap().revision.0);

@@ -6,7 +6,7 @@ use crate::ports::UnixMillis;
 use crate::scheduler;
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Command, FenceCommand, PlacementCommand};
-use crate::state_machine::state::{Admission, Desired, HealthStatus, VmReport};
+use crate::state_machine::state::{Desired, Eligibility, HealthStatus, VmReport};
 use blixard_types::spec::VolumeKind;
 use blixard_types::{NodeId, Spec};
 
@@ -137,7 +137,7 @@ fn what_was_placed_anew_or_is_not_wanted_any_more_is_not_moved() {
 fn a_move_without_a_place_elsewhere_is_not_made() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a"], 1);
-    let cordon = FenceCommand::SetAdmission { node: NodeId(2), admission: Admission::Cordoned };
+    let cordon = FenceCommand::SetEligibility { node: NodeId(2), eligibility: Eligibility::Cordoned };
     cluster.ok(Command::Fence(cordon));
     assert_eq!(copied(&cluster), Next::End, "it would only be restarted");
 }
@@ -150,9 +150,10 @@ fn nobody_moves_a_vm_for_a_drain_or_a_rebalancing_that_is_over() {
     begin(&mut cluster, &["a", "b"], 2);
     cluster.ok(end());
     assert_eq!(cluster.apply(moved("a", 1)), Err(not_leaving.clone()));
-    let admission = |admission| Command::Fence(FenceCommand::SetAdmission { node: NodeId(1), admission });
-    cluster.ok(admission(Admission::Draining { max_parallel: 1, deadline: None }));
-    cluster.ok(admission(Admission::Open));
+    let eligibility =
+        |eligibility| Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility });
+    cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
+    cluster.ok(eligibility(Eligibility::Open));
     assert_eq!(cluster.apply(moved("a", 1)), Err(not_leaving));
     assert!(cluster.vm("a").wanted_there());
 }
@@ -189,11 +190,12 @@ fn a_vm_that_was_told_to_leave_does_not_come_back_while_there_is_another_host() 
 #[test]
 fn a_vm_that_is_stuck_holds_up_no_rebalancing() {
     let mut cluster = cluster();
-    let admission = |admission| Command::Fence(FenceCommand::SetAdmission { node: NodeId(1), admission });
+    let eligibility =
+        |eligibility| Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility });
     // One that a drain has moved, and that has not come up since, is none of its business.
-    cluster.ok(admission(Admission::Draining { max_parallel: 1, deadline: None }));
+    cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
     cluster.ok(moved("d", 1));
-    cluster.ok(admission(Admission::Open));
+    cluster.ok(eligibility(Eligibility::Open));
     begin(&mut cluster, &["a", "b"], 1);
     assert_eq!(copied(&cluster), due(&["a"]));
     // Nor is one that waits for the host of its volume.

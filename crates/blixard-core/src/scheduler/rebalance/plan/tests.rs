@@ -146,7 +146,7 @@ fn a_host_that_is_cordoned_keeps_what_it_has_and_is_given_nothing() {
     runs(&mut cluster, "a", 1, spec(400));
     runs(&mut cluster, "b", 1, spec(400));
     for node in [1, 2] {
-        let cordon = FenceCommand::SetAdmission { node: NodeId(node), admission: Admission::Cordoned };
+        let cordon = FenceCommand::SetEligibility { node: NodeId(node), eligibility: Eligibility::Cordoned };
         cluster.ok(Command::Fence(cordon));
     }
     insta::assert_snapshot!(shown(&cluster), @"n3 0 % -> 0 %;");

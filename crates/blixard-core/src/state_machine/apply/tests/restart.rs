@@ -10,7 +10,7 @@ use crate::ports::UnixMillis;
 use crate::scheduler;
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Command, FenceCommand, Outcome};
-use crate::state_machine::state::{Admission, Desired, HealthStatus, InPartition, Restart, VmReport};
+use crate::state_machine::state::{Desired, Eligibility, HealthStatus, InPartition, Restart, VmReport};
 
 fn healthy_web() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
@@ -106,13 +106,14 @@ fn another_word_on_what_a_cut_off_host_may_do_takes_a_new_placement() {
 
 #[test]
 fn a_host_that_takes_no_new_vms_takes_its_own_back_if_nobody_else_does() {
-    let admission = |admission| Command::Fence(FenceCommand::SetAdmission { node: NodeId(1), admission });
+    let eligibility =
+        |eligibility| Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility });
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 50)]);
     for name in ["web", "new"] {
         cluster.deploy(name, "a", spec(100));
     }
     cluster.ok(place("web", 1, 1));
-    cluster.ok(admission(Admission::Cordoned));
+    cluster.ok(eligibility(Eligibility::Cordoned));
     cluster.ok(restart("web"));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     let planned = |cluster: &Cluster| {
@@ -126,8 +127,8 @@ fn a_host_that_takes_no_new_vms_takes_its_own_back_if_nobody_else_does() {
     let mut roomy = cluster.clone();
     roomy.ok(session(2, 1, facts(2000)));
     assert_eq!(planned(&roomy), [("default/new".to_owned(), 2), ("default/web".to_owned(), 2)]);
-    cluster.ok(admission(Admission::Draining { max_parallel: 1, deadline: None }));
+    cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
     assert_eq!(planned(&cluster), [], "it is to be emptied");
-    cluster.ok(admission(Admission::Cordoned));
+    cluster.ok(eligibility(Eligibility::Cordoned));
     cluster.ok(place("web", 1, 2));
 }

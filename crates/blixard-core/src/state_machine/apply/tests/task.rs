@@ -10,7 +10,7 @@ use crate::scheduler::drain::{self, Stays};
 use crate::scheduler::{self, WaitingOn};
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Command, FenceCommand, Outcome};
-use crate::state_machine::state::{Admission, Desired, HealthStatus, VmReport};
+use crate::state_machine::state::{Desired, Eligibility, HealthStatus, VmReport};
 
 /// Three failures, with pauses of 2 s and 4 s.
 fn task() -> Spec {
@@ -123,8 +123,8 @@ fn a_restart_that_was_asked_for_comes_after_the_end_too_and_a_move_does_not() {
     cluster.ok(report(1, "job", 1, succeeded(1)));
     assert_eq!(planned(&cluster, 0), [Epoch(2)]);
     runs(&mut cluster, 2, 1);
-    let admission = Admission::Draining { max_parallel: 1, deadline: Some(UnixMillis(10)) };
-    cluster.ok(Command::Fence(FenceCommand::SetAdmission { node: NodeId(1), admission }));
+    let eligibility = Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(10)) };
+    cluster.ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility }));
     cluster.ok(Command::MoveVm { vm: vm("job"), epoch: Epoch(2) });
     cluster.ok(report(1, "job", 2, succeeded(1)));
     assert_eq!(planned(&cluster, u64::MAX), []);
@@ -135,8 +135,8 @@ fn a_drain_lets_a_task_run_to_its_end_until_its_deadline() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("job", "a", task());
     runs(&mut cluster, 1, 1);
-    let admission = Admission::Draining { max_parallel: 1, deadline: Some(UnixMillis(5000)) };
-    cluster.ok(Command::Fence(FenceCommand::SetAdmission { node: NodeId(1), admission }));
+    let eligibility = Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(5000)) };
+    cluster.ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility }));
     let before = drain::plan(&cluster.state, UnixMillis(0));
     assert_eq!((before.moves, before.staying), (vec![], [(vm("job"), Stays::Task)].into()));
     assert_eq!(drain::plan(&cluster.state, UnixMillis(5000)).moves, [(vm("job"), Epoch(1))]);
