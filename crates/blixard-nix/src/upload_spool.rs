@@ -168,7 +168,7 @@ impl Incoming {
         let space = (inbox.space)(folder).map_err(failed)?;
         if !space.takes(coming.saturating_add(length)) {
             let (folder, mib) = (inbox.folder.display().to_string(), space.reserve() >> 20);
-            return Err(TakeError::NoRoom { path: self.source.path().clone(), folder, mib });
+            return Err(TakeError::InsufficientCapacity { path: self.source.path().clone(), folder, mib });
         }
         self.hasher.update(bytes);
         self.file.write_all(bytes).await.map_err(failed)

@@ -175,7 +175,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             }
             drop((purge, alive));
             match saved {
-                Err(error) if error.is_no_room() => {
+                Err(error) if error.is_disk_full() => {
                     let error = chain(&error);
                     tracing::warn!(error, "no checkpoint is made, and the log grows: free some space");
                     Ok(checkpoints.unchanged())

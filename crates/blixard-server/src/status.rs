@@ -27,7 +27,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::UnknownNode { .. } => Status::not_found(text),
         Rejection::NotInitialised => Status::unavailable(text),
         Rejection::TooManyCalls => with_hint(Status::resource_exhausted(text), "try again in a minute"),
-        Rejection::NoRoom { .. } => Status::resource_exhausted(text),
+        Rejection::InsufficientCapacity { .. } => Status::resource_exhausted(text),
         Rejection::EmptyDeployment | Rejection::NamedTwice { .. } | Rejection::SpecEncoding { .. } => {
             Status::invalid_argument(text)
         }
@@ -297,7 +297,9 @@ pub(crate) fn take(error: &TakeError) -> Status {
             Status::resource_exhausted(text),
             "is everything in it needed? a git repository leaves out what it ignores; or raise `sources.upload_max_mib` in the builder's blixardd.toml",
         ),
-        TakeError::NoRoom { .. } => with_hint(Status::resource_exhausted(text), "`blixard gc` makes room"),
+        TakeError::InsufficientCapacity { .. } => {
+            with_hint(Status::resource_exhausted(text), "`blixard gc` makes room")
+        }
         TakeError::WrongHash { .. } => {
             with_hint(Status::aborted(text), "did it change meanwhile? run it again")
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_types::{ClosureRef, NodeId};
 
 use super::BoxFuture;
-use crate::store::transfer::{NoRoom, PeerFault, Progress};
+use crate::store::transfer::{InsufficientCapacity, PeerFault, Progress};
 
 /// Takes progress. Called often; must not block.
 pub type FetchProgress = Arc<dyn Fn(Progress) + Send + Sync>;
@@ -31,7 +31,7 @@ pub enum FetchError {
     Peers(Vec<(NodeId, PeerFault)>),
     /// It does not fit.
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
+    InsufficientCapacity(#[from] InsufficientCapacity),
     /// It cannot be put into the store.
     #[error("it cannot be put into the store: {reason}")]
     Import {

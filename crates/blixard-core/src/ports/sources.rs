@@ -66,7 +66,7 @@ pub enum TakeError {
     #[error(
         "the source {path} does not fit: {mib} MiB of the disk with {folder} stay free, and it is kept there and in the store"
     )]
-    NoRoom {
+    InsufficientCapacity {
         /// The source.
         path: StorePath,
         /// Where it is kept.

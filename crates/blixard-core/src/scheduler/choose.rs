@@ -58,12 +58,12 @@ pub(super) fn comes_close(one: (i32, u64), best: (i32, u64)) -> bool {
 
 /// What a host has and what is taken of it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Room {
+pub(super) struct FreeCapacity {
     pub(super) capacity: Capacity,
     pub(super) used: Usage,
 }
 
-impl Room {
+impl FreeCapacity {
     pub(super) fn free_mib(&self) -> u64 {
         self.capacity.memory_mib.saturating_sub(self.used.memory_mib)
     }
@@ -107,7 +107,7 @@ impl Order {
         strategy: Strategy,
         takes: Usage,
         beside: impl Fn(NodeId) -> bool,
-        room: impl Fn(NodeId) -> Option<Room>,
+        room: impl Fn(NodeId) -> Option<FreeCapacity>,
     ) -> Option<Rank> {
         for &rank in self.ranks.range(..=Rank::ceiling(strategy, takes.memory_mib)).rev() {
             let Some(room) = room(rank.node()) else { continue };

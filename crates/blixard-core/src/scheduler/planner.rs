@@ -18,7 +18,7 @@ use std::sync::Arc;
 use blixard_types::{NodeId, Revision, Sha256Hash, VmId};
 
 use super::affinity::Company;
-use super::choose::{Rank, Room};
+use super::choose::{FreeCapacity, Rank};
 use super::explain::Merit;
 use super::filter::{self, Gate};
 use super::reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
@@ -265,7 +265,7 @@ impl Planner {
 
     fn host_refusals(&self, state: &ClusterState, id: &VmId, makers: &[Maker<'_>]) -> Option<WaitingOn> {
         if !makers.is_empty() {
-            return Some(WaitingOn::Room { vms: makers.iter().map(|&(vm, _)| vm.clone()).collect() });
+            return Some(WaitingOn::FreeCapacity { vms: makers.iter().map(|&(vm, _)| vm.clone()).collect() });
         }
         let (gate, shape) = (Gate::of(state), &self.vms.get(id)?.shape);
         let tie = Tie::of(state, id, state.vms.get(id)?);
@@ -303,7 +303,7 @@ impl Planner {
         gate.check(state, node)?;
         let facts = &of.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
         let used = self.hosts.get(&node).map(|host| host.used).unwrap_or_default();
-        facts.capacity().fits(used, shape.takes.and(tie.new)).map_err(RefusalReason::Room)
+        facts.capacity().fits(used, shape.takes.and(tie.new)).map_err(RefusalReason::FreeCapacity)
     }
 
     /// A host's place among those that will do for a vm that this planner does as if it were not there.
@@ -319,7 +319,7 @@ impl Planner {
         let host = self.hosts.get(&node).ok_or(RefusalReason::Role)?;
         let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
         let capacity = session.ok_or(RefusalReason::NoSession)?.facts.capacity();
-        let free_mib = Room { capacity, used: host.used }.free_mib();
+        let free_mib = FreeCapacity { capacity, used: host.used }.free_mib();
         let points = score::points(state, &self.company, shape, vm).remove(&node).unwrap_or_default();
         // Where nothing new is placed, it goes back only if no other host will do.
         let counts = if host.capacity.is_some() { points.total() } else { i32::MIN };
@@ -363,8 +363,8 @@ fn making_room(state: &ClusterState) -> BTreeMap<&VmId, Vec<Maker<'_>>> {
 }
 
 impl Host {
-    fn room(&self) -> Option<Room> {
-        self.capacity.map(|capacity| Room { capacity, used: self.used })
+    fn room(&self) -> Option<FreeCapacity> {
+        self.capacity.map(|capacity| FreeCapacity { capacity, used: self.used })
     }
 }
 

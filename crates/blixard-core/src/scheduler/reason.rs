@@ -35,7 +35,8 @@ pub enum WaitingOn {
     },
     /// Others are stopped for it.
     #[error("{} for it, {} a lower priority", makes_room(.vms), if .vms.len() == 1 { "which has" } else { "which have" })]
-    Room {
+    #[serde(rename = "room")]
+    FreeCapacity {
         /// Those that are stopped.
         vms: Vec<VmId>,
     },
@@ -134,7 +135,8 @@ pub enum RefusalReason {
     },
     /// Too little is free.
     #[error("{0}")]
-    Room(Shortage),
+    #[serde(rename = "room")]
+    FreeCapacity(Shortage),
     /// The vm's volume is elsewhere.
     #[error("does not have the volume {volume}, which is on {host}")]
     VolumeElsewhere {
@@ -177,7 +179,7 @@ impl WaitingOn {
         match self {
             Self::Host { .. } | Self::Volume { .. } => true,
             Self::Preempted { then, .. } => then.is_for_a_host(),
-            Self::Room { .. } | Self::Backoff { .. } | Self::Operator { .. } => false,
+            Self::FreeCapacity { .. } | Self::Backoff { .. } | Self::Operator { .. } => false,
         }
     }
 }

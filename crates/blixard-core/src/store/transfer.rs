@@ -217,7 +217,7 @@ impl Transfer {
      free in the store; `blixard gc` makes room",
     mib(*.missing), mib(*.needed), mib(*.free)
 )]
-pub struct NoRoom {
+pub struct InsufficientCapacity {
     /// Paths that are missing.
     pub paths: u64,
     /// Bytes of their NARs.
@@ -236,7 +236,7 @@ fn mib(bytes: u64) -> u64 {
 ///
 /// # Errors
 /// With the numbers.
-pub fn check_room(paths: u64, missing: u64, store: Space) -> Result<(), NoRoom> {
+pub fn check_room(paths: u64, missing: u64, store: Space) -> Result<(), InsufficientCapacity> {
     if paths == 0 {
         return Ok(());
     }
@@ -244,7 +244,12 @@ pub fn check_room(paths: u64, missing: u64, store: Space) -> Result<(), NoRoom> 
     if store.takes(takes) {
         return Ok(());
     }
-    Err(NoRoom { paths, missing, needed: takes.saturating_add(store.reserve()), free: store.free })
+    Err(InsufficientCapacity {
+        paths,
+        missing,
+        needed: takes.saturating_add(store.reserve()),
+        free: store.free,
+    })
 }
 
 /// Whether a closure may be served to a peer: only one that a root of ours keeps, so that it is a

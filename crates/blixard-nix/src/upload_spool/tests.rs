@@ -93,7 +93,7 @@ async fn a_source_that_is_too_large_is_not_taken_further() {
 async fn a_source_leaves_what_a_server_needs_of_its_disk() {
     let ground = ground_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
     let error = ground.send(&[&NAR_BYTES[..10], &NAR_BYTES[10..]]).await.unwrap_err();
-    assert!(matches!(error, TakeError::NoRoom { mib: 2048, .. }), "{error}");
+    assert!(matches!(error, TakeError::InsufficientCapacity { mib: 2048, .. }), "{error}");
     assert!(ground.calls().is_empty() && ground.is_empty());
 }
 
@@ -104,7 +104,7 @@ async fn sources_that_come_together_leave_it_too() {
     one.piece(&NAR_BYTES[..10]).await.unwrap();
     let mut other = ground.inbox.take(ground.source.clone()).await.unwrap();
     let error = other.piece(&NAR_BYTES[..11]).await.unwrap_err();
-    assert!(matches!(error, TakeError::NoRoom { .. }), "{error}");
+    assert!(matches!(error, TakeError::InsufficientCapacity { .. }), "{error}");
     drop((one, other));
     ground.inbox.take(ground.source.clone()).await.unwrap().piece(&NAR_BYTES[..15]).await.unwrap();
 }

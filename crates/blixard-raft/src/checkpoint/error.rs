@@ -29,7 +29,7 @@ pub enum CheckpointError {
     },
     /// There is too little room for it beside the log.
     #[error("the checkpoint {} needs {needed} bytes, and {free} are free", path.display())]
-    NoRoom {
+    DiskFull {
         /// The file.
         path: PathBuf,
         /// Bytes that have to be free.
@@ -98,9 +98,9 @@ pub enum CheckpointError {
 
 impl CheckpointError {
     /// Whether all is well but for a disk that is full, or almost.
-    pub(crate) fn is_no_room(&self) -> bool {
+    pub(crate) fn is_disk_full(&self) -> bool {
         match self {
-            Self::NoRoom { .. } => true,
+            Self::DiskFull { .. } => true,
             Self::Write { source, .. } | Self::Database { source: DatabaseError::Disk(source), .. } => {
                 matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
             }

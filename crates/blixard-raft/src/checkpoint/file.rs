@@ -29,7 +29,7 @@ pub(super) const OVERHEAD_BYTES: u64 = 1 << 20;
 pub(super) fn check_room(files: &dyn Files, path: &Path, needed: u64) -> Result<(), CheckpointError> {
     match files.room(path.parent().unwrap_or(Path::new("."))) {
         Ok(free) if free >= needed => Ok(()),
-        Ok(free) => Err(CheckpointError::NoRoom { path: path.to_owned(), needed, free }),
+        Ok(free) => Err(CheckpointError::DiskFull { path: path.to_owned(), needed, free }),
         Err(source) => Err(CheckpointError::Write { path: path.to_owned(), source }),
     }
 }

@@ -20,7 +20,7 @@ use crate::net::incoming::incoming;
 use crate::net::socket::{SocketAccess, admit_root};
 
 /// What a stranger has to say is a token, a key and a few names.
-const STRANGERS_MESSAGE_MAX: usize = 16 << 10;
+const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
 /// Serves root, and the members of a group.
 pub(super) async fn local(
@@ -66,7 +66,7 @@ pub(super) async fn cluster(
     };
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
-    let (Incoming { members, strangers }, accept) = cluster::incoming(listener, made.clone(), gate);
+    let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);
     let consensus = InterceptedService::new(
         blixard_peer::service(Arc::new(raft)),
         servers_only(Arc::clone(&server.replica)),
@@ -85,10 +85,10 @@ pub(super) async fn cluster(
         .add_service(consensus)
         .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
         .serve_with_incoming(members);
-    let strangers = for_strangers(services.join).serve_with_incoming(strangers);
+    let unauthenticated = for_unauthenticated(services.join).serve_with_incoming(unauthenticated);
     tokio::select! {
         served = members => served?,
-        served = strangers => served?,
+        served = unauthenticated => served?,
         () = accept => {}
         () = renewals => {}
     }
@@ -96,10 +96,10 @@ pub(super) async fn cluster(
 }
 
 /// Whoever reaches the port may speak here: what is kept of them before they have shown a token has to be little.
-fn for_strangers<J: JoinService>(join: JoinServiceServer<J>) -> Router {
+fn for_unauthenticated<J: JoinService>(join: JoinServiceServer<J>) -> Router {
     tonic::transport::Server::builder()
         .max_concurrent_streams(1)
-        .add_service(join.max_decoding_message_size(STRANGERS_MESSAGE_MAX))
+        .add_service(join.max_decoding_message_size(UNAUTHENTICATED_MESSAGE_MAX))
 }
 
 #[cfg(test)]
@@ -128,10 +128,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let mut serving = JoinSet::new();
-        let served = for_strangers(JoinServiceServer::new(Joins));
+        let served = for_unauthenticated(JoinServiceServer::new(Joins));
         serving.spawn(served.serve_with_incoming(TcpListenerStream::new(listener)));
         let mut client = JoinServiceClient::new(Endpoint::from_shared(address).unwrap().connect_lazy());
-        for (bytes, refused) in [(1 << 10, None), (STRANGERS_MESSAGE_MAX, Some(Code::OutOfRange))] {
+        for (bytes, refused) in [(1 << 10, None), (UNAUTHENTICATED_MESSAGE_MAX, Some(Code::OutOfRange))] {
             let request = JoinRequest { signing_request: vec![0; bytes].into(), ..JoinRequest::default() };
             assert_eq!(client.join(request).await.err().map(|refusal| refusal.code()), refused, "{bytes}");
         }

@@ -147,7 +147,7 @@ async fn peers(
     book.await_list().await;
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
-    let (Incoming { members, strangers }, accept) = cluster::incoming(listener, made.clone(), gate);
+    let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
         .add_service(shown.closures.service())
@@ -155,10 +155,10 @@ async fn peers(
         .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
         .serve_with_incoming(members);
     // Who wants to join does so at a server.
-    let strangers = strangers.for_each(|stranger| async { drop(stranger) });
+    let unauthenticated = unauthenticated.for_each(|stranger| async { drop(stranger) });
     tokio::select! {
         served = members => served?,
-        () = strangers => {}
+        () = unauthenticated => {}
         () = accept => {}
         () = renewals => {}
     }

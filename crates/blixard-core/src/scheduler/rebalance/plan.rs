@@ -82,7 +82,7 @@ pub enum Because {
     },
     /// Its host is fuller.
     #[error("its host is {from} full, the other {to}; {from_then} and {to_then} with it there")]
-    Room {
+    FreeCapacity {
         /// Its host.
         from: Share,
         /// The other one.
@@ -215,7 +215,7 @@ impl<'a> Rebalancer<'a> {
         let to_then = self.planner.share_with(to, |used| used.and(shape.takes))?;
         let fuller = from_then.max(to_then);
         let gains = fuller.0.saturating_add(GAIN.0) <= share.0;
-        let because = Because::Room { from: share, to: *shares.get(&to)?, from_then, to_then };
+        let because = Because::FreeCapacity { from: share, to: *shares.get(&to)?, from_then, to_then };
         gains.then_some((fuller, id, to, because))
     }
 

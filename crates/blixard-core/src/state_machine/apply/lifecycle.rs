@@ -67,7 +67,7 @@ impl ClusterState {
         self.check_fence(vm, node, host)?;
         let spec = self.target_spec(vm).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         let fits = session.facts.capacity().fits(self.usage(node), self.needs(id, spec));
-        fits.map_err(|shortage| Rejection::NoRoom { vm: id.clone(), node, shortage })
+        fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })
     }
 
     /// A planner may have looked before the host's daemon said on which other terms it takes vms, or before a

@@ -101,7 +101,8 @@ pub enum Rejection {
     /// The vm does not fit. What runs has its disks until it is gone, and a volume grows at once: to make ephemeral space
     /// part of a larger volume, the vm is stopped first.
     #[error("vm {vm} does not fit on node {node}: {shortage}")]
-    NoRoom { vm: VmId, node: NodeId, shortage: Shortage },
+    #[serde(rename = "no-room")]
+    InsufficientCapacity { vm: VmId, node: NodeId, shortage: Shortage },
     /// The host is not what the vm requires.
     #[error("vm {vm} is not placed on {node}, which {reason}")]
     Unfit { vm: VmId, node: NodeName, reason: Box<RefusalReason> },

@@ -107,7 +107,7 @@ fn a_vm_is_placed_only_where_it_may_run() {
     check(place("halted", 1, 1), &Rejection::NotWanted { vm: vm("halted") });
     let shortage = Shortage { resource: Resource::MemoryMib, needed: 1001, free: 800 };
     let (vm, node) = (vm("big"), NodeId(1));
-    check(place("big", 1, 1), &Rejection::NoRoom { vm, node, shortage });
+    check(place("big", 1, 1), &Rejection::InsufficientCapacity { vm, node, shortage });
 }
 
 #[test]

@@ -236,8 +236,8 @@ async fn an_unknown_outcome_is_asked_for_under_the_same_request_until_it_is_know
 #[tokio::test(start_paused = true)]
 async fn what_there_was_no_room_for_is_asked_again_until_there_is() {
     let bench = Bench::leading().await;
-    bench.log.next_fate(Fate::NoRoom);
-    bench.log.next_fate(Fate::NoRoom);
+    bench.log.next_fate(Fate::InsufficientCapacity);
+    bench.log.next_fate(Fate::InsufficientCapacity);
     bench.pass(W + 2 * TICK).await;
     assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;

@@ -26,8 +26,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::{Extensions, Request, Status};
 
-use limits::{Crowd, Place, Room, Size};
-use log_limiter::Complaints;
+use limits::{ConnectionLimit, Crowd, Place, Size};
+use log_limiter::LogLimiter;
 
 use crate::net::write_passthrough::writes_through;
 
@@ -37,11 +37,11 @@ const MEMBERS_MAX: usize = 8192;
 /// Handshakes at once. Nobody has shown who it is yet: they are in the way of nobody else, and of each other as little as can be.
 const HANDSHAKES: Size = Size { all: 1024, each: 64 };
 /// Connections of strangers at once: joining is rare, and takes a second.
-const STRANGERS: Size = Size { all: 64, each: 16 };
+const UNAUTHENTICATED: Size = Size { all: 64, each: 16 };
 /// A handshake takes two round trips; who needs longer has something else in mind.
 const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
 /// How long a stranger may take to say what it wants.
-const STRANGER_LIMIT: Duration = Duration::from_mins(1);
+const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
 /// How often an open connection is held against the state: a node that is removed loses it by then.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
 /// Pause after the kernel could not give us a connection.
@@ -52,7 +52,7 @@ type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 /// The connections of a listener, sorted.
 pub(crate) struct Incoming {
     pub(crate) members: ReceiverStream<io::Result<PeerConnection>>,
-    pub(crate) strangers: ReceiverStream<io::Result<PeerConnection>>,
+    pub(crate) unauthenticated: ReceiverStream<io::Result<PeerConnection>>,
 }
 
 /// Begins to accept; the future accepts for as long as it is polled.
@@ -63,21 +63,23 @@ pub(crate) fn incoming(
 ) -> (Incoming, impl Future<Output = ()> + Send) {
     // The servers take connections as fast as they come.
     let (to_members, members) = mpsc::channel(1);
-    let (to_strangers, strangers) = mpsc::channel(1);
-    let incoming =
-        Incoming { members: ReceiverStream::new(members), strangers: ReceiverStream::new(strangers) };
+    let (to_unauthenticated, unauthenticated) = mpsc::channel(1);
+    let incoming = Incoming {
+        members: ReceiverStream::new(members),
+        unauthenticated: ReceiverStream::new(unauthenticated),
+    };
     let members_room = Arc::new(Semaphore::new(MEMBERS_MAX));
-    let (shaking, strange) = (Room::new(HANDSHAKES), Room::new(STRANGERS));
-    let complaints = Arc::new(Complaints::default());
+    let (shaking, strange) = (ConnectionLimit::new(HANDSHAKES), ConnectionLimit::new(UNAUTHENTICATED));
+    let log_limiter = Arc::new(LogLimiter::default());
     let accept = async move {
         let mut handshakes = FuturesUnordered::new();
         loop {
             futures_util::select! {
                 accepted = listener.accept().fuse() => match accepted {
                     Ok((stream, from)) => {
-                        let place = enter(&shaking, from.ip(), "handshakes", &complaints);
-                        let (tls, complaints) = (tls.clone(), Arc::clone(&complaints));
-                        handshakes.push(async move { (shake(&tls, stream, from, place, &complaints).await, from) });
+                        let place = enter(&shaking, from.ip(), "handshakes", &log_limiter);
+                        let (tls, log_limiter) = (tls.clone(), Arc::clone(&log_limiter));
+                        handshakes.push(async move { (shake(&tls, stream, from, place, &log_limiter).await, from) });
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept a connection, trying again");
@@ -88,18 +90,18 @@ pub(crate) fn incoming(
                     let Some((stream, peer)) = done else { continue };
                     let sent = match peer {
                         None => {
-                            let place = enter(&strange, from.ip(), "strangers", &complaints);
+                            let place = enter(&strange, from.ip(), "strangers", &log_limiter);
                             let over = Box::pin(until_displaced(place));
-                            to_strangers.send(Ok(PeerConnection { stream, peer, over, _permit: None })).await
+                            to_unauthenticated.send(Ok(PeerConnection { stream, peer, over, _permit: None })).await
                         }
                         Some(identity) => {
                             let Ok(permit) = Arc::clone(&members_room).try_acquire_owned() else {
-                                if complaints.is_due(identity.node, "members") {
+                                if log_limiter.is_due(identity.node, "members") {
                                     tracing::warn!(node = %identity.node, "too many connections of members: it is closed");
                                 }
                                 continue;
                             };
-                            let over = Box::pin(until_refused(Arc::clone(&gate), identity, Arc::clone(&complaints)));
+                            let over = Box::pin(until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter)));
                             let connection = PeerConnection { stream, peer, over, _permit: Some(permit) };
                             to_members.send(Ok(connection)).await
                         }
@@ -114,10 +116,10 @@ pub(crate) fn incoming(
     (incoming, accept)
 }
 
-fn enter(room: &Room, from: IpAddr, of: &'static str, complaints: &Complaints) -> Place {
+fn enter(room: &ConnectionLimit, from: IpAddr, of: &'static str, log_limiter: &LogLimiter) -> Place {
     let (place, crowd) = room.enter(from);
     if let Crowd::Full(address) = crowd
-        && complaints.is_due(address, of)
+        && log_limiter.is_due(address, of)
     {
         tracing::warn!(%address, of, "too many connections at once: the oldest from there is closed");
     }
@@ -129,7 +131,7 @@ async fn shake(
     stream: TcpStream,
     from: SocketAddr,
     mut place: Place,
-    complaints: &Complaints,
+    log_limiter: &LogLimiter,
 ) -> Option<(TlsStream, Option<PeerIdentity>)> {
     // A delay of 40 ms for each small message would be most of a write's time.
     let _ = stream.set_nodelay(true);
@@ -141,7 +143,7 @@ async fn shake(
         Ok(done) => Some(done),
         Err(error) => {
             let reason = blixard_types::chain(&error);
-            if complaints.is_due(from.ip(), &reason) {
+            if log_limiter.is_due(from.ip(), &reason) {
                 tracing::warn!(%from, reason, "a connection is refused");
             }
             None
@@ -151,14 +153,14 @@ async fn shake(
 
 /// A stranger says what it wants and goes.
 async fn until_displaced(mut place: Place) {
-    let _ = timeout(STRANGER_LIMIT, place.lost()).await;
+    let _ = timeout(UNAUTHENTICATED_TIMEOUT, place.lost()).await;
 }
 
-async fn until_refused(gate: Arc<dyn PeerGate>, peer: PeerIdentity, complaints: Arc<Complaints>) {
+async fn until_refused(gate: Arc<dyn PeerGate>, peer: PeerIdentity, log_limiter: Arc<LogLimiter>) {
     loop {
         sleep(REVIEW_EVERY).await;
         if let Err(refusal) = gate.admits(&peer) {
-            if complaints.is_due(peer.node, &refusal) {
+            if log_limiter.is_due(peer.node, &refusal) {
                 tracing::warn!(node = %peer.node, %refusal, "a connection is closed");
             }
             return;

@@ -221,7 +221,7 @@ proptest! {
             return Ok(());
         }
         let worst = |of: fn(&(Share, Share)) -> Share| planned.hosts.values().map(of).max();
-        let for_room = planned.moves.iter().all(|one| matches!(one.because, Because::Room { .. }));
+        let for_room = planned.moves.iter().all(|one| matches!(one.because, Because::FreeCapacity { .. }));
         prop_assert!(!for_room || worst(|share| share.1) <= worst(|share| share.0), "it is no better");
         prop_assert_eq!(carry_out(&mut cluster, &planned.moves), foretold);
         prop_assert!(cluster.state.rebalancing.is_none());

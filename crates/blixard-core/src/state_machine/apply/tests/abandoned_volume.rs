@@ -49,7 +49,7 @@ fn it_takes_room_on_its_host_until_that_has_removed_it() {
     cluster.ok(back(1));
     cluster.deploy("other", "a", with_disk(60));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 60, free: 40 };
-    let full = Err(Rejection::NoRoom { vm: vm("other"), node: NodeId(1), shortage });
+    let full = Err(Rejection::InsufficientCapacity { vm: vm("other"), node: NodeId(1), shortage });
     assert_eq!(cluster.apply(place("other", 1, 1)), full);
     assert_eq!(plan(&cluster.state, cluster.at).placements, []);
     // The volume that the vm has now is in use, and the one that was given up is meant only by its life.

@@ -102,7 +102,7 @@ fn two_racing_placements_cannot_overbook_a_host() {
     cluster.deploy("api", "a", spec(500));
     let no_room = |cluster: &mut Cluster, name, node| {
         let refused = cluster.apply(place(name, node, 1));
-        assert!(matches!(refused, Err(Rejection::NoRoom { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Rejection::InsufficientCapacity { .. })), "{refused:?}");
     };
     no_room(&mut cluster, "db", 1);
     cluster.ok(place("db", 2, 1));
@@ -121,7 +121,7 @@ fn vcpus_are_overcommitted_sixteen_times_and_no_more() {
     cluster.deploy("wide", "a", wide.clone());
     cluster.ok(place("wide", 1, 1));
     cluster.deploy("thin", "a", spec(1));
-    assert!(matches!(cluster.apply(place("thin", 1, 1)), Err(Rejection::NoRoom { .. })));
+    assert!(matches!(cluster.apply(place("thin", 1, 1)), Err(Rejection::InsufficientCapacity { .. })));
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_vm_that_is_told_to_stop_keeps_its_room_until_it_has() {
     let mut cluster = web_on_host_1();
     cluster.ok(desired("web", Desired::Stopped));
     cluster.deploy("db", "a", spec(500));
-    assert!(matches!(cluster.apply(place("db", 1, 1)), Err(Rejection::NoRoom { .. })));
+    assert!(matches!(cluster.apply(place("db", 1, 1)), Err(Rejection::InsufficientCapacity { .. })));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     cluster.ok(place("db", 1, 1));
 }
@@ -311,7 +311,7 @@ fn a_smaller_generation_gives_room_to_others_once_the_larger_one_has_gone() {
     cluster.deploy("new", "a", spec(500));
     let planned = |cluster: &Cluster| crate::scheduler::plan(&cluster.state, cluster.at).placements.len();
     assert_eq!(planned(&cluster), 0);
-    assert!(matches!(cluster.apply(place("new", 1, 1)), Err(Rejection::NoRoom { .. })));
+    assert!(matches!(cluster.apply(place("new", 1, 1)), Err(Rejection::InsufficientCapacity { .. })));
     let grown = || crate::fixture::deploy(vec![crate::fixture::definition("db", "b", spec(300))]);
     assert!(matches!(cluster.apply(grown()), Err(Rejection::NoPlace { .. })));
     cluster.ok(report(1, "web", 1, running(2, HealthStatus::Pending)));

@@ -144,7 +144,7 @@ fn others_get_the_room_of_what_runs_once_something_smaller_has_taken_its_place()
         cluster.ok(next(small));
         cluster.deploy("other", "a", other);
         let refused = cluster.apply(place("other", 1, 1));
-        assert!(matches!(refused, Err(Rejection::NoRoom { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Rejection::InsufficientCapacity { .. })), "{refused:?}");
         // Its host says so when nothing is left of the larger one.
         cluster.ok(report(1, "web", 1, starting(3)));
         cluster.ok(place("other", 1, 1));
@@ -167,7 +167,7 @@ fn a_vm_that_stops_only_to_get_another_volume_finds_its_room_again() {
         cluster.ok(desired("files", Desired::Running));
         cluster.deploy("other", "a", other);
         let refused = cluster.apply(place("other", 1, 1));
-        assert!(matches!(refused, Err(Rejection::NoRoom { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(Rejection::InsufficientCapacity { .. })), "{refused:?}");
         let intent = &assignments_of(&cluster.state, NodeId(1)).assignments[&vm("files")].intent;
         assert_eq!(*intent, Intent::Stop);
         cluster.ok(report(1, "files", 1, VmReport::Stopped));
@@ -211,7 +211,7 @@ fn more_memory_is_not_refused_for_a_disk_that_others_have_filled() {
     assert_eq!(cluster.vm("files").restart, Restart::No);
     for (wants, resource) in [(wants(200, 601), Resource::DiskMib), (wants(900, 600), Resource::MemoryMib)] {
         let refused = cluster.apply(next("c", wants));
-        let Err(Rejection::NoRoom { shortage, .. }) = refused else { panic!("{refused:?}") };
+        let Err(Rejection::InsufficientCapacity { shortage, .. }) = refused else { panic!("{refused:?}") };
         assert_eq!(shortage.resource, resource);
     }
 }
@@ -234,7 +234,7 @@ fn new_volumes_of_two_vms_are_not_promised_the_same_disk() {
     cluster.ok(both(300));
     // Both are told to stop, and have not yet.
     let refused = cluster.apply(both(401));
-    assert!(matches!(refused, Err(Rejection::NoRoom { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(Rejection::InsufficientCapacity { .. })), "{refused:?}");
     cluster.ok(both(400));
 }
 

@@ -452,7 +452,7 @@ fn the_sequences_reach_what_they_are_about() {
                     _ => "other",
                 },
                 (Command::Place { epoch, .. }, Ok(_)) if epoch.0 > 2 => "placed a third time",
-                (Command::Place { .. }, Err(Rejection::NoRoom { .. })) => "no room",
+                (Command::Place { .. }, Err(Rejection::InsufficientCapacity { .. })) => "no room",
                 (Command::Deploy(_), Err(Rejection::NoPlace { .. })) => "no room to grow",
                 (Command::Place { .. }, Err(Rejection::StillPlaced { .. })) => "still placed",
                 (Command::Report { .. }, Err(Rejection::StaleSession { .. })) => "stale",

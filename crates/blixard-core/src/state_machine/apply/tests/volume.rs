@@ -191,13 +191,13 @@ fn a_volume_grows_with_its_spec_and_never_shrinks() {
     assert_eq!(cluster.state.kept_sizes(&vm("db"), &local(300)), []);
     let too_large = cluster.apply(deploy(vec![definition("db", "c", local(1001))]));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 1001, free: 1000 };
-    assert_eq!(too_large, Err(Rejection::NoRoom { vm: vm("db"), node: NodeId(1), shortage }));
+    assert_eq!(too_large, Err(Rejection::InsufficientCapacity { vm: vm("db"), node: NodeId(1), shortage }));
     // Also when nothing runs, and when nobody defines the vm any more.
     stop(&mut cluster, 1);
     cluster.ok(delete("db"));
     assert!(!cluster.state.vms.contains_key(&vm("db")));
     let too_large = cluster.apply(deploy(vec![definition("db", "c", local(1001))]));
-    assert!(matches!(too_large, Err(Rejection::NoRoom { .. })), "{too_large:?}");
+    assert!(matches!(too_large, Err(Rejection::InsufficientCapacity { .. })), "{too_large:?}");
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn volumes_take_room_wherever_their_vm_is() {
     cluster.deploy("big", "a", with(&[("data", 901, VolumeKind::Local)]));
     let full = cluster.apply(place("big", 1, 1));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 901, free: 900 };
-    assert_eq!(full, Err(Rejection::NoRoom { vm: vm("big"), node: NodeId(1), shortage }));
+    assert_eq!(full, Err(Rejection::InsufficientCapacity { vm: vm("big"), node: NodeId(1), shortage }));
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(2));
     // What is counted there already is not needed once more.
     cluster.deploy("other", "a", with(&[("data", 880, VolumeKind::Local)]));
@@ -395,7 +395,11 @@ fn a_new_volume_beside_others_has_to_fit_on_their_host() {
     for placed in [true, false] {
         let refused = cluster.apply(deploy(vec![definition("db", "b", more(101))]));
         let shortage = Shortage { resource: Resource::DiskMib, needed: 201, free: 200 };
-        assert_eq!(refused, Err(Rejection::NoRoom { vm: vm("db"), node: NodeId(1), shortage }), "{placed}");
+        assert_eq!(
+            refused,
+            Err(Rejection::InsufficientCapacity { vm: vm("db"), node: NodeId(1), shortage }),
+            "{placed}"
+        );
         if placed {
             assert_eq!(cluster.state.vms, before);
             stop(&mut cluster, 1);

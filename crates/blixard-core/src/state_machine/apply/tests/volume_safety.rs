@@ -354,10 +354,10 @@ fn kind(command: &Command, refused: Option<&Rejection>) -> &'static str {
     use crate::state_machine::apply::VolumeRejection as Refused;
     match (command, refused) {
         (Command::Deploy(_), Some(Rejection::Volume(Refused::Apart { .. }))) => "apart refused",
-        (Command::Deploy(_), Some(Rejection::NoRoom { .. })) => "no room to grow",
+        (Command::Deploy(_), Some(Rejection::InsufficientCapacity { .. })) => "no room to grow",
         (Command::Place { .. }, Some(Rejection::Volume(Refused::Elsewhere { .. }))) => "elsewhere refused",
         (Command::Place { .. }, Some(Rejection::Volume(Refused::Going { .. }))) => "going refused",
-        (Command::Place { .. }, Some(Rejection::NoRoom { .. })) => "no room",
+        (Command::Place { .. }, Some(Rejection::InsufficientCapacity { .. })) => "no room",
         (Command::Place { epoch, .. }, None) if epoch.0 > 1 => "placed again",
         (Command::Volume(VolumeCommand::Forget { .. }), None) => "forgotten",
         (Command::Report { report: VmReport::VolumeGone { .. }, .. }, None) => "gone",

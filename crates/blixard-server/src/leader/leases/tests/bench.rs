@@ -212,7 +212,7 @@ pub(crate) enum Fate {
     /// It is not in the log, but nobody knows.
     Unknown,
     /// It is in the log, where there is no room for another call.
-    NoRoom,
+    InsufficientCapacity,
 }
 
 /// A log of one server. It leads term 1 until it is told otherwise.
@@ -313,7 +313,7 @@ impl Consensus for Log {
                 None => {}
                 Some(Fate::Held(until)) => until.await.unwrap(),
                 Some(Fate::Unknown) => return Err(ProposeError::OutcomeUnknown),
-                Some(Fate::NoRoom) => {
+                Some(Fate::InsufficientCapacity) => {
                     let outcome = encode_outcome(&Err(Rejection::TooManyCalls)).unwrap();
                     return Ok(Applied { outcome, position: LogPosition { term: 1, index: 1 } });
                 }

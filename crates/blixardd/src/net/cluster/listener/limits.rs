@@ -22,7 +22,7 @@ pub(super) struct Size {
 
 /// A room of places.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct ConnectionLimit {
     size: Size,
     taken: Arc<Mutex<Taken>>,
 }
@@ -46,12 +46,12 @@ pub(super) struct Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Crowd {
     /// There was room.
-    Room,
+    ConnectionLimit,
     /// Somebody from this address, who had been there longest.
     Full(IpAddr),
 }
 
-impl Room {
+impl ConnectionLimit {
     pub(super) fn new(size: Size) -> Self {
         Self { size, taken: Arc::default() }
     }
@@ -61,8 +61,10 @@ impl Room {
         let from = neighbourhood(from);
         let mut taken = lock(&self.taken);
         let crowd = match taken.oldest(from, self.size) {
-            Some(oldest) => taken.places.remove(&oldest).map_or(Crowd::Room, |(from, _)| Crowd::Full(from)),
-            None => Crowd::Room,
+            Some(oldest) => {
+                taken.places.remove(&oldest).map_or(Crowd::ConnectionLimit, |(from, _)| Crowd::Full(from))
+            }
+            None => Crowd::ConnectionLimit,
         };
         let number = taken.next;
         taken.next += 1;
@@ -129,11 +131,11 @@ mod tests {
 
     #[test]
     fn who_has_been_there_longest_goes_first_of_the_same_address() {
-        let room = Room::new(Size { all: 4, each: 2 });
+        let room = ConnectionLimit::new(Size { all: 4, each: 2 });
         let (mut other, _) = room.enter(ip("10.0.0.1"));
         let (mut first, _) = room.enter(ip("10.0.0.2"));
         let (mut second, crowd) = room.enter(ip("::ffff:10.0.0.2"));
-        assert_eq!(crowd, Crowd::Room);
+        assert_eq!(crowd, Crowd::ConnectionLimit);
         let (mut third, crowd) = room.enter(ip("10.0.0.2"));
         assert_eq!(crowd, Crowd::Full(ip("10.0.0.2")));
         assert!(is_lost(&mut first) && !is_lost(&mut second) && !is_lost(&mut third) && !is_lost(&mut other));
@@ -141,7 +143,7 @@ mod tests {
 
     #[test]
     fn a_room_that_many_addresses_have_filled_takes_the_next_and_loses_the_oldest() {
-        let room = Room::new(Size { all: 3, each: 2 });
+        let room = ConnectionLimit::new(Size { all: 3, each: 2 });
         let mut places: Vec<Place> =
             ["10.0.0.1", "10.0.0.2", "fd00::1"].into_iter().map(|from| room.enter(ip(from)).0).collect();
         let (mut next, crowd) = room.enter(ip("10.0.0.9"));
@@ -151,11 +153,11 @@ mod tests {
 
     #[test]
     fn a_place_that_is_left_is_free_again_and_one_network_is_one_address() {
-        let room = Room::new(Size { all: 8, each: 1 });
+        let room = ConnectionLimit::new(Size { all: 8, each: 1 });
         let (place, _) = room.enter(ip("fd00::1"));
         drop(place);
         let (mut place, crowd) = room.enter(ip("fd00::2"));
-        assert_eq!(crowd, Crowd::Room);
+        assert_eq!(crowd, Crowd::ConnectionLimit);
         let (_next, crowd) = room.enter(ip("fd00::3"));
         assert_eq!(crowd, Crowd::Full(ip("fd00::")));
         assert!(is_lost(&mut place));

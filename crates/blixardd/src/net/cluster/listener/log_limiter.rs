@@ -14,9 +14,9 @@ const KEPT: usize = 256;
 
 /// What was said lately, and when.
 #[derive(Debug, Default)]
-pub(super) struct Complaints(Mutex<BTreeMap<(String, String), Instant>>);
+pub(super) struct LogLimiter(Mutex<BTreeMap<(String, String), Instant>>);
 
-impl Complaints {
+impl LogLimiter {
     /// Whether this is to be said of this one now.
     pub(super) fn is_due(&self, of: impl Display, what: impl Display) -> bool {
         let (key, now) = ((of.to_string(), what.to_string()), Instant::now());
@@ -36,19 +36,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_same_is_said_once_a_minute_and_anything_else_at_once() {
-        let complaints = Complaints::default();
-        assert!(complaints.is_due("n4", "removed") && !complaints.is_due("n4", "removed"));
-        assert!(complaints.is_due("n5", "removed") && complaints.is_due("n4", "replaced"));
+        let log_limiter = LogLimiter::default();
+        assert!(log_limiter.is_due("n4", "removed") && !log_limiter.is_due("n4", "removed"));
+        assert!(log_limiter.is_due("n5", "removed") && log_limiter.is_due("n4", "replaced"));
         tokio::time::advance(AGAIN_AFTER).await;
-        assert!(complaints.is_due("n4", "removed"));
+        assert!(log_limiter.is_due("n4", "removed"));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_thousand_callers_fill_no_journal() {
-        let complaints = Complaints::default();
-        let said = (0..1000).filter(|caller| complaints.is_due(caller, "not TLS")).count();
+        let log_limiter = LogLimiter::default();
+        let said = (0..1000).filter(|caller| log_limiter.is_due(caller, "not TLS")).count();
         assert_eq!(said, KEPT);
         tokio::time::advance(AGAIN_AFTER).await;
-        assert!(complaints.is_due(1000, "not TLS"));
+        assert!(log_limiter.is_due(1000, "not TLS"));
     }
 }

@@ -92,14 +92,14 @@ async fn connections_that_say_nothing_keep_no_member_out() {
 #[tokio::test]
 async fn strangers_keep_no_member_out_and_no_stranger_either() {
     let mut bed = bed().await;
-    let mut strangers = Vec::new();
-    for _ in 0..STRANGERS.all + 10 {
+    let mut unauthenticated = Vec::new();
+    for _ in 0..UNAUTHENTICATED.all + 10 {
         let stream = TcpStream::connect(bed.address).await.unwrap();
         let shaken = joining_client(bed.authority.root().fingerprint(), stream);
-        let (shaken, arrived) = tokio::join!(shaken, bed.incoming.strangers.next());
-        strangers.push((shaken.unwrap(), arrived.unwrap().unwrap()));
+        let (shaken, arrived) = tokio::join!(shaken, bed.incoming.unauthenticated.next());
+        unauthenticated.push((shaken.unwrap(), arrived.unwrap().unwrap()));
     }
     bed.a_member_comes_in().await;
-    let (_, first) = &mut strangers[0];
+    let (_, first) = &mut unauthenticated[0];
     assert!(first.read(&mut [0; 1]).await.is_err(), "the first has had to make room");
 }
