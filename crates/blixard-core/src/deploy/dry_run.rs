@@ -30,12 +30,12 @@ pub struct VmPreview {
     /// The generation it would then have to run.
     pub after: GenerationNumber,
     /// What would become of it.
-    pub fate: Fate,
+    pub action: PlannedAction,
 }
 
 /// What would become of a vm.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Fate {
+pub enum PlannedAction {
     /// It stays as it is on its host.
     Stays(NodeId),
     /// It is replaced by its new generation on this host, which may be another one.
@@ -186,28 +186,28 @@ fn forecast(
     let DeployedVm { vm: id, generation, change } = deployed;
     let vm = after.vms.get(&id)?;
     let placement = plan.placements.iter().find(|placement| placement.vm == id);
-    let fate = match (&vm.run, placement) {
-        _ if vm.desired == Desired::Stopped => Fate::Stopped,
-        _ if vm.is_done() => Fate::Done,
+    let action = match (&vm.run, placement) {
+        _ if vm.desired == Desired::Stopped => PlannedAction::Stopped,
+        _ if vm.is_done() => PlannedAction::Done,
         (Run::Placed { node, .. }, _) if !vm.wanted_there() => {
-            Fate::Restarts(planner.move_away(after, &id).unwrap_or(*node))
+            PlannedAction::Restarts(planner.move_away(after, &id).unwrap_or(*node))
         }
         (Run::Placed { node, phase, .. }, _) => match phase {
-            Phase::Running { generation: runs, .. } if *runs == generation => Fate::Stays(*node),
+            Phase::Running { generation: runs, .. } if *runs == generation => PlannedAction::Stays(*node),
             Phase::Assigned | Phase::Fetching { .. } | Phase::Starting { .. }
                 if change == VmChange::Unchanged =>
             {
-                Fate::Stays(*node)
+                PlannedAction::Stays(*node)
             }
             Phase::Assigned | Phase::Fetching { .. } | Phase::Starting { .. } | Phase::Running { .. } => {
-                Fate::Restarts(*node)
+                PlannedAction::Restarts(*node)
             }
         },
-        (Run::Unplaced { .. }, Some(placement)) => Fate::Placed(placement.node),
-        (Run::Unplaced { .. }, None) => Fate::Waits(plan.waiting.get(&id).cloned()),
+        (Run::Unplaced { .. }, Some(placement)) => PlannedAction::Placed(placement.node),
+        (Run::Unplaced { .. }, None) => PlannedAction::Waits(plan.waiting.get(&id).cloned()),
     };
     let present = before.vms.get(&id).map(|vm| vm.target);
-    Some(VmPreview { vm: id, change, before: present, after: generation, fate })
+    Some(VmPreview { vm: id, change, before: present, after: generation, action })
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::spec::Account;
 use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeName};
 
-use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeFate};
+use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
 
 pub use index::{Index, Touched};
 pub use standby::{StandbyCopy, WantedClosure};
@@ -120,7 +120,7 @@ impl Index {
             let mut deleted = BTreeMap::new();
             // Of one name there may be several, of which all but one were given up: one goes after the other.
             for (name, image) in state.images_of(id) {
-                if image.fate == VolumeFate::Delete && image.node == host {
+                if image.disposition == VolumeDisposition::Delete && image.node == host {
                     deleted.entry(name.clone()).or_insert(image.instance);
                 }
             }

@@ -31,12 +31,12 @@ pub struct Verdict {
     /// Its name.
     pub name: NodeName,
     /// Why it will not do, or how good it is.
-    pub result: Result<Merit, RefusalReason>,
+    pub result: Result<HostScore, RefusalReason>,
 }
 
 /// How good a host is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Merit {
+pub struct HostScore {
     /// Its points.
     pub points: Points,
     /// Its free memory without the vm, in MiB.
@@ -60,8 +60,8 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
     let mut bad = Vec::new();
     for (&node, of) in &state.nodes {
         let name = of.name.clone();
-        match planner.merit(state, gate, node, &shape, (id, vm)) {
-            Ok((rank, merit)) => good.push((rank, Verdict { node, name, result: Ok(merit) })),
+        match planner.score(state, gate, node, &shape, (id, vm)) {
+            Ok((rank, score)) => good.push((rank, Verdict { node, name, result: Ok(score) })),
             Err(reason) => bad.push(Verdict { node, name, result: Err(reason) }),
         }
     }
@@ -74,14 +74,14 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
 
 /// Puts the host first that is taken because it has the closure.
 fn prefer_copy(good: &mut [(Rank, Verdict)]) {
-    let merit = |(rank, verdict): &(Rank, Verdict)| {
-        let merit = verdict.result.as_ref().ok()?;
-        Some((merit.closure, (rank.points(), merit.free_mib)))
+    let score = |(rank, verdict): &(Rank, Verdict)| {
+        let score = verdict.result.as_ref().ok()?;
+        Some((score.closure, (rank.points(), score.free_mib)))
     };
-    let Some((_, best)) = good.first().and_then(merit) else { return };
+    let Some((_, best)) = good.first().and_then(score) else { return };
     let copies = good.iter().enumerate().filter_map(|(at, one)| {
-        let (closure, merit) = merit(one)?;
-        (closure != ClosureThere::No && comes_close(merit, best)).then_some((at, closure))
+        let (closure, score) = score(one)?;
+        (closure != ClosureThere::No && comes_close(score, best)).then_some((at, closure))
     });
     let first = copies.max_by_key(|&(at, closure)| (closure, std::cmp::Reverse(at)));
     if let Some(good) = first.and_then(|(at, _)| good.get_mut(..=at)) {

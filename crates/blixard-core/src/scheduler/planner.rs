@@ -19,7 +19,7 @@ use blixard_types::{NodeId, Revision, Sha256Hash, VmId};
 
 use super::affinity::Company;
 use super::choose::{FreeCapacity, Rank};
-use super::explain::Merit;
+use super::explain::HostScore;
 use super::filter::{self, Gate};
 use super::reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use super::requirements::{Requirement, Shape};
@@ -307,14 +307,14 @@ impl Planner {
     }
 
     /// A host's place among those that will do for a vm that this planner does as if it were not there.
-    pub(super) fn merit(
+    pub(super) fn score(
         &self,
         state: &ClusterState,
         gate: Gate,
         node: NodeId,
         shape: &Shape,
         (id, vm): (&VmId, &Vm),
-    ) -> Result<(Rank, Merit), RefusalReason> {
+    ) -> Result<(Rank, HostScore), RefusalReason> {
         self.verdict(state, gate, node, shape, &Tie::of(state, id, vm))?;
         let host = self.hosts.get(&node).ok_or(RefusalReason::Role)?;
         let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
@@ -324,7 +324,7 @@ impl Planner {
         // Where nothing new is placed, it goes back only if no other host will do.
         let counts = if host.capacity.is_some() { points.total() } else { i32::MIN };
         let rank = Rank::new(shape.requirement.strategy, free_mib, node).with(counts);
-        Ok((rank, Merit { points, free_mib, closure: vm.closure_at(node) }))
+        Ok((rank, HostScore { points, free_mib, closure: vm.closure_at(node) }))
     }
 
     /// Something came or went there. Between two choices that happens several times to one host.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::deploy::dry_run::{Fate, VmPreview};
+use blixard_core::deploy::dry_run::{PlannedAction, VmPreview};
 use blixard_core::deploy::rollout::Stage;
 use blixard_core::ports::nix::{GitTree, LockedSource};
 use blixard_core::ports::sources::ContentSource;
@@ -58,17 +58,17 @@ pub fn offered_source(source: &v1::OfferedSource) -> Result<ContentSource, Conve
 pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> v1::DeployEvent {
     let name = |id: &NodeId| state.nodes.get(id).map(|node| node.name.to_string()).unwrap_or_default();
     let vm = |vm: &VmPreview| {
-        let (fate, node, detail) = match &vm.fate {
-            Fate::Stays(node) => (v1::Fate::Stays, name(node), String::new()),
-            Fate::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
-            Fate::Placed(node) => (v1::Fate::Placed, name(node), String::new()),
-            Fate::Waits(waiting) => (
+        let (action, node, detail) = match &vm.action {
+            PlannedAction::Stays(node) => (v1::Fate::Stays, name(node), String::new()),
+            PlannedAction::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
+            PlannedAction::Placed(node) => (v1::Fate::Placed, name(node), String::new()),
+            PlannedAction::Waits(waiting) => (
                 v1::Fate::Waits,
                 String::new(),
                 waiting.as_ref().map(ToString::to_string).unwrap_or_default(),
             ),
-            Fate::Stopped => (v1::Fate::Stopped, String::new(), String::new()),
-            Fate::Done => (v1::Fate::Done, String::new(), String::new()),
+            PlannedAction::Stopped => (v1::Fate::Stopped, String::new(), String::new()),
+            PlannedAction::Done => (v1::Fate::Done, String::new(), String::new()),
         };
         v1::PlannedVm {
             vm: vm.vm.to_string(),
@@ -76,7 +76,7 @@ pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>)
             generation_before: vm.before.map(|number| number.0),
             generation: vm.after.0,
             builds: builds.contains(&vm.vm),
-            fate: fate.into(),
+            fate: action.into(),
             node,
             detail,
         }

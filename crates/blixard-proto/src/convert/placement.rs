@@ -73,7 +73,7 @@ pub fn rebalance_view(state: &ClusterState, plan: &RebalancePlan) -> v1::Rebalan
         vm: one.vm.to_string(),
         from: name(&one.from),
         to: name(&one.to),
-        because: one.because.to_string(),
+        because: one.reason.to_string(),
     };
     let host = |(node, (now, then)): (&NodeId, &(Share, Share))| v1::HostShare {
         node: name(node),

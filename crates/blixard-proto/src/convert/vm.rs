@@ -96,14 +96,14 @@ fn verdict_view(verdict: &Verdict) -> v1::NodeVerdict {
     use v1::node_verdict::{Merit, Verdict as Shown};
     let shown = match &verdict.result {
         Err(reason) => Shown::Refusal(reason.to_string()),
-        Ok(merit) => Shown::Merit(Merit {
-            points: merit.points.total(),
-            preference: merit.points.preference,
-            affinity: merit.points.affinity,
-            anti_affinity: merit.points.anti_affinity,
-            history: merit.points.history,
-            free_memory_mib: merit.free_mib,
-            has_closure: merit.closure == ClosureThere::Yes,
+        Ok(score) => Shown::Merit(Merit {
+            points: score.points.total(),
+            preference: score.points.preference,
+            affinity: score.points.affinity,
+            anti_affinity: score.points.anti_affinity,
+            history: score.points.history,
+            free_memory_mib: score.free_mib,
+            has_closure: score.closure == ClosureThere::Yes,
         }),
     };
     v1::NodeVerdict { node: verdict.node.0, name: verdict.name.to_string(), verdict: Some(shown) }

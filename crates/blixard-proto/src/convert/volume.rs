@@ -1,7 +1,7 @@
 //! Volumes: the commands about them, and how clients see them.
 
 use blixard_core::state_machine::command::VolumeCommand;
-use blixard_core::state_machine::state::{ClusterState, Creation, Presence, Volume, VolumeFate};
+use blixard_core::state_machine::state::{ClusterState, Creation, Presence, Volume, VolumeDisposition};
 use blixard_types::{Epoch, VolumeId, VolumeName};
 
 use super::{ConvertError, vm_id, volume_id, volume_name};
@@ -43,11 +43,11 @@ pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::
     let is_its_own =
         |(name, own): (&VolumeName, &Volume)| *name == id.name && own.instance == volume.instance;
     let own = state.volumes_of(&id.vm).any(is_its_own);
-    let shown = match (volume.fate, volume.made) {
-        (VolumeFate::Delete, _) => v1::VolumeState::Deleting,
-        (VolumeFate::Keep, _) if !own => v1::VolumeState::GivenUp,
-        (VolumeFate::Keep, Creation::Reserved | Creation::Begun) => v1::VolumeState::Promised,
-        (VolumeFate::Keep, Creation::Created) => v1::VolumeState::Made,
+    let shown = match (volume.disposition, volume.made) {
+        (VolumeDisposition::Delete, _) => v1::VolumeState::Deleting,
+        (VolumeDisposition::Keep, _) if !own => v1::VolumeState::GivenUp,
+        (VolumeDisposition::Keep, Creation::Reserved | Creation::Begun) => v1::VolumeState::Promised,
+        (VolumeDisposition::Keep, Creation::Created) => v1::VolumeState::Made,
     };
     let spec = state.vms.get(&id.vm).and_then(|vm| state.target_spec(vm));
     let wanted = spec.is_some_and(|spec| spec.volumes.iter().any(|one| one.name == id.name.as_str()));

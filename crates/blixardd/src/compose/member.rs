@@ -129,7 +129,7 @@ mod tests {
     use blixard_core::ports::UnixMillis;
     use blixard_core::ports::consensus::ReplicatedMachine as _;
     use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
-    use blixard_core::state_machine::state::{Creation, Volume, VolumeFate};
+    use blixard_core::state_machine::state::{Creation, Volume, VolumeDisposition};
     use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
     use blixard_proto::encode_envelope;
     use blixard_types::{ClusterId, Epoch, LogPosition, NodeId, RequestId, VmId, VolumeName};
@@ -144,7 +144,7 @@ mod tests {
             size_mib: 1,
             image: "data.img".to_owned(),
             made: Creation::Created,
-            fate: VolumeFate::Keep,
+            disposition: VolumeDisposition::Keep,
         };
         let (vm, name): (VmId, VolumeName) = ("db".parse().unwrap(), "data".parse().unwrap());
         let mut state = ClusterState::default();

@@ -34,7 +34,7 @@ fn without(
 fn check(cluster: &Cluster, vms: Vec<ValidatedVm>, expected: &[&str]) {
     let line = |seen: VmPreview| {
         let before = seen.before.map_or("-".to_owned(), |number| number.to_string());
-        format!("{} {:?} {before}>{} {:?}", seen.vm, seen.change, seen.after, seen.fate)
+        format!("{} {:?} {before}>{} {:?}", seen.vm, seen.change, seen.after, seen.action)
     };
     let lines: Vec<String> = previewed(cluster, SOURCE, vms).unwrap().into_iter().map(line).collect();
     assert_eq!(lines, expected);
@@ -70,10 +70,10 @@ fn what_is_the_same_stays_and_what_is_not_restarts() {
 #[test]
 fn what_is_removed_with_it_makes_room() {
     let (cluster, vms) = (with_web(), || vec![admitted("db", "a", spec(950))]);
-    let waits = &previewed(&cluster, SOURCE, vms()).unwrap()[0].fate;
-    assert!(matches!(waits, Fate::Waits(Some(_))), "{waits:?}");
-    let placed = &without(&cluster, &[vm("web")].into(), SOURCE, vms()).unwrap()[0].fate;
-    assert_eq!(*placed, Fate::Placed(NodeId(1)));
+    let waits = &previewed(&cluster, SOURCE, vms()).unwrap()[0].action;
+    assert!(matches!(waits, PlannedAction::Waits(Some(_))), "{waits:?}");
+    let placed = &without(&cluster, &[vm("web")].into(), SOURCE, vms()).unwrap()[0].action;
+    assert_eq!(*placed, PlannedAction::Placed(NodeId(1)));
 }
 
 #[test]
@@ -81,8 +81,8 @@ fn a_new_vm_is_placed_or_waits_and_says_for_what() {
     let vms = vec![admitted("db", "a", spec(500)), admitted("huge", "a", spec(5000))];
     let seen = previewed(&with_web(), SOURCE, vms).unwrap();
     assert_eq!((seen[0].before, seen[0].change), (None, VmChange::Added));
-    assert_eq!(seen[0].fate, Fate::Placed(NodeId(1)));
-    let Fate::Waits(Some(waiting)) = &seen[1].fate else { panic!("{seen:?}") };
+    assert_eq!(seen[0].action, PlannedAction::Placed(NodeId(1)));
+    let PlannedAction::Waits(Some(waiting)) = &seen[1].action else { panic!("{seen:?}") };
     assert!(waiting.to_string().contains("needs 5000 MiB of memory"), "{waiting}");
 }
 

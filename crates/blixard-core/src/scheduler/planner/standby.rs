@@ -49,10 +49,10 @@ pub(super) fn or_copy(
     place: impl Fn(NodeId) -> Option<Rank>,
     free_mib: impl Fn(Rank) -> u64,
 ) -> Rank {
-    let merit = |rank: Rank| (rank.points(), free_mib(rank));
+    let score = |rank: Rank| (rank.points(), free_mib(rank));
     let copies = vm.standbys.iter().filter_map(|one| Some((vm.closure_at(one.node), place(one.node)?)));
     let close =
-        copies.filter(|(there, rank)| *there != ClosureThere::No && comes_close(merit(*rank), merit(best)));
+        copies.filter(|(there, rank)| *there != ClosureThere::No && comes_close(score(*rank), score(best)));
     close.max().map_or(best, |(_, rank)| rank)
 }
 

@@ -63,12 +63,12 @@ pub struct Move {
     /// Where it goes.
     pub to: NodeId,
     /// Why.
-    pub because: Because,
+    pub reason: MoveReason,
 }
 
 /// Why a vm is better elsewhere.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Because {
+pub enum MoveReason {
     /// It would not be placed there any more.
     #[error("its host {0}")]
     Unfit(RefusalReason),
@@ -149,7 +149,7 @@ impl<'a> Rebalancer<'a> {
             let Some(host) = self.state.nodes.get(&from) else { continue };
             let Err(reason) = crate::scheduler::meets(self.state, vm, host) else { continue };
             if let Some(prospect) = self.prospect(&id, from) {
-                self.settle_on(&id, prospect.to, Because::Unfit(reason));
+                self.settle_on(&id, prospect.to, MoveReason::Unfit(reason));
             }
         }
     }
@@ -161,7 +161,7 @@ impl<'a> Rebalancer<'a> {
             for (id, from) in self.candidates() {
                 let Some(Prospect { to, here, there }) = self.prospect(&id, from) else { continue };
                 if there > here {
-                    self.settle_on(&id, to, Because::Company { here, there });
+                    self.settle_on(&id, to, MoveReason::Company { here, there });
                 }
             }
             if self.moves.len() == before {
@@ -172,14 +172,14 @@ impl<'a> Rebalancer<'a> {
 
     fn seek_room(&mut self) {
         while self.moves.len() < MOVES_MAX
-            && let Some((id, to, because)) = self.best_for_room()
+            && let Some((id, to, reason)) = self.best_for_room()
         {
-            self.settle_on(&id, to, because);
+            self.settle_on(&id, to, reason);
         }
     }
 
     /// The move that gains most for the fullest host that gains by any.
-    fn best_for_room(&mut self) -> Option<(VmId, NodeId, Because)> {
+    fn best_for_room(&mut self) -> Option<(VmId, NodeId, MoveReason)> {
         let shares = self.planner.shares();
         let mut fullest: Vec<(Share, Reverse<NodeId>)> =
             shares.iter().map(|(&node, &share)| (share, Reverse(node))).collect();
@@ -189,8 +189,8 @@ impl<'a> Rebalancer<'a> {
             let found: Vec<_> =
                 here.filter_map(|(id, _)| self.for_room(&shares, share, (id, from))).collect();
             let best = found.into_iter().min_by(|(one, ..), (other, ..)| one.cmp(other));
-            if let Some((_, id, to, because)) = best {
-                return Some((id, to, because));
+            if let Some((_, id, to, reason)) = best {
+                return Some((id, to, reason));
             }
         }
         None
@@ -202,7 +202,7 @@ impl<'a> Rebalancer<'a> {
         shares: &BTreeMap<NodeId, Share>,
         share: Share,
         (id, from): (VmId, NodeId),
-    ) -> Option<(Share, VmId, NodeId, Because)> {
+    ) -> Option<(Share, VmId, NodeId, MoveReason)> {
         let shape = self.planner.shape_of(&id)?;
         if shape.requirement.strategy == Strategy::Binpack {
             return None;
@@ -215,8 +215,8 @@ impl<'a> Rebalancer<'a> {
         let to_then = self.planner.share_with(to, |used| used.and(shape.takes))?;
         let fuller = from_then.max(to_then);
         let gains = fuller.0.saturating_add(GAIN.0) <= share.0;
-        let because = Because::FreeCapacity { from: share, to: *shares.get(&to)?, from_then, to_then };
-        gains.then_some((fuller, id, to, because))
+        let reason = MoveReason::FreeCapacity { from: share, to: *shares.get(&to)?, from_then, to_then };
+        gains.then_some((fuller, id, to, reason))
     }
 
     /// Where a vm would be placed if it had to leave its host, and the points that its spec gives here and there.
@@ -231,13 +231,13 @@ impl<'a> Rebalancer<'a> {
         })
     }
 
-    fn settle_on(&mut self, id: &VmId, to: NodeId, because: Because) {
+    fn settle_on(&mut self, id: &VmId, to: NodeId, reason: MoveReason) {
         if self.moves.len() >= MOVES_MAX {
             return;
         }
         let Some((from, epoch)) = self.settled.remove(id) else { return };
         self.planner.relocate(id, to);
-        self.moves.push(Move { vm: id.clone(), epoch, from, to, because });
+        self.moves.push(Move { vm: id.clone(), epoch, from, to, reason });
     }
 }
 

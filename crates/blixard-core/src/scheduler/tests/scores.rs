@@ -68,7 +68,7 @@ fn told(cluster: &Cluster, name: &str) -> String {
     let mut out = format!("best {:?}\n", explanation.best.map(|node| node.0));
     for verdict in explanation.verdicts {
         let _ = match verdict.result {
-            Ok(merit) => writeln!(out, "{}: {:?}, {} free", verdict.name, merit.points, merit.free_mib),
+            Ok(score) => writeln!(out, "{}: {:?}, {} free", verdict.name, score.points, score.free_mib),
             Err(reason) => writeln!(out, "{}: {reason}", verdict.name),
         };
     }

@@ -10,7 +10,7 @@ use super::lifecycle::try_again;
 use super::{Moment, Rejection, VolumeRejection as Refused};
 use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand};
 use crate::state_machine::state::{
-    ClusterState, Creation, EventKind, Hold, Phase, Run, Unplaced, Vm, Volume, VolumeFate,
+    ClusterState, Creation, EventKind, Hold, Phase, Run, Unplaced, Vm, Volume, VolumeDisposition,
 };
 
 /// A volume that is larger than its vm's flake asks, as after a commit that is taken back.
@@ -153,8 +153,8 @@ impl ClusterState {
             .filter(|(_, _, record)| record.is_none())
             .map(|(name, wanted, _)| {
                 let (size_mib, image) = (wanted.size_mib, wanted.image.clone());
-                let (made, fate) = (Creation::Reserved, VolumeFate::Keep);
-                (name, Volume { node, instance: epoch, size_mib, image, made, fate })
+                let (made, disposition) = (Creation::Reserved, VolumeDisposition::Keep);
+                (name, Volume { node, instance: epoch, size_mib, image, made, disposition })
             })
             .collect();
         if !new.is_empty() {
@@ -242,14 +242,14 @@ impl ClusterState {
         instance: Option<Epoch>,
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
-        let Volume { instance, fate, .. } = *self.check_volume_deletion(id, instance)?;
-        if fate == VolumeFate::Delete {
+        let Volume { instance, disposition, .. } = *self.check_volume_deletion(id, instance)?;
+        if disposition == VolumeDisposition::Delete {
             return Ok(Outcome::Unchanged);
         }
         let is_meant =
             |(name, image): &(&VolumeName, &mut Volume)| **name == id.name && image.instance == instance;
         let node = self.images_of_mut(&id.vm).find(is_meant).map(|(_, image)| {
-            image.fate = VolumeFate::Delete;
+            image.disposition = VolumeDisposition::Delete;
             image.node
         });
         if let Some(node) = node {
@@ -269,8 +269,10 @@ impl ClusterState {
     /// What a vm that is gone has left elsewhere than where it was last.
     pub(super) fn discard_volumes(&mut self, id: &VmId, moment: Moment) {
         let mut going = Vec::new();
-        for (name, image) in self.images_of_mut(id).filter(|(_, image)| image.fate == VolumeFate::Keep) {
-            image.fate = VolumeFate::Delete;
+        for (name, image) in
+            self.images_of_mut(id).filter(|(_, image)| image.disposition == VolumeDisposition::Keep)
+        {
+            image.disposition = VolumeDisposition::Delete;
             going.push((name.clone(), image.node));
         }
         if self.volumes.get(id).is_some_and(BTreeMap::is_empty) {
@@ -289,8 +291,9 @@ impl ClusterState {
         (node, instance): (NodeId, Epoch),
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
-        let told =
-            |image: &Volume| (image.node, image.instance, image.fate) == (node, instance, VolumeFate::Delete);
+        let told = |image: &Volume| {
+            (image.node, image.instance, image.disposition) == (node, instance, VolumeDisposition::Delete)
+        };
         if self.volumes.get(id).and_then(|records| records.get(volume)).is_some_and(told) {
             self.take_volumes(id, std::slice::from_ref(volume));
         } else if !self.drop_abandoned(|of, name, image| (of, name) == (id, volume) && told(image)) {

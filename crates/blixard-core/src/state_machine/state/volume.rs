@@ -39,7 +39,8 @@ pub struct Volume {
     /// Whether there is something in it.
     pub made: Creation,
     /// Whether it is to go.
-    pub fate: VolumeFate,
+    #[serde(rename = "fate")]
+    pub disposition: VolumeDisposition,
 }
 
 /// Whether a volume's image was made.
@@ -60,7 +61,7 @@ pub enum Creation {
 /// Whether a volume is to go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum VolumeFate {
+pub enum VolumeDisposition {
     /// It stays.
     #[default]
     Keep,
@@ -161,7 +162,9 @@ impl ClusterState {
     /// A volume of a spec that is being deleted.
     pub fn going_volume(&self, id: &VmId, spec: &Spec) -> Option<VolumeName> {
         self.local_volumes(id, spec)
-            .find(|(_, _, record)| record.is_some_and(|record| record.fate == VolumeFate::Delete))
+            .find(|(_, _, record)| {
+                record.is_some_and(|record| record.disposition == VolumeDisposition::Delete)
+            })
             .map(|(name, ..)| name)
     }
 
@@ -175,7 +178,7 @@ impl ClusterState {
     /// Whether a host has all the local volumes of a spec: a vm that is there without them has to go to where they
     /// are, or has to be placed anew for them to be made.
     pub fn has_volumes(&self, id: &VmId, spec: &Spec, host: NodeId) -> bool {
-        let there = |record: &Volume| record.node == host && record.fate == VolumeFate::Keep;
+        let there = |record: &Volume| record.node == host && record.disposition == VolumeDisposition::Keep;
         self.local_volumes(id, spec).all(|(_, _, record)| record.is_some_and(there))
     }
 

@@ -25,7 +25,7 @@ fn shown(cluster: &Cluster) -> String {
     let plan = plan(&cluster.state);
     let mut out = String::new();
     for one in &plan.moves {
-        let _ = writeln!(out, "{} n{} -> n{}: {}", one.vm, one.from.0, one.to.0, one.because);
+        let _ = writeln!(out, "{} n{} -> n{}: {}", one.vm, one.from.0, one.to.0, one.reason);
     }
     for (node, (now, then)) in &plan.hosts {
         let _ = write!(out, "n{} {now} -> {then}; ", node.0);
@@ -221,7 +221,7 @@ proptest! {
             return Ok(());
         }
         let worst = |of: fn(&(Share, Share)) -> Share| planned.hosts.values().map(of).max();
-        let for_room = planned.moves.iter().all(|one| matches!(one.because, Because::FreeCapacity { .. }));
+        let for_room = planned.moves.iter().all(|one| matches!(one.reason, MoveReason::FreeCapacity { .. }));
         prop_assert!(!for_room || worst(|share| share.1) <= worst(|share| share.0), "it is no better");
         prop_assert_eq!(carry_out(&mut cluster, &planned.moves), foretold);
         prop_assert!(cluster.state.rebalancing.is_none());

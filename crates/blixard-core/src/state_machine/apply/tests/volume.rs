@@ -15,7 +15,7 @@ use crate::state_machine::apply::{MembershipRejection, Rejection, VolumeRejectio
 use crate::state_machine::command::{Command, MembershipCommand, Outcome, VolumeCommand};
 use crate::state_machine::state::{
     Creation, Desired, HealthStatus, NodeFacts, Resource, Role, SharedStorage, Shortage, Usage, VmReport,
-    VolumeFate,
+    VolumeDisposition,
 };
 
 fn with(volumes: &[(&str, u64, VolumeKind)]) -> Spec {
@@ -139,7 +139,7 @@ fn a_volume_is_not_deleted_while_its_vm_is_being_stopped() {
     cluster.ok(desired("db", Desired::Stopped));
     let in_use = refused(cluster.apply(delete_volume("db:data")));
     assert!(matches!(in_use, VolumeRejection::InUse { placed: true, .. }), "{in_use}");
-    assert_eq!(record(&cluster, "db:data").fate, VolumeFate::Keep);
+    assert_eq!(record(&cluster, "db:data").disposition, VolumeDisposition::Keep);
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
     cluster.ok(delete_volume("db:data"));
 }
@@ -288,7 +288,7 @@ fn a_volume_is_deleted_by_its_host_and_not_while_its_vm_should_run() {
     cluster.ok(desired("db", Desired::Stopped));
     cluster.ok(delete_volume("db:data"));
     assert_eq!(cluster.ok(delete_volume("db:data")), Outcome::Unchanged);
-    assert_eq!(record(&cluster, "db:data").fate, VolumeFate::Delete);
+    assert_eq!(record(&cluster, "db:data").disposition, VolumeDisposition::Delete);
     let going = assignments_of(&cluster.state, NodeId(1)).deleted_volumes;
     assert_eq!(going, [(vm("db"), [("data".parse().unwrap(), Epoch(1))].into())].into());
     // As long as it is not gone the vm waits, and runs nowhere else.
@@ -344,7 +344,7 @@ fn volumes_that_a_deleted_vm_has_elsewhere_are_removed_there() {
     cluster.ok(discard("db"));
     cluster.ok(report(2, "db", 2, VmReport::Stopped));
     cluster.ok(report(2, "db", 2, VmReport::FilesGone));
-    assert_eq!(record(&cluster, "db:data").fate, VolumeFate::Delete);
+    assert_eq!(record(&cluster, "db:data").disposition, VolumeDisposition::Delete);
     cluster.ok(volume_gone(1, "db", "data", 1));
     assert!(cluster.state.volumes.is_empty());
 }
@@ -417,9 +417,9 @@ fn a_deletion_is_of_the_volume_that_was_looked_at_and_of_none_that_came_after_it
         Command::Volume(VolumeCommand::Delete { volume: id("db:data"), instance: Some(Epoch(instance)) })
     };
     assert_eq!(refused(cluster.apply(delete(2))), VolumeRejection::Unknown { id: id("db:data") });
-    assert_eq!(record(&cluster, "db:data").fate, VolumeFate::Keep);
+    assert_eq!(record(&cluster, "db:data").disposition, VolumeDisposition::Keep);
     cluster.ok(delete(1));
-    assert_eq!(record(&cluster, "db:data").fate, VolumeFate::Delete);
+    assert_eq!(record(&cluster, "db:data").disposition, VolumeDisposition::Delete);
 }
 
 #[test]

@@ -15,7 +15,8 @@ use crate::scheduler::{Planner, plan};
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Command, VolumeCommand};
 use crate::state_machine::state::{
-    ClusterState, Creation, Desired, HealthStatus, NodeFacts, Phase, Run, Vm, VmReport, Volume, VolumeFate,
+    ClusterState, Creation, Desired, HealthStatus, NodeFacts, Phase, Run, Vm, VmReport, Volume,
+    VolumeDisposition,
 };
 
 const VMS: [&str; 2] = ["db", "a/db"];
@@ -286,7 +287,7 @@ fn may_go(command: &Command, id: &VolumeId, before: &ClusterState) -> bool {
         Command::Volume(VolumeCommand::Forget { vm, .. })
         | Command::Report { vm, report: VmReport::FilesGone, .. } => *vm == id.vm,
         Command::Report { vm, report: VmReport::VolumeGone { volume }, .. } => {
-            let told = before.volumes[&id.vm][&id.name].fate == VolumeFate::Delete;
+            let told = before.volumes[&id.vm][&id.name].disposition == VolumeDisposition::Delete;
             *vm == id.vm && *volume == id.name && told
         }
         _ => false,
@@ -301,7 +302,11 @@ fn check(state: &ClusterState) {
             for (name, _) in run.spec.volumes_of(VolumeKind::Local) {
                 let record = state.volumes.get(&vm).and_then(|of| of.get(&name));
                 assert_eq!(record.map(|record| record.node), Some(node), "{vm} runs away from {name}");
-                assert_eq!(record.map(|record| record.fate), Some(VolumeFate::Keep), "{vm} runs with {name}");
+                assert_eq!(
+                    record.map(|record| record.disposition),
+                    Some(VolumeDisposition::Keep),
+                    "{vm} runs with {name}"
+                );
                 assert!(run.volumes.contains_key(&name), "{vm} does not know {name}");
             }
         }
