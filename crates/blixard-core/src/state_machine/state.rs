@@ -45,8 +45,8 @@ pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosureThere, Standby, Standbys};
 pub use vm::{
-    Deletion, Desired, GENERATIONS_KEPT, Generation, HealthStatus, InPartition, Phase, Preparing, Proof,
-    Restart, Returned, Run,
+    Deletion, Desired, GENERATIONS_KEPT, Generation, HealthHistory, HealthStatus, InPartition, Phase,
+    Preparing, Restart, Rollback, Run,
 };
 pub use vm::{Files, REASON_MAX_BYTES, Unplaced, Vm, VmReport, cut_reason};
 pub use volume::{Creation, Hold, Pin, SharedStorage, Volume, VolumeDisposition, Volumes};

@@ -43,7 +43,7 @@ fn what_happened(event: &Event) -> v1::Event {
         EventKind::GenerationAdded { vm: id, generation } => {
             v1::Event { generation: Some(generation.0), ..vm("generation-added", id) }
         }
-        EventKind::Returned { vm: id, from, to, reason } => v1::Event {
+        EventKind::Rollback { vm: id, from, to, reason } => v1::Event {
             generation: Some(to.0),
             detail: format!("from {from}: {reason}"),
             ..vm("returned", id)

@@ -181,8 +181,8 @@ fn status(state: &ClusterState, (id, vm): (&VmId, &Vm), waiting: Option<&Waiting
             HealthStatus::Pending => (VmStatus::Running, nothing),
             HealthStatus::Healthy if state.is_task(vm) => (VmStatus::Running, nothing),
             HealthStatus::Healthy => {
-                let returned = vm.returned.as_ref().map(|returned| returned.told(vm.target));
-                (VmStatus::Healthy, returned.unwrap_or_default())
+                let rollback = vm.rollback.as_ref().map(|rollback| rollback.told(vm.target));
+                (VmStatus::Healthy, rollback.unwrap_or_default())
             }
             HealthStatus::Unhealthy { reason } => (VmStatus::Unhealthy, reason.clone()),
         },

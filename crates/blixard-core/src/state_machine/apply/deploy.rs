@@ -9,8 +9,8 @@ use super::{Moment, Rejection};
 use crate::state_machine::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
 use crate::state_machine::signature;
 use crate::state_machine::state::{
-    ClusterState, Deletion, Desired, EventKind, Files, GENERATIONS_KEPT, Generation, InPartition, Node,
-    Proof, Restart, Role, Run, SourceId, Standbys, Unplaced, Vm,
+    ClusterState, Deletion, Desired, EventKind, Files, GENERATIONS_KEPT, Generation, HealthHistory,
+    InPartition, Node, Restart, Role, Run, SourceId, Standbys, Unplaced, Vm,
 };
 
 impl ClusterState {
@@ -152,11 +152,11 @@ impl ClusterState {
             at: moment.at,
             by: moment.by,
             revision: moment.revision,
-            proof: Proof::None,
+            health_history: HealthHistory::None,
         };
         runs_next(vm, definition.spec.keeps_in_partition());
         vm.generations.insert(number, generation);
-        (vm.target, vm.preparing, vm.returned) = (number, None, None);
+        (vm.target, vm.preparing, vm.rollback) = (number, None, None);
         // A new generation is a new try: what failed before says nothing of it.
         vm.forgive();
         // One that still runs keeps its claims, so it is not forgotten. Nor is the one that this may return to.
@@ -209,6 +209,6 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         host_failures: 0,
         failed_on: BTreeSet::new(),
         preempted_by: None,
-        returned: None,
+        rollback: None,
     }
 }

@@ -10,8 +10,8 @@ use super::{MembershipRejection, Moment, Rejection, Speaker};
 use crate::scheduler::{self, FAILURES_MAX, RefusalReason};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{
-    ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, HealthStatus, Phase, Preparing,
-    Proof, Restart, Role, Run, Unplaced, Vm,
+    ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, HealthHistory, HealthStatus, Phase,
+    Preparing, Restart, Role, Run, Unplaced, Vm,
 };
 use crate::state_machine::state::{Files, VmReport, cut_reason};
 
@@ -142,7 +142,7 @@ impl ClusterState {
                     }
                     vm.moves_from = vm.moves_from.filter(|&from| from == node);
                     if let Some(proven) = vm.generations.get_mut(generation) {
-                        proven.proof = Proof::WasHealthy;
+                        proven.health_history = HealthHistory::EverHealthy;
                     }
                 }
                 vm.came_from = None;

@@ -8,7 +8,7 @@ use blixard_types::{GenerationNumber, Spec, VmId};
 use super::Moment;
 use super::fence::runs_next;
 use crate::state_machine::command::Outcome;
-use crate::state_machine::state::{ClusterState, EventKind, Generation, Proof, Returned, Vm};
+use crate::state_machine::state::{ClusterState, EventKind, Generation, HealthHistory, Rollback, Vm};
 
 impl ClusterState {
     /// The generation that a vm should run has had its chance, and lacks this. What comes of the report that says so, if
@@ -25,11 +25,11 @@ impl ClusterState {
         runs_next(vm, keeps);
         let from = std::mem::replace(&mut vm.target, to);
         vm.preparing = None;
-        vm.returned = Some(Returned { from, reason: reason.to_owned() });
+        vm.rollback = Some(Rollback { from, reason: reason.to_owned() });
         // What it did before, it can do again: its next try is a first one.
         vm.forgive();
         let (vm, reason) = (id.clone(), reason.to_owned());
-        self.note(moment, EventKind::Returned { vm, from, to, reason });
+        self.note(moment, EventKind::Rollback { vm, from, to, reason });
         moment.changed()
     }
 
@@ -37,10 +37,11 @@ impl ClusterState {
     /// are, and whether it is kept running in a partition.
     fn way_back(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, bool)> {
         let (tried, spec) = (vm.target_generation()?, self.target_spec(vm)?);
-        if tried.proof == Proof::WasHealthy || !spec.update.rollback || !vm.wanted() {
+        if tried.health_history == HealthHistory::EverHealthy || !spec.update.rollback || !vm.wanted() {
             return None;
         }
-        let was_healthy = |(_, one): &(&GenerationNumber, &Generation)| one.proof == Proof::WasHealthy;
+        let was_healthy =
+            |(_, one): &(&GenerationNumber, &Generation)| one.health_history == HealthHistory::EverHealthy;
         let (&to, before) = vm.generations.range(..vm.target).rev().find(was_healthy)?;
         let then = self.specs.get(&before.spec)?;
         // A task has no health that could be lacking; a volume does not shrink.

@@ -46,7 +46,8 @@ pub enum EventKind {
     /// A vm has a new generation.
     GenerationAdded { vm: VmId, generation: GenerationNumber },
     /// A vm returns to a generation that was healthy, from one that never was.
-    Returned { vm: VmId, from: GenerationNumber, to: GenerationNumber, reason: String },
+    #[serde(rename = "returned")]
+    Rollback { vm: VmId, from: GenerationNumber, to: GenerationNumber, reason: String },
     /// Another builder has built a generation again, and has it from now on.
     Rebuilt { vm: VmId, generation: GenerationNumber, node: NodeId },
     /// A vm was started or stopped by someone.
@@ -140,7 +141,7 @@ impl EventKind {
             | Self::NodeFenced { node }
             | Self::EligibilitySet { node, .. } => Subject::Node(*node),
             Self::GenerationAdded { vm, .. }
-            | Self::Returned { vm, .. }
+            | Self::Rollback { vm, .. }
             | Self::DesiredSet { vm, .. }
             | Self::RestartRequested { vm }
             | Self::MoveRequested { vm, .. }

@@ -92,13 +92,14 @@ pub struct Vm {
     pub preempted_by: Option<VmId>,
     /// The generation that it has returned from, until it gets another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub returned: Option<Returned>,
+    #[serde(rename = "returned")]
+    pub rollback: Option<Rollback>,
 }
 
 /// A return to a generation that was healthy, from a newer one that never was.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct Returned {
+pub struct Rollback {
     /// The newer one.
     pub from: GenerationNumber,
     /// What it lacked, in the host's words.
@@ -133,7 +134,7 @@ impl Vm {
         self.generations
             .iter()
             .rev()
-            .find(|(_, one)| one.proof == Proof::WasHealthy)
+            .find(|(_, one)| one.health_history == HealthHistory::EverHealthy)
             .map(|(&number, _)| number)
     }
 
@@ -167,7 +168,7 @@ impl Vm {
     }
 }
 
-impl Returned {
+impl Rollback {
     /// What people are told of it, with the generation that is to run instead.
     #[must_use]
     pub fn told(&self, to: GenerationNumber) -> String {
@@ -281,22 +282,24 @@ pub struct Generation {
     #[serde(default)]
     pub revision: Revision,
     /// Whether it has ever been healthy.
-    #[serde(default, skip_serializing_if = "Proof::is_none")]
-    pub proof: Proof,
+    #[serde(default, skip_serializing_if = "HealthHistory::is_none")]
+    #[serde(rename = "proof")]
+    pub health_history: HealthHistory,
 }
 
 /// Whether a generation has ever been healthy. In logs of before this was kept, none has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Proof {
+pub enum HealthHistory {
     /// It has not.
     #[default]
     None,
     /// It has.
-    WasHealthy,
+    #[serde(rename = "was-healthy")]
+    EverHealthy,
 }
 
-impl Proof {
+impl HealthHistory {
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     fn is_none(&self) -> bool {
         *self == Self::None

@@ -38,7 +38,7 @@ fn check(first: Spec, second: Spec, between: impl FnOnce() -> Vec<Command>, retu
     }
     cluster.ok(report(1, "web", 1, unhealthy(2)));
     assert_eq!(target(&cluster), if returns { 1 } else { 2 });
-    assert_eq!(cluster.vm("web").returned.is_some(), returns);
+    assert_eq!(cluster.vm("web").rollback.is_some(), returns);
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_generation_that_is_not_healthy_in_time_gives_way_to_the_one_before() {
     assert_eq!(target(&cluster), 1, "the second was never seen to be healthy");
     let event = cluster.state.events.iter().next_back().unwrap().kind.clone();
     let (from, to, reason) = (GenerationNumber(3), GenerationNumber(1), "no answer".to_owned());
-    assert_eq!(event, EventKind::Returned { vm: vm("web"), from, to, reason });
+    assert_eq!(event, EventKind::Rollback { vm: vm("web"), from, to, reason });
     let [(_, Stage::Failed(told))] = &stages(&cluster.state, &vms, &[].into())[..] else { panic!() };
     assert_eq!(told, "generation 3 did not become healthy, so generation 1 is to run again: no answer");
     // What is still said of the one that is given up changes nothing.
@@ -112,7 +112,7 @@ fn the_first_generation_has_none_before() {
     cluster.deploy("web", "a", spec(100));
     cluster.ok(place("web", 1, 1));
     cluster.ok(report(1, "web", 1, unhealthy(1)));
-    assert_eq!((target(&cluster), &cluster.vm("web").returned), (1, &None));
+    assert_eq!((target(&cluster), &cluster.vm("web").rollback), (1, &None));
 }
 
 fn tap() -> Spec {
@@ -173,7 +173,7 @@ fn the_same_deployed_again_is_another_generation_and_another_chance() {
     };
     assert_eq!(deployed(cluster.deploy("web", "a", spec(100))), (1, VmChange::Unchanged));
     assert_eq!(deployed(cluster.deploy("web", "b", spec(100))), (3, VmChange::Changed));
-    assert_eq!(cluster.vm("web").returned, None);
+    assert_eq!(cluster.vm("web").rollback, None);
     cluster.ok(report(1, "web", 1, running(3, HealthStatus::Healthy)));
     assert_eq!(target(&cluster), 3);
 }

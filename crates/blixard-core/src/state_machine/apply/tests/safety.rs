@@ -274,8 +274,8 @@ impl Witness {
         for one in vms {
             let seen = self.generations.entry(one.vm.clone()).or_default();
             if one.change == VmChange::Unchanged {
-                let returned = after.vms[&one.vm].returned.as_ref();
-                let newest = returned.map_or(one.generation, |returned| returned.from);
+                let rollback = after.vms[&one.vm].rollback.as_ref();
+                let newest = rollback.map_or(one.generation, |rollback| rollback.from);
                 assert_eq!(seen.last(), Some(&newest), "the target is the newest, unless that was given up");
                 assert!(seen.contains(&one.generation));
             } else {
@@ -426,10 +426,10 @@ proptest! {
     }
 }
 
-fn has_returned(state: &ClusterState) -> bool {
+fn has_rolled_back(state: &ClusterState) -> bool {
     let newest = state.events.iter().next_back();
     newest.is_some_and(|event| {
-        matches!(event.kind, EventKind::Returned { .. }) && event.revision == state.applied.revision()
+        matches!(event.kind, EventKind::Rollback { .. }) && event.revision == state.applied.revision()
     })
 }
 
@@ -458,7 +458,7 @@ fn the_sequences_reach_what_they_are_about() {
                 (Command::Report { .. }, Err(Rejection::StaleSession { .. })) => "stale",
                 (Command::OpenSession { .. }, Ok(Outcome::Changed { .. })) => "new daemon",
                 (Command::DeleteVm { .. }, Ok(_)) => "deleted",
-                (Command::Report { .. }, Ok(_)) if has_returned(&cluster.state) => "returned",
+                (Command::Report { .. }, Ok(_)) if has_rolled_back(&cluster.state) => "returned",
                 _ => "other",
             };
             *reached.entry(what).or_default() += 1;
