@@ -91,7 +91,7 @@ impl ClusterState {
                 self.delete_vm(vm, *files, moment)
             }
             Command::ForgetGenerations { keep } => Ok(self.forget_generations(*keep, moment)),
-            Command::RememberEvaluation(remember) => Ok(self.remember_evaluation(remember, moment)),
+            Command::CacheEvaluation(remember) => Ok(self.remember_evaluation(remember, moment)),
             Command::Volume(command) => self.change_volume(command, moment),
             Command::Placement(command) => self.change_placement(command, moment),
             Command::Fence(command) => self.fence(command, moment),

@@ -20,7 +20,7 @@ use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 use crate::state_machine::signature::{BuilderSignature, NodeKey};
 use crate::state_machine::state::{
-    Desired, EvaluationKey, Files, NodeFacts, RememberedVm, Roles, SourceId, VmReport,
+    CachedVm, Desired, EvaluationKey, Files, NodeFacts, Roles, SourceId, VmReport,
 };
 use crate::state_machine::version::StateMachineVersion;
 pub use fence::FenceCommand;
@@ -143,7 +143,7 @@ pub enum Command {
         keep: u64,
     },
     /// Remembers what an evaluation gave.
-    RememberEvaluation(RememberEvaluation),
+    CacheEvaluation(CacheEvaluation),
     /// Removes a volume, or gives it up.
     Volume(VolumeCommand),
     /// Changes where vms are that run already.
@@ -204,7 +204,7 @@ impl Command {
             | Self::RestartVm { .. }
             | Self::DeleteVm { .. }
             | Self::ForgetGenerations { .. }
-            | Self::RememberEvaluation(_)
+            | Self::CacheEvaluation(_)
             | Self::Volume(_)
             | Self::Placement(_)
             | Self::Membership(_) => Asker::Caller,
@@ -256,11 +256,11 @@ pub struct VmDefinition {
 /// What an evaluation gave, once all of it was built and deployed. The specs are those of that
 /// deployment, named by their digests.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RememberEvaluation {
+pub struct CacheEvaluation {
     /// What was evaluated.
     pub key: EvaluationKey,
     /// Its vms, in the evaluator's order.
-    pub vms: Vec<RememberedVm>,
+    pub vms: Vec<CachedVm>,
     /// The names of all configurations of the flake, if all its vms were asked for and it can list them.
     pub configurations: Option<Vec<String>>,
 }

@@ -29,8 +29,8 @@ use crate::scheduler::rebalance::execute::Rebalancing;
 use crate::state_machine::version::StateMachineVersion;
 
 pub use device::{NoDevice, offers};
+pub use evaluation::{CachedVm, EvaluationKey};
 pub use evaluation::{EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache};
-pub use evaluation::{EvaluationKey, RememberedVm};
 pub(crate) use event::Subject;
 pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};

@@ -2,11 +2,11 @@
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{
-    Command, Deploy, Envelope, RememberEvaluation, TakeOver, VmDefinition,
+    CacheEvaluation, Command, Deploy, Envelope, TakeOver, VmDefinition,
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::signature::{BuilderSignature, NodeKey};
-use blixard_core::state_machine::state::{EvaluationKey, Files, RememberedVm};
+use blixard_core::state_machine::state::{CachedVm, EvaluationKey, Files};
 use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_types::{ClusterId, DaemonId, DeploymentId, Epoch, NodeId, RequestId, Revision};
 use prost::Message;
@@ -92,9 +92,10 @@ fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertEr
 fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
     Ok(match command {
-        Command::InitCluster { cluster, machine_version } => {
-            To::InitCluster(envelope::InitCluster { cluster_id: id(cluster.0), rules: machine_version.0 })
-        }
+        Command::InitCluster { cluster, machine_version } => To::InitCluster(envelope::InitCluster {
+            cluster_id: id(cluster.0),
+            machine_version: machine_version.0,
+        }),
         Command::RegisterNode { node, name, roles } => To::RegisterNode(envelope::RegisterNode {
             node: node.0,
             name: name.to_string(),
@@ -131,24 +132,23 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
             let discard_files = *files == Files::Discard;
             let source = source.as_ref().map(ToString::to_string).unwrap_or_default();
             let begun = begun.map(|revision| revision.0);
-            To::DeleteVm(envelope::DeleteVm {
-                vm: vm.to_string(), discard_files, source, begun })
+            To::DeleteVm(envelope::DeleteVm { vm: vm.to_string(), discard_files, source, begun })
         }
         Command::ForgetGenerations { keep } => {
             To::ForgetGenerations(envelope::ForgetGenerations { keep: *keep })
         }
-        Command::RememberEvaluation(remember) => To::RememberEvaluation(remember_to(remember)),
+        Command::CacheEvaluation(remember) => To::RememberEvaluation(cache_evaluation_to(remember)),
         Command::Volume(command) => To::Volume(volume_to(command)),
         Command::Placement(command) => To::Placement(placement_to(command)),
         Command::Fence(command) => To::Fence(fence_to(command)),
         Command::Membership(command) => To::Membership(membership_to(command)),
-        Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
+        Command::CheckDigest { revision, digest, machine_version } => To::CheckDigest(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
-            rules: machine_version.0,
+            machine_version: machine_version.0,
         }),
         Command::AnnounceVersion { node, newest } => {
-            To::KnowRules(envelope::KnowRules { node: node.0, newest: newest.0 })
+            To::AnnounceVersion(envelope::KnowRules { node: node.0, newest: newest.0 })
         }
     })
 }
@@ -158,7 +158,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
     Ok(match command {
         From::InitCluster(init) => Command::InitCluster {
             cluster: ClusterId(random_id("cluster_id", &init.cluster_id)?),
-            machine_version: StateMachineVersion(init.rules),
+            machine_version: StateMachineVersion(init.machine_version),
         },
         From::RegisterNode(register) => Command::RegisterNode {
             node: NodeId(register.node),
@@ -198,17 +198,17 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
             Command::DeleteVm { vm: vm_id(&delete.vm)?, files, source, begun: delete.begun.map(Revision) }
         }
         From::ForgetGenerations(forget) => Command::ForgetGenerations { keep: forget.keep },
-        From::RememberEvaluation(remember)?),
-        From::Volume(command) => Command::RememberEvaluation(remember_from(remember)?),
+        From::RememberEvaluation(remember) => Command::CacheEvaluation(cache_evaluation_from(remember) => Command::CacheEvaluation(cache_evaluation_from(remember)?),
         From::Volume(command) => Command::Volume(volume_from(command)?),
+        From::Placement(command) => Command::Placement(placement_from(command)?),
         From::Fence(command) => Command::Fence(fence_from(command)?),
         From::Membership(change) => Command::Membership(membership_from(change)?),
-        From::Audit(audit) => Command::CheckDigest {
+        From::CheckDigest(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,
-            machine_version: StateMachineVersion(audit.rules),
+            machine_version: StateMachineVersion(audit.machine_version),
         },
-        From::KnowRules(know) => {
+        From::AnnounceVersion(know) => {
             Command::AnnounceVersion { node: NodeId(know.node), newest: StateMachineVersion(know.newest) }
         }
     })
@@ -265,8 +265,8 @@ fn builder_from(node: Option<u64>, signature: &[u8]) -> Result<Option<BuilderSig
     Ok(Some(BuilderSignature { node: NodeId(node), signature }))
 }
 
-fn remember_to(remember: &RememberEvaluation) -> envelope::RememberEvaluation {
-    let vm = |vm: &RememberedVm| envelope::RememberedVm {
+fn cache_evaluation_to(remember: &CacheEvaluation) -> envelope::RememberEvaluation {
+    let vm = |vm: &CachedVm| envelope::RememberedVm {
         attribute: vm.attribute.clone(),
         drv: vm.drv.to_string(),
         out: vm.out.to_string(),
@@ -282,9 +282,9 @@ fn remember_to(remember: &RememberEvaluation) -> envelope::RememberEvaluation {
     }
 }
 
-fn remember_from(remember: envelope::RememberEvaluation) -> Result<RememberEvaluation, ConvertError> {
+fn cache_evaluation_from(remember: envelope::RememberEvaluation) -> Result<CacheEvaluation, ConvertError> {
     let vm = |vm: envelope::RememberedVm| {
-        Ok(RememberedVm {
+        Ok(CachedVm {
             attribute: vm.attribute,
             drv: store_path("drv", &vm.drv)?,
             out: store_path("out", &vm.out)?,
@@ -292,7 +292,7 @@ fn remember_from(remember: envelope::RememberEvaluation) -> Result<RememberEvalu
             spec: hash("spec_digest", &vm.spec_digest)?,
         })
     };
-    Ok(RememberEvaluation {
+    Ok(CacheEvaluation {
         key: EvaluationKey(hash("key", &remember.key)?),
         vms: remember.vms.into_iter().map(vm).collect::<Result<_, ConvertError>>()?,
         configurations: remember.configurations_known.then_some(remember.configurations),

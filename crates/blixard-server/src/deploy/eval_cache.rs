@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 
 use blixard_core::deploy::validate::{ValidatedVm, admit};
 use blixard_core::ports::nix::{Evaluated, EvaluatedVm, FlakeOutput, NixCommandError};
-use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, Command, RememberEvaluation};
-use blixard_core::state_machine::state::{ClusterState, EvaluationKey, RememberedVm};
+use blixard_core::state_machine::command::{COMMAND_MAX_BYTES, CacheEvaluation, Command};
+use blixard_core::state_machine::state::{CachedVm, ClusterState, EvaluationKey};
 use blixard_types::StorePath;
 use serde_json::Value;
 
@@ -34,7 +34,7 @@ pub(super) fn key(builder: &Builder, order: &DeployOrder) -> EvaluationKey {
 }
 
 /// What the state remembers of this evaluation, if that can be used on this builder.
-pub(super) async fn recall(
+pub(super) async fn lookup(
     server: &Server,
     builder: &Builder,
     key: EvaluationKey,
@@ -52,9 +52,9 @@ pub(super) async fn recall(
 }
 
 fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
-    let vm = |vm: &RememberedVm| {
+    let vm = |vm: &CachedVm| {
         let spec: Value = serde_json::to_value(state.specs.get(&vm.spec)?).ok()?;
-        let RememberedVm { attribute, drv, out, system, .. } = vm.clone();
+        let CachedVm { attribute, drv, out, system, .. } = vm.clone();
         // Only problems are told by their output, and what has one is not recalled.
         Some(EvaluatedVm { output: FlakeOutput::Microvms, attribute, drv, out, system, spec })
     };
@@ -70,22 +70,22 @@ pub(super) fn memory(
     attributes: Vec<String>,
     configurations: Option<Vec<String>>,
     admitted: &[ValidatedVm],
-) -> Option<RememberEvaluation> {
+) -> Option<CacheEvaluation> {
     let vm = |(attribute, vm): (String, &ValidatedVm)| {
         let (drv, out, system) = (vm.drv.clone(), vm.out.clone(), vm.system.clone());
-        Some(RememberedVm { attribute, drv, out, system, spec: vm.spec.digest().ok()? })
+        Some(CachedVm { attribute, drv, out, system, spec: vm.spec.digest().ok()? })
     };
     let vms = attributes.into_iter().zip(admitted).map(vm).collect::<Option<_>>()?;
-    Some(RememberEvaluation { key, vms, configurations })
+    Some(CacheEvaluation { key, vms, configurations })
 }
 
 /// Remembers an evaluation. Without it the next deployment only evaluates again, so no failure here is
 /// one of the deployment.
-pub(super) async fn remember(server: &Server, evaluation: RememberEvaluation) {
+pub(super) async fn remember(server: &Server, evaluation: CacheEvaluation) {
     use blixard_core::ports::consensus::ProposeError::TooLarge;
     let vms = evaluation.vms.len();
     let proposer = server.proposer();
-    let proposed = proposer.propose(proposer.fresh_request(), Command::RememberEvaluation(evaluation)).await;
+    let proposed = proposer.propose(proposer.fresh_request(), Command::CacheEvaluation(evaluation)).await;
     match proposed {
         Ok(_) => {}
         Err(ProposeFailure::Log(TooLarge { size, .. })) => tracing::info!(

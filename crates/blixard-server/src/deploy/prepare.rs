@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use blixard_core::deploy::dry_run;
 use blixard_core::deploy::validate::{ValidatedVm, ValidationError, admit};
 use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
-use blixard_core::state_machine::command::{RememberEvaluation, TakeOver};
+use blixard_core::state_machine::command::{CacheEvaluation, TakeOver};
 use blixard_core::state_machine::state::{ClusterState, EvaluationKey};
 use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
@@ -14,7 +14,7 @@ use blixard_types::{DeploymentId, StorePath, UploadId};
 use tonic::Status;
 
 use super::define::{Defined, define};
-use super::eval_cache::{self, Recalled, recall};
+use super::eval_cache::{self, Recalled, lookup};
 use super::{DeployOrder, Events, sink, size, tell};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::{Builder, Server, status};
@@ -24,7 +24,7 @@ pub(super) struct Prepared {
     pub(super) defined: Defined,
     /// See [`Recalled::configurations`].
     pub(super) configurations: Option<Vec<String>>,
-    pub(super) memory: Option<RememberEvaluation>,
+    pub(super) memory: Option<CacheEvaluation>,
 }
 
 pub(super) async fn prepare(
@@ -94,9 +94,9 @@ pub(super) async fn admitted(
     builder: &Builder,
     order: &DeployOrder,
     events: &Events,
-) -> Result<(Recalled, Option<RememberEvaluation>), Status> {
+) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     let key = eval_cache::key(builder, order);
-    let found = match recall(server, builder, key).await.map_err(|error| status::nix_command(&error))? {
+    let found = match lookup(server, builder, key).await.map_err(|error| status::nix_command(&error))? {
         Some(recalled) => {
             tell(events, Event::Recalled(deploy_event::Recalled {})).await;
             (recalled, None)
@@ -155,7 +155,7 @@ async fn evaluate(
     order: &DeployOrder,
     key: EvaluationKey,
     events: &Events,
-) -> Result<(Recalled, Option<RememberEvaluation>), Status> {
+) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     check_source(builder, order).await?;
     check_lock(builder, order).await?;
     tell(events, Event::Evaluating(Evaluating {})).await;

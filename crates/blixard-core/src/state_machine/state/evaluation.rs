@@ -86,7 +86,7 @@ fn put_option(text: &mut Vec<u8>, part: Option<&str>) {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Evaluation {
     /// Its vms, in the evaluator's order.
-    pub vms: Vec<RememberedVm>,
+    pub vms: Vec<CachedVm>,
     /// The names of all configurations of the flake, if all its vms were asked for and it can list them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configurations: Option<Vec<String>>,
@@ -97,7 +97,7 @@ pub struct Evaluation {
 /// A vm as an evaluation gave it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct RememberedVm {
+pub struct CachedVm {
     /// The attribute under `microvms`.
     pub attribute: String,
     /// The runner's derivation.
@@ -110,7 +110,7 @@ pub struct RememberedVm {
     pub spec: Sha256Hash,
 }
 
-impl RememberedVm {
+impl CachedVm {
     /// What it counts against [`EVALUATIONS_MAX_BYTES`], with a spec of this length.
     pub(crate) fn bytes(&self, spec: usize) -> usize {
         let texts = [self.attribute.as_str(), self.drv.as_str(), self.out.as_str(), &self.system];

@@ -52,7 +52,7 @@ fn deploy(take_over: TakeOver, vms: Vec<VmDefinition>) -> Command {
 }
 
 fn remember(attributes: Vec<&str>) -> Command {
-    let vm = |attribute: &str| RememberedVm {
+    let vm = |attribute: &str| CachedVm {
         attribute: attribute.to_owned(),
         drv: store_path("runner.drv"),
         out: store_path("runner"),
@@ -64,7 +64,7 @@ fn remember(attributes: Vec<&str>) -> Command {
     // Of some flakes they are not known.
     let configurations = (!attributes.is_empty()).then(names);
     let vms = attributes.into_iter().map(vm).collect();
-    Command::RememberEvaluation(RememberEvaluation { key, vms, configurations })
+    Command::CacheEvaluation(CacheEvaluation { key, vms, configurations })
 }
 
 fn reports() -> Vec<VmReport> {
@@ -247,7 +247,7 @@ fn kind(command: &Command) -> usize {
         Command::Report { .. } => 5,
         Command::SetDesired { .. } => 6,
         Command::DeleteVm { .. } => 7,
-        Command::RememberEvaluation(_) => 8,
+        Command::CacheEvaluation(_) => 8,
         Command::RestartVm { .. } => 9,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
@@ -437,9 +437,9 @@ fn with_its_remembered_evaluation_it_does_so_for_names_of_forty_letters() {
     let name = "n".repeat(40);
     let one = definition(&format!("{name}/{name}"), &name, rich_spec());
     let spec = one.spec.to_canonical_json().unwrap().len();
-    let remember = Command::RememberEvaluation(RememberEvaluation {
+    let remember = Command::CacheEvaluation(CacheEvaluation {
         key: EvaluationKey(Sha256Hash::of(b"key")),
-        vms: vec![RememberedVm {
+        vms: vec![CachedVm {
             attribute: name,
             drv: one.drv.clone(),
             out: one.closure.root.clone(),

@@ -8,13 +8,13 @@ use std::fmt::Write as _;
 
 use blixard_core::fencing::Profile;
 use blixard_core::state_machine::command::{
-    AdmitNode, Deploy, FenceCommand, MembershipCommand, PlacementCommand, RememberEvaluation, TakeOver,
+    AdmitNode, CacheEvaluation, Deploy, FenceCommand, MembershipCommand, PlacementCommand, TakeOver,
     VmDefinition, VolumeCommand,
 };
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{
-    Desired, Eligibility, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts, Preemption,
-    RememberedVm, Role, VmReport,
+    CachedVm, Desired, Eligibility, EvaluationKey, HealthStatus, HostPolicy, LeaderStamp, NodeFacts,
+    Preemption, Role, VmReport,
 };
 use blixard_types::spec::{OnPartition, VmKind, Volume, VolumeKind};
 use blixard_types::{
@@ -153,9 +153,9 @@ fn instances() -> Vec<Command> {
         report(1, 8, "db", 1, VmReport::FilesGone),
         Command::Volume(VolumeCommand::Forget { vm: vm("db"), volume: None }),
         Command::ForgetGenerations { keep: 1 },
-        Command::RememberEvaluation(RememberEvaluation {
+        Command::CacheEvaluation(CacheEvaluation {
             key: EvaluationKey(Sha256Hash::of(b"key")),
-            vms: vec![RememberedVm {
+            vms: vec![CachedVm {
                 attribute: "web".to_owned(),
                 drv: store_path("web-1.drv"),
                 out: store_path("web-1"),

@@ -3,8 +3,8 @@
 use blixard_types::Sha256Hash;
 
 use crate::fixture::{Cluster, delete, spec, store_path};
-use crate::state_machine::command::{Command, Outcome, RememberEvaluation};
-use crate::state_machine::state::{Evaluation, EvaluationKey, RememberedVm};
+use crate::state_machine::command::{CacheEvaluation, Command, Outcome};
+use crate::state_machine::state::{CachedVm, Evaluation, EvaluationKey};
 
 fn key(name: &str) -> EvaluationKey {
     EvaluationKey(Sha256Hash::of(name.as_bytes()))
@@ -12,14 +12,14 @@ fn key(name: &str) -> EvaluationKey {
 
 /// An evaluation that gave one vm with a spec of this much memory.
 fn remember(name: &str, memory_mib: u64) -> Command {
-    let vm = RememberedVm {
+    let vm = CachedVm {
         attribute: "web".to_owned(),
         drv: store_path("web.drv"),
         out: store_path("web"),
         system: "x86_64-linux".to_owned(),
         spec: spec(memory_mib).digest().unwrap(),
     };
-    Command::RememberEvaluation(RememberEvaluation { key: key(name), vms: vec![vm], configurations: None })
+    Command::CacheEvaluation(CacheEvaluation { key: key(name), vms: vec![vm], configurations: None })
 }
 
 fn recalled<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a Evaluation> {

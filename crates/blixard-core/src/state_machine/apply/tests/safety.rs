@@ -226,7 +226,7 @@ impl Witness {
             Command::SetNodeKey { .. }
             | Command::ForgetGenerations { .. }
             | Command::InitCluster { .. }
-            | Command::RememberEvaluation(_)
+            | Command::CacheEvaluation(_)
             | Command::Fence(_)
             | Command::Volume(_)
             | Command::Placement(_)
