@@ -124,7 +124,7 @@ fn deploy(cluster: &mut Cluster) {
             take_over: TakeOver::Refuse,
             vms: vms.to_vec(),
             builder: None,
-            begun: None,
+            base_revision: None,
         }));
     }
 }
@@ -132,7 +132,7 @@ fn deploy(cluster: &mut Cluster) {
 /// Decisions per second of the plain way, over this many vms.
 fn plain(state: &ClusterState, vms: usize) -> f64 {
     let mut used: BTreeMap<NodeId, Usage> = state.nodes.keys().map(|&id| (id, state.usage(id))).collect();
-    let begun = Instant::now();
+    let base_revision = Instant::now();
     for vm in state.vms.values().take(vms) {
         let (generation, spec) = (vm.target_generation().unwrap(), state.target_spec(vm).unwrap());
         let fits = |(&id, node): (&NodeId, &blixard_core::state_machine::state::Node)| {
@@ -147,7 +147,7 @@ fn plain(state: &ClusterState, vms: usize) -> f64 {
         let (_, best) = state.nodes.iter().filter_map(fits).max().unwrap();
         used.entry(best).and_modify(|used| *used = used.plus(spec));
     }
-    vms as f64 / begun.elapsed().as_secs_f64()
+    vms as f64 / base_revision.elapsed().as_secs_f64()
 }
 
 fn main() {
@@ -155,17 +155,17 @@ fn main() {
     deploy(&mut cluster);
     let plain = plain(&cluster.state, 1000);
 
-    let begun = Instant::now();
+    let base_revision = Instant::now();
     let mut planner = Planner::of(&cluster.state);
     let placed = planner.placements(&cluster.state, NOW).placements;
-    let cold = placed.len() as f64 / begun.elapsed().as_secs_f64();
+    let cold = placed.len() as f64 / base_revision.elapsed().as_secs_f64();
     assert_eq!(placed.len() as u64, VMS);
 
-    let begun = Instant::now();
+    let base_revision = Instant::now();
     for decided in &placed {
         cluster.place(decided);
     }
-    let applied = placed.len() as f64 / begun.elapsed().as_secs_f64();
+    let applied = placed.len() as f64 / base_revision.elapsed().as_secs_f64();
 
     // One vm after another ends and is placed again: what it takes to decide, with all that has changed read.
     let mut took = Vec::with_capacity(STEADY);
@@ -175,11 +175,11 @@ fn main() {
         let of = &cluster.state.vms[&vm];
         let (node, epoch) = (of.run.host().unwrap(), of.last_epoch);
         let report = VmReport::Failed { generation: of.target, reason: "ended".to_owned() };
-        let (daemon, sequence) = (daemon(node.0), of.heard + 1);
+        let (daemon, sequence) = (daemon(node.0), of.last_report_sequence + 1);
         cluster.apply(Command::Report { node, daemon, sequence, vm, epoch, report });
-        let begun = Instant::now();
+        let base_revision = Instant::now();
         let decided = planner.placements(&cluster.state, UnixMillis(u64::MAX)).placements;
-        took.push(begun.elapsed().as_secs_f64());
+        took.push(base_revision.elapsed().as_secs_f64());
         assert_eq!(decided.len(), 1);
         cluster.place(&decided[0]);
     }

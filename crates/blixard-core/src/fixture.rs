@@ -88,7 +88,7 @@ pub(crate) fn deploy(vms: Vec<VmDefinition>) -> Command {
         take_over: TakeOver::Refuse,
         vms,
         builder: None,
-        begun: None,
+        base_revision: None,
     })
 }
 
@@ -131,8 +131,11 @@ pub(crate) fn standby(name: &str, epoch: u64, node: Option<u64>) -> Command {
     Command::Placement(PlacementCommand::SetStandby { vm, epoch, node })
 }
 
-pub(crate) fn copied(generation: u64, trouble: Option<&str>) -> VmReport {
-    VmReport::Prefetched { generation: GenerationNumber(generation), trouble: trouble.map(str::to_owned) }
+pub(crate) fn copied(generation: u64, last_error: Option<&str>) -> VmReport {
+    VmReport::Prefetched {
+        generation: GenerationNumber(generation),
+        last_error: last_error.map(str::to_owned),
+    }
 }
 
 pub(crate) fn running(generation: u64, health: HealthStatus) -> VmReport {
@@ -148,11 +151,11 @@ pub(crate) fn desired(name: &str, desired: Desired) -> Command {
 }
 
 pub(crate) fn delete(name: &str) -> Command {
-    Command::DeleteVm { vm: vm(name), files: Files::Keep, source: None, begun: None }
+    Command::DeleteVm { vm: vm(name), files: Files::Keep, source: None, base_revision: None }
 }
 
 pub(crate) fn discard(name: &str) -> Command {
-    Command::DeleteVm { vm: vm(name), files: Files::Discard, source: None, begun: None }
+    Command::DeleteVm { vm: vm(name), files: Files::Discard, source: None, base_revision: None }
 }
 
 pub(crate) fn volume(name: &str, size_mib: u64, kind: VolumeKind) -> Volume {
@@ -266,12 +269,12 @@ impl Cluster {
     }
 
     /// The host that is to have a copy gets it, or says why not.
-    pub(crate) fn copy(&mut self, change: &StandbyChange, trouble: Option<&str>) {
+    pub(crate) fn copy(&mut self, change: &StandbyChange, last_error: Option<&str>) {
         let StandbyChange { vm, epoch, node } = change.clone();
         self.ok(Command::Placement(PlacementCommand::SetStandby { vm: vm.clone(), epoch, node }));
         let standby = self.state.vms[&vm].standbys.next.clone().unwrap();
         let (name, target) = (vm.to_string(), self.state.vms[&vm].target.0);
-        self.ok(report(standby.node.0, &name, standby.epoch.0, copied(target, trouble)));
+        self.ok(report(standby.node.0, &name, standby.epoch.0, copied(target, last_error)));
     }
 
     /// Deploys one vm with this runner and spec.

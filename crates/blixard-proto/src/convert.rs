@@ -184,11 +184,11 @@ pub(crate) fn report_to(report: &VmReport) -> v1::VmReport {
     };
     let report = match report {
         VmReport::Fetching { generation } => Report::Fetching(Fetching { generation: generation.0 }),
-        VmReport::Preparing { generation, trouble } => {
-            Report::Preparing(Preparing { generation: generation.0, trouble: trouble.clone() })
+        VmReport::Preparing { generation, last_error } => {
+            Report::Preparing(Preparing { generation: generation.0, trouble: last_error.clone() })
         }
-        VmReport::Prefetched { generation, trouble } => {
-            Report::Copied(Preparing { generation: generation.0, trouble: trouble.clone() })
+        VmReport::Prefetched { generation, last_error } => {
+            Report::Copied(Preparing { generation: generation.0, trouble: last_error.clone() })
         }
         VmReport::Starting { generation } => Report::Starting(Starting { generation: generation.0 }),
         VmReport::Running { generation, health } => {
@@ -218,11 +218,12 @@ pub(crate) fn report_from(report: Option<v1::VmReport>) -> Result<VmReport, Conv
         }
         Report::Preparing(preparing) => VmReport::Preparing {
             generation: GenerationNumber(preparing.generation),
-            trouble: preparing.trouble,
+            last_error: preparing.trouble,
         },
-        Report::Copied(copied) => {
-            VmReport::Prefetched { generation: GenerationNumber(copied.generation), trouble: copied.trouble }
-        }
+        Report::Copied(copied) => VmReport::Prefetched {
+            generation: GenerationNumber(copied.generation),
+            last_error: copied.trouble,
+        },
         Report::Starting(starting) => {
             VmReport::Starting { generation: GenerationNumber(starting.generation) }
         }

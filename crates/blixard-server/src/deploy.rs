@@ -84,9 +84,9 @@ pub(crate) async fn run(
     let deployment = DeploymentId(order.request.0);
     let guard = builds.begin(deployment);
     server.linearize().await?;
-    let begun = server.replica.read(|state| state.applied.revision());
+    let base_revision = server.replica.read(|state| state.applied.revision());
     let Prepared { defined, configurations, memory } = prepare(server, deployment, &order, events).await?;
-    let deployed = accept(server.clone(), guard, (order, begun), (defined, configurations));
+    let deployed = accept(server.clone(), guard, (order, base_revision), (defined, configurations));
     // Its caller may go away: what the log may have is seen to its end all the same.
     let deployed = builds.see_through(deployed).await;
     let (deployed, unlisted) =
@@ -104,7 +104,7 @@ pub(crate) async fn run(
 async fn accept(
     server: Server,
     guard: BuildGuard,
-    (order, begun): (DeployOrder, Revision),
+    (order, base_revision): (DeployOrder, Revision),
     (defined, configurations): (Defined, Option<Vec<String>>),
 ) -> Result<(Vec<DeployedVm>, Vec<UnlistedVm>), Status> {
     let (deployment, take_over) = (DeploymentId(order.request.0), order.take_over);
@@ -114,7 +114,14 @@ async fn accept(
         signature: builder.signer.sign(&statement(deployment, &vms)),
     });
     let source = order.id.clone();
-    let command = Command::Deploy(Deploy { deployment, source, take_over, vms, builder, begun: Some(begun) });
+    let command = Command::Deploy(Deploy {
+        deployment,
+        source,
+        take_over,
+        vms,
+        builder,
+        base_revision: Some(base_revision),
+    });
     let deployed = match server.proposer().by(order.by).propose(order.request, command).await {
         Ok(Outcome::Deployed { vms, .. }) => vms,
         Ok(Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. }) => {
@@ -129,7 +136,7 @@ async fn accept(
     };
     roots.settle(&server, deployment, &deployed).await?;
     let listed = Listed { vms: deployed.iter().map(|one| one.vm.clone()).collect(), configurations };
-    let unlisted = prune::run(&server, &order, &listed, begun).await;
+    let unlisted = prune::run(&server, &order, &listed, base_revision).await;
     Ok((deployed, unlisted))
 }
 

@@ -72,7 +72,7 @@ pub fn preview(
         take_over,
         vms,
         builder: None,
-        begun: None,
+        base_revision: None,
     });
     let mut position = state.applied;
     position.index += 1;

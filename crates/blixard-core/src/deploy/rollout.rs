@@ -133,8 +133,8 @@ fn stage(
         }
         Run::Placed { node, .. } => match vm.preparing.as_ref().filter(|next| next.generation == wanted) {
             None => Stage::Starting(*node),
-            Some(Preparing { trouble: None, .. }) => Stage::Fetching(*node),
-            Some(Preparing { trouble: Some(reason), .. }) => {
+            Some(Preparing { last_error: None, .. }) => Stage::Fetching(*node),
+            Some(Preparing { last_error: Some(reason), .. }) => {
                 Stage::Failed(format!("{}; its host goes on trying", runs_on(vm, reason)))
             }
         },

@@ -42,12 +42,12 @@ pub enum Stays {
     #[error(transparent)]
     NoHost(WaitingOn),
     /// The host where it goes does not have its closure yet.
-    #[error("waits until {host} has what it runs{}", trouble.as_ref().map(|why| format!(", which fails: {why}")).unwrap_or_default())]
+    #[error("waits until {host} has what it runs{}", last_error.as_ref().map(|why| format!(", which fails: {why}")).unwrap_or_default())]
     Closure {
         /// That host.
         host: String,
         /// Why it could not have it so far. It is tried again.
-        trouble: Option<String>,
+        last_error: Option<String>,
     },
     /// It is being stopped.
     #[error("is being stopped")]
@@ -124,10 +124,10 @@ fn drain(
                     plan.moves.push((id.clone(), epoch));
                     on_the_way.push(id.clone());
                 }
-                Destination::Lacks { ask, trouble } => {
+                Destination::Lacks { ask, last_error } => {
                     plan.copies.extend(ask);
                     let host = state.nodes.get(&to).map(|node| node.name.to_string()).unwrap_or_default();
-                    plan.staying.insert(id.clone(), Stays::Closure { host, trouble });
+                    plan.staying.insert(id.clone(), Stays::Closure { host, last_error });
                 }
             }
         } else if let Some(waiting) = planner.refusals(state, id) {

@@ -85,9 +85,9 @@ impl ClusterState {
             Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, moment),
             Command::RestartVm { vm } => self.restart_vm(vm, moment),
             Command::MoveVm { vm, epoch } => self.move_vm(vm, *epoch, moment),
-            Command::DeleteVm { vm, files, source, begun } => {
+            Command::DeleteVm { vm, files, source, base_revision } => {
                 self.check_source(vm, source.as_ref())?;
-                self.check_seen(vm, *begun)?;
+                self.check_seen(vm, *base_revision)?;
                 self.delete_vm(vm, *files, moment)
             }
             Command::ForgetGenerations { keep } => Ok(self.forget_generations(*keep, moment)),

@@ -135,7 +135,7 @@ pub enum Command {
         /// The flake whose vm it has to be, if it goes because that flake does not list it any more.
         source: Option<SourceId>,
         /// The newest change that could be known of when that flake was looked at.
-        begun: Option<Revision>,
+        base_revision: Option<Revision>,
     },
     /// Forgets the generations beyond the newest of each vm that nothing needs.
     ForgetGenerations {
@@ -226,7 +226,7 @@ pub struct Deploy {
     /// Who has built them, and says so.
     pub builder: Option<BuilderSignature>,
     /// The newest change that its caller could know of when it began. Absent where nobody has looked.
-    pub begun: Option<Revision>,
+    pub base_revision: Option<Revision>,
 }
 
 /// What happens to a vm that another source has defined.

@@ -92,10 +92,9 @@ fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertEr
 fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
     use envelope::Command as To;
     Ok(match command {
-        Command::InitCluster { cluster, machine_version } => To::InitCluster(envelope::InitCluster {
-            cluster_id: id(cluster.0),
-            machine_version: machine_version.0,
-        }),
+        Command::InitCluster { cluster, machine_version } => {
+            To::InitCluster(envelope::InitCluster { cluster_id: id(cluster.0), rules: machine_version.0 })
+        }
         Command::RegisterNode { node, name, roles } => To::RegisterNode(envelope::RegisterNode {
             node: node.0,
             name: name.to_string(),
@@ -128,11 +127,16 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         }
         Command::MoveVm { vm, epoch } => To::MoveVm(envelope::MoveVm { vm: vm.to_string(), epoch: epoch.0 }),
         Command::RestartVm { vm } => To::RestartVm(envelope::RestartVm { vm: vm.to_string() }),
-        Command::DeleteVm { vm, files, source, begun } => {
+        Command::DeleteVm { vm, files, source, base_revision } => {
             let discard_files = *files == Files::Discard;
             let source = source.as_ref().map(ToString::to_string).unwrap_or_default();
-            let begun = begun.map(|revision| revision.0);
-            To::DeleteVm(envelope::DeleteVm { vm: vm.to_string(), discard_files, source, begun })
+            let base_revision = base_revision.map(|revision| revision.0);
+            To::DeleteVm(envelope::DeleteVm {
+                vm: vm.to_string(),
+                discard_files,
+                source,
+                begun: base_revision,
+            })
         }
         Command::ForgetGenerations { keep } => {
             To::ForgetGenerations(envelope::ForgetGenerations { keep: *keep })
@@ -142,13 +146,13 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
         Command::Placement(command) => To::Placement(placement_to(command)),
         Command::Fence(command) => To::Fence(fence_to(command)),
         Command::Membership(command) => To::Membership(membership_to(command)),
-        Command::CheckDigest { revision, digest, machine_version } => To::CheckDigest(envelope::Audit {
+        Command::CheckDigest { revision, digest, machine_version } => To::Audit(envelope::Audit {
             revision: revision.0,
             digest: hash_bytes(*digest),
-            machine_version: machine_version.0,
+            rules: machine_version.0,
         }),
         Command::AnnounceVersion { node, newest } => {
-            To::AnnounceVersion(envelope::KnowRules { node: node.0, newest: newest.0 })
+            To::KnowRules(envelope::KnowRules { node: node.0, newest: newest.0 })
         }
     })
 }
@@ -158,7 +162,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
     Ok(match command {
         From::InitCluster(init) => Command::InitCluster {
             cluster: ClusterId(random_id("cluster_id", &init.cluster_id)?),
-            machine_version: StateMachineVersion(init.machine_version),
+            machine_version: StateMachineVersion(init.rules),
         },
         From::RegisterNode(register) => Command::RegisterNode {
             node: NodeId(register.node),
@@ -195,20 +199,25 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
             let files = if delete.discard_files { Files::Discard } else { Files::Keep };
             let source = (!delete.source.is_empty()).then(|| delete.source.parse()).transpose();
             let source = source.map_err(|error| ConvertError::of("source", &error))?;
-            Command::DeleteVm { vm: vm_id(&delete.vm)?, files, source, begun: delete.begun.map(Revision) }
+            Command::DeleteVm {
+                vm: vm_id(&delete.vm)?,
+                files,
+                source,
+                base_revision: delete.begun.map(Revision),
+            }
         }
         From::ForgetGenerations(forget) => Command::ForgetGenerations { keep: forget.keep },
-        From::RememberEvaluation(remember) => Command::CacheEvaluation(cache_evaluation_from(remember) => Command::CacheEvaluation(cache_evaluation_from(remember)?),
+        From::RememberEvaluation(remember) => Command::CacheEvaluation(cache_evaluation_from(remember)?),
         From::Volume(command) => Command::Volume(volume_from(command)?),
         From::Placement(command) => Command::Placement(placement_from(command)?),
         From::Fence(command) => Command::Fence(fence_from(command)?),
         From::Membership(change) => Command::Membership(membership_from(change)?),
-        From::CheckDigest(audit) => Command::CheckDigest {
+        From::Audit(audit) => Command::CheckDigest {
             revision: Revision(audit.revision),
             digest: hash("digest", &audit.digest)?,
-            machine_version: StateMachineVersion(audit.machine_version),
+            machine_version: StateMachineVersion(audit.rules),
         },
-        From::AnnounceVersion(know) => {
+        From::KnowRules(know) => {
             Command::AnnounceVersion { node: NodeId(know.node), newest: StateMachineVersion(know.newest) }
         }
     })
@@ -235,7 +244,7 @@ fn deploy_to(deploy: &Deploy) -> Result<envelope::Deploy, ConvertError> {
             .as_ref()
             .map(|builder| bytes::Bytes::copy_from_slice(&builder.signature))
             .unwrap_or_default(),
-        begun: deploy.begun.map(|revision| revision.0),
+        begun: deploy.base_revision.map(|revision| revision.0),
     })
 }
 
@@ -255,7 +264,7 @@ fn deploy_from(deploy: envelope::Deploy) -> Result<Deploy, ConvertError> {
         take_over: if deploy.take_over { TakeOver::Allow } else { TakeOver::Refuse },
         vms: deploy.vms.into_iter().map(definition).collect::<Result<_, ConvertError>>()?,
         builder: builder_from(deploy.builder, &deploy.signature)?,
-        begun: deploy.begun.map(Revision),
+        base_revision: deploy.begun.map(Revision),
     })
 }
 

@@ -61,16 +61,16 @@ fn what_happened(event: &Event) -> v1::Event {
         EventKind::Rebuilt { vm: id, generation, node } => {
             v1::Event { generation: Some(generation.0), node: Some(node.0), ..vm("rebuilt", id) }
         }
-        EventKind::Preparing { vm: id, epoch, generation, trouble } => v1::Event {
+        EventKind::Preparing { vm: id, epoch, generation, last_error } => v1::Event {
             generation: Some(generation.0),
-            detail: trouble.clone().unwrap_or_default(),
+            detail: last_error.clone().unwrap_or_default(),
             ..run("preparing", id, *epoch)
         },
         EventKind::StandbySet { vm: id, node } => {
             v1::Event { node: node.map(|node| node.0), ..vm("standby-set", id) }
         }
-        EventKind::Prefetched { vm: id, node, generation, trouble } => {
-            of_copy(vm("copied", id), (*node, *generation), trouble.as_deref())
+        EventKind::Prefetched { vm: id, node, generation, last_error } => {
+            of_copy(vm("copied", id), (*node, *generation), last_error.as_deref())
         }
         EventKind::PhaseReached { vm: id, epoch, phase } => {
             let (generation, detail) = phase_view(phase);
@@ -124,8 +124,12 @@ fn of_volume(event: v1::Event, volume: &VolumeName, node: NodeId) -> v1::Event {
     v1::Event { node: Some(node.0), detail: volume.to_string(), ..event }
 }
 
-fn of_copy(event: v1::Event, (node, kept): (NodeId, GenerationNumber), trouble: Option<&str>) -> v1::Event {
-    let detail = trouble.unwrap_or_default().to_owned();
+fn of_copy(
+    event: v1::Event,
+    (node, kept): (NodeId, GenerationNumber),
+    last_error: Option<&str>,
+) -> v1::Event {
+    let detail = last_error.unwrap_or_default().to_owned();
     v1::Event { node: Some(node.0), generation: Some(kept.0), detail, ..event }
 }
 

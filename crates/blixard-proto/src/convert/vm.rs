@@ -143,7 +143,7 @@ fn replaced(vm: &Vm) -> (VmStatus, String) {
         return (VmStatus::Starting, String::new());
     };
     let size = || vm.target_generation().map(closure_size).unwrap_or_default();
-    (VmStatus::Fetching, runs_on(vm, &next.trouble.clone().unwrap_or_else(size)))
+    (VmStatus::Fetching, runs_on(vm, &next.last_error.clone().unwrap_or_else(size)))
 }
 
 /// What a vm that is deleted with its files waits for.

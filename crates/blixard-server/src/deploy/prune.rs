@@ -52,13 +52,13 @@ pub(super) async fn run(
     server: &Server,
     order: &DeployOrder,
     listed: &Listed,
-    begun: Revision,
+    base_revision: Revision,
 ) -> Vec<UnlistedVm> {
     let mut unlisted = Vec::new();
     for (vm, absence) in left(server, order, listed) {
         let mut told = told(order, &vm, absence);
         if told.removed
-            && let Err(failure) = remove(server, order, vm, begun).await
+            && let Err(failure) = remove(server, order, vm, base_revision).await
         {
             (told.removed, told.detail) = (false, failure);
         }
@@ -67,10 +67,15 @@ pub(super) async fn run(
     unlisted
 }
 
-async fn remove(server: &Server, order: &DeployOrder, vm: VmId, begun: Revision) -> Result<(), String> {
+async fn remove(
+    server: &Server,
+    order: &DeployOrder,
+    vm: VmId,
+    base_revision: Revision,
+) -> Result<(), String> {
     let proposer = server.proposer().by(order.by);
-    let (source, begun) = (Some(order.id.clone()), Some(begun));
-    let command = Command::DeleteVm { vm, files: Files::Keep, source, begun };
+    let (source, base_revision) = (Some(order.id.clone()), Some(base_revision));
+    let command = Command::DeleteVm { vm, files: Files::Keep, source, base_revision };
     let removed = proposer.propose(proposer.fresh_request(), command).await;
     removed.map(drop).map_err(|failure| failure.to_string())
 }

@@ -20,7 +20,7 @@ pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Stat
         take_over: order.take_over,
         vms: vms.iter().map(largest).collect(),
         builder: Some(BuilderSignature { node: NodeId(u64::MAX), signature: [u8::MAX; 64] }),
-        begun: Some(Revision(u64::MAX)),
+        base_revision: Some(Revision(u64::MAX)),
     });
     let at = UnixMillis(u64::MAX);
     let envelope = Envelope { request: order.request, at, by: order.by, command };
@@ -112,7 +112,7 @@ mod tests {
                 take_over: TakeOver::Refuse,
                 vms,
                 builder: Some(BuilderSignature { node: NodeId(3), signature: [1; 64] }),
-                begun: Some(Revision(9)),
+                base_revision: Some(Revision(9)),
             });
             let envelope = Envelope {
                 request: RequestId([5; 16]),

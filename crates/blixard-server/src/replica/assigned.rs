@@ -129,7 +129,7 @@ mod tests {
             take_over: TakeOver::Refuse,
             vms: vec![VmDefinition { vm, drv: root, system, closure, spec }],
             builder: None,
-            begun: None,
+            base_revision: None,
         })
     }
 

@@ -45,7 +45,7 @@ fn a_checkpoint_restores_the_same_state_and_is_of_the_moment_it_was_taken() {
             vm: "web".parse().unwrap(),
             files: Files::Keep,
             source: None,
-            begun: None,
+            base_revision: None,
         },
     };
     replica.apply(position(4), &encode_envelope(&again).unwrap()).unwrap();
@@ -91,8 +91,12 @@ fn marks(replica: &Replica, wish: &str) {
     let command = |index: u64, vm: &str| {
         let mut request = [0; 16];
         request[15] = u8::try_from(index).unwrap();
-        let command =
-            Command::DeleteVm { vm: vm.parse().unwrap(), files: Files::Keep, source: None, begun: None };
+        let command = Command::DeleteVm {
+            vm: vm.parse().unwrap(),
+            files: Files::Keep,
+            source: None,
+            base_revision: None,
+        };
         encode_envelope(&Envelope { request: RequestId(request), at: UnixMillis(index), by: None, command })
             .unwrap()
     };

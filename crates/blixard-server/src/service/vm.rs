@@ -189,7 +189,7 @@ impl VmService for VmApi {
         let id = RequestId(random_id("request_id", &request.request_id)?);
         let files = if request.discard_files { Files::Discard } else { Files::Keep };
         let kept_on = self.server.replica.read(|state| kept_on(state, &vm, files));
-        let command = Command::DeleteVm { vm: vm.clone(), files, source: None, begun: None };
+        let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
         self.server.ask_for((id, by), command).await?;
         self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm)).await?;
         let gone = self.server.replica.read(|state| !state.vms.contains_key(&vm));

@@ -190,8 +190,8 @@ fn a_vm_that_another_commit_has_deployed_meanwhile_stays_and_one_that_was_taken_
     let left = names_left(&cluster, (&source, None), &[vm("web")].into());
     assert_eq!(left, [vm("new"), vm("old")]);
     let mut remove = |name: &str| {
-        let (source, begun) = (Some(source.clone()), Some(looked_at));
-        cluster.apply(Command::DeleteVm { vm: vm(name), files: Files::Keep, source, begun })
+        let (source, base_revision) = (Some(source.clone()), Some(looked_at));
+        cluster.apply(Command::DeleteVm { vm: vm(name), files: Files::Keep, source, base_revision })
     };
     assert!(matches!(remove("new"), Err(Rejection::DeployedMeanwhile { .. })));
     remove("old").unwrap();
@@ -205,7 +205,7 @@ fn a_vm_that_another_flake_has_taken_over_does_not_go_with_its_old_one() {
         vm: vm("web"),
         files: Files::Keep,
         source: Some(source.parse().unwrap()),
-        begun: None,
+        base_revision: None,
     };
     let refused = cluster.apply(left("path:/elsewhere")).unwrap_err();
     assert!(matches!(refused, Rejection::OtherSource { .. }), "{refused}");

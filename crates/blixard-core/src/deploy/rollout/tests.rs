@@ -59,9 +59,9 @@ fn what_is_said_of_the_generation_before_is_not_taken_for_the_new_one() {
         check(&was(old.clone()), &[], &Stage::Starting(node), false, false);
         check(&[], &was(old), &Stage::Starting(node), false, false);
     }
-    let ready = |trouble: Option<&str>| {
-        let trouble = trouble.map(str::to_owned);
-        report(1, "web", 1, VmReport::Preparing { generation: GenerationNumber(2), trouble })
+    let ready = |last_error: Option<&str>| {
+        let last_error = last_error.map(str::to_owned);
+        report(1, "web", 1, VmReport::Preparing { generation: GenerationNumber(2), last_error })
     };
     let runs = was(running(1, HealthStatus::Healthy));
     check(&runs, &[ready(None)], &Stage::Fetching(node), false, false);

@@ -66,7 +66,7 @@ pub(super) fn replace(
 ) -> Step {
     let generation = run.generation;
     let prepare = |fetch| Step::Do(Action::Prepare { epoch, wanted: Box::new(run.wanted()), fetch });
-    let said = |trouble| report(memory, epoch, VmReport::Preparing { generation, trouble }, None);
+    let said = |last_error| report(memory, epoch, VmReport::Preparing { generation, last_error }, None);
     let Some(preparation) = &memory.preparation else {
         return prepare(false);
     };

@@ -69,12 +69,12 @@ fn acknowledged(memory: VmMemory, epoch: u64, report: VmReport) -> VmMemory {
 fn shown_report(report: &VmReport) -> String {
     match report {
         VmReport::Fetching { generation } => format!("fetching {generation}"),
-        VmReport::Preparing { generation, trouble: None } => format!("preparing {generation}"),
-        VmReport::Preparing { generation, trouble: Some(reason) } => {
+        VmReport::Preparing { generation, last_error: None } => format!("preparing {generation}"),
+        VmReport::Preparing { generation, last_error: Some(reason) } => {
             format!("preparing {generation}, in vain: {reason}")
         }
-        VmReport::Prefetched { generation, trouble: None } => format!("copied {generation}"),
-        VmReport::Prefetched { generation, trouble: Some(reason) } => {
+        VmReport::Prefetched { generation, last_error: None } => format!("copied {generation}"),
+        VmReport::Prefetched { generation, last_error: Some(reason) } => {
             format!("no copy of {generation}: {reason}")
         }
         VmReport::Starting { generation } => format!("starting {generation}"),

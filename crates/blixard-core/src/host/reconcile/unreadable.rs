@@ -17,8 +17,8 @@ pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>,
     let Some(unit) = unit else { return absent(epoch, what, memory) };
     match unit.generation.filter(|_| unit.epoch == Some(epoch)) {
         Some(_) if unit.is_up() => what.generation.map_or(Step::Wait(None), |generation| {
-            let trouble = Some(what.reason.clone());
-            report(memory, epoch, VmReport::Preparing { generation, trouble }, None)
+            let last_error = Some(what.reason.clone());
+            report(memory, epoch, VmReport::Preparing { generation, last_error }, None)
         }),
         Some(runs) => down(epoch, runs, unit),
         // It runs at an epoch that is over.

@@ -72,8 +72,8 @@ pub fn next(state: &ClusterState) -> Next {
         match Destination::of(id, vm, to) {
             Destination::Ready => moves.push((id.clone(), *epoch)),
             // It is left out: the others need not wait for it.
-            Destination::Lacks { trouble: Some(_), .. } => {}
-            Destination::Lacks { ask, trouble: None } => {
+            Destination::Lacks { last_error: Some(_), .. } => {}
+            Destination::Lacks { ask, last_error: None } => {
                 coming += 1;
                 copies.extend(ask);
             }

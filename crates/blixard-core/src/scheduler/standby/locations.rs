@@ -23,12 +23,12 @@ pub enum NoStandbyReason {
     #[error("{0} is getting a copy")]
     Coming(String),
     /// Another host cannot get it.
-    #[error("{host} cannot get a copy: {trouble}")]
+    #[error("{host} cannot get a copy: {last_error}")]
     Trouble {
         /// That host.
         host: String,
         /// Why.
-        trouble: String,
+        last_error: String,
     },
     /// Its volumes are on that one.
     #[error("its volumes keep it on one host")]
@@ -86,8 +86,8 @@ fn why(state: &ClusterState, id: &VmId, vm: &Vm, nobody: bool) -> NoStandbyReaso
     }
     if let Some(next) = &vm.standbys.next {
         let host = state.nodes.get(&next.node).map(|node| node.name.to_string()).unwrap_or_default();
-        return match &next.trouble {
-            Some(trouble) => NoStandbyReason::Trouble { host, trouble: trouble.clone() },
+        return match &next.last_error {
+            Some(last_error) => NoStandbyReason::Trouble { host, last_error: last_error.clone() },
             None => NoStandbyReason::Coming(host),
         };
     }

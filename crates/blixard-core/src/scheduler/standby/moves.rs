@@ -19,7 +19,7 @@ pub(crate) enum Destination {
         /// That it is to get it, if it has not been told.
         ask: Option<StandbyChange>,
         /// Why it could not so far.
-        trouble: Option<String>,
+        last_error: Option<String>,
     },
 }
 
@@ -38,7 +38,7 @@ impl Destination {
         let ask = StandbyChange { vm: id.clone(), epoch, node: Some(to) };
         Self::Lacks {
             ask: told.is_none().then_some(ask),
-            trouble: told.and_then(|told| told.trouble.clone()),
+            last_error: told.and_then(|told| told.last_error.clone()),
         }
     }
 }

@@ -89,9 +89,10 @@ impl ClusterState {
     }
 
     /// A vm that was deployed since its flake was looked at stays: what was looked at may be an older commit, which lacks it.
-    pub(super) fn check_seen(&self, vm: &VmId, begun: Option<Revision>) -> Result<(), Rejection> {
-        let present = self.vms.get(vm).zip(begun);
-        let Some((generation, newest)) = present.and_then(|(present, begun)| present.newer_than(begun))
+    pub(super) fn check_seen(&self, vm: &VmId, base_revision: Option<Revision>) -> Result<(), Rejection> {
+        let present = self.vms.get(vm).zip(base_revision);
+        let Some((generation, newest)) =
+            present.and_then(|(present, base_revision)| present.newer_than(base_revision))
         else {
             return Ok(());
         };
@@ -101,7 +102,7 @@ impl ClusterState {
     /// Nobody replaces what somebody else has deployed while they were building: they could not know of it
     /// (docs/adr/0088-two-deployments-at-once.md).
     fn check_unseen(&self, deploy: &Deploy, definition: &VmDefinition, vm: &Vm) -> Result<(), Rejection> {
-        let unseen = deploy.begun.and_then(|begun| vm.newer_than(begun));
+        let unseen = deploy.base_revision.and_then(|base_revision| vm.newer_than(base_revision));
         let Some((generation, newest)) = unseen else { return Ok(()) };
         let target = vm.target_generation().filter(|target| target.closure == definition.closure);
         if target.is_some_and(|target| self.specs.get(&target.spec) == Some(&definition.spec)) {
@@ -203,7 +204,7 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         came_from: None,
         standbys: Standbys::default(),
         preparing: None,
-        heard: 0,
+        last_report_sequence: 0,
         in_partition: InPartition::default(),
         failures: 0,
         host_failures: 0,

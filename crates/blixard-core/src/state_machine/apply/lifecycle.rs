@@ -51,7 +51,7 @@ impl ClusterState {
         // Where it is placed it has not left.
         vm.moves_from = vm.moves_from.filter(|&from| from != node);
         vm.preempted_by = None;
-        vm.heard = 0;
+        vm.last_report_sequence = 0;
         self.promise_volumes(id, node, epoch);
         self.note(moment, EventKind::Placed { vm: id.clone(), node, epoch });
         Ok(moment.changed())
@@ -104,8 +104,8 @@ impl ClusterState {
         if let VmReport::VolumeGone { volume } = report {
             return self.volume_gone(id, volume, (node, epoch), moment);
         }
-        if let VmReport::Prefetched { generation, trouble } = report {
-            return self.copied(id, (node, epoch), (*generation, trouble.as_deref()), moment);
+        if let VmReport::Prefetched { generation, last_error } = report {
+            return self.copied(id, (node, epoch), (*generation, last_error.as_deref()), moment);
         }
         let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
         let vm = self.known_vm(id)?;
@@ -116,18 +116,18 @@ impl ClusterState {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
         }
         // A report that was delayed must not undo what the host has said since: it would not repeat it.
-        if sequence <= vm.heard || is_late(vm, report) {
+        if sequence <= vm.last_report_sequence || is_late(vm, report) {
             return Err(Rejection::Overtaken { vm: id.clone() });
         }
-        vm.heard = sequence;
+        vm.last_report_sequence = sequence;
         match report {
             VmReport::Fetching { generation } => {
                 let reached = Phase::Fetching { generation: *generation };
                 Ok(self.reach(id, epoch, reached, moment))
             }
-            VmReport::Preparing { generation, trouble } => {
-                let trouble = trouble.as_deref().map(cut);
-                Ok(self.prepares(id, epoch, Preparing { generation: *generation, trouble }, moment))
+            VmReport::Preparing { generation, last_error } => {
+                let last_error = last_error.as_deref().map(cut);
+                Ok(self.prepares(id, epoch, Preparing { generation: *generation, last_error }, moment))
             }
             VmReport::Starting { generation } => {
                 let reached = Phase::Starting { generation: *generation };
@@ -190,12 +190,12 @@ impl ClusterState {
 
     /// The host makes a generation ready. How far the one that runs has come is not touched by that.
     fn prepares(&mut self, id: &VmId, epoch: Epoch, preparing: Preparing, moment: Moment) -> Outcome {
-        let Preparing { generation, trouble } = preparing.clone();
+        let Preparing { generation, last_error } = preparing.clone();
         match self.vms.get_mut(id) {
             Some(vm) if vm.preparing.as_ref() != Some(&preparing) => vm.preparing = Some(preparing),
             _ => return Outcome::Unchanged,
         }
-        self.note(moment, EventKind::Preparing { vm: id.clone(), epoch, generation, trouble });
+        self.note(moment, EventKind::Preparing { vm: id.clone(), epoch, generation, last_error });
         moment.changed()
     }
 

@@ -107,7 +107,7 @@ impl ClusterState {
     fn daemon_begins(&mut self, host: NodeId) {
         let mut starting = Vec::new();
         for (id, vm) in self.vms.iter_mut().filter(|(_, vm)| vm.run.host() == Some(host)) {
-            vm.heard = 0;
+            vm.last_report_sequence = 0;
             if matches!(vm.run, Run::Placed { phase: Phase::Starting { .. }, .. }) {
                 starting.push(id.clone());
             }

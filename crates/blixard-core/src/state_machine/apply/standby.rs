@@ -52,24 +52,24 @@ impl ClusterState {
         &mut self,
         id: &VmId,
         (node, epoch): (NodeId, Epoch),
-        (generation, trouble): (GenerationNumber, Option<&str>),
+        (generation, last_error): (GenerationNumber, Option<&str>),
         moment: Moment,
     ) -> Result<Outcome, Rejection> {
         let vm = self.vms.get_mut(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         let asked = vm.standbys.of(node, epoch).filter(|_| vm.generations.contains_key(&generation));
         let standby = asked.ok_or_else(|| Rejection::OtherEpoch { vm: id.clone(), node, epoch })?;
-        let trouble = trouble.map(|trouble| cut_reason(trouble).to_owned());
+        let last_error = last_error.map(|last_error| cut_reason(last_error).to_owned());
         let known = standby.has.contains(&generation);
-        if standby.trouble == trouble && known == trouble.is_none() {
+        if standby.last_error == last_error && known == last_error.is_none() {
             return Ok(Outcome::Unchanged);
         }
-        if trouble.is_none() {
+        if last_error.is_none() {
             standby.has.retain(|one| vm.generations.contains_key(one));
             standby.has.insert(generation);
         }
-        standby.trouble.clone_from(&trouble);
+        standby.last_error.clone_from(&last_error);
         vm.standbys.relieve(vm.target);
-        self.note(moment, EventKind::Prefetched { vm: id.clone(), node, generation, trouble });
+        self.note(moment, EventKind::Prefetched { vm: id.clone(), node, generation, last_error });
         Ok(moment.changed())
     }
 }

@@ -59,12 +59,24 @@ pub enum EventKind {
     /// A vm was placed.
     Placed { vm: VmId, node: NodeId, epoch: Epoch },
     /// A host makes a generation ready, and the one before it runs on.
-    Preparing { vm: VmId, epoch: Epoch, generation: GenerationNumber, trouble: Option<String> },
+    Preparing {
+        vm: VmId,
+        epoch: Epoch,
+        generation: GenerationNumber,
+        #[serde(rename = "trouble")]
+        last_error: Option<String>,
+    },
     /// Another host is to keep a copy of what a vm runs, or none is any more.
     StandbySet { vm: VmId, node: Option<NodeId> },
     /// A host keeps a copy of what a vm runs elsewhere, or cannot have one.
     #[serde(rename = "copied")]
-    Prefetched { vm: VmId, node: NodeId, generation: GenerationNumber, trouble: Option<String> },
+    Prefetched {
+        vm: VmId,
+        node: NodeId,
+        generation: GenerationNumber,
+        #[serde(rename = "trouble")]
+        last_error: Option<String>,
+    },
     /// A placement has come further.
     PhaseReached { vm: VmId, epoch: Epoch, phase: Phase },
     /// A host has stopped a vm.

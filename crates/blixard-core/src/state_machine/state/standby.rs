@@ -37,7 +37,8 @@ pub struct Standby {
     pub has: BTreeSet<GenerationNumber>,
     /// Why it cannot have the one that it lacks. It goes on trying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
 }
 
 impl Standbys {
@@ -64,7 +65,7 @@ impl Standbys {
         let others = [self.next.take(), self.before.take()].into_iter().flatten();
         let others = others.filter(|one| one.node != node && !one.has.is_empty());
         self.before = others.max_by_key(|one| one.has.contains(&target));
-        let new = || Standby { node, epoch, has: BTreeSet::new(), trouble: None };
+        let new = || Standby { node, epoch, has: BTreeSet::new(), last_error: None };
         self.next = Some(known.unwrap_or_else(new));
         self.relieve(target);
     }
@@ -106,7 +107,7 @@ impl Vm {
     /// What is known of a host that keeps copies for it, or does not.
     #[must_use]
     pub fn closure_at(&self, node: NodeId) -> ClosureThere {
-        let next = self.standbys.next.as_ref().filter(|next| next.node == node && next.trouble.is_none());
+        let next = self.standbys.next.as_ref().filter(|next| next.node == node && next.last_error.is_none());
         if self.standbys.has(node, self.target) {
             ClosureThere::Yes
         } else if next.is_some() && self.run.host().is_some() {

@@ -74,7 +74,8 @@ pub struct Vm {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparing: Option<Preparing>,
     /// The number of the newest report on its placement by the daemon whose session is open; 0 if none.
-    pub heard: u64,
+    #[serde(rename = "heard")]
+    pub last_report_sequence: u64,
     /// What a cut-off host may do with it at its newest epoch.
     #[serde(default)]
     pub in_partition: InPartition,
@@ -113,9 +114,9 @@ impl Vm {
     }
 
     /// Its newest generation, if it has got that after this change: who began before it cannot know of it.
-    pub fn newer_than(&self, begun: Revision) -> Option<(GenerationNumber, &Generation)> {
+    pub fn newer_than(&self, base_revision: Revision) -> Option<(GenerationNumber, &Generation)> {
         let (&number, newest) = self.generations.last_key_value()?;
-        (newest.revision > begun).then_some((number, newest))
+        (newest.revision > base_revision).then_some((number, newest))
     }
 
     /// Its next try is a first one.
@@ -187,7 +188,8 @@ pub struct Preparing {
     pub generation: GenerationNumber,
     /// Why it is not ready yet, where that is more than a matter of time. The host goes on trying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub last_error: Option<String>,
 }
 
 /// What is wanted of a vm.
@@ -443,7 +445,7 @@ pub enum VmReport {
         /// What is made ready.
         generation: GenerationNumber,
         /// Why it cannot be had; it is tried again.
-        trouble: Option<String>,
+        last_error: Option<String>,
     },
     /// It keeps a copy of this generation's closure, for a vm that is not placed there. Said of the placement at which it was
     /// asked to.
@@ -451,7 +453,7 @@ pub enum VmReport {
         /// What is kept.
         generation: GenerationNumber,
         /// Why it cannot be had; it is tried again.
-        trouble: Option<String>,
+        last_error: Option<String>,
     },
     /// It starts this generation.
     Starting {

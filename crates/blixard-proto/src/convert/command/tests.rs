@@ -47,8 +47,15 @@ fn rich_spec() -> Spec {
 fn deploy(take_over: TakeOver, vms: Vec<VmDefinition>) -> Command {
     let source = "git+https://example.org/machines?dir=ä".parse().unwrap();
     let builder = Some(BuilderSignature { node: NodeId(2), signature: [9; 64] });
-    let begun = Some(Revision(u64::MAX));
-    Command::Deploy(Deploy { deployment: DeploymentId([3; 16]), source, take_over, vms, builder, begun })
+    let base_revision = Some(Revision(u64::MAX));
+    Command::Deploy(Deploy {
+        deployment: DeploymentId([3; 16]),
+        source,
+        take_over,
+        vms,
+        builder,
+        base_revision,
+    })
 }
 
 fn remember(attributes: Vec<&str>) -> Command {
@@ -82,9 +89,9 @@ fn reports() -> Vec<VmReport> {
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
         VmReport::Failed { generation: GenerationNumber(0), reason: reason() },
         VmReport::HostFailed { generation, reason: reason() },
-        VmReport::Prefetched { generation, trouble: Some(reason()) },
-        VmReport::Preparing { generation, trouble: None },
-        VmReport::Preparing { generation, trouble: Some(reason()) },
+        VmReport::Prefetched { generation, last_error: Some(reason()) },
+        VmReport::Preparing { generation, last_error: None },
+        VmReport::Preparing { generation, last_error: Some(reason()) },
     ]
 }
 
@@ -161,9 +168,9 @@ fn commands() -> Vec<Command> {
         roles: roles.iter().copied().collect(),
     };
     let session = |boot: &str, facts| Command::OpenSession { node, daemon, boot: boot.to_owned(), facts };
-    let delete = |files, source: Option<&str>, begun: Option<u64>| {
+    let delete = |files, source: Option<&str>, base_revision: Option<u64>| {
         let source = source.map(|source| source.parse().unwrap());
-        Command::DeleteVm { vm: vm.clone(), files, source, begun: begun.map(Revision) }
+        Command::DeleteVm { vm: vm.clone(), files, source, base_revision: base_revision.map(Revision) }
     };
     let report = |report| {
         let (sequence, epoch) = (u64::MAX, Epoch(u64::MAX));

@@ -130,10 +130,10 @@ fn a_report_reads_back_as_it_was() {
         VmReport::VolumeGone { volume: "data".parse().unwrap() },
         VmReport::Failed { generation, reason: "boom".to_owned() },
         VmReport::HostFailed { generation, reason: "boom".to_owned() },
-        VmReport::Prefetched { generation, trouble: None },
-        VmReport::Prefetched { generation, trouble: Some("n2 is away".to_owned()) },
-        VmReport::Preparing { generation, trouble: None },
-        VmReport::Preparing { generation, trouble: Some("n2 is away".to_owned()) },
+        VmReport::Prefetched { generation, last_error: None },
+        VmReport::Prefetched { generation, last_error: Some("n2 is away".to_owned()) },
+        VmReport::Preparing { generation, last_error: None },
+        VmReport::Preparing { generation, last_error: Some("n2 is away".to_owned()) },
     ] {
         let report = HostReport { sequence: 3, vm: vm("shop/web"), epoch: Epoch(4), report };
         assert_eq!(decode_host_report(wire(&encode_host_report(&report))), Ok(report));

@@ -66,7 +66,7 @@ fn deploy(vm: &str, runner: &str, change: impl FnOnce(&mut Spec)) -> Command {
         take_over: TakeOver::Refuse,
         vms: vec![VmDefinition { vm: vm.parse().unwrap(), drv, system, closure, spec }],
         builder: None,
-        begun: None,
+        base_revision: None,
     })
 }
 
@@ -149,7 +149,7 @@ fn instances() -> Vec<Command> {
         place("web", 1, 3),
         Command::SetDesired { vm: vm("db"), desired: Desired::Stopped },
         report(1, 7, "db", 1, VmReport::Stopped),
-        Command::DeleteVm { vm: vm("db"), files: Files::Discard, source: None, begun: None },
+        Command::DeleteVm { vm: vm("db"), files: Files::Discard, source: None, base_revision: None },
         report(1, 8, "db", 1, VmReport::FilesGone),
         Command::Volume(VolumeCommand::Forget { vm: vm("db"), volume: None }),
         Command::ForgetGenerations { keep: 1 },
@@ -208,7 +208,7 @@ fn troubles() -> Vec<Command> {
             epoch: Epoch(2),
             node: Some(NodeId(2)),
         }),
-        report(2, 4, "other", 2, VmReport::Prefetched { generation, trouble: None }),
+        report(2, 4, "other", 2, VmReport::Prefetched { generation, last_error: None }),
         deploy("other", "other-2", |_| {}),
         report(1, 11, "other", 2, unhealthy(2)),
         deploy("other", "other-3", |_| {}),

@@ -174,17 +174,17 @@ async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figur
     };
     until(server, attend).await;
     let (cpu_ms_without_vms, _) = look(server, arguments.seconds).await?;
-    let begun = server.clock.wall().0;
+    let base_revision = server.clock.wall().0;
     for first in (0..arguments.vms).step_by(usize::try_from(PER_COMMAND)?) {
         let last = (first + PER_COMMAND).min(arguments.vms);
         let vms = (first..last).map(definition).collect::<anyhow::Result<_>>()?;
         let (deployment, source) = (DeploymentId([7; 16]), "git+https://example.org/machines".parse()?);
         let take_over = TakeOver::Refuse;
-        let deploy = Deploy { deployment, source, take_over, vms, builder: None, begun: None };
+        let deploy = Deploy { deployment, source, take_over, vms, builder: None, base_revision: None };
         propose(server, Command::Deploy(deploy)).await?;
     }
     until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
-    let placing = (begun, server.clock.wall().0);
+    let placing = (base_revision, server.clock.wall().0);
     let (cpu_ms, entries) = look(server, arguments.seconds).await?;
     Ok(Figures { cpu_ms, cpu_ms_without_vms, memory_mib: memory_mib()?, entries, placing })
 }

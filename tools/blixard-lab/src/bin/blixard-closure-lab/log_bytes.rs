@@ -35,7 +35,7 @@ pub(crate) fn measure(paths: u32) -> anyhow::Result<usize> {
         take_over: TakeOver::Refuse,
         vms: vec![vm],
         builder: Some(BuilderSignature { node: NodeId(1), signature: [1; 64] }),
-        begun: Some(Revision(1 << 40)),
+        base_revision: Some(Revision(1 << 40)),
     });
     let at = UnixMillis(1_700_000_000_000);
     Ok(encode_envelope(&Envelope { request: RequestId([2; 16]), at, by: None, command })?.len() - without)

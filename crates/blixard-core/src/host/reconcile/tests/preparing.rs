@@ -12,9 +12,9 @@ fn failed_at(at: u64) -> Prepared {
     Prepared::Failed { reason: "n2 is away".to_owned(), at: BootMillis(at) }
 }
 
-fn said(memory: VmMemory, trouble: Option<&str>) -> VmMemory {
-    let trouble = trouble.map(str::to_owned);
-    acknowledged(memory, 1, VmReport::Preparing { generation: GenerationNumber(2), trouble })
+fn said(memory: VmMemory, last_error: Option<&str>) -> VmMemory {
+    let last_error = last_error.map(str::to_owned);
+    acknowledged(memory, 1, VmReport::Preparing { generation: GenerationNumber(2), last_error })
 }
 
 #[test]

@@ -85,9 +85,9 @@ fn a_copy_goes_on_while_its_host_tries_again_what_it_could_not_get() {
         ..AssignmentSet::default()
     };
     let units = BTreeMap::from([(vm("web"), active(1, 1))]);
-    let next = |outcome, trouble: Option<&str>| {
-        let (generation, trouble) = (GenerationNumber(2), trouble.map(str::to_owned));
-        let said = VmReport::Preparing { generation, trouble };
+    let next = |outcome, last_error: Option<&str>| {
+        let (generation, last_error) = (GenerationNumber(2), last_error.map(str::to_owned));
+        let said = VmReport::Preparing { generation, last_error };
         let own = acknowledged(prepared(1, 2, Some(outcome)), 1, said);
         let memory = BTreeMap::from([(vm("a"), prepared(1, 1, None)), (vm("web"), own)]);
         shown(&plan(&granted, &units, &memory, BootMillis(30_000)))

@@ -18,8 +18,8 @@ fn what_runs_runs_on_when_its_host_cannot_read_what_comes_next() {
         check(Some(unreadable(1, Some(2))), Some(unit(1, 1, state.clone())), started(1, 1), &said);
         check(Some(unreadable(1, None)), Some(unit(1, 1, state)), started(1, 1), "wait");
     }
-    let (generation, trouble) = (GenerationNumber(2), Some(REASON.to_owned()));
-    let known = acknowledged(started(1, 1), 1, VmReport::Preparing { generation, trouble });
+    let (generation, last_error) = (GenerationNumber(2), Some(REASON.to_owned()));
+    let known = acknowledged(started(1, 1), 1, VmReport::Preparing { generation, last_error });
     check(Some(unreadable(1, Some(2))), Some(active(1, 1)), known, "wait");
 }
 

@@ -168,28 +168,28 @@ fn a_host_that_has_shrunk_does_not_keep_its_vms_from_being_deployed() {
 
 #[test]
 fn nobody_replaces_what_was_deployed_while_they_were_building() {
-    let begun = |runner: &str, revision| {
+    let base_revision = |runner: &str, revision| {
         let Command::Deploy(deploy) = deploy(vec![definition("web", runner, spec(100))]) else { panic!() };
-        Command::Deploy(Deploy { begun: Some(Revision(revision)), ..deploy })
+        Command::Deploy(Deploy { base_revision: Some(Revision(revision)), ..deploy })
     };
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(100));
     let seen = cluster.index;
     cluster.by = Some(Principal::User { node: NodeId(1), uid: 1000 });
-    cluster.ok(begun("b", seen));
-    let refused = cluster.apply(begun("c", seen)).unwrap_err();
+    cluster.ok(base_revision("b", seen));
+    let refused = cluster.apply(base_revision("c", seen)).unwrap_err();
     assert_eq!(
         refused.to_string(),
         "vm default/web has got generation 2 from uid 1000 on node 1 while this deployment was on its way"
     );
     // Who wants the same has it, and who has seen it may replace it.
     assert!(
-        matches!(cluster.ok(begun("b", seen)), Outcome::Deployed { vms, .. } if vms[0].change == VmChange::Unchanged)
+        matches!(cluster.ok(base_revision("b", seen)), Outcome::Deployed { vms, .. } if vms[0].change == VmChange::Unchanged)
     );
-    cluster.ok(begun("c", cluster.index));
+    cluster.ok(base_revision("c", cluster.index));
     // What was deployed, deleted and deployed again has numbers from 1.
     let seen = cluster.index;
     cluster.ok(crate::fixture::delete("web"));
     cluster.deploy("web", "d", spec(100));
-    assert!(matches!(cluster.apply(begun("e", seen)), Err(Rejection::DeployedMeanwhile { .. })));
+    assert!(matches!(cluster.apply(base_revision("e", seen)), Err(Rejection::DeployedMeanwhile { .. })));
 }

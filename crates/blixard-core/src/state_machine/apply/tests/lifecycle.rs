@@ -68,7 +68,7 @@ fn a_new_daemon_counts_its_reports_from_one() {
     cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
     let facts = cluster.state.nodes[&NodeId(1)].session.as_ref().unwrap().facts.clone();
     cluster.ok(session(1, 2, facts));
-    assert_eq!(cluster.vm("web").heard, 0);
+    assert_eq!(cluster.vm("web").last_report_sequence, 0);
 }
 
 #[test]

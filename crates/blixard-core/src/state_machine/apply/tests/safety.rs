@@ -354,7 +354,7 @@ fn unchanged_but_for_the_log(before: &ClusterState, after: &ClusterState) -> boo
 /// The state without the counts of reports and calls: one that says nothing new is counted all the same.
 fn as_heard(state: &ClusterState) -> ClusterState {
     let mut state = state.clone();
-    state.vms.values_mut().for_each(|vm| (vm.heard, vm.desired_state_requests) = (0, 0));
+    state.vms.values_mut().for_each(|vm| (vm.last_report_sequence, vm.desired_state_requests) = (0, 0));
     state
 }
 

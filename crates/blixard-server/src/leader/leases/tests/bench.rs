@@ -73,7 +73,7 @@ impl Bench {
             log.append(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: facts() });
         }
         let (leases, asks) = LeaseManagerHandle::new();
-        let clock = Arc::new(TestClock { begun: Instant::now(), slewed: AtomicU64::new(0) });
+        let clock = Arc::new(TestClock { base_revision: Instant::now(), slewed: AtomicU64::new(0) });
         let (members, keys) = (Arc::<Members>::default(), tempfile::tempdir().unwrap());
         let server = Server {
             node: HERE,
@@ -118,7 +118,7 @@ impl Bench {
             take_over: TakeOver::Refuse,
             vms: vec![VmDefinition { vm: vm.clone(), drv: root, system, closure, spec }],
             builder: None,
-            begun: None,
+            base_revision: None,
         }));
         vm
     }
@@ -347,7 +347,7 @@ impl Consensus for Log {
 
 /// The boot clock is the runtime's; the raw one can be made to lag behind it.
 pub(crate) struct TestClock {
-    begun: Instant,
+    base_revision: Instant,
     slewed: AtomicU64,
 }
 
@@ -358,7 +358,7 @@ impl TestClock {
     }
 
     fn elapsed(&self) -> u64 {
-        u64::try_from(self.begun.elapsed().as_millis()).unwrap()
+        u64::try_from(self.base_revision.elapsed().as_millis()).unwrap()
     }
 }
 
