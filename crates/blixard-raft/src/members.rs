@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::consensus::{Consensus as _, Standing};
+use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_core::ports::members::{Member, MemberRole, Membership, MembershipError, Progress, StorageUse};
 use blixard_types::NodeId;
 use openraft::ChangeMembers;
@@ -147,17 +147,17 @@ impl RaftNode {
     }
 
     async fn remove_member(&self, node: NodeId) -> Result<(), MembershipError> {
-        let standing = self.standing();
-        if standing.leads() && standing.node == node {
+        let raft_status = self.raft_status();
+        if raft_status.leads() && raft_status.node == node {
             return Err(MembershipError::Leads { node });
         }
         let one = BTreeSet::from([node.0]);
-        match role(&standing, node) {
+        match role(&raft_status, node) {
             Some(MemberRole::Voter) => self.change(ChangeMembers::RemoveVoters(one), Retain::No).await,
             Some(MemberRole::Learner) => self.change(ChangeMembers::RemoveNodes(one), Retain::No).await,
             // Only the leader knows that there is nothing to remove.
-            None if standing.leads() => Ok(()),
-            None => Err(MembershipError::NotLeader { leader: standing.leader }),
+            None if raft_status.leads() => Ok(()),
+            None => Err(MembershipError::NotLeader { leader: raft_status.leader }),
         }
     }
 
@@ -167,10 +167,10 @@ impl RaftNode {
             // A new value may come while this one is looked at; it is seen at the next turn.
             drop(metrics.borrow_and_update());
             let Some(progress) = self.leader_progress() else {
-                let standing = self.standing();
-                return Err(match standing.stopped {
+                let raft_status = self.raft_status();
+                return Err(match raft_status.stopped {
                     Some(reason) => MembershipError::Stopped { reason },
-                    None => MembershipError::NotLeader { leader: standing.leader },
+                    None => MembershipError::NotLeader { leader: raft_status.leader },
                 });
             };
             match progress.into_iter().find(|progress| progress.member.node == node) {
@@ -186,12 +186,12 @@ impl RaftNode {
     }
 
     async fn hand_over(&self, to: NodeId) -> Result<(), MembershipError> {
-        let standing = self.standing();
-        if standing.leader == Some(to) && standing.node == to {
+        let raft_status = self.raft_status();
+        if raft_status.leader == Some(to) && raft_status.node == to {
             return Ok(());
         }
         let Some(progress) = self.leader_progress() else {
-            return Err(MembershipError::NotLeader { leader: standing.leader });
+            return Err(MembershipError::NotLeader { leader: raft_status.leader });
         };
         match progress.into_iter().find(|progress| progress.member.node == to) {
             None => return Err(MembershipError::NotAMember { node: to }),
@@ -217,15 +217,15 @@ impl RaftNode {
 
     async fn taken_over(&self, to: NodeId) -> Result<(), MembershipError> {
         use futures_util::StreamExt as _;
-        let term = self.standing().term;
+        let term = self.raft_status().term;
         let mut standings = self.standings();
-        while let Some(standing) = standings.next().await {
-            if let Some(reason) = standing.stopped {
+        while let Some(raft_status) = standings.next().await {
+            if let Some(reason) = raft_status.stopped {
                 return Err(MembershipError::Stopped { reason });
             }
-            match standing.leader {
+            match raft_status.leader {
                 Some(leader) if leader == to => return Ok(()),
-                Some(leader) if standing.term > term => {
+                Some(leader) if raft_status.term > term => {
                     let reason = format!("node {leader} was elected");
                     return Err(MembershipError::NotTakenOver { node: to, reason });
                 }
@@ -257,8 +257,8 @@ impl RaftNode {
     }
 }
 
-fn role(standing: &Standing, node: NodeId) -> Option<MemberRole> {
-    standing.members.iter().find(|member| member.node == node).map(|member| member.role)
+fn role(raft_status: &RaftStatus, node: NodeId) -> Option<MemberRole> {
+    raft_status.members.iter().find(|member| member.node == node).map(|member| member.role)
 }
 
 fn silent_ms(metrics: &Metrics, node: u64) -> Option<u64> {

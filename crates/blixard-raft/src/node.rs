@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError};
-use blixard_core::ports::consensus::{ReplicatedMachine, Standing};
+use blixard_core::ports::consensus::{RaftStatus, ReplicatedMachine};
 use blixard_core::ports::members::{Membership as _, MembershipError, StorageUse};
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_types::LogPosition;
@@ -274,11 +274,11 @@ impl Consensus for RaftNode {
         Box::pin(self.read_point(LinearizerOption::new(None, true).with_wait_timeout(ROUND_LIMIT)))
     }
 
-    fn standing(&self) -> Standing {
+    fn raft_status(&self) -> RaftStatus {
         self.0.standings.now()
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
         self.0.standings.clone().stream()
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use blixard_core::ports::consensus::Standing;
+use blixard_core::ports::consensus::RaftStatus;
 use blixard_core::ports::members::{Change, Member, MemberRole};
 use futures_util::stream::{self, BoxStream};
 use openraft::RaftMetrics;
@@ -32,17 +32,17 @@ pub(crate) struct Known(Option<(Arc<StoredMembership>, Arc<[Member]>)>);
 
 impl Standings {
     /// The standing now.
-    pub(crate) fn now(&self) -> Standing {
-        self.standing(&self.metrics.borrow_watched())
+    pub(crate) fn now(&self) -> RaftStatus {
+        self.raft_status(&self.metrics.borrow_watched())
     }
 
     /// The standing now and at each change; ends after the one that says that the node has stopped.
-    pub(crate) fn stream(self) -> BoxStream<'static, Standing> {
+    pub(crate) fn stream(self) -> BoxStream<'static, RaftStatus> {
         let steps = stream::unfold((self, Step::First), |(mut this, step)| async move {
             let before = match step {
                 Step::First => None,
-                Step::After(standing) if standing.stopped.is_some() => return None,
-                Step::After(standing) => Some(standing),
+                Step::After(raft_status) if raft_status.stopped.is_some() => return None,
+                Step::After(raft_status) => Some(raft_status),
             };
             let next = this.next(before.as_ref()).await?;
             Some((next.clone(), (this, Step::After(next))))
@@ -51,10 +51,10 @@ impl Standings {
     }
 
     /// The first standing that differs from `before`.
-    async fn next(&mut self, before: Option<&Standing>) -> Option<Standing> {
+    async fn next(&mut self, before: Option<&RaftStatus>) -> Option<RaftStatus> {
         loop {
             let metrics = self.metrics.borrow_and_update().clone();
-            let now = self.standing(&metrics);
+            let now = self.raft_status(&metrics);
             if before != Some(&now) {
                 return Some(now);
             }
@@ -86,9 +86,9 @@ impl Standings {
         members
     }
 
-    fn standing(&self, metrics: &Metrics) -> Standing {
+    fn raft_status(&self, metrics: &Metrics) -> RaftStatus {
         let joint = metrics.membership_config.get_joint_config().len() > 1;
-        Standing {
+        RaftStatus {
             node: node_id(metrics.id),
             term: metrics.current_term,
             leader: metrics.current_leader.map(node_id),
@@ -105,5 +105,5 @@ impl Standings {
 
 enum Step {
     First,
-    After(Standing),
+    After(RaftStatus),
 }

@@ -7,7 +7,7 @@ mod machine;
 
 use futures_util::StreamExt;
 
-use blixard_core::ports::consensus::{Consensus, Standing};
+use blixard_core::ports::consensus::{Consensus, RaftStatus};
 
 use crate::RaftNode;
 
@@ -17,12 +17,12 @@ pub(crate) use files::{Files, Full};
 pub(crate) use machine::Recorder;
 
 /// Waits until the node stands as asked.
-pub(crate) async fn until(node: &RaftNode, wanted: impl Fn(&Standing) -> bool) -> Standing {
+pub(crate) async fn until(node: &RaftNode, wanted: impl Fn(&RaftStatus) -> bool) -> RaftStatus {
     let mut standings = node.standings();
-    while let Some(standing) = standings.next().await {
-        if wanted(&standing) {
-            return standing;
+    while let Some(raft_status) = standings.next().await {
+        if wanted(&raft_status) {
+            return raft_status;
         }
     }
-    panic!("the node stopped: {:?}", node.standing());
+    panic!("the node stopped: {:?}", node.raft_status());
 }

@@ -10,8 +10,8 @@ use futures_util::StreamExt as _;
 /// Waits until this log knows a leader, and another than `lost`. Never ends once the log has stopped.
 pub async fn leader_but(log: &dyn Consensus, lost: Option<NodeId>) -> NodeId {
     let mut standings = log.standings();
-    while let Some(standing) = standings.next().await {
-        if let Some(leader) = standing.leader.filter(|&leader| lost != Some(leader)) {
+    while let Some(raft_status) = standings.next().await {
+        if let Some(leader) = raft_status.leader.filter(|&leader| lost != Some(leader)) {
             return leader;
         }
     }
@@ -20,7 +20,7 @@ pub async fn leader_but(log: &dyn Consensus, lost: Option<NodeId>) -> NodeId {
 
 /// Waits until the leader of this moment has a successor; during an election, until its winner has.
 pub fn succession(log: &dyn Consensus) -> impl Future<Output = ()> + Send + '_ {
-    let now = log.standing().leader;
+    let now = log.raft_status().leader;
     async move {
         let leader = match now {
             Some(leader) => leader,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError};
-use blixard_core::ports::consensus::{SharedConsensus, Standing};
+use blixard_core::ports::consensus::{RaftStatus, SharedConsensus};
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{ProposeRequest, ReadIndexRequest, propose_response, read_index_response};
 use blixard_types::{LogPosition, NodeId};
@@ -60,13 +60,13 @@ impl Forwarding {
     async fn write(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
         let attempts = async {
             loop {
-                let standing = self.log.standing();
-                if let Some(reason) = standing.stopped {
+                let raft_status = self.log.raft_status();
+                if let Some(reason) = raft_status.stopped {
                     return Err(ProposeError::Stopped { reason });
                 }
-                let attempt = match standing.leader {
+                let attempt = match raft_status.leader {
                     None => Attempt::Again,
-                    Some(leader) if leader == standing.node => self.write_here(command.clone()).await,
+                    Some(leader) if leader == raft_status.node => self.write_here(command.clone()).await,
                     Some(leader) => {
                         self.while_leading(leader, self.write_there(leader, command.clone())).await
                     }
@@ -124,13 +124,13 @@ impl Forwarding {
     async fn read(&self, lease: Lease) -> Result<LogPosition, LinearizeError> {
         let attempts = async {
             loop {
-                let standing = self.log.standing();
-                if let Some(reason) = standing.stopped {
+                let raft_status = self.log.raft_status();
+                if let Some(reason) = raft_status.stopped {
                     return Err(LinearizeError::Stopped { reason });
                 }
-                let attempt = match standing.leader {
+                let attempt = match raft_status.leader {
                     None => Attempt::Again,
-                    Some(leader) if leader == standing.node => self.read_here(lease).await,
+                    Some(leader) if leader == raft_status.node => self.read_here(lease).await,
                     Some(leader) => self.while_leading(leader, self.read_there(leader)).await,
                 };
                 match attempt {
@@ -169,8 +169,8 @@ impl Forwarding {
     /// Waits until this server has applied that entry; none if it stops first.
     async fn applied(&self, index: u64) -> Option<LogPosition> {
         let mut standings = self.log.standings();
-        while let Some(standing) = standings.next().await {
-            if let Some(applied) = standing.applied.filter(|applied| applied.index >= index) {
+        while let Some(raft_status) = standings.next().await {
+            if let Some(applied) = raft_status.applied.filter(|applied| applied.index >= index) {
                 return Some(applied);
             }
         }
@@ -198,11 +198,11 @@ impl Consensus for Forwarding {
         Box::pin(self.read(Lease::IfHeld))
     }
 
-    fn standing(&self) -> Standing {
-        self.log.standing()
+    fn raft_status(&self) -> RaftStatus {
+        self.log.raft_status()
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
         self.log.standings()
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use blixard_core::ports::{Clock, UnixMillis};
 use blixard_core::state_machine::command::{Command, MembershipCommand};
-use blixard_core::state_machine::state::{PeerStanding, Role};
+use blixard_core::state_machine::state::{PeerStatus, Role};
 use blixard_pki::{Authority, Credentials, FileError, KeyFiles, SigningRequest};
 use blixard_proto::v1::AuthorityRequest;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
@@ -184,7 +184,7 @@ pub async fn keep_fresh_by<F>(
 /// Whether a certificate of this server counts for nobody any more, by the state that is here: the state was put back from a copy, and a
 /// recovery has cut off what had come after it. A state that is behind has not heard of a certificate yet, which is not that.
 fn is_void(server: &Server, serial: CertificateSerial) -> bool {
-    server.replica.read(|state| state.peer_standing(server.node, serial)) == PeerStanding::Replaced
+    server.replica.read(|state| state.peer_status(server.node, serial)) == PeerStatus::Replaced
 }
 
 /// Renews the certificate in time, and one that is void at once.

@@ -36,7 +36,7 @@ pub async fn run(server: Server) {
     loop {
         changes.mark_unchanged();
         let mut pause = None;
-        if server.consensus.standing().leads() {
+        if server.consensus.raft_status().leads() {
             let placed = place(&server, &mut planner).await;
             let looked = looks.look(&server, &mut planner).await;
             pause = placed.into_iter().chain(looked).min();
@@ -48,7 +48,7 @@ pub async fn run(server: Server) {
             }
         };
         futures_util::select_biased! {
-            standing = standings.next().fuse() => if standing.is_none() { return },
+            raft_status = standings.next().fuse() => if raft_status.is_none() { return },
             changed = changes.changed().fuse() => if changed.is_err() { return },
             () = again.fuse() => {}
         }

@@ -27,7 +27,7 @@ use crate::identity::{IdentityError, prepare_data_dir};
 use crate::net::cluster::ClusterError;
 use crate::net::incoming::make_room;
 use crate::net::join::JoinError;
-use crate::net::servers::BookError;
+use crate::net::servers::NodeDirectoryError;
 use crate::net::socket::SocketError;
 
 /// Why the daemon did not start, or why it ended.
@@ -56,7 +56,7 @@ pub(crate) enum RunError {
     Keys(#[from] FileError),
     /// The list of nodes.
     #[error("cannot use the list of the cluster's nodes")]
-    Book(#[from] BookError),
+    NodeDirectoryCache(#[from] NodeDirectoryError),
     /// Other nodes.
     #[error("cannot speak to other nodes")]
     Cluster(#[from] ClusterError),

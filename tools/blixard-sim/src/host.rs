@@ -79,7 +79,7 @@ struct Leader {
 
 impl ServerAccess for Leader {
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
-        let leader = self.log.standing().leader;
+        let leader = self.log.raft_status().leader;
         let channel = leader.map(|leader| HostServiceClient::new(self.channels.to(leader)));
         let unknown = || AccessError { reason: "no leader is known".to_owned() };
         Box::pin(std::future::ready(channel.ok_or_else(unknown)))

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::ports::consensus::Standing;
+use blixard_core::ports::consensus::RaftStatus;
 use blixard_types::{LogPosition, NodeId};
 
 use crate::linear::NotLinearizable;
@@ -211,15 +211,15 @@ struct Inner {
 
 impl InvariantChecker {
     /// Looks at who leads; returns whether that is news.
-    pub fn standing(&self, standing: &Standing) -> bool {
-        let Some(leader) = standing.leader else { return false };
+    pub fn raft_status(&self, raft_status: &RaftStatus) -> bool {
+        let Some(leader) = raft_status.leader else { return false };
         let mut inner = self.lock();
-        match inner.leaders.insert(standing.term, leader) {
+        match inner.leaders.insert(raft_status.term, leader) {
             None => true,
             Some(before) if before == leader => false,
             Some(before) => {
                 let leaders = [before, leader];
-                inner.violate(Violation::TwoLeaders { term: standing.term, leaders });
+                inner.violate(Violation::TwoLeaders { term: raft_status.term, leaders });
                 false
             }
         }

@@ -155,13 +155,13 @@ fn failed(shared: &Shared, id: NodeId, reason: &str) {
 /// Looks at every standing.
 async fn watch(shared: Shared, id: NodeId, node: RaftNode) {
     let mut standings = node.standings();
-    while let Some(standing) = standings.next().await {
-        if shared.invariants.standing(&standing)
-            && let Some(leader) = standing.leader
+    while let Some(raft_status) = standings.next().await {
+        if shared.invariants.raft_status(&raft_status)
+            && let Some(leader) = raft_status.leader
         {
-            shared.event(&format!("node {leader} leads term {}", standing.term));
+            shared.event(&format!("node {leader} leads term {}", raft_status.term));
         }
-        if let Some(reason) = standing.stopped {
+        if let Some(reason) = raft_status.stopped {
             failed(&shared, id, &reason);
         }
     }
@@ -173,7 +173,7 @@ async fn client(shared: Shared, node: RaftNode, machine: Arc<Registers>) {
     while shared.phase() != Phase::Quiet {
         tokio::time::sleep(dice.millis(5, 60)).await;
         // Who does not lead refuses; asked now and then all the same.
-        let asks = node.standing().leads() || dice.chance(100);
+        let asks = node.raft_status().leads() || dice.chance(100);
         if !asks || shared.phase() == Phase::Forming {
             continue;
         }
@@ -210,7 +210,7 @@ async fn write(shared: &Shared, node: &RaftNode, register: u64) {
 /// Does as an operator asks. What does not succeed is asked again, or not.
 async fn obey(shared: Shared, node: RaftNode, mut orders: mpsc::UnboundedReceiver<Order>) {
     while let Some(order) = orders.recv().await {
-        if !node.standing().leads() {
+        if !node.raft_status().leads() {
             continue;
         }
         let done = match &order {
@@ -227,7 +227,7 @@ async fn obey(shared: Shared, node: RaftNode, mut orders: mpsc::UnboundedReceive
 
 async fn change_members(node: &RaftNode, wanted: &std::collections::BTreeSet<NodeId>) -> bool {
     let known =
-        |node: &RaftNode| node.standing().members.iter().map(|member| member.node).collect::<Vec<_>>();
+        |node: &RaftNode| node.raft_status().members.iter().map(|member| member.node).collect::<Vec<_>>();
     for id in wanted {
         if !known(node).contains(id) {
             let added = node.add_learner(*id, format!("node {id}"), format!("at {id}")).await;
@@ -239,7 +239,7 @@ async fn change_members(node: &RaftNode, wanted: &std::collections::BTreeSet<Nod
     if node.set_voters(wanted.clone()).await.is_err() {
         return false;
     }
-    let me = node.standing().node;
+    let me = node.raft_status().node;
     for id in known(node) {
         if !wanted.contains(&id) && id != me && node.remove(id).await.is_err() {
             return false;

@@ -266,7 +266,7 @@ impl World {
         let voters = (1..=self.shared.shape.voters).map(NodeId).collect();
         let first = NodeId(1);
         self.until("the first node leads", |shared| {
-            shared.up().iter().any(|(id, node, _)| *id == first && node.standing().leads())
+            shared.up().iter().any(|(id, node, _)| *id == first && node.raft_status().leads())
         });
         // Where there are duties of a leader, one of them is to add the others.
         if !self.shared.shape.program.hosts() {
@@ -275,7 +275,7 @@ impl World {
         let wanted: Vec<NodeId> = (1..=self.shared.shape.voters).map(NodeId).collect();
         self.until("the cluster is formed", |shared| {
             let up = shared.up();
-            let formed = up.iter().filter(|(_, node, _)| node.standing().voters == wanted).count();
+            let formed = up.iter().filter(|(_, node, _)| node.raft_status().voters == wanted).count();
             formed as u64 == shared.shape.voters
         });
         self.until("the servers have a state", |shared| {
@@ -394,7 +394,7 @@ impl World {
         let mut asked = self.sim.elapsed();
         while self.sim.elapsed() < deadline {
             self.step();
-            if self.shared.up().iter().filter(|(_, node, _)| node.standing().voters == wanted).count()
+            if self.shared.up().iter().filter(|(_, node, _)| node.raft_status().voters == wanted).count()
                 == wanted.len()
             {
                 return;

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName};
 use serde::{Deserialize, Serialize};
 
-use crate::state_machine::state::{ClusterState, Node, PeerStanding, Role, Roles};
+use crate::state_machine::state::{ClusterState, Node, PeerStatus, Role, Roles};
 
 /// The nodes of a cluster, as its state had them at one time.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -57,9 +57,9 @@ impl Directory {
 
     /// How a node stands that shows this certificate.
     #[must_use]
-    pub fn standing(&self, node: NodeId, serial: CertificateSerial) -> PeerStanding {
+    pub fn raft_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
-        PeerStanding::of(certificates, (node, serial), (self.highest_node, self.highest_serial))
+        PeerStatus::of(certificates, (node, serial), (self.highest_node, self.highest_serial))
     }
 
     /// The servers that can be reached.
@@ -71,7 +71,7 @@ impl Directory {
 
 /// What a server says about who leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sighting {
+pub struct LeaderHint {
     /// The server's term.
     pub term: u64,
     /// Whom it follows, or itself if it leads; absent during an election.
@@ -81,16 +81,16 @@ pub struct Sighting {
 /// Who leads for certain, for all that one server can know: a majority of the servers says so. One that was cut off may
 /// go on saying that it leads.
 #[must_use]
-pub fn agreed_leader(servers: usize, sightings: &[Sighting]) -> Option<NodeId> {
+pub fn agreed_leader(servers: usize, sightings: &[LeaderHint]) -> Option<NodeId> {
     let leader = likely_leader(sightings)?;
-    let agree = sightings.iter().filter(|sighting| sighting.leader == Some(leader)).count();
+    let agree = sightings.iter().filter(|leader_hint| leader_hint.leader == Some(leader)).count();
     (agree > servers / 2).then_some(leader)
 }
 
 /// Who leads as far as is known: whom the newest term names.
 #[must_use]
-pub fn likely_leader(sightings: &[Sighting]) -> Option<NodeId> {
-    let named = sightings.iter().filter_map(|sighting| Some((sighting.term, sighting.leader?)));
+pub fn likely_leader(sightings: &[LeaderHint]) -> Option<NodeId> {
+    let named = sightings.iter().filter_map(|leader_hint| Some((leader_hint.term, leader_hint.leader?)));
     named.max_by_key(|(term, _)| *term).map(|(_, leader)| leader)
 }
 
@@ -98,30 +98,33 @@ pub fn likely_leader(sightings: &[Sighting]) -> Option<NodeId> {
 mod tests {
     use super::*;
 
-    fn sighting(term: u64, leader: u64) -> Sighting {
-        Sighting { term, leader: (leader > 0).then_some(NodeId(leader)) }
+    fn leader_hint(term: u64, leader: u64) -> LeaderHint {
+        LeaderHint { term, leader: (leader > 0).then_some(NodeId(leader)) }
     }
 
     #[test]
     fn a_leader_that_was_cut_off_is_not_believed_against_a_newer_term() {
-        let said = [sighting(4, 1), sighting(5, 2)];
+        let said = [leader_hint(4, 1), leader_hint(5, 2)];
         assert_eq!(likely_leader(&said), Some(NodeId(2)));
         assert_eq!(agreed_leader(3, &said), None);
-        assert_eq!(agreed_leader(3, &[sighting(4, 1), sighting(5, 2), sighting(5, 2)]), Some(NodeId(2)));
+        assert_eq!(
+            agreed_leader(3, &[leader_hint(4, 1), leader_hint(5, 2), leader_hint(5, 2)]),
+            Some(NodeId(2))
+        );
     }
 
     #[test]
     fn a_majority_is_one_of_all_servers_and_not_of_those_that_answer() {
-        assert_eq!(agreed_leader(5, &[sighting(4, 1), sighting(4, 1)]), None);
-        assert_eq!(agreed_leader(4, &[sighting(4, 1), sighting(4, 1)]), None);
-        assert_eq!(agreed_leader(3, &[sighting(4, 1), sighting(4, 1)]), Some(NodeId(1)));
-        assert_eq!(agreed_leader(1, &[sighting(4, 1)]), Some(NodeId(1)));
+        assert_eq!(agreed_leader(5, &[leader_hint(4, 1), leader_hint(4, 1)]), None);
+        assert_eq!(agreed_leader(4, &[leader_hint(4, 1), leader_hint(4, 1)]), None);
+        assert_eq!(agreed_leader(3, &[leader_hint(4, 1), leader_hint(4, 1)]), Some(NodeId(1)));
+        assert_eq!(agreed_leader(1, &[leader_hint(4, 1)]), Some(NodeId(1)));
     }
 
     #[test]
     fn nobody_leads_during_an_election_unless_a_server_says_so() {
         assert_eq!(likely_leader(&[]), None);
-        assert_eq!(likely_leader(&[sighting(7, 0), sighting(7, 0)]), None);
-        assert_eq!(likely_leader(&[sighting(7, 0), sighting(6, 3)]), Some(NodeId(3)));
+        assert_eq!(likely_leader(&[leader_hint(7, 0), leader_hint(7, 0)]), None);
+        assert_eq!(likely_leader(&[leader_hint(7, 0), leader_hint(6, 3)]), Some(NodeId(3)));
     }
 }

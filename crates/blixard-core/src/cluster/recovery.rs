@@ -198,7 +198,7 @@ mod tests {
     #[test]
     fn a_recovery_ends_all_that_was_placed_and_cuts_the_others_off() {
         use crate::state_machine::apply::Rejection;
-        use crate::state_machine::state::{PeerStanding, Role, Token};
+        use crate::state_machine::state::{PeerStatus, Role, Token};
         use blixard_types::{CertificateSerial, Sha256Hash};
         let mut cluster = cluster();
         for node in [1, 2] {
@@ -219,9 +219,9 @@ mod tests {
             cluster.state.nodes.values().all(|node| node.session.is_none()),
             "every daemon says hello again"
         );
-        let standing = |node, serial| cluster.state.peer_standing(NodeId(node), CertificateSerial(serial));
-        assert_eq!(standing(1, 1), PeerStanding::Member);
-        assert_eq!(standing(2, 2), PeerStanding::Replaced);
+        let raft_status = |node, serial| cluster.state.peer_status(NodeId(node), CertificateSerial(serial));
+        assert_eq!(raft_status(1, 1), PeerStatus::Member);
+        assert_eq!(raft_status(2, 2), PeerStatus::Replaced);
         assert!(!cluster.state.nodes[&NodeId(2)].roles.contains(&Role::Server));
         assert!(cluster.state.nodes[&NodeId(1)].roles.contains(&Role::Server));
         assert!(cluster.state.vms.values().all(|vm| vm.run.host().is_none()));
@@ -233,23 +233,26 @@ mod tests {
 
     #[test]
     fn a_recovery_cuts_off_what_has_come_since_the_survivors_last_entry() {
-        use crate::state_machine::state::PeerStanding;
+        use crate::state_machine::state::PeerStatus;
         use blixard_types::CertificateSerial;
         let mut cluster = cluster();
         cluster.state.registry.highest_serial = CertificateSerial(2);
         // Node 3 has joined since with certificate 3, and node 2 has got 4; this copy of the state knows neither.
-        let standing = |cluster: &Cluster, node, serial| {
-            cluster.state.peer_standing(NodeId(node), CertificateSerial(serial))
+        let raft_status = |cluster: &Cluster, node, serial| {
+            cluster.state.peer_status(NodeId(node), CertificateSerial(serial))
         };
-        assert_eq!([(2, 4), (3, 3)].map(|(node, of)| standing(&cluster, node, of)), [PeerStanding::Newer; 2]);
+        assert_eq!(
+            [(2, 4), (3, 3)].map(|(node, of)| raft_status(&cluster, node, of)),
+            [PeerStatus::Newer; 2]
+        );
         cluster.ok(plan(&cluster.state, NodeId(1), NOW).unwrap().command());
-        assert_eq!(standing(&cluster, 2, 4), PeerStanding::Replaced);
-        assert_eq!(standing(&cluster, 3, 3), PeerStanding::Removed);
+        assert_eq!(raft_status(&cluster, 2, 4), PeerStatus::Replaced);
+        assert_eq!(raft_status(&cluster, 3, 3), PeerStatus::Removed);
         let registry = &cluster.state.registry;
         assert!(registry.highest_node.next() > NodeId(3), "its number goes to no other machine");
         assert_eq!(
-            standing(&cluster, registry.highest_node.0 + 1, registry.highest_serial.0 + 1),
-            PeerStanding::Newer
+            raft_status(&cluster, registry.highest_node.0 + 1, registry.highest_serial.0 + 1),
+            PeerStatus::Newer
         );
     }
 

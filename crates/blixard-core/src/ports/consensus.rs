@@ -56,7 +56,7 @@ pub struct Applied {
     /// The encoded outcome, as [`ReplicatedMachine::apply`] gave it.
     pub outcome: Vec<u8>,
     /// Where the command stands in the log. A node that has applied this position shows what the command
-    /// has changed; [`Standing::applied`] may still be behind it when the proposal returns.
+    /// has changed; [`RaftStatus::applied`] may still be behind it when the proposal returns.
     pub position: LogPosition,
 }
 
@@ -75,10 +75,10 @@ pub trait Consensus: Send + Sync + 'static {
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
     /// How this node stands now.
-    fn standing(&self) -> Standing;
+    fn raft_status(&self) -> RaftStatus;
 
     /// How this node stands, now and at each change. The stream ends when the node stops.
-    fn standings(&self) -> BoxStream<'static, Standing>;
+    fn standings(&self) -> BoxStream<'static, RaftStatus>;
 }
 
 /// A handle to the log, shared by all who propose or read.
@@ -86,7 +86,7 @@ pub type SharedConsensus = Arc<dyn Consensus>;
 
 /// How a node stands in the consensus group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Standing {
+pub struct RaftStatus {
     /// This node.
     pub node: NodeId,
     /// The newest term it knows.
@@ -109,7 +109,7 @@ pub struct Standing {
     pub stopped: Option<String>,
 }
 
-impl Standing {
+impl RaftStatus {
     /// Whether this node leads.
     #[must_use]
     pub fn leads(&self) -> bool {

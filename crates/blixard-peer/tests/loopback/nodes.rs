@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use blixard_core::ports::consensus::{
-    ApplyHalt, Checkpoint, Consensus as _, ReplicatedMachine, RestoreError, Standing,
+    ApplyHalt, Checkpoint, Consensus as _, RaftStatus, ReplicatedMachine, RestoreError,
 };
 use blixard_core::ports::members::Membership as _;
 use blixard_peer::{Channels, GrpcPeers, PlainDialer};
@@ -75,14 +75,14 @@ async fn start(number: u64, address: &str, directory: Arc<TempDir>) -> Running {
     Running { node, machine, ground, directory, address }
 }
 
-async fn until(node: &RaftNode, wanted: impl Fn(&Standing) -> bool) {
+async fn until(node: &RaftNode, wanted: impl Fn(&RaftStatus) -> bool) {
     let mut standings = node.standings();
-    while let Some(standing) = standings.next().await {
-        if wanted(&standing) {
+    while let Some(raft_status) = standings.next().await {
+        if wanted(&raft_status) {
             return;
         }
     }
-    panic!("{:?}", node.standing());
+    panic!("{:?}", node.raft_status());
 }
 
 /// Proposes to whichever node takes it.
@@ -106,7 +106,7 @@ async fn three_nodes_over_grpc_outlive_their_leader_and_bring_it_back_by_a_snaps
     }
     let first = &nodes[&1].node;
     first.form().await.unwrap();
-    until(first, Standing::leads).await;
+    until(first, RaftStatus::leads).await;
     for number in 2..=3 {
         first.add_learner(NodeId(number), String::new(), nodes[&number].address.clone()).await.unwrap();
         first.caught_up(NodeId(number), 0).await.unwrap();
@@ -125,9 +125,9 @@ async fn three_nodes_over_grpc_outlive_their_leader_and_bring_it_back_by_a_snaps
     }
     nodes.insert(1, start(1, &address, directory).await);
 
-    let last = nodes.values().filter_map(|running| running.node.standing().applied).max();
+    let last = nodes.values().filter_map(|running| running.node.raft_status().applied).max();
     for running in nodes.values() {
-        until(&running.node, |standing| standing.applied >= last).await;
+        until(&running.node, |raft_status| raft_status.applied >= last).await;
     }
     // What a proposer was not answered to, it proposed again.
     let expected: BTreeSet<Vec<u8>> = (0..150).map(|n| format!("{n}").into_bytes()).collect();

@@ -11,7 +11,7 @@ mod snapshots;
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::ports::consensus::{Consensus, ProposeError, Standing};
+use blixard_core::ports::consensus::{Consensus, ProposeError, RaftStatus};
 use blixard_types::NodeId;
 use tokio::task::JoinSet;
 
@@ -42,7 +42,7 @@ async fn leader_on(disk: Disk, directory: &Path) -> (RaftNode, Arc<Recorder>) {
 
 async fn lead(node: &RaftNode) {
     node.initialize_single().await.unwrap();
-    until(node, Standing::leads).await;
+    until(node, RaftStatus::leads).await;
     node.recovered().await.unwrap();
 }
 
@@ -87,12 +87,12 @@ async fn a_restarted_node_has_the_state_it_had() {
 async fn forming_a_cluster_again_changes_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
-    let before = node.standing();
+    let before = node.raft_status();
 
     node.initialize_single().await.unwrap();
 
-    assert_eq!(node.standing().term, before.term);
-    assert_eq!(node.standing().voters, [NodeId(1)]);
+    assert_eq!(node.raft_status().term, before.term);
+    assert_eq!(node.raft_status().voters, [NodeId(1)]);
     node.shutdown().await;
 }
 
@@ -100,12 +100,12 @@ async fn forming_a_cluster_again_changes_nothing() {
 async fn a_restarted_leader_leads_in_a_new_term() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
-    let before = node.standing().term;
+    let before = node.raft_status().term;
     node.shutdown().await;
 
     let (node, _) = leader(options(directory.path())).await;
 
-    assert!(node.standing().term > before);
+    assert!(node.raft_status().term > before);
     node.shutdown().await;
 }
 
@@ -118,7 +118,7 @@ async fn a_read_sees_every_write_that_was_answered_before_it() {
     let read_at = node.linearize().await.unwrap();
 
     assert_eq!(machine.commands(), [b"a"]);
-    assert_eq!(Some(read_at), node.standing().last_log);
+    assert_eq!(Some(read_at), node.raft_status().last_log);
     node.shutdown().await;
 }
 
@@ -137,13 +137,13 @@ async fn a_node_without_a_cluster_names_no_leader() {
 async fn a_command_over_the_limit_is_refused_before_it_is_appended() {
     let directory = tempfile::tempdir().unwrap();
     let (node, machine) = leader(options(directory.path())).await;
-    let before = node.standing().last_log;
+    let before = node.raft_status().last_log;
 
     let refused = node.propose(vec![0; MAX_COMMAND_BYTES + 1]).await;
 
     let size = MAX_COMMAND_BYTES + 1;
     assert_eq!(refused, Err(ProposeError::TooLarge { size, limit: MAX_COMMAND_BYTES }));
-    assert_eq!(node.standing().last_log, before);
+    assert_eq!(node.raft_status().last_log, before);
     node.propose(vec![0; MAX_COMMAND_BYTES]).await.unwrap();
     assert_eq!(machine.commands().len(), 1);
     node.shutdown().await;
@@ -190,7 +190,7 @@ async fn a_node_restarts_from_a_checkpoint_and_a_purged_log() {
     let often = RaftOptions { checkpoint_every: 50, keep_entries: 0, ..options(directory.path()) };
     let (node, before) = leader(often.clone()).await;
     propose_many(&node, (0..500).map(|n| format!("command {n}"))).await;
-    until(&node, |standing| standing.snapshot.is_some()).await;
+    until(&node, |raft_status| raft_status.snapshot.is_some()).await;
     let purged = node.0.raft.wait(None).metrics(|m| m.purged.is_some(), "purged").await;
     assert!(purged.unwrap().purged.is_some());
     node.shutdown().await;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::ports::consensus::{Consensus as _, ProposeError, Standing};
+use blixard_core::ports::consensus::{Consensus as _, ProposeError, RaftStatus};
 use blixard_core::ports::members::Membership as _;
 use blixard_fakes::peers::PeerHub;
 use blixard_types::NodeId;
@@ -50,7 +50,7 @@ impl Cluster {
         }
         let first = cluster.node(1);
         first.form().await.unwrap();
-        until(first, Standing::leads).await;
+        until(first, RaftStatus::leads).await;
         for number in 2..=3 {
             first
                 .add_learner(NodeId(number), format!("node {number}"), format!("at {number}"))
@@ -60,7 +60,7 @@ impl Cluster {
         }
         first.set_voters(voters([1, 2, 3])).await.unwrap();
         for number in 1..=3 {
-            until(cluster.node(number), |standing| standing.voters.len() == 3).await;
+            until(cluster.node(number), |raft_status| raft_status.voters.len() == 3).await;
         }
         cluster
     }
@@ -160,11 +160,11 @@ impl Cluster {
 
     /// Waits until one of these leads and the others follow it; returns its number.
     pub(crate) async fn leader_among(&self, numbers: &[u64]) -> u64 {
-        let leads = |number: &u64| self.node(*number).standing().leads();
+        let leads = |number: &u64| self.node(*number).raft_status().leads();
         let agreed = |leader: u64| {
-            let standing = |number: &u64| self.node(*number).standing();
-            let term = self.node(leader).standing().term;
-            numbers.iter().map(standing).all(|s| s.leader == Some(NodeId(leader)) && s.term == term)
+            let raft_status = |number: &u64| self.node(*number).raft_status();
+            let term = self.node(leader).raft_status().term;
+            numbers.iter().map(raft_status).all(|s| s.leader == Some(NodeId(leader)) && s.term == term)
         };
         let mut changes = select_all(numbers.iter().map(|number| self.node(*number).standings()));
         loop {
@@ -202,7 +202,7 @@ impl Cluster {
         let leader = self.leader_among(numbers).await;
         let reached = self.node(leader).linearize().await.unwrap();
         for number in numbers {
-            until(self.node(*number), |standing| standing.applied >= Some(reached)).await;
+            until(self.node(*number), |raft_status| raft_status.applied >= Some(reached)).await;
         }
         let commands = self.machine(leader).commands();
         for number in numbers {

@@ -46,17 +46,17 @@ impl Consensus for Log {
         self.linearize()
     }
 
-    fn standing(&self) -> Standing {
-        standing(*self.leader.borrow())
+    fn raft_status(&self) -> RaftStatus {
+        raft_status(*self.leader.borrow())
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
-        Box::pin(WatchStream::new(self.leader.subscribe()).map(standing))
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
+        Box::pin(WatchStream::new(self.leader.subscribe()).map(raft_status))
     }
 }
 
-fn standing(leader: Option<NodeId>) -> Standing {
-    Standing { node: NodeId(1), leader, change: Change::Settled, ..Standing::default() }
+fn raft_status(leader: Option<NodeId>) -> RaftStatus {
+    RaftStatus { node: NodeId(1), leader, change: Change::Settled, ..RaftStatus::default() }
 }
 
 /// Machines that are off: nobody says that they are not there.

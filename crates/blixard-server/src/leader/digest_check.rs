@@ -10,7 +10,7 @@ pub async fn run(server: Server) {
     while digests.changed().await.is_ok() {
         let newest = *digests.borrow_and_update();
         let Some(StateDigest { revision, machine_version, digest }) =
-            newest.filter(|_| server.log.standing().leads())
+            newest.filter(|_| server.log.raft_status().leads())
         else {
             continue;
         };

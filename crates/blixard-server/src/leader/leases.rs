@@ -158,8 +158,8 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
 impl LeaseManager {
     /// The term that this server leads, if it does.
     fn leads(&self) -> Option<u64> {
-        let standing = self.server.log.standing();
-        standing.leads().then_some(standing.term)
+        let raft_status = self.server.log.raft_status();
+        raft_status.leads().then_some(raft_status.term)
     }
 
     fn tick_every(&self) -> Duration {
@@ -180,7 +180,7 @@ impl LeaseManager {
     fn begin_round(&mut self) {
         let Some(term) = self.leads() else {
             self.leases = None;
-            let leader = self.server.log.standing().leader;
+            let leader = self.server.log.raft_status().leader;
             for ask in self.waiting.drain(..) {
                 // A stream that is gone wants no answer.
                 let _ = ask.reply.send(Err(LinearizeError::NotLeader { leader }.into()));
@@ -203,9 +203,9 @@ impl LeaseManager {
         let Round { term, asks, outcome } = round;
         // The same term before and after: the round was of this leadership.
         let led = outcome.and_then(|()| {
-            let standing = self.server.log.standing();
-            let same = standing.leads() && standing.term == term;
-            if same { Ok(()) } else { Err(LinearizeError::NotLeader { leader: standing.leader }) }
+            let raft_status = self.server.log.raft_status();
+            let same = raft_status.leads() && raft_status.term == term;
+            if same { Ok(()) } else { Err(LinearizeError::NotLeader { leader: raft_status.leader }) }
         });
         if let Err(error) = led {
             self.rests = true;

@@ -16,26 +16,26 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 pub async fn run(server: Server) {
     let mut leads_since: Option<(u64, UnixMillis)> = None;
     loop {
-        let standing = server.log.standing();
-        if standing.leads() {
+        let raft_status = server.log.raft_status();
+        if raft_status.leads() {
             let now = server.clock.wall();
-            let (_, since) = *leads_since.get_or_insert((standing.term, now));
+            let (_, since) = *leads_since.get_or_insert((raft_status.term, now));
             if let Some(group) = group(&server, now.since(since))
                 && let Some(step) = server.replica.read(|state| plan(state, &group))
             {
                 take(&server, step).await;
             }
         }
-        leads_since = leads_since.filter(|(term, _)| standing.leads() && *term == standing.term);
+        leads_since = leads_since.filter(|(term, _)| raft_status.leads() && *term == raft_status.term);
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
 /// The group as this leader sees it; none if it does not lead.
 pub(crate) fn group(server: &Server, led_ms: u64) -> Option<Group> {
-    let standing = server.log.standing();
+    let raft_status = server.log.raft_status();
     let members = server.membership.progress()?;
-    Some(Group { leader: standing.node, led_ms, members, change: standing.change })
+    Some(Group { leader: raft_status.node, led_ms, members, change: raft_status.change })
 }
 
 async fn take(server: &Server, step: MembershipStep) {

@@ -1,7 +1,7 @@
 //! What is litter, and how long what may be in the log stays. Time is paused.
 
 use blixard_core::ports::BoxStream;
-use blixard_core::ports::consensus::{Applied, LinearizeError, ProposeError, Standing};
+use blixard_core::ports::consensus::{Applied, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::store::gc_roots::{build_root, generation_root, upload_root};
 use blixard_types::{GenerationNumber, LogPosition};
 use futures_util::future::BoxFuture;
@@ -54,11 +54,11 @@ impl Consensus for CutOffUntil {
         self.linearize()
     }
 
-    fn standing(&self) -> Standing {
-        Standing::default()
+    fn raft_status(&self) -> RaftStatus {
+        RaftStatus::default()
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(stream::pending())
     }
 }

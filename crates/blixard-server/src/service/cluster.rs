@@ -56,16 +56,16 @@ impl ClusterService for ClusterApi {
         if !request.into_inner().stale {
             self.server.linearize().await?;
         }
-        let standing = self.server.log.standing();
+        let raft_status = self.server.log.raft_status();
         let response = self.server.replica.read(|state| {
             let nodes = state.nodes.iter().map(|(&id, node)| {
                 let mut view = node_view(state, id, node);
-                view.member = shown_role(&standing.members, id).map(Into::into);
+                view.member = shown_role(&raft_status.members, id).map(Into::into);
                 // Only a host opens a session; of a server the group knows that it is there.
                 if view.member.is_some() && view.state() == NodeState::Joining {
                     view.state = NodeState::Ready.into();
                 }
-                view.leads = standing.leader == Some(id);
+                view.leads = raft_status.leader == Some(id);
                 view
             });
             ListNodesResponse {

@@ -44,9 +44,9 @@ impl HostService for HostApi {
         request: Request<Streaming<HostMessage>>,
     ) -> Result<Response<Self::AttendStream>, Status> {
         let server = self.server.clone();
-        let standing = server.log.standing();
-        if !standing.leads() {
-            return Err(status::linearize(&LinearizeError::NotLeader { leader: standing.leader }));
+        let raft_status = server.log.raft_status();
+        if !raft_status.leads() {
+            return Err(status::linearize(&LinearizeError::NotLeader { leader: raft_status.leader }));
         }
         let caller = request.extensions().get::<CallingNode>().copied();
         let incoming = request.into_inner();

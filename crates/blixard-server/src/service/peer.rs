@@ -113,9 +113,9 @@ impl PeerService for PeerApi {
     }
 
     async fn leader(&self, _: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let standing = self.server.log.standing();
-        let leader = standing.leader.map(|leader| leader.0);
-        Ok(Response::new(LeaderResponse { term: standing.term, leader }))
+        let raft_status = self.server.log.raft_status();
+        let leader = raft_status.leader.map(|leader| leader.0);
+        Ok(Response::new(LeaderResponse { term: raft_status.term, leader }))
     }
 
     async fn directory(

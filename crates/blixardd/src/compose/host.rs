@@ -29,7 +29,7 @@ use crate::config::Config;
 use crate::identity::{IdentityError, NodeFile, node_name};
 use crate::net::cluster::{self, Incoming, Mesh, Tls, calling_node};
 use crate::net::incoming::incoming;
-use crate::net::servers::{Book, Forwarded, Here, Servers};
+use crate::net::servers::{Forwarded, Here, NodeDirectoryCache, Servers};
 use crate::net::socket::{SocketAccess, listen};
 use crate::notify;
 use crate::system::{KernelEntropy, SystemClock};
@@ -60,18 +60,18 @@ pub(super) async fn run(
 async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     let (data_dir, node) = (&config.storage.data_dir, member.node);
     let (tls, tls_of_mesh) = watch::channel(None);
-    let book = Book::open(data_dir, &member)?;
-    let (addresses, elsewhere) = (book.clone(), config.cluster.peers.clone());
+    let node_directory = NodeDirectoryCache::open(data_dir, &member)?;
+    let (addresses, elsewhere) = (node_directory.clone(), config.cluster.peers.clone());
     let mesh = Mesh::new(tls_of_mesh, Arc::new(move |node| addresses.address(node, &elsewhere)));
-    let servers = Servers::new(node, book.clone(), mesh.clone());
+    let servers = Servers::new(node, node_directory.clone(), mesh.clone());
     let keyring = Arc::new(Keyring::open(KeyFiles::below(data_dir))?);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let systemd = Arc::new(Systemd::connect().await?);
     let nix = nix(config, &systemd);
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
-    let shown = Shown::of(config, &nix, &clock, &book);
-    parts.spawn(peers(Arc::clone(&keyring), book, shown, config.cluster.listen.clone(), tls));
+    let shown = Shown::of(config, &nix, &clock, &node_directory);
+    parts.spawn(peers(Arc::clone(&keyring), node_directory, shown, config.cluster.listen.clone(), tls));
     let name = node_name(config.node.name.clone())?;
     let here = Here { name: name.clone(), address: config.cluster.address().cloned() };
     parts.spawn(for_ever(servers.clone().follow(here)));
@@ -121,30 +121,35 @@ struct Shown {
 }
 
 impl Shown {
-    fn of(config: &Config, nix: &Arc<NixCli>, clock: &Arc<dyn Clock>, book: &Book) -> Self {
+    fn of(
+        config: &Config,
+        nix: &Arc<NixCli>,
+        clock: &Arc<dyn Clock>,
+        node_directory: &NodeDirectoryCache,
+    ) -> Self {
         let (limits, clock) = (config.transfer.serve(), Arc::clone(clock));
         let closures = ClosureServer::new(nix.clone(), clock, limits, cluster::caller);
-        let book = book.clone();
-        Self { closures, store: store_of_host(nix.clone(), move |node| book.is_server(node)) }
+        let node_directory = node_directory.clone();
+        Self { closures, store: store_of_host(nix.clone(), move |node| node_directory.is_server(node)) }
     }
 }
 
 /// Serves other nodes, from the moment that it is known who they are.
 async fn peers(
     keyring: Arc<Keyring>,
-    book: Book,
+    node_directory: NodeDirectoryCache,
     shown: Shown,
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
-    let gate = Arc::new(book.clone());
+    let gate = Arc::new(node_directory.clone());
     let made = cluster::await_tls(&keyring, gate.clone(), &tls).await?;
     let renewals = cluster::follow_renewals(&keyring, &made);
     let Some(address) = listen else {
         renewals.await;
         return Ok(());
     };
-    book.await_list().await;
+    node_directory.await_list().await;
     let listener = cluster::listen(&address).await?;
     tracing::info!(%address, "listening for other nodes");
     let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);

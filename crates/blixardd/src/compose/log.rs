@@ -117,11 +117,11 @@ pub(super) async fn founds_alone(raft: &RaftNode, node: NodeId) -> Result<bool, 
     raft.initialize_single().await?;
     // What is told of a node follows what it does; until then nobody seems to vote.
     let mut standings = raft.standings();
-    while let Some(standing) = standings.next().await {
-        if let Some(reason) = standing.stopped {
+    while let Some(raft_status) = standings.next().await {
+        if let Some(reason) = raft_status.stopped {
             return Err(NodeStopped { reason }.into());
         }
-        if !standing.voters.is_empty() {
+        if !raft_status.voters.is_empty() {
             return Ok(is_alone(raft, node));
         }
     }
@@ -130,17 +130,17 @@ pub(super) async fn founds_alone(raft: &RaftNode, node: NodeId) -> Result<bool, 
 
 /// Whether this node is the only one that votes.
 pub(super) fn is_alone(raft: &RaftNode, node: NodeId) -> bool {
-    raft.standing().voters == [node]
+    raft.raft_status().voters == [node]
 }
 
 /// Waits until this node leads and its state covers its log.
 pub(super) async fn lead(raft: &RaftNode) -> Result<(), RunError> {
     let mut standings = raft.standings();
-    while let Some(standing) = standings.next().await {
-        if standing.leads() {
+    while let Some(raft_status) = standings.next().await {
+        if raft_status.leads() {
             return Ok(raft.recovered().await?);
         }
-        if let Some(reason) = standing.stopped {
+        if let Some(reason) = raft_status.stopped {
             return Err(NodeStopped { reason }.into());
         }
     }

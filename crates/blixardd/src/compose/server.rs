@@ -24,7 +24,7 @@ use crate::disk::DataDisk;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
 use crate::net::cluster::{self, ClusterAccess, Mesh, Tls};
 use crate::net::local::LocalNode;
-use crate::net::servers::Book;
+use crate::net::servers::NodeDirectoryCache;
 use crate::net::socket::listen;
 use crate::notify;
 use crate::system::{KernelEntropy, SystemClock};
@@ -35,7 +35,7 @@ pub(super) async fn run(
     member: Option<NodeFile>,
     told_to_end: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
-    if Book::is_below(&config.storage.data_dir) {
+    if NodeDirectoryCache::is_below(&config.storage.data_dir) {
         return Err(IdentityError::JoinedAsHost.into());
     }
     let (tls, tls_of_mesh) = watch::channel(None);
@@ -158,8 +158,8 @@ async fn run_until_stopped(duties: impl Future<Output = ()>) -> Result<(), RunEr
 async fn stopped(log: blixard_core::ports::consensus::SharedConsensus) {
     use futures_util::StreamExt as _;
     let mut standings = log.standings();
-    while let Some(standing) = standings.next().await {
-        if let Some(reason) = standing.stopped {
+    while let Some(raft_status) = standings.next().await {
+        if let Some(reason) = raft_status.stopped {
             tracing::error!(reason, "the consensus node has stopped");
         }
     }

@@ -1,7 +1,7 @@
 //! The servers of the cluster, as a node reaches them that is none itself.
 //!
 //! Owns: which server is asked, and one clear error when none answers. Refuses to know: what is said to them. They
-//! are found in a list that they keep up to date ([`book`]), of which a copy is on disk: a host that is started while
+//! are found in a list that they keep up to date ([`node_directory`]), of which a copy is on disk: a host that is started while
 //! some are down finds the others.
 
 mod forward;
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use blixard_core::cluster::directory::{Listed, Sighting, agreed_leader, likely_leader};
+use blixard_core::cluster::directory::{LeaderHint, Listed, agreed_leader, likely_leader};
 use blixard_core::ports::{BoxFuture, Clock};
 use blixard_host::{AccessError, ServerAccess};
 use blixard_pki::SigningRequest;
@@ -30,7 +30,7 @@ use tonic::transport::Channel;
 use crate::net::cluster::Mesh;
 
 pub(crate) use forward::Forwarded;
-pub(crate) use node_directory::{Book, BookError};
+pub(crate) use node_directory::{NodeDirectoryCache, NodeDirectoryError};
 
 /// How long a server may take to say who leads. Within a data centre it takes a millisecond.
 const ANSWER_LIMIT: Duration = Duration::from_millis(800);
@@ -78,7 +78,7 @@ pub(crate) struct Unasked {
 struct Survey {
     /// Who has said something, the first first.
     answered: Vec<NodeId>,
-    sightings: Vec<Sighting>,
+    sightings: Vec<LeaderHint>,
     failures: Vec<Unasked>,
 }
 
@@ -101,18 +101,18 @@ impl Here {
 #[derive(Clone)]
 pub(crate) struct Servers {
     node: NodeId,
-    book: Book,
+    node_directory: NodeDirectoryCache,
     mesh: Mesh,
 }
 
 impl Servers {
-    pub(crate) fn new(node: NodeId, book: Book, mesh: Mesh) -> Self {
-        Self { node, book, mesh }
+    pub(crate) fn new(node: NodeId, node_directory: NodeDirectoryCache, mesh: Mesh) -> Self {
+        Self { node, node_directory, mesh }
     }
 
     /// Asks all of them who leads, until a majority agrees or there is nobody left to wait for.
     async fn survey(&self) -> Survey {
-        let servers = self.book.servers();
+        let servers = self.node_directory.servers();
         let asked = servers
             .iter()
             .map(|(node, address)| async move { (*node, address.clone(), self.ask(*node).await) });
@@ -121,9 +121,9 @@ impl Servers {
         let mut limit = ANSWER_LIMIT;
         while let Ok(Some((node, address, said))) = tokio::time::timeout(limit, asked.next()).await {
             match said {
-                Ok(sighting) => {
+                Ok(leader_hint) => {
                     survey.answered.push(node);
-                    survey.sightings.push(sighting);
+                    survey.sightings.push(leader_hint);
                     limit = OTHERS_LIMIT;
                 }
                 Err(reason) => survey.failures.push(Unasked { server: node, address, reason }),
@@ -145,10 +145,10 @@ impl Servers {
         survey
     }
 
-    async fn ask(&self, server: NodeId) -> Result<Sighting, String> {
+    async fn ask(&self, server: NodeId) -> Result<LeaderHint, String> {
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
         let said = client.leader(LeaderRequest {}).await.map_err(|status| reason(&status))?.into_inner();
-        Ok(Sighting { term: said.term, leader: said.leader.map(NodeId) })
+        Ok(LeaderHint { term: said.term, leader: said.leader.map(NodeId) })
     }
 
     /// The leader.
@@ -186,7 +186,7 @@ impl Servers {
     async fn agree(&self, here: &Here) -> Result<(), String> {
         let server = self.any().await.map_err(|error| error.to_string())?;
         self.update(server).await?;
-        let listed = self.book.listed(self.node);
+        let listed = self.node_directory.listed(self.node);
         if listed.is_none_or(|listed| here.is(&listed)) {
             return Ok(());
         }
@@ -200,7 +200,7 @@ impl Servers {
     }
 
     async fn update(&self, server: NodeId) -> Result<(), String> {
-        let known = self.book.digest();
+        let known = self.node_directory.digest();
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
         let asked = client.directory(DirectoryRequest { known: known.into() });
         let late = |_| "no answer in time".to_owned();
@@ -208,7 +208,7 @@ impl Servers {
         let answer = answer.map_err(|status| reason(&status))?.into_inner();
         let DirectoryResponse { directory: Some(directory), digest } = answer else { return Ok(()) };
         let directory = directory_from(directory).map_err(|error: ConvertError| error.to_string())?;
-        self.book.keep(directory, digest.to_vec()).map_err(|error| blixard_types::chain(&error))
+        self.node_directory.keep(directory, digest.to_vec()).map_err(|error| blixard_types::chain(&error))
     }
 
     /// Has this node's certificate renewed in time; never ends.

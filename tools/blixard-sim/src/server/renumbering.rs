@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, Standing};
+use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxStream, Entropy};
 use blixard_proto::{decode_envelope, encode_envelope};
 use blixard_raft::RaftNode;
@@ -42,11 +42,11 @@ impl Consensus for Renumbering {
         self.node.linearize_by_lease()
     }
 
-    fn standing(&self) -> Standing {
-        self.node.standing()
+    fn raft_status(&self) -> RaftStatus {
+        self.node.raft_status()
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
         self.node.standings()
     }
 }

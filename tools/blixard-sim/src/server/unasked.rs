@@ -1,7 +1,7 @@
 //! A rule broken on purpose: a log whose leader believes that it leads, and asks nobody.
 
 use blixard_core::ports::BoxStream;
-use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, Standing};
+use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_raft::RaftNode;
 use blixard_types::LogPosition;
 use futures_util::future::BoxFuture;
@@ -15,9 +15,9 @@ impl Consensus for Unasked {
     }
 
     fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        let standing = self.0.standing();
-        let believed = standing.applied.filter(|_| standing.leads());
-        let answer = believed.ok_or(LinearizeError::NotLeader { leader: standing.leader });
+        let raft_status = self.0.raft_status();
+        let believed = raft_status.applied.filter(|_| raft_status.leads());
+        let answer = believed.ok_or(LinearizeError::NotLeader { leader: raft_status.leader });
         Box::pin(std::future::ready(answer))
     }
 
@@ -25,11 +25,11 @@ impl Consensus for Unasked {
         self.linearize()
     }
 
-    fn standing(&self) -> Standing {
-        self.0.standing()
+    fn raft_status(&self) -> RaftStatus {
+        self.0.raft_status()
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
         self.0.standings()
     }
 }

@@ -15,11 +15,11 @@ use crate::shared::{Machine, Shared};
 /// Whether all nodes are up, follow one leader and have applied all that it has.
 pub(super) fn agree(shared: &Shared) -> bool {
     let up = shared.up();
-    let standings: Vec<_> = up.iter().map(|(_, node, _)| node.standing()).collect();
-    let Some(leader) = standings.iter().find(|standing| standing.leads()) else { return false };
+    let standings: Vec<_> = up.iter().map(|(_, node, _)| node.raft_status()).collect();
+    let Some(leader) = standings.iter().find(|raft_status| raft_status.leads()) else { return false };
     let last = leader.last_log;
     up.len() == shared.remaining().len()
-        && standings.iter().all(|standing| standing.applied == last && standing.last_log == last)
+        && standings.iter().all(|raft_status| raft_status.applied == last && raft_status.last_log == last)
 }
 
 /// Looks for what was lost, what differs, and what was read that cannot have been there.
@@ -118,7 +118,7 @@ fn logs(shared: &Shared) {
 /// at which they differ.
 fn differences(shared: &Shared) -> Vec<([NodeId; 2], u64)> {
     let log = |(id, node, _): &(NodeId, blixard_raft::RaftNode, _)| {
-        let applied = node.standing().applied.map_or(0, |position| position.index);
+        let applied = node.raft_status().applied.map_or(0, |position| position.index);
         let mut entries = log_corruption::log(&shared.disk(*id).copied());
         entries.retain(|index, _| *index <= applied);
         (*id, entries)

@@ -77,7 +77,7 @@ pub struct RemovedNode {
 
 /// How a node that shows a certificate stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum PeerStanding {
+pub enum PeerStatus {
     /// It is a member, and the certificate counts.
     Member,
     /// It was removed.
@@ -88,7 +88,7 @@ pub enum PeerStanding {
     Newer,
 }
 
-impl PeerStanding {
+impl PeerStatus {
     /// How a node stands, by the certificates of it that count, absent if it is no member, and the highest numbers
     /// that nodes and certificates have had.
     pub(crate) fn of(
@@ -108,9 +108,9 @@ impl PeerStanding {
 
 impl ClusterState {
     /// How a node stands that shows this certificate.
-    pub fn peer_standing(&self, node: NodeId, serial: CertificateSerial) -> PeerStanding {
+    pub fn peer_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
         let highest = (self.registry.highest_node, self.registry.highest_serial);
-        PeerStanding::of(certificates, (node, serial), highest)
+        PeerStatus::of(certificates, (node, serial), highest)
     }
 }

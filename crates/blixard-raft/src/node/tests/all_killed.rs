@@ -80,7 +80,7 @@ async fn all_killed_under_load_come_back_with_the_same_log_and_lose_nothing_ackn
         let lost: Vec<_> = acknowledged.difference(&states).map(|c| String::from_utf8_lossy(c)).collect();
         assert!(lost.is_empty(), "round {round}: lost {lost:?}");
     }
-    let agreed = cluster.node(1).standing().applied.unwrap().index;
+    let agreed = cluster.node(1).raft_status().applied.unwrap().index;
     assert_same(&cluster.kill_all(Keep::Nothing).await, agreed);
     cluster.shutdown().await;
 }

@@ -1,6 +1,6 @@
 //! Changing who is in the group.
 
-use blixard_core::ports::consensus::{Consensus as _, Standing};
+use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_core::ports::members::{Change, MemberRole, Membership as _, MembershipError};
 use blixard_types::NodeId;
 
@@ -13,18 +13,19 @@ async fn a_cluster_grows_from_one_to_three_and_everyone_knows_the_members() {
     let cluster = Cluster::of_three().await;
 
     for number in ALL {
-        let standing =
-            until(cluster.node(number), |standing| standing.members.len() == 3 && settled(standing)).await;
-        assert_eq!(standing.voters, [NodeId(1), NodeId(2), NodeId(3)]);
-        let third = &standing.members[2];
+        let raft_status =
+            until(cluster.node(number), |raft_status| raft_status.members.len() == 3 && settled(raft_status))
+                .await;
+        assert_eq!(raft_status.voters, [NodeId(1), NodeId(2), NodeId(3)]);
+        let third = &raft_status.members[2];
         assert_eq!((third.name.as_str(), third.address.as_str()), ("node 3", "at 3"));
         assert_eq!(third.role, MemberRole::Voter);
     }
     cluster.shutdown().await;
 }
 
-fn settled(standing: &Standing) -> bool {
-    standing.change == Change::Settled
+fn settled(raft_status: &RaftStatus) -> bool {
+    raft_status.change == Change::Settled
 }
 
 #[tokio::test]
@@ -33,13 +34,13 @@ async fn a_voter_becomes_a_learner_and_can_be_removed() {
     let leader = cluster.node(1);
 
     leader.set_voters(voters([1, 2])).await.unwrap();
-    let standing = leader.standing();
-    assert_eq!(standing.voters, [NodeId(1), NodeId(2)]);
-    assert_eq!(standing.members[2].role, MemberRole::Learner);
+    let raft_status = leader.raft_status();
+    assert_eq!(raft_status.voters, [NodeId(1), NodeId(2)]);
+    assert_eq!(raft_status.members[2].role, MemberRole::Learner);
     cluster.propose_many(&ALL, 0..5).await;
 
     leader.remove(NodeId(3)).await.unwrap();
-    assert_eq!(leader.standing().members.len(), 2);
+    assert_eq!(leader.raft_status().members.len(), 2);
     leader.remove(NodeId(3)).await.unwrap();
     cluster.shutdown().await;
 }
@@ -52,7 +53,7 @@ async fn a_voter_is_removed_in_one_step_and_the_rest_go_on() {
 
     cluster.propose_many(&[1, 3], 0..5).await;
     assert_eq!(cluster.agree(&[1, 3]).await.len(), 5);
-    assert_eq!(cluster.node(1).standing().voters, [NodeId(1), NodeId(3)]);
+    assert_eq!(cluster.node(1).raft_status().voters, [NodeId(1), NodeId(3)]);
     cluster.shutdown().await;
 }
 
@@ -60,12 +61,12 @@ async fn a_voter_is_removed_in_one_step_and_the_rest_go_on() {
 async fn the_leadership_is_handed_to_a_voter() {
     let cluster = Cluster::of_three().await;
     cluster.propose_many(&ALL, 0..10).await;
-    let before = cluster.node(1).standing().term;
+    let before = cluster.node(1).raft_status().term;
 
     cluster.node(1).transfer_leadership(NodeId(2)).await.unwrap();
 
     assert_eq!(cluster.leader_among(&ALL).await, 2);
-    assert_eq!(cluster.node(2).standing().term, before + 1);
+    assert_eq!(cluster.node(2).raft_status().term, before + 1);
     cluster.node(2).transfer_leadership(NodeId(2)).await.unwrap();
     cluster.propose_many(&ALL, 10..20).await;
     assert_eq!(cluster.agree(&ALL).await.len(), 20);
@@ -104,7 +105,7 @@ async fn a_member_that_moved_gets_its_new_address_and_keeps_its_vote() {
 
     cluster.node(1).add_learner(NodeId(3), "moved".to_owned(), "elsewhere".to_owned()).await.unwrap();
 
-    let members = cluster.node(1).standing().members;
+    let members = cluster.node(1).raft_status().members;
     assert_eq!((members[2].name.as_str(), members[2].address.as_str()), ("moved", "elsewhere"));
     assert_eq!(members[2].role, MemberRole::Voter);
     cluster.shutdown().await;
@@ -132,7 +133,7 @@ async fn the_leader_knows_how_far_each_member_is() {
 async fn a_node_tells_what_it_keeps_on_disk() {
     let cluster = Cluster::with(|options| options.checkpoint_every = 20).await;
     cluster.propose_many(&ALL, 0..50).await;
-    until(cluster.node(1), |standing| standing.snapshot.is_some()).await;
+    until(cluster.node(1), |raft_status| raft_status.snapshot.is_some()).await;
 
     let storage = cluster.node(1).storage().await.unwrap();
 

@@ -66,7 +66,7 @@ async fn a_vote_survives_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new();
     let (node, _) = leader_on(disk.clone(), directory.path()).await;
-    let term = node.standing().term;
+    let term = node.raft_status().term;
     let found = disk.after_a_crash(Keep::Nothing);
     node.shutdown().await;
 
@@ -74,6 +74,6 @@ async fn a_vote_survives_a_crash() {
     let (node, _) = leader_on(found, directory.path()).await;
 
     // A forgotten vote would be given a second time in the same term.
-    assert!(node.standing().term > term, "{:?}", node.standing());
+    assert!(node.raft_status().term > term, "{:?}", node.raft_status());
     node.shutdown().await;
 }

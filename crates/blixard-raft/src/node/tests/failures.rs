@@ -36,7 +36,7 @@ async fn a_command_that_cannot_be_applied_stops_the_node_with_the_reason() {
 
     assert!(first.contains("unknown command"), "{first}");
     assert_eq!(first, second);
-    assert_eq!(node.standing().stopped, Some(first.clone()));
+    assert_eq!(node.raft_status().stopped, Some(first.clone()));
     assert_eq!(node.linearize().await, Err(LinearizeError::Stopped { reason: first }));
     assert_eq!(machine.commands(), [b"a"]);
     node.shutdown().await;
@@ -50,7 +50,7 @@ async fn a_panic_while_a_command_is_applied_stops_the_node_and_its_proposer_is_t
     let told = reason(node.propose(Recorder::BUG.to_vec()).await);
 
     assert!(told.contains("panic"), "{told}");
-    assert_eq!(node.standing().stopped, Some(told));
+    assert_eq!(node.raft_status().stopped, Some(told));
     node.shutdown().await;
 }
 
@@ -80,7 +80,7 @@ async fn a_log_that_cannot_be_synced_stops_the_node_and_is_not_written_again() {
 
     assert!(first.contains("the disk is on fire"), "{first}");
     assert_eq!(first, second);
-    assert_eq!(node.standing().stopped, Some(first));
+    assert_eq!(node.raft_status().stopped, Some(first));
     assert_eq!(disk.writes(), writes);
     assert!(machine.commands().is_empty());
     node.shutdown().await;
@@ -107,7 +107,7 @@ async fn a_node_that_was_shut_down_says_so() {
     node.shutdown().await;
     node.shutdown().await;
 
-    assert!(node.standing().stopped.is_some());
+    assert!(node.raft_status().stopped.is_some());
     assert!(!reason(node.propose(b"a".to_vec()).await).is_empty());
 }
 
@@ -157,10 +157,10 @@ async fn a_server_without_room_for_a_checkpoint_goes_on_and_makes_one_when_there
 
         propose_many(&node, (0..100).map(written)).await;
 
-        assert_eq!(node.standing().stopped, None, "{full:?}");
+        assert_eq!(node.raft_status().stopped, None, "{full:?}");
         files.clear_up();
         propose_many(&node, (100..200).map(written)).await;
-        until(&node, |standing| standing.snapshot.is_some()).await;
+        until(&node, |raft_status| raft_status.snapshot.is_some()).await;
         assert_eq!(machine.commands().len(), 200);
         node.shutdown().await;
         assert_eq!(fs::read_dir(sees).unwrap().count(), 1, "nothing half written is left");
@@ -172,7 +172,7 @@ async fn checkpointed(directory: &Path) -> PathBuf {
     let often = RaftOptions { checkpoint_every: 20, keep_entries: 0, ..options(directory) };
     let (node, _) = leader(often).await;
     propose_many(&node, (0..100).map(|n| format!("command {n}"))).await;
-    until(&node, |standing| standing.snapshot.is_some()).await;
+    until(&node, |raft_status| raft_status.snapshot.is_some()).await;
     node.0.raft.wait(None).metrics(|metrics| metrics.purged.is_some(), "purged").await.unwrap();
     node.shutdown().await;
     let mut files = fs::read_dir(directory.join("checkpoints")).unwrap();

@@ -1,6 +1,6 @@
 //! Three nodes: elections, replication, cuts.
 
-use blixard_core::ports::consensus::{Consensus as _, LinearizeError, ProposeError, Standing};
+use blixard_core::ports::consensus::{Consensus as _, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::peer::PeerCall;
 use blixard_types::NodeId;
 
@@ -60,7 +60,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 #[tokio::test]
 async fn a_node_that_was_cut_off_does_not_depose_the_leader_when_it_is_back() {
     let cluster = Cluster::of_three().await;
-    let before = cluster.node(1).standing();
+    let before = cluster.node(1).raft_status();
     cluster.cut_off(3);
     // It would stand if it could: it has asked many times.
     let asked = || cluster.hub.calls(NodeId(1), PeerCall::PreVote);
@@ -72,7 +72,7 @@ async fn a_node_that_was_cut_off_does_not_depose_the_leader_when_it_is_back() {
     cluster.heal(3);
 
     cluster.agree(&ALL).await;
-    let after = cluster.node(3).standing();
+    let after = cluster.node(3).raft_status();
     assert_eq!((after.term, after.leader), (before.term, Some(NodeId(1))));
     cluster.shutdown().await;
 }
@@ -148,7 +148,7 @@ async fn a_cheap_read_sees_every_write_that_was_answered_before_it() {
         cluster.propose_many(&ALL, n..=n).await;
         let leader = cluster.leader_among(&ALL).await;
         let read_at = cluster.node(leader).linearize_by_lease().await.unwrap();
-        assert!(Some(read_at) >= cluster.node(leader).standing().last_log);
+        assert!(Some(read_at) >= cluster.node(leader).raft_status().last_log);
     }
     cluster.shutdown().await;
 }
@@ -157,14 +157,14 @@ async fn a_cheap_read_sees_every_write_that_was_answered_before_it() {
 async fn a_leader_that_was_restarted_alone_follows() {
     let mut cluster = Cluster::of_three().await;
     cluster.propose_many(&ALL, 0..10).await;
-    let term = cluster.node(1).standing().term;
+    let term = cluster.node(1).raft_status().term;
 
     cluster.bounce(1).await;
-    until(cluster.node(1), |standing| standing.leader.is_some()).await;
+    until(cluster.node(1), |raft_status| raft_status.leader.is_some()).await;
 
     // It does not resume its old term: its disk may lack what the others hold.
-    let resumed = |standing: &Standing| standing.term == term && standing.leads();
-    assert!(!resumed(&cluster.node(1).standing()));
+    let resumed = |raft_status: &RaftStatus| raft_status.term == term && raft_status.leads();
+    assert!(!resumed(&cluster.node(1).raft_status()));
     assert_eq!(cluster.agree(&ALL).await.len(), 10);
     cluster.shutdown().await;
 }

@@ -1,6 +1,6 @@
 //! A member that is left, when the others are gone for ever.
 
-use blixard_core::ports::consensus::{Consensus as _, Standing};
+use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_types::NodeId;
 
 use super::options;
@@ -56,12 +56,12 @@ async fn who_is_left_leads_alone_with_all_that_it_had_and_what_was_decided() {
 
         let (node, machine) = open(&left).await;
         assert!(node.is_only_voter().await.unwrap());
-        until(&node, Standing::leads).await;
+        until(&node, RaftStatus::leads).await;
         node.recovered().await.unwrap();
         let mut expected = seen;
         expected.push(NEW.to_vec());
         assert_eq!(machine.commands(), expected);
-        assert_eq!(node.standing().voters, [NodeId(2)]);
+        assert_eq!(node.raft_status().voters, [NodeId(2)]);
         node.propose(b"next".to_vec()).await.unwrap();
         node.shutdown().await;
     }
@@ -86,7 +86,7 @@ async fn it_can_be_done_again() {
     done.unwrap();
     assert_eq!(seen.last().map(Vec::as_slice), Some(NEW));
     let (node, machine) = open(&left).await;
-    until(&node, Standing::leads).await;
+    until(&node, RaftStatus::leads).await;
     node.recovered().await.unwrap();
     assert_eq!(machine.commands().len(), 5);
     node.shutdown().await;

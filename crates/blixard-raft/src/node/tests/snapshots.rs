@@ -27,7 +27,7 @@ fn often(options: &mut RaftOptions) {
 /// Cuts node 3 off and has the others purge what it lacks.
 async fn leave_behind(cluster: &Cluster) {
     cluster.cut_off(3);
-    let last = cluster.node(3).standing().last_log.unwrap().index;
+    let last = cluster.node(3).raft_status().last_log.unwrap().index;
     cluster.propose_many(&[1, 2], 0..100).await;
     let purged = |index: Option<u64>| index.is_some_and(|index| index > last);
     for number in [1, 2] {
@@ -105,7 +105,7 @@ async fn a_follower_whose_disk_hangs_does_not_keep_the_log_of_its_leader_long() 
     .await;
     let leader = cluster.leader_among(&ALL).await;
     let (hangs, well) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    let last = cluster.node(hangs).standing().last_log.unwrap().index;
+    let last = cluster.node(hangs).raft_status().last_log.unwrap().index;
     cluster.disk(hangs).hold_syncs();
 
     cluster.propose_many(&[leader, well], 0..100).await;
@@ -127,7 +127,7 @@ async fn a_log_of_large_entries_is_purged_by_its_bytes_and_who_needs_them_is_sen
     })
     .await;
     cluster.cut_off(3);
-    let last = cluster.node(3).standing().last_log.unwrap().index;
+    let last = cluster.node(3).raft_status().last_log.unwrap().index;
     let purged = |number| {
         let purged = cluster.node(number).raft().metrics().borrow_watched().purged;
         purged.is_some_and(|id| id.index > last + 50)
@@ -157,7 +157,7 @@ async fn a_snapshot_that_arrives_damaged_is_sent_again_until_it_is_whole() {
         cluster.propose_many(&[1, 2], number..=number).await;
         number += 1;
     }
-    assert_eq!(cluster.node(3).standing().stopped, None);
+    assert_eq!(cluster.node(3).raft_status().stopped, None);
     assert!(cluster.machine(3).commands().len() < 100);
 
     cluster.hub.damage_snapshots(false);
@@ -203,7 +203,7 @@ impl Lone {
     fn assert_untouched(&self) {
         assert!(self.machine.commands().is_empty());
         assert_eq!(fs::read_dir(self.directory.path().join("checkpoints")).unwrap().count(), 0);
-        assert_eq!(self.node.standing().stopped, None);
+        assert_eq!(self.node.raft_status().stopped, None);
     }
 }
 
@@ -282,7 +282,7 @@ async fn a_snapshot_of_a_deposed_leader_is_not_installed() {
     assert_eq!(vote, Vote::new_committed(5, 1));
     assert_eq!(lone.machine.commands(), [b"one", b"two"]);
     assert_eq!(fs::read_dir(lone.directory.path().join("checkpoints")).unwrap().count(), 1);
-    until(&lone.node, |standing| standing.applied.is_some()).await;
+    until(&lone.node, |raft_status| raft_status.applied.is_some()).await;
     lone.node.shutdown().await;
 }
 

@@ -72,7 +72,7 @@ impl Duties {
 
     /// Hands the leadership to another voter, because of this server's clock.
     pub(super) fn step_down(&mut self, server: &Server) {
-        let voters = server.log.standing().voters;
+        let voters = server.log.raft_status().voters;
         let others: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != server.node).collect();
         // In turn: the one before may be down, or its clock may be off as well.
         let Some(&to) = others.get(self.handovers % others.len().max(1)) else {

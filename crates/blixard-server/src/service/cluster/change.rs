@@ -154,7 +154,7 @@ impl ClusterApi {
     }
 
     async fn ask_leader(&self, request: RemoveNodeRequest) -> Result<RemoveNodeResponse, Status> {
-        let leader = self.server.log.standing().leader;
+        let leader = self.server.log.raft_status().leader;
         let leader = leader.ok_or_else(|| Status::unavailable("no server leads at the moment"))?;
         in_time(self.ask_at(leader, request)).await
     }

@@ -32,7 +32,7 @@ impl ClusterApi {
             Ok(Ok(())) => None,
             Ok(Err(status)) => Some(status::first_line(&status)),
             // It may only be catching up with that leader.
-            Err(_) if self.server.log.standing().leader.is_some() => Some(format!(
+            Err(_) if self.server.log.raft_status().leader.is_some() => Some(format!(
                 "it could not make sure within {} s that it knows everything",
                 PATIENCE.as_secs()
             )),
@@ -42,7 +42,7 @@ impl ClusterApi {
 
     async fn own(&self, digest: bool) -> StatusResponse {
         let Server { node, version, replica, log, .. } = &self.server;
-        let standing = log.standing();
+        let raft_status = log.raft_status();
         let index = |position: Option<LogPosition>| position.map(|position| position.index);
         let healthy = |run: &Run| {
             let Run::Placed { phase: Phase::Running { health, .. }, .. } = run else {
@@ -59,14 +59,14 @@ impl ClusterApi {
             node: node.0,
             node_name: name(state, *node),
             version: (*version).to_owned(),
-            term: standing.term,
-            leader: standing.leader.map(|leader| leader.0),
-            leader_name: standing.leader.map(|leader| name(state, leader)).unwrap_or_default(),
-            voters: standing.voters.iter().map(|voter| voter.0).collect(),
-            voter_names: standing.voters.iter().map(|voter| name(state, *voter)).collect(),
-            last_log_index: index(standing.last_log).unwrap_or_default(),
-            applied_index: index(standing.applied).unwrap_or_default(),
-            snapshot_index: index(standing.snapshot),
+            term: raft_status.term,
+            leader: raft_status.leader.map(|leader| leader.0),
+            leader_name: raft_status.leader.map(|leader| name(state, leader)).unwrap_or_default(),
+            voters: raft_status.voters.iter().map(|voter| voter.0).collect(),
+            voter_names: raft_status.voters.iter().map(|voter| name(state, *voter)).collect(),
+            last_log_index: index(raft_status.last_log).unwrap_or_default(),
+            applied_index: index(raft_status.applied).unwrap_or_default(),
+            snapshot_index: index(raft_status.snapshot),
             vms: state.vms.len() as u64,
             vms_healthy: state.vms.values().filter(|vm| healthy(&vm.run)).count() as u64,
             nodes: state.nodes.len() as u64,
@@ -94,8 +94,8 @@ impl ClusterApi {
 
     /// Every member, this one from what is known, the others from what they say.
     async fn members(&self, own: &StatusResponse, digest: bool) -> Vec<MemberStatus> {
-        let standing = self.server.log.standing();
-        let asked = standing.members.iter().map(|member| async {
+        let raft_status = self.server.log.raft_status();
+        let asked = raft_status.members.iter().map(|member| async {
             let answer = if member.node == self.server.node {
                 Ok(own.clone())
             } else {
@@ -109,7 +109,7 @@ impl ClusterApi {
                 node: member.node.0,
                 name: member.name.clone(),
                 address: member.address.clone(),
-                role: shown_role(&standing.members, member.node).map(Into::into).unwrap_or_default(),
+                role: shown_role(&raft_status.members, member.node).map(Into::into).unwrap_or_default(),
                 report,
                 unreachable,
             }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
 
-use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, Standing};
+use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus};
 use blixard_core::ports::{BootMillis, BoxFuture, BoxStream, Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::command::Outcome;
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts, VmReport};
@@ -37,11 +37,11 @@ impl Consensus for Log {
         self.linearize()
     }
 
-    fn standing(&self) -> Standing {
-        Standing::default()
+    fn raft_status(&self) -> RaftStatus {
+        RaftStatus::default()
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(stream::pending())
     }
 }

@@ -9,7 +9,7 @@ use blixard_types::{Epoch, VmId, VolumeName};
 use tempfile::TempDir;
 
 use super::*;
-use crate::net::servers::Book;
+use crate::net::servers::NodeDirectoryCache;
 
 /// As `blixard cluster status --digest` of the release printed it.
 const DIGEST: &str = "ec9776df393c12fa4cd081743ecb93695eb45f8327c8d3d39a04e6d800b83ece";
@@ -90,8 +90,8 @@ fn host_reads_its_identity_and_node_list() {
     let data_dir = copy_of("host");
     let member = NodeFile::read(data_dir.path()).unwrap().unwrap();
     assert_eq!(member.node, NodeId(3));
-    let book = Book::open(data_dir.path(), &member).unwrap();
-    assert!(book.is_server(SERVER) && !book.is_server(member.node));
+    let node_directory = NodeDirectoryCache::open(data_dir.path(), &member).unwrap();
+    assert!(node_directory.is_server(SERVER) && !node_directory.is_server(member.node));
 }
 
 #[tokio::test]
@@ -126,7 +126,7 @@ async fn newer_json_files_are_reported_as_newer() {
     }
     for text in [
         report(&NodeFile::read(path).unwrap_err()),
-        report(&Book::open(path, &member).unwrap_err()),
+        report(&NodeDirectoryCache::open(path, &member).unwrap_err()),
         report(&prepare_volume(path).await.unwrap_err()),
     ] {
         assert!(text.contains("newer version of Blixard (format version 2, this program reads 1)"), "{text}");

@@ -103,7 +103,7 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_core::ports::BoxStream;
-    use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, Standing};
+    use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
     use blixard_types::LogPosition;
     use futures_util::{StreamExt as _, poll};
     use tokio::sync::watch;
@@ -114,8 +114,8 @@ mod tests {
     /// The log of a server that only hears who leads.
     struct Hears(watch::Receiver<Option<NodeId>>);
 
-    fn standing(leader: Option<NodeId>) -> Standing {
-        Standing { node: NodeId(2), leader, ..Standing::default() }
+    fn raft_status(leader: Option<NodeId>) -> RaftStatus {
+        RaftStatus { node: NodeId(2), leader, ..RaftStatus::default() }
     }
 
     impl Consensus for Hears {
@@ -131,12 +131,12 @@ mod tests {
             self.linearize()
         }
 
-        fn standing(&self) -> Standing {
-            standing(*self.0.borrow())
+        fn raft_status(&self) -> RaftStatus {
+            raft_status(*self.0.borrow())
         }
 
-        fn standings(&self) -> BoxStream<'static, Standing> {
-            Box::pin(WatchStream::new(self.0.clone()).map(standing))
+        fn standings(&self) -> BoxStream<'static, RaftStatus> {
+            Box::pin(WatchStream::new(self.0.clone()).map(raft_status))
         }
     }
 

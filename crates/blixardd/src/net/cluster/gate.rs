@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use blixard_core::state_machine::state::{ClusterState, PeerStanding, Role};
+use blixard_core::state_machine::state::{ClusterState, PeerStatus, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
 use blixard_server::{CallingNode, Replica};
 use tonic::{Request, Status};
@@ -15,15 +15,15 @@ pub(crate) struct StateGate(pub(crate) Arc<Replica>);
 
 impl PeerGate for StateGate {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        match self.0.read(|state| state.peer_standing(peer.node, peer.serial)) {
-            PeerStanding::Member | PeerStanding::Newer => Ok(()),
-            PeerStanding::Removed => Err(PeerRefusal::Removed(peer.node)),
-            PeerStanding::Replaced => Err(PeerRefusal::Replaced(peer.node)),
+        match self.0.read(|state| state.peer_status(peer.node, peer.serial)) {
+            PeerStatus::Member | PeerStatus::Newer => Ok(()),
+            PeerStatus::Removed => Err(PeerRefusal::Removed(peer.node)),
+            PeerStatus::Replaced => Err(PeerRefusal::Replaced(peer.node)),
         }
     }
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
-        self.0.read(|state| state.peer_standing(peer.node, peer.serial)) == PeerStanding::Member
+        self.0.read(|state| state.peer_status(peer.node, peer.serial)) == PeerStatus::Member
     }
 }
 

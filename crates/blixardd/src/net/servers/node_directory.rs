@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use blixard_core::cluster::directory::{Directory, Listed};
-use blixard_core::state_machine::state::{PeerStanding, Role};
+use blixard_core::state_machine::state::{PeerStatus, Role};
 use blixard_pki::{PeerGate, PeerIdentity, PeerRefusal};
 use blixard_proto::directory_to;
 use blixard_types::{NodeAddress, NodeId, NodeName};
@@ -28,7 +28,7 @@ const VERSION: u32 = 1;
 
 /// Why the list cannot be kept or read.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BookError {
+pub(crate) enum NodeDirectoryError {
     /// The disk, or what is on it.
     #[error("cannot {step} {}", .path.display())]
     Step {
@@ -51,7 +51,7 @@ struct OnDisk {
 
 /// The list. Clones are the same one.
 #[derive(Debug, Clone)]
-pub(crate) struct Book(Arc<Inner>);
+pub(crate) struct NodeDirectoryCache(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
@@ -69,14 +69,14 @@ struct Known {
     digest: Vec<u8>,
 }
 
-impl Book {
+impl NodeDirectoryCache {
     /// Whether a node that was no server has left one.
     pub(crate) fn is_below(data_dir: &Path) -> bool {
         data_dir.join(FILE).exists()
     }
 
     /// Opens what is there.
-    pub(crate) fn open(data_dir: &Path, member: &NodeFile) -> Result<Self, BookError> {
+    pub(crate) fn open(data_dir: &Path, member: &NodeFile) -> Result<Self, NodeDirectoryError> {
         let path = data_dir.join(FILE);
         let kept = file::read::<OnDisk>(&path, VERSION).map_err(step("read", &path))?;
         let directory = kept.map(|kept| kept.directory);
@@ -129,7 +129,7 @@ impl Book {
 
     /// Takes a list that a server has sent. On disk first: what was once refused stays refused after a restart. One
     /// that cannot be written counts all the same, and is asked for again.
-    pub(super) fn keep(&self, directory: Directory, digest: Vec<u8>) -> Result<(), BookError> {
+    pub(super) fn keep(&self, directory: Directory, digest: Vec<u8>) -> Result<(), NodeDirectoryError> {
         let kept = OnDisk { version: VERSION, directory };
         let written = file::write(&self.0.path, &kept).map_err(step("write", &self.0.path));
         let digest = if written.is_ok() { digest } else { Vec::new() };
@@ -151,27 +151,27 @@ impl Book {
     }
 }
 
-impl PeerGate for Book {
+impl PeerGate for NodeDirectoryCache {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
-        let standing =
-            |known: &Known| known.directory.as_ref().map(|list| list.standing(peer.node, peer.serial));
-        match self.look(standing) {
+        let raft_status =
+            |known: &Known| known.directory.as_ref().map(|list| list.raft_status(peer.node, peer.serial));
+        match self.look(raft_status) {
             // Nobody comes before there is a list; those that this node goes to show who they are.
-            None | Some(PeerStanding::Member | PeerStanding::Newer) => Ok(()),
-            Some(PeerStanding::Removed) => Err(PeerRefusal::Removed(peer.node)),
-            Some(PeerStanding::Replaced) => Err(PeerRefusal::Replaced(peer.node)),
+            None | Some(PeerStatus::Member | PeerStatus::Newer) => Ok(()),
+            Some(PeerStatus::Removed) => Err(PeerRefusal::Removed(peer.node)),
+            Some(PeerStatus::Replaced) => Err(PeerRefusal::Replaced(peer.node)),
         }
     }
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
-        let standing = |known: &Known| Some(known.directory.as_ref()?.standing(peer.node, peer.serial));
-        self.look(standing) == Some(PeerStanding::Member)
+        let raft_status = |known: &Known| Some(known.directory.as_ref()?.raft_status(peer.node, peer.serial));
+        self.look(raft_status) == Some(PeerStatus::Member)
     }
 }
 
-fn step(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BookError + use<> {
+fn step(step: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NodeDirectoryError + use<> {
     let path = path.to_owned();
-    move |cause| BookError::Step { step, path, cause }
+    move |cause| NodeDirectoryError::Step { step, path, cause }
 }
 
 #[cfg(test)]
@@ -219,46 +219,50 @@ mod tests {
     #[test]
     fn the_servers_of_the_newest_list_are_asked_and_found_again_after_a_restart() {
         let folder = tempfile::tempdir().unwrap();
-        let book = Book::open(folder.path(), &member()).unwrap();
-        assert_eq!(book.servers(), member().servers);
-        assert!(book.digest().is_empty() && !Book::is_below(folder.path()));
+        let node_directory = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
+        assert_eq!(node_directory.servers(), member().servers);
+        assert!(node_directory.digest().is_empty() && !NodeDirectoryCache::is_below(folder.path()));
 
-        book.keep(directory(), directory_to(&directory()).1.0.to_vec()).unwrap();
+        node_directory.keep(directory(), directory_to(&directory()).1.0.to_vec()).unwrap();
 
-        let again = Book::open(folder.path(), &member()).unwrap();
-        for book in [book, again] {
-            assert_eq!(book.servers(), [(NodeId(2), "b:7440".parse().unwrap())]);
-            assert_eq!(book.address(NodeId(3), &[].into()), Some("c:7440".parse().unwrap()));
+        let again = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
+        for node_directory in [node_directory, again] {
+            assert_eq!(node_directory.servers(), [(NodeId(2), "b:7440".parse().unwrap())]);
+            assert_eq!(node_directory.address(NodeId(3), &[].into()), Some("c:7440".parse().unwrap()));
             let moved: NodeAddress = "10.0.0.3:7440".parse().unwrap();
             let peers = [("c".parse().unwrap(), moved.clone())].into();
-            assert_eq!(book.address(NodeId(3), &peers), Some(moved));
-            assert_eq!(book.digest(), directory_to(&directory()).1.0);
-            assert!(book.is_server(NodeId(2)) && !book.is_server(NodeId(3)) && !book.is_server(NodeId(9)));
+            assert_eq!(node_directory.address(NodeId(3), &peers), Some(moved));
+            assert_eq!(node_directory.digest(), directory_to(&directory()).1.0);
+            assert!(
+                node_directory.is_server(NodeId(2))
+                    && !node_directory.is_server(NodeId(3))
+                    && !node_directory.is_server(NodeId(9))
+            );
         }
-        assert!(Book::is_below(folder.path()));
+        assert!(NodeDirectoryCache::is_below(folder.path()));
     }
 
     #[test]
     fn who_was_removed_is_refused_and_who_is_newer_than_the_list_is_not() {
         let folder = tempfile::tempdir().unwrap();
-        let book = Book::open(folder.path(), &member()).unwrap();
-        book.keep(directory(), Vec::new()).unwrap();
-        book.admits(&peer(2, 2)).unwrap();
-        assert!(matches!(book.admits(&peer(1, 1)), Err(PeerRefusal::Removed(NodeId(1)))));
-        assert!(matches!(book.admits(&peer(4, 5)), Err(PeerRefusal::Removed(NodeId(4)))));
-        assert!(matches!(book.admits(&peer(2, 1)), Err(PeerRefusal::Replaced(NodeId(2)))));
-        book.admits(&peer(5, 7)).unwrap();
-        book.admits(&peer(3, 8)).unwrap();
+        let node_directory = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
+        node_directory.keep(directory(), Vec::new()).unwrap();
+        node_directory.admits(&peer(2, 2)).unwrap();
+        assert!(matches!(node_directory.admits(&peer(1, 1)), Err(PeerRefusal::Removed(NodeId(1)))));
+        assert!(matches!(node_directory.admits(&peer(4, 5)), Err(PeerRefusal::Removed(NodeId(4)))));
+        assert!(matches!(node_directory.admits(&peer(2, 1)), Err(PeerRefusal::Replaced(NodeId(2)))));
+        node_directory.admits(&peer(5, 7)).unwrap();
+        node_directory.admits(&peer(3, 8)).unwrap();
     }
 
     #[test]
     fn a_list_that_cannot_be_written_counts_and_is_asked_for_again() {
         let folder = tempfile::tempdir().unwrap();
-        let book = Book::open(folder.path(), &member()).unwrap();
+        let node_directory = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
         fs::create_dir(folder.path().join(FILE)).unwrap();
-        assert!(book.keep(directory(), vec![7; 32]).is_err());
-        assert!(book.is_server(NodeId(2)) && book.digest().is_empty());
-        assert!(book.admits(&peer(1, 1)).is_err());
+        assert!(node_directory.keep(directory(), vec![7; 32]).is_err());
+        assert!(node_directory.is_server(NodeId(2)) && node_directory.digest().is_empty());
+        assert!(node_directory.admits(&peer(1, 1)).is_err());
     }
 
     #[test]
@@ -266,8 +270,8 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(FILE);
         file::write(&path, &OnDisk { version: 2, directory: directory() }).unwrap();
-        assert!(Book::open(folder.path(), &member()).is_err());
+        assert!(NodeDirectoryCache::open(folder.path(), &member()).is_err());
         fs::write(&path, "{").unwrap();
-        assert!(Book::open(folder.path(), &member()).is_err());
+        assert!(NodeDirectoryCache::open(folder.path(), &member()).is_err());
     }
 }

@@ -87,7 +87,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     options.place = Place::OwnThread;
     let node = RaftNode::open(options, replica.clone()).await?;
     node.initialize_single().await?;
-    while !node.standing().leads() {
+    while !node.raft_status().leads() {
         tokio::time::sleep(PAUSE).await;
     }
     let (desk, asks) = LeaseManagerHandle::new();
@@ -191,7 +191,7 @@ async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figur
 
 /// Processor time of a second while nothing happens, in milliseconds, and how many entries were appended.
 async fn look(server: &Server, seconds: u32) -> anyhow::Result<(f64, u64)> {
-    let last = || server.log.standing().last_log.map_or(0, |position| position.index);
+    let last = || server.log.raft_status().last_log.map_or(0, |position| position.index);
     tokio::time::sleep(SETTLED_AFTER).await;
     let (entries, before) = (last(), cpu_ms()?);
     tokio::time::sleep(Duration::from_secs(u64::from(seconds))).await;

@@ -101,13 +101,13 @@ impl Kv for Asked {
 #[tonic::async_trait]
 impl Maintenance for Asked {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let standing = self.node.standing();
+        let raft_status = self.node.raft_status();
         let header = ResponseHeader {
-            member_id: standing.node.0,
-            raft_term: standing.term,
+            member_id: raft_status.node.0,
+            raft_term: raft_status.term,
             ..ResponseHeader::default()
         };
-        let leader = standing.leader.map_or(0, |leader| leader.0);
+        let leader = raft_status.leader.map_or(0, |leader| leader.0);
         Ok(Response::new(StatusResponse { header: Some(header), leader, ..StatusResponse::default() }))
     }
 }
@@ -134,7 +134,7 @@ impl Control for Asked {
 
     async fn counters(&self, _: Request<Empty>) -> Result<Response<CountersReply>, Status> {
         let storage = self.node.storage().await.map_err(|error| Status::internal(error.to_string()))?;
-        let last_index = self.node.standing().last_log.map_or(0, |position| position.index);
+        let last_index = self.node.raft_status().last_log.map_or(0, |position| position.index);
         Ok(Response::new(CountersReply {
             durable_commits: storage.durable_commits,
             last_index,

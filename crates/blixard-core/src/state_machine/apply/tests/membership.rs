@@ -8,7 +8,7 @@ use crate::ports::UnixMillis;
 use crate::state_machine::apply::MembershipRejection as Refused;
 use crate::state_machine::command::{AdmitNode, MembershipCommand};
 use crate::state_machine::state::{
-    CERTIFICATES_KEPT, Fence, PeerStanding, Roles, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS, TOKENS_MAX,
+    CERTIFICATES_KEPT, Fence, PeerStatus, Roles, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS, TOKENS_MAX,
 };
 
 const TTL_MS: u64 = 1000;
@@ -78,7 +78,7 @@ fn a_machine_joins_with_a_token_once_and_gets_a_number_of_its_own() {
     let node = &cluster.state.nodes[&NodeId(5)];
     assert_eq!((node.name.as_str(), &node.roles), ("n5", &[Role::Server].into()));
     assert_eq!(node.address.as_ref().unwrap().as_str(), "n5:7440");
-    assert_eq!(cluster.state.peer_standing(NodeId(5), CertificateSerial(1)), PeerStanding::Member);
+    assert_eq!(cluster.state.peer_status(NodeId(5), CertificateSerial(1)), PeerStatus::Member);
     refused(&mut cluster, admit("t", "another", "n6", &[Role::Server]), &Refused::TokenUsed);
 }
 
@@ -191,22 +191,22 @@ fn the_certificate_that_a_node_uses_counts_however_many_got_lost_on_their_way() 
 fn a_certificate_counts_until_the_second_one_after_it_or_until_its_node_goes() {
     let mut cluster = joinable();
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
-    let standing =
-        |cluster: &Cluster, serial| cluster.state.peer_standing(NodeId(5), CertificateSerial(serial));
+    let raft_status =
+        |cluster: &Cluster, serial| cluster.state.peer_status(NodeId(5), CertificateSerial(serial));
     for serial in 2..=3 {
         assert_eq!(certified(&cluster.ok(certify(5))), (5, serial));
     }
     assert_eq!(cluster.state.nodes[&NodeId(5)].certificates.len(), CERTIFICATES_KEPT);
     assert_eq!(
-        [1, 2, 3, 4].map(|serial| standing(&cluster, serial)),
-        [PeerStanding::Replaced, PeerStanding::Member, PeerStanding::Member, PeerStanding::Newer]
+        [1, 2, 3, 4].map(|serial| raft_status(&cluster, serial)),
+        [PeerStatus::Replaced, PeerStatus::Member, PeerStatus::Member, PeerStatus::Newer]
     );
-    let unknown = cluster.state.peer_standing(NodeId(6), CertificateSerial(4));
-    assert_eq!(unknown, PeerStanding::Newer, "it joined after what this copy knows");
+    let unknown = cluster.state.peer_status(NodeId(6), CertificateSerial(4));
+    assert_eq!(unknown, PeerStatus::Newer, "it joined after what this copy knows");
     cluster.ok(go(5));
-    assert_eq!(standing(&cluster, 3), PeerStanding::Member, "it has to hand over first");
+    assert_eq!(raft_status(&cluster, 3), PeerStatus::Member, "it has to hand over first");
     cluster.ok(forget(5));
-    assert_eq!([3, 4].map(|serial| standing(&cluster, serial)), [PeerStanding::Removed; 2]);
+    assert_eq!([3, 4].map(|serial| raft_status(&cluster, serial)), [PeerStatus::Removed; 2]);
     assert_eq!(cluster.state.registry.removed.back().unwrap().node, NodeId(5));
 }
 

@@ -16,7 +16,7 @@ use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{AdmitNode, Command, MembershipCommand, Outcome, TakeOver, VmChange};
 use crate::state_machine::state::{
     ClusterState, Departure, Desired, EVENTS_KEPT, EventKind, GENERATIONS_KEPT, HealthStatus, Node,
-    PeerStanding, Restart, Role, Run, VmReport,
+    PeerStatus, Restart, Role, Run, VmReport,
 };
 
 const VMS: [&str; 3] = ["web", "db", "a/web"];
@@ -263,9 +263,9 @@ impl Witness {
         let names: BTreeSet<_> = state.nodes.values().map(|node| &node.name).collect();
         assert_eq!(names.len(), state.nodes.len(), "two nodes of one name");
         for (&serial, &node) in &self.serials {
-            let standing = state.peer_standing(node, serial);
-            assert_ne!(standing, PeerStanding::Newer);
-            assert_eq!(standing == PeerStanding::Removed, self.gone.contains(&node), "{node} {serial}");
+            let raft_status = state.peer_status(node, serial);
+            assert_ne!(raft_status, PeerStatus::Newer);
+            assert_eq!(raft_status == PeerStatus::Removed, self.gone.contains(&node), "{node} {serial}");
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use blixard_core::ports::BoxStream;
-use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, ReplicatedMachine, Standing};
+use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatus, ReplicatedMachine};
 use blixard_core::ports::members::{Membership, MembershipError, Progress, StorageUse};
 use blixard_core::ports::{Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::apply::Rejection;
@@ -222,7 +222,7 @@ pub(crate) struct Log {
 }
 
 struct Inner {
-    standing: Standing,
+    raft_status: RaftStatus,
     index: u64,
     rounds: VecDeque<oneshot::Sender<Result<(), LinearizeError>>>,
     rounds_begun: usize,
@@ -233,9 +233,10 @@ struct Inner {
 impl Log {
     fn new(replica: &Arc<Replica>) -> Arc<Self> {
         let voters = vec![NodeId(1), NodeId(7)];
-        let standing = Standing { node: HERE, term: 1, leader: Some(HERE), voters, ..Standing::default() };
+        let raft_status =
+            RaftStatus { node: HERE, term: 1, leader: Some(HERE), voters, ..RaftStatus::default() };
         let inner = Inner {
-            standing,
+            raft_status,
             index: 0,
             rounds: VecDeque::new(),
             rounds_begun: 0,
@@ -259,20 +260,20 @@ impl Log {
     fn commit(&self, bytes: &[u8]) -> Applied {
         let position = self.inner(|inner| {
             inner.index += 1;
-            LogPosition { term: inner.standing.term, index: inner.index }
+            LogPosition { term: inner.raft_status.term, index: inner.index }
         });
         Applied { outcome: self.replica.apply(position, bytes).unwrap(), position }
     }
 
     /// Says who leads from now on, and which term.
     pub(crate) async fn led_by(&self, leader: Option<u64>, term: u64) {
-        self.inner(|inner| (inner.standing.leader, inner.standing.term) = (leader.map(NodeId), term));
+        self.inner(|inner| (inner.raft_status.leader, inner.raft_status.term) = (leader.map(NodeId), term));
         settle().await;
     }
 
     /// Says who votes from now on.
     pub(crate) fn voted_by(&self, voters: &[u64]) {
-        self.inner(|inner| inner.standing.voters = voters.iter().copied().map(NodeId).collect());
+        self.inner(|inner| inner.raft_status.voters = voters.iter().copied().map(NodeId).collect());
     }
 
     /// Ends the round that has begun first.
@@ -336,11 +337,11 @@ impl Consensus for Log {
         panic!("a lease of the consensus is no quorum round");
     }
 
-    fn standing(&self) -> Standing {
-        self.inner(|inner| inner.standing.clone())
+    fn raft_status(&self) -> RaftStatus {
+        self.inner(|inner| inner.raft_status.clone())
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(futures_util::stream::pending())
     }
 }

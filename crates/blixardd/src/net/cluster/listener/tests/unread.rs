@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, Standing};
+use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_host::ServerAccess as _;
 use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
@@ -78,12 +78,12 @@ impl Consensus for Follower {
         self.linearize()
     }
 
-    fn standing(&self) -> Standing {
-        Standing { node: NodeId(2), leader: Some(NodeId(1)), ..Standing::default() }
+    fn raft_status(&self) -> RaftStatus {
+        RaftStatus { node: NodeId(2), leader: Some(NodeId(1)), ..RaftStatus::default() }
     }
 
-    fn standings(&self) -> BoxStream<'static, Standing> {
-        Box::pin(stream::iter([self.standing()]).chain(stream::pending()))
+    fn standings(&self) -> BoxStream<'static, RaftStatus> {
+        Box::pin(stream::iter([self.raft_status()]).chain(stream::pending()))
     }
 }
 
