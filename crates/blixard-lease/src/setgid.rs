@@ -104,9 +104,9 @@ pub(crate) fn confine(program: &str, arguments: &[&str]) -> io::Result<Infallibl
 /// Runs the program and arguments of a command to their end under [`confine`], and handles their traced calls.
 pub(crate) fn run(command: &mut Command, stdin: OwnedFd) -> io::Result<ExitStatus> {
     #[expect(clippy::disallowed_methods, reason = "this is the program that starts virtiofsd")]
-    let mut confined = Command::new("/proc/self/exe");
-    confined.arg(CONFINE).arg(command.get_program()).args(command.get_args()).stdin(stdin);
-    let child = Pid::from_raw(confined.spawn()?.id().cast_signed());
+    let mut sandboxed = Command::new("/proc/self/exe");
+    sandboxed.arg(CONFINE).arg(command.get_program()).args(command.get_args()).stdin(stdin);
+    let child = Pid::from_raw(sandboxed.spawn()?.id().cast_signed());
     let options = Options::PTRACE_O_TRACESECCOMP
         | Options::PTRACE_O_TRACEFORK
         | Options::PTRACE_O_TRACEVFORK

@@ -18,7 +18,7 @@ use std::sync::mpsc;
 
 use crate::notify;
 #[cfg(target_arch = "x86_64")]
-use crate::setgid::run as run_confined;
+use crate::setgid::run as run_sandboxed;
 
 /// Why nothing is served, or nothing any more.
 #[derive(Debug, thiserror::Error)]
@@ -77,7 +77,7 @@ fn run_directly(command: &mut Command, socket: OwnedFd) -> io::Result<ExitStatus
 
 // On other architectures the unit always has `RestrictSUIDSGID=`.
 #[cfg(not(target_arch = "x86_64"))]
-use run_directly as run_confined;
+use run_directly as run_sandboxed;
 
 /// Serves until something goes wrong.
 pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeError> {
@@ -85,7 +85,7 @@ pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeEr
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;
     notify::say_and_wait("READY=1");
     // A unit with a writable share has no `RestrictSUIDSGID=` (blixard-systemd/src/files.rs).
-    let run: Run = if served.iter().any(|one| one.writable) { run_confined } else { run_directly };
+    let run: Run = if served.iter().any(|one| one.writable) { run_sandboxed } else { run_directly };
     let (failed, failure) = mpsc::channel();
     for one in served {
         let (failed, program) = (failed.clone(), program.to_owned());

@@ -76,7 +76,7 @@ async fn build_batch(
         .args(["--log-format", "internal-json"])
         .args(drvs.iter().map(|drv| format!("{drv}^*")));
     let mut said = Interpreter::default();
-    let running = command.run_confined(client.cell, |line| {
+    let running = command.run_sandboxed(client.cell, |line| {
         if let Some(told) = said.line(line) {
             progress(told);
         }

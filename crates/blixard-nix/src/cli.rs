@@ -12,7 +12,7 @@ use blixard_core::ports::nix::{
     LockedSource, NixCommandError, NixStore, ProgramError, ProgressSink, RootError, RootName, Selection,
     Sharing,
 };
-use blixard_core::ports::sandbox::{Confinement, Limits, Network};
+use blixard_core::ports::sandbox::{Limits, Network, Sandbox};
 use blixard_core::ports::sources::{ContentSource, IncomingSource, SourceInbox, TakeError};
 use blixard_types::{Manifest, Sha256Hash, StorePath};
 
@@ -155,7 +155,7 @@ pub struct NixCli {
 impl NixCli {
     /// Does nothing yet: programs and folder are looked for when they are used. What flakes say is
     /// evaluated, and builds are asked for, in this confinement.
-    pub fn new(options: NixCliOptions, confinement: &Arc<dyn Confinement>) -> Self {
+    pub fn new(options: NixCliOptions, sandbox: &Arc<dyn Sandbox>) -> Self {
         let evaluation = Limits {
             time_ms: options.evaluation.time_s.saturating_mul(1000),
             memory_max: options.evaluation.memory_max,
@@ -177,7 +177,7 @@ impl NixCli {
             ..client
         };
         let cell = |purpose, network, limits| Cell {
-            confinement: Arc::clone(confinement),
+            sandbox: Arc::clone(sandbox),
             purpose,
             network,
             conf: None,

@@ -339,7 +339,7 @@ impl<'a> Evaluation<'a> {
         let command = self.call.command(self.nix, apply, trace);
         let mut said = Interpreter::default();
         let build_started = Notify::new();
-        let running = command.run_confined(self.cell, |line| {
+        let running = command.run_sandboxed(self.cell, |line| {
             if let Some(told) = said.line(line) {
                 if matches!(told, NixProgress::BuildStarted { .. }) {
                     build_started.notify_one();

@@ -196,7 +196,7 @@ impl<'a> Fetcher<'a> {
             // The caller can still upload the input, so an unreachable server should fail soon.
             .args(["--option", "connect-timeout", "15", "--option", "download-attempts", "2"]);
         let mut output = Interpreter::default();
-        command.run_confined(self.cell, |line| drop(output.line(line))).await.map_err(stopped)?;
+        command.run_sandboxed(self.cell, |line| drop(output.line(line))).await.map_err(stopped)?;
         Ok(output)
     }
 }

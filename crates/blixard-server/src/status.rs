@@ -277,7 +277,7 @@ pub(crate) fn nix_command(error: &NixCommandError) -> Status {
             with_hint(Status::unavailable(text), "is Nix installed on the builder, and in the daemon's PATH?")
         }
         NixCommandError::Limit { .. } => Status::resource_exhausted(text),
-        NixCommandError::Confinement { .. } => with_hint(
+        NixCommandError::Sandbox { .. } => with_hint(
             Status::unavailable(text),
             "it is a unit of systemd, started over D-Bus: `systemctl status dbus nix-daemon.socket` on the builder may tell more",
         ),

@@ -32,4 +32,4 @@ pub use journal::Journalctl;
 pub use lease_watchdog::SystemdWatchdog;
 pub use logind::Logind;
 pub use manager::Systemd;
-pub use sandbox::{ConfinementOptions, SystemdConfinement};
+pub use sandbox::{SandboxOptions, SystemdSandbox};

@@ -1,4 +1,4 @@
-//! The port [`Confinement`] by transient units that systemd starts, so that nothing is a child of
+//! The port [`Sandbox`] by transient units that systemd starts, so that nothing is a child of
 //! the daemon.
 //!
 //! Owns: one unit's life from pipes to result, and that it is stopped when nobody waits for it. Refuses
@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sandbox::{
-    ConfinedError, ConfinedOutput, ConfinedProgram, Confinement, LimitReached, ProgramEnd, StderrSink,
+    LimitReached, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink,
 };
 use tokio::time::timeout;
 
@@ -54,14 +54,14 @@ const PAUSE: Duration = Duration::from_millis(500);
 enum RunError {
     /// Nobody can be asked.
     Bus(String),
-    Other(ConfinedError),
+    Other(SandboxError),
 }
 
 impl RunError {
-    fn told(self) -> ConfinedError {
+    fn told(self) -> SandboxError {
         match self {
             Self::Bus(reason) => {
-                ConfinedError::Lost { reason: format!("systemd cannot be reached: {reason}") }
+                SandboxError::Lost { reason: format!("systemd cannot be reached: {reason}") }
             }
             Self::Other(error) => error,
         }
@@ -72,20 +72,20 @@ impl From<CallError> for RunError {
     fn from(error: CallError) -> Self {
         match error {
             CallError::Unreachable { reason } => Self::Bus(reason),
-            other => Self::Other(ConfinedError::Start { reason: other.words() }),
+            other => Self::Other(SandboxError::Start { reason: other.words() }),
         }
     }
 }
 
-impl From<ConfinedError> for RunError {
-    fn from(error: ConfinedError) -> Self {
+impl From<SandboxError> for RunError {
+    fn from(error: SandboxError) -> Self {
         Self::Other(error)
     }
 }
 
 /// What is the same for all confined programs of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ConfinementOptions {
+pub struct SandboxOptions {
     /// The system user; if absent, each unit has one that exists only as long as the unit.
     pub user: Option<String>,
     /// Directories that are out of reach, absolute: what is the daemon's own. They need not exist.
@@ -94,18 +94,18 @@ pub struct ConfinementOptions {
 
 /// Runs programs in transient units of systemd.
 #[derive(Debug)]
-pub struct SystemdConfinement {
+pub struct SystemdSandbox {
     bus: Arc<Bus>,
-    options: ConfinementOptions,
+    options: SandboxOptions,
     memory: MemoryController,
     janitor: Janitor,
     started: AtomicU64,
 }
 
-impl SystemdConfinement {
+impl SystemdSandbox {
     /// Uses this connection. Units that a daemon before this one has left are stopped in the background.
     #[must_use]
-    pub fn new(systemd: &Systemd, options: ConfinementOptions) -> Self {
+    pub fn new(systemd: &Systemd, options: SandboxOptions) -> Self {
         let bus = systemd.bus();
         let janitor = Janitor::start(Arc::clone(&bus));
         Self { bus, options, memory: MemoryController::detect(), janitor, started: AtomicU64::new(0) }
@@ -115,9 +115,9 @@ impl SystemdConfinement {
     /// can be asked of nobody then.
     async fn run_patiently(
         &self,
-        program: ConfinedProgram,
+        program: SandboxedProgram,
         stderr: StderrSink<'_>,
-    ) -> Result<ConfinedOutput, ConfinedError> {
+    ) -> Result<SandboxOutput, SandboxError> {
         let mut attempt = 1;
         loop {
             match self.run_unit(&program, stderr).await {
@@ -138,13 +138,13 @@ impl SystemdConfinement {
 
     async fn run_unit(
         &self,
-        program: &ConfinedProgram,
+        program: &SandboxedProgram,
         stderr: StderrSink<'_>,
-    ) -> Result<ConfinedOutput, RunError> {
+    ) -> Result<SandboxOutput, RunError> {
         let link = self.bus.link_soon().await.map_err(|error| RunError::Bus(error.to_string()))?;
         let name = self.unit_name(program.purpose);
         let (streams, ends) = streams::pipes()
-            .map_err(|cause| ConfinedError::Start { reason: format!("cannot make a pipe: {cause}") })?;
+            .map_err(|cause| SandboxError::Start { reason: format!("cannot make a pipe: {cause}") })?;
         // Whatever happens from here on, the unit does not outlive this call.
         let guard = self.janitor.guard(&name);
         let mut ticket = link.expect_job(&name);
@@ -160,7 +160,7 @@ impl SystemdConfinement {
         let end = outcome.end(program)?;
         // systemd has forgotten it or is about to.
         guard.done();
-        Ok(ConfinedOutput { end, stdout })
+        Ok(SandboxOutput { end, stdout })
     }
 
     fn unit_name(&self, purpose: &str) -> String {
@@ -169,12 +169,12 @@ impl SystemdConfinement {
     }
 }
 
-impl Confinement for SystemdConfinement {
+impl Sandbox for SystemdSandbox {
     fn run<'a>(
         &'a self,
-        program: ConfinedProgram,
+        program: SandboxedProgram,
         stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<ConfinedOutput, ConfinedError>> {
+    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
         Box::pin(self.run_patiently(program, stderr))
     }
 }
@@ -183,7 +183,7 @@ impl Confinement for SystemdConfinement {
 async fn follow<F: Future<Output = Result<(), CallError>>>(
     ended: impl Future<Output = Result<Outcome, CallError>>,
     streams: Streams,
-    program: &ConfinedProgram,
+    program: &SandboxedProgram,
     stderr: StderrSink<'_>,
     unreference: impl FnOnce() -> F,
 ) -> Result<(Outcome, Vec<u8>), RunError> {
@@ -200,7 +200,7 @@ async fn follow<F: Future<Output = Result<(), CallError>>>(
     unreference().await?;
     let stdout = match stdout {
         Some(stdout) => stdout,
-        None => timeout(DRAIN_LIMIT, reading).await.map_err(|_| ConfinedError::Lost {
+        None => timeout(DRAIN_LIMIT, reading).await.map_err(|_| SandboxError::Lost {
             reason: "its output does not end although it has".to_owned(),
         })??,
     };
@@ -225,22 +225,22 @@ const FIRST_OF_SYSTEMD: i32 = 200;
 
 impl Outcome {
     /// What its words mean for the program.
-    fn end(&self, program: &ConfinedProgram) -> Result<ProgramEnd, ConfinedError> {
+    fn end(&self, program: &SandboxedProgram) -> Result<ProgramEnd, SandboxError> {
         let limits = &program.limits;
         let name = program.argv.first().map_or("", String::as_str);
         match (self.result.as_str(), self.status) {
             ("success", _) => Ok(ProgramEnd::Exited(0)),
-            ("exit-code", 203) => Err(ConfinedError::Start { reason: format!("{name} cannot be executed") }),
-            ("exit-code", status) if status >= FIRST_OF_SYSTEMD => Err(ConfinedError::Start {
+            ("exit-code", 203) => Err(SandboxError::Start { reason: format!("{name} cannot be executed") }),
+            ("exit-code", status) if status >= FIRST_OF_SYSTEMD => Err(SandboxError::Start {
                 reason: format!(
                     "systemd could not prepare {name}: exit status {status}, see systemd.exec(5)"
                 ),
             }),
             ("exit-code", status) => Ok(ProgramEnd::Exited(status)),
             ("signal" | "core-dump", signal) => Ok(ProgramEnd::Killed(signal)),
-            ("timeout", _) => Err(ConfinedError::Limit(LimitReached::Time(limits.time_ms))),
-            ("oom-kill", _) => Err(ConfinedError::Limit(LimitReached::Memory(limits.memory_max))),
-            (other, _) => Err(ConfinedError::Start { reason: format!("its unit ended with `{other}`") }),
+            ("timeout", _) => Err(SandboxError::Limit(LimitReached::Time(limits.time_ms))),
+            ("oom-kill", _) => Err(SandboxError::Limit(LimitReached::Memory(limits.memory_max))),
+            (other, _) => Err(SandboxError::Start { reason: format!("its unit ended with `{other}`") }),
         }
     }
 }

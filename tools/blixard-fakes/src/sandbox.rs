@@ -1,4 +1,4 @@
-//! A [`Confinement`] of child processes: every limit of the port, none of its walls.
+//! A [`Sandbox`] of child processes: every limit of the port, none of its walls.
 //!
 //! Owns: running programs as the caller, within bounds. Refuses to know: users, name spaces, cgroups;
 //! what is run with this must be trusted.
@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sandbox::{
-    ConfinedError, ConfinedOutput, ConfinedProgram, Confinement, LimitReached, Limits, ProgramEnd, StderrSink,
+    LimitReached, Limits, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram, StderrSink,
 };
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -27,27 +27,27 @@ const WITH_LIMIT: &str = r#"ulimit -d "$1"; shift; exec "$@""#;
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ChildProcesses;
 
-impl Confinement for ChildProcesses {
+impl Sandbox for ChildProcesses {
     fn run<'a>(
         &'a self,
-        program: ConfinedProgram,
+        program: SandboxedProgram,
         stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<ConfinedOutput, ConfinedError>> {
+    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
         Box::pin(async move {
             let limit = program.limits.time_ms;
             let running = run(&program, stderr);
             tokio::time::timeout(Duration::from_millis(limit), running)
                 .await
-                .unwrap_or(Err(ConfinedError::Limit(LimitReached::Time(limit))))
+                .unwrap_or(Err(SandboxError::Limit(LimitReached::Time(limit))))
         })
     }
 }
 
-async fn run(program: &ConfinedProgram, stderr: StderrSink<'_>) -> Result<ConfinedOutput, ConfinedError> {
+async fn run(program: &SandboxedProgram, stderr: StderrSink<'_>) -> Result<SandboxOutput, SandboxError> {
     let mut child = start(program)?;
     let family = Family::of(&child);
     let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
-        return Err(ConfinedError::Lost { reason: "it has no streams".to_owned() });
+        return Err(SandboxError::Lost { reason: "it has no streams".to_owned() });
     };
     let Limits { stdout_max, stderr_max, .. } = program.limits;
     let mut stdout = Vec::new();
@@ -55,7 +55,7 @@ async fn run(program: &ConfinedProgram, stderr: StderrSink<'_>) -> Result<Confin
     tokio::try_join!(read(out, stdout_max, &mut keep), read(err, stderr_max, stderr))?;
     let status = child.wait().await.map_err(|cause| lost(&cause))?;
     family.has_ended();
-    Ok(ConfinedOutput { end: end(status), stdout })
+    Ok(SandboxOutput { end: end(status), stdout })
 }
 
 /// A child and its children, which are killed together when the wait for them is given up: a shell that is
@@ -83,10 +83,10 @@ impl Drop for Family {
 }
 
 #[allow(clippy::disallowed_methods, reason = "the fake's programs are its children")]
-fn start(program: &ConfinedProgram) -> Result<Child, ConfinedError> {
+fn start(program: &SandboxedProgram) -> Result<Child, SandboxError> {
     let name = program.argv.first().map_or("", String::as_str);
     if !std::path::Path::new(name).is_file() {
-        return Err(ConfinedError::Start { reason: format!("{name} cannot be executed") });
+        return Err(SandboxError::Start { reason: format!("{name} cannot be executed") });
     }
     Command::new("/bin/sh")
         .args(["-c", WITH_LIMIT, "sh", &(program.limits.memory_max >> 10).to_string()])
@@ -99,7 +99,7 @@ fn start(program: &ConfinedProgram) -> Result<Child, ConfinedError> {
         .stderr(Stdio::piped())
         .process_group(0)
         .spawn()
-        .map_err(|cause| ConfinedError::Start { reason: cause.to_string() })
+        .map_err(|cause| SandboxError::Start { reason: cause.to_string() })
 }
 
 fn end(status: ExitStatus) -> ProgramEnd {
@@ -113,7 +113,7 @@ async fn read(
     mut stream: impl AsyncRead + Unpin,
     max: u64,
     sink: &mut (dyn FnMut(&[u8]) + Send),
-) -> Result<(), ConfinedError> {
+) -> Result<(), SandboxError> {
     let mut chunk = vec![0; CHUNK];
     let mut seen = 0;
     loop {
@@ -123,14 +123,14 @@ async fn read(
         };
         seen += count as u64;
         if seen > max {
-            return Err(ConfinedError::Limit(LimitReached::Output(max)));
+            return Err(SandboxError::Limit(LimitReached::Output(max)));
         }
         sink(bytes);
     }
 }
 
-fn lost(cause: &io::Error) -> ConfinedError {
-    ConfinedError::Lost { reason: cause.to_string() }
+fn lost(cause: &io::Error) -> SandboxError {
+    SandboxError::Lost { reason: cause.to_string() }
 }
 
 #[cfg(test)]
@@ -139,6 +139,6 @@ mod tests {
 
     #[tokio::test]
     async fn the_fake_keeps_the_contract() {
-        contract::confinement_contract(&ChildProcesses).await.unwrap();
+        contract::sandbox_contract(&ChildProcesses).await.unwrap();
     }
 }

@@ -265,7 +265,7 @@ pub enum NixCommandError {
     },
     /// It could not be started in confinement, or its end is not known.
     #[error("cannot run {command} in confinement: {reason}")]
-    Confinement {
+    Sandbox {
         /// The program and its verb.
         command: String,
         /// Why.

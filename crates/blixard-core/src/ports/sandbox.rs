@@ -36,7 +36,7 @@ pub struct Limits {
 
 /// One run of one program.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConfinedProgram {
+pub struct SandboxedProgram {
     /// One lower-case word for what it does; in the unit's name.
     pub purpose: &'static str,
     /// The program, absolute, and its arguments, which are taken as they are.
@@ -65,7 +65,7 @@ pub enum ProgramEnd {
 
 /// A program that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConfinedOutput {
+pub struct SandboxOutput {
     /// How.
     pub end: ProgramEnd,
     /// All of its standard output.
@@ -95,7 +95,7 @@ impl fmt::Display for LimitReached {
 
 /// Why a confined program has no end of its own.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfinedError {
+pub enum SandboxError {
     /// It was stopped at a limit.
     #[error("{0}")]
     Limit(LimitReached),
@@ -117,11 +117,11 @@ pub enum ConfinedError {
 pub type StderrSink<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
 
 /// Runs programs in confinement.
-pub trait Confinement: fmt::Debug + Send + Sync + 'static {
+pub trait Sandbox: fmt::Debug + Send + Sync + 'static {
     /// Runs a program to its end. A future that is dropped takes the program with it.
     fn run<'a>(
         &'a self,
-        program: ConfinedProgram,
+        program: SandboxedProgram,
         stderr: StderrSink<'a>,
-    ) -> BoxFuture<'a, Result<ConfinedOutput, ConfinedError>>;
+    ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>>;
 }

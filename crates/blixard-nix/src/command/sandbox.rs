@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::NixCommandError;
 use blixard_core::ports::sandbox::{
-    ConfinedError, ConfinedProgram, Confinement, LimitReached, Limits, Network, ProgramEnd,
+    LimitReached, Limits, Network, ProgramEnd, Sandbox, SandboxError, SandboxedProgram,
 };
 
 use super::{Finished, Line, LineSplitter, NixCommand};
@@ -38,7 +38,7 @@ const REACHING: [&str; 11] = [
 /// A confined Nix client: with what it runs, and how much it may take.
 #[derive(Debug, Clone)]
 pub(crate) struct Cell {
-    pub(crate) confinement: Arc<dyn Confinement>,
+    pub(crate) sandbox: Arc<dyn Sandbox>,
     pub(crate) purpose: &'static str,
     pub(crate) network: Network,
     /// Settings of Nix beside those of the system.
@@ -51,7 +51,7 @@ impl NixCommand {
     ///
     /// # Errors
     /// When it cannot be started or read, or reaches a limit; its exit status is not looked at.
-    pub(crate) async fn run_confined(
+    pub(crate) async fn run_sandboxed(
         &self,
         cell: &Cell,
         mut on_line: impl FnMut(Line<'_>) + Send,
@@ -64,9 +64,9 @@ impl NixCommand {
         };
         tracing::debug!(command = self.label, "starting in confinement");
         let mut take = |bytes: &[u8]| splitter.push(bytes, &mut watch);
-        let ended = cell.confinement.run(self.confined_program(cell)?, &mut take).await;
+        let ended = cell.sandbox.run(self.sandboxed_program(cell)?, &mut take).await;
         splitter.finish(&mut watch);
-        let output = ended.map_err(|error| self.confined_error(error))?;
+        let output = ended.map_err(|error| self.sandbox_error(error))?;
         let status = match output.end {
             ProgramEnd::Exited(0) => ExitStatus::default(),
             // Whatever became of it: an allocation had failed before.
@@ -79,14 +79,14 @@ impl NixCommand {
         Ok(Finished { status, stdout: output.stdout })
     }
 
-    fn confined_program(&self, cell: &Cell) -> Result<ConfinedProgram, NixCommandError> {
+    fn sandboxed_program(&self, cell: &Cell) -> Result<SandboxedProgram, NixCommandError> {
         let program = absolute(&self.program).ok_or_else(|| NixCommandError::Start {
             program: self.program_name(),
             cause: std::io::ErrorKind::NotFound.into(),
         })?;
         let mut argv = vec![program.to_string_lossy().into_owned()];
         argv.extend(self.arguments.iter().cloned());
-        Ok(ConfinedProgram {
+        Ok(SandboxedProgram {
             purpose: cell.purpose,
             argv,
             environment: environment(cell.network, &cell.limits, |name| std::env::var(name).ok()),
@@ -97,11 +97,11 @@ impl NixCommand {
         })
     }
 
-    fn confined_error(&self, error: ConfinedError) -> NixCommandError {
+    fn sandbox_error(&self, error: SandboxError) -> NixCommandError {
         match error {
-            ConfinedError::Limit(limit) => self.limit(limit),
-            ConfinedError::Start { reason } | ConfinedError::Lost { reason } => {
-                NixCommandError::Confinement { command: self.label.clone(), reason }
+            SandboxError::Limit(limit) => self.limit(limit),
+            SandboxError::Start { reason } | SandboxError::Lost { reason } => {
+                NixCommandError::Sandbox { command: self.label.clone(), reason }
             }
         }
     }

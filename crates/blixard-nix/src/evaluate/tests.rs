@@ -39,8 +39,8 @@ fn cell() -> Cell {
         stdout_max: 1 << 20,
         stderr_max: 1 << 20,
     };
-    let confinement = Arc::new(ChildProcesses);
-    Cell { confinement, purpose: "evaluate", network: Network::None, conf: None, limits }
+    let sandbox = Arc::new(ChildProcesses);
+    Cell { sandbox, purpose: "evaluate", network: Network::None, conf: None, limits }
 }
 
 fn wanted(name: &str) -> Wanted {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use blixard_core::ports::nix::{
     EvaluateError, EvaluatedVm, FlakeEvaluator as _, LockedSource, NixProgress, ProgressSink, Selection,
 };
-use blixard_core::ports::sandbox::Confinement;
+use blixard_core::ports::sandbox::Sandbox;
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;
@@ -51,8 +51,8 @@ impl Trial {
             return None;
         }
         let salt = folder.path().display().to_string();
-        let confinement: Arc<dyn Confinement> = Arc::new(ChildProcesses);
-        Some(Self { nix: NixCli::new(options, &confinement), folder, salt })
+        let sandbox: Arc<dyn Sandbox> = Arc::new(ChildProcesses);
+        Some(Self { nix: NixCli::new(options, &sandbox), folder, salt })
     }
 
     /// A flake with these `microvms`, an expression that can use `make`, `runner` and `self`.

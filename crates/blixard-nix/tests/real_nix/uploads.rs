@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_core::ports::nix::NixStore as _;
-use blixard_core::ports::sandbox::Confinement;
+use blixard_core::ports::sandbox::Sandbox;
 use blixard_core::ports::sources::{SourceInbox as _, TakeError};
 use blixard_fakes::nix::upload_spool_contract::{nar_of_file, source_inbox_contract, source_of};
 use blixard_fakes::sandbox::ChildProcesses;
@@ -20,8 +20,8 @@ fn nix(trial: &Trial) -> NixCli {
         sources: SourceLimits { upload_max: BYTES_MAX as u64, fetch_s: 60 },
         ..NixCliOptions::default()
     };
-    let confinement: Arc<dyn Confinement> = Arc::new(ChildProcesses);
-    NixCli::new(options, &confinement)
+    let sandbox: Arc<dyn Sandbox> = Arc::new(ChildProcesses);
+    NixCli::new(options, &sandbox)
 }
 
 #[tokio::test]

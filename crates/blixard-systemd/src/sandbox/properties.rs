@@ -3,12 +3,12 @@
 //! Owns: what confinement is. Pure. Refuses to know: the bus. Settings are described in systemd.exec(5),
 //! systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
 
-use blixard_core::ports::sandbox::{ConfinedProgram, Network};
+use blixard_core::ports::sandbox::{Network, SandboxedProgram};
 use zbus::zvariant::{Fd, Value};
 
 use super::memory::MemoryController;
 use super::streams::Ends;
-use super::{ConfinementOptions, SLICE};
+use super::{SLICE, SandboxOptions};
 use crate::credentials;
 use crate::settings::{Setting, microseconds};
 
@@ -23,8 +23,8 @@ const NICE: i32 = 5;
 /// Every property of the unit, in a fixed order. The pipes' ends are among them.
 pub(super) fn properties(
     unit: &str,
-    program: &ConfinedProgram,
-    options: &ConfinementOptions,
+    program: &SandboxedProgram,
+    options: &SandboxOptions,
     memory: MemoryController,
     ends: Ends,
 ) -> Vec<Setting> {
@@ -44,7 +44,7 @@ pub(super) fn properties(
     all
 }
 
-fn execution(unit: &str, program: &ConfinedProgram) -> Vec<Setting> {
+fn execution(unit: &str, program: &SandboxedProgram) -> Vec<Setting> {
     let path = program.argv.first().cloned().unwrap_or_default();
     // `ExecStart` would have systemd replace `$NAME` in the arguments.
     let flags = vec!["no-env-expand".to_owned()];
@@ -60,7 +60,7 @@ fn execution(unit: &str, program: &ConfinedProgram) -> Vec<Setting> {
 }
 
 /// systemd reads them, and shows each to this unit alone, under the name of its variable (systemd.exec(5), "Credentials").
-fn files(program: &ConfinedProgram) -> Option<Setting> {
+fn files(program: &SandboxedProgram) -> Option<Setting> {
     let files = program.files.iter().map(|(name, file)| (name.clone(), file.display().to_string()));
     let files: Vec<(String, String)> = files.collect();
     (!files.is_empty()).then(|| ("LoadCredential", files.into()))
@@ -80,7 +80,7 @@ fn lifecycle(time_ms: u64) -> Vec<Setting> {
     ]
 }
 
-fn limits(program: &ConfinedProgram) -> Vec<Setting> {
+fn limits(program: &SandboxedProgram) -> Vec<Setting> {
     let memory_max = program.limits.memory_max;
     vec![
         ("MemoryMax", memory_max.into()),
@@ -93,7 +93,7 @@ fn limits(program: &ConfinedProgram) -> Vec<Setting> {
     ]
 }
 
-fn identity(program: &ConfinedProgram, options: &ConfinementOptions) -> Vec<Setting> {
+fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting> {
     let groups: Vec<String> = program.groups.iter().map(u32::to_string).collect();
     let mut settings = vec![("SupplementaryGroups", groups.into())];
     match &options.user {
@@ -119,7 +119,7 @@ fn network(network: Network) -> Vec<Setting> {
     }
 }
 
-fn sandbox(options: &ConfinementOptions) -> Vec<Setting> {
+fn sandbox(options: &SandboxOptions) -> Vec<Setting> {
     // The bus would do for anybody what it does for everybody.
     let mut hidden = vec!["-/run/dbus".to_owned()];
     hidden.extend(options.hidden.iter().map(|path| format!("-{}", path.display())));

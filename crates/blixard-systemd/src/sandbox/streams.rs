@@ -5,7 +5,7 @@
 use std::io;
 use std::os::fd::OwnedFd;
 
-use blixard_core::ports::sandbox::{ConfinedError, LimitReached, Limits, StderrSink};
+use blixard_core::ports::sandbox::{LimitReached, Limits, SandboxError, StderrSink};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::unix::pipe::Receiver;
 
@@ -38,7 +38,7 @@ pub(super) fn pipes() -> io::Result<(Streams, Ends)> {
 
 impl Streams {
     /// Reads both to their ends; gives standard output.
-    pub(super) async fn read(self, limits: Limits, stderr: StderrSink<'_>) -> Result<Vec<u8>, ConfinedError> {
+    pub(super) async fn read(self, limits: Limits, stderr: StderrSink<'_>) -> Result<Vec<u8>, SandboxError> {
         let mut kept = Vec::new();
         let mut keep = |bytes: &[u8]| kept.extend_from_slice(bytes);
         tokio::try_join!(
@@ -54,20 +54,20 @@ async fn read(
     mut stream: impl AsyncRead + Unpin,
     max: u64,
     sink: &mut (dyn FnMut(&[u8]) + Send),
-) -> Result<(), ConfinedError> {
+) -> Result<(), SandboxError> {
     let mut chunk = vec![0; CHUNK];
     let mut seen = 0;
     loop {
         let count = stream
             .read(&mut chunk)
             .await
-            .map_err(|cause| ConfinedError::Lost { reason: format!("its output cannot be read: {cause}") })?;
+            .map_err(|cause| SandboxError::Lost { reason: format!("its output cannot be read: {cause}") })?;
         let Some(bytes) = chunk.get(..count).filter(|bytes| !bytes.is_empty()) else {
             return Ok(());
         };
         seen += count as u64;
         if seen > max {
-            return Err(ConfinedError::Limit(LimitReached::Output(max)));
+            return Err(SandboxError::Limit(LimitReached::Output(max)));
         }
         sink(bytes);
     }
@@ -77,7 +77,7 @@ async fn read(
 mod tests {
     use super::*;
 
-    async fn read_of(bytes: &[u8], max: u64) -> (Result<(), ConfinedError>, Vec<u8>) {
+    async fn read_of(bytes: &[u8], max: u64) -> (Result<(), SandboxError>, Vec<u8>) {
         let mut seen = Vec::new();
         let result = read(bytes, max, &mut |chunk: &[u8]| seen.extend_from_slice(chunk)).await;
         (result, seen)
@@ -94,7 +94,7 @@ mod tests {
     async fn one_byte_over_the_bound_is_an_error() {
         let (result, seen) = read_of(&[7; 1001], 1000).await;
         assert!(
-            matches!(result, Err(ConfinedError::Limit(LimitReached::Output(1000)))),
+            matches!(result, Err(SandboxError::Limit(LimitReached::Output(1000)))),
             "{result:?}, {} bytes seen",
             seen.len()
         );

@@ -4,8 +4,8 @@ use blixard_core::ports::sandbox::{Limits, Network};
 
 use super::*;
 
-fn program() -> ConfinedProgram {
-    ConfinedProgram {
+fn program() -> SandboxedProgram {
+    SandboxedProgram {
         purpose: "evaluate",
         argv: vec!["/usr/bin/nix".to_owned(), "a $b %c".to_owned()],
         environment: BTreeMap::from([("HOME".to_owned(), "/tmp/home".to_owned())]),
@@ -45,11 +45,11 @@ fn each_result_of_systemd_is_an_end_or_says_which_limit_was_reached() {
     assert_eq!(told("resources", 0), "its unit ended with `resources`");
 }
 
-fn written(program: &ConfinedProgram, options: &ConfinementOptions) -> String {
+fn written(program: &SandboxedProgram, options: &SandboxOptions) -> String {
     written_with(program, options, MemoryController::Missing)
 }
 
-fn written_with(program: &ConfinedProgram, options: &ConfinementOptions, memory: MemoryController) -> String {
+fn written_with(program: &SandboxedProgram, options: &SandboxOptions, memory: MemoryController) -> String {
     let (_streams, ends) = streams::pipes().unwrap();
     let settings = properties::properties("blixard-confined-x.service", program, options, memory, ends);
     let lines: Vec<String> = settings
@@ -62,14 +62,14 @@ fn written_with(program: &ConfinedProgram, options: &ConfinementOptions, memory:
 
 #[tokio::test]
 async fn a_confined_program_is_written_as_these_properties() {
-    let options = ConfinementOptions { user: None, hidden: vec!["/var/lib/blixard".into()] };
+    let options = SandboxOptions { user: None, hidden: vec!["/var/lib/blixard".into()] };
     insta::assert_snapshot!(written(&program(), &options));
 }
 
 #[tokio::test]
 async fn a_program_with_a_network_may_use_it_and_a_named_user_is_taken() {
-    let options = ConfinementOptions { user: Some("evaluator".to_owned()), hidden: Vec::new() };
-    let all = written(&ConfinedProgram { network: Network::Host, ..program() }, &options);
+    let options = SandboxOptions { user: Some("evaluator".to_owned()), hidden: Vec::new() };
+    let all = written(&SandboxedProgram { network: Network::Host, ..program() }, &options);
     assert!(!all.contains("PrivateNetwork"), "{all}");
     assert!(all.contains("AF_INET6"), "{all}");
     assert!(all.contains("User = \"evaluator\""), "{all}");
@@ -79,7 +79,7 @@ async fn a_program_with_a_network_may_use_it_and_a_named_user_is_taken() {
 #[tokio::test]
 async fn a_file_that_the_programs_user_may_not_read_is_copied_for_its_unit() {
     let files = BTreeMap::from([("SECRET".to_owned(), "/run/secrets/nix".into())]);
-    let all = written(&ConfinedProgram { files, ..program() }, &ConfinementOptions::default());
+    let all = written(&SandboxedProgram { files, ..program() }, &SandboxOptions::default());
     assert!(all.contains(r#"LoadCredential = [("SECRET", "/run/secrets/nix")]"#), "{all}");
     let variable = r#""SECRET=/run/credentials/blixard-confined-x.service/SECRET""#;
     assert!(all.contains(variable), "{all}");
@@ -87,7 +87,7 @@ async fn a_file_that_the_programs_user_may_not_read_is_copied_for_its_unit() {
 
 #[tokio::test]
 async fn memory_controller_replaces_the_data_limit() {
-    let all = written_with(&program(), &ConfinementOptions::default(), MemoryController::Available);
+    let all = written_with(&program(), &SandboxOptions::default(), MemoryController::Available);
     assert!(all.contains("MemoryMax = uint64 536870912"), "{all}");
     assert!(!all.contains("LimitDATA"), "{all}");
 }

@@ -4,17 +4,17 @@ use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use blixard_core::ports::sandbox::ProgramEnd;
-use blixard_fakes::sandbox::contract::{confinement_contract, run as run_confined, shell};
-use blixard_systemd::{ConfinementOptions, SystemdConfinement};
+use blixard_fakes::sandbox::contract::{run as run_sandboxed, sandbox_contract, shell};
+use blixard_systemd::{SandboxOptions, SystemdSandbox};
 
 use super::machine::{Machine, run};
 
 const HIDDEN: &str = "/var/lib/blixard-real-systemd-hidden";
 const UNITS: &str = "blixard-confined-*.service";
 
-fn confinement(machine: &Machine) -> SystemdConfinement {
+fn sandbox(machine: &Machine) -> SystemdSandbox {
     let hidden = vec![PathBuf::from(HIDDEN), PathBuf::from("/nowhere/at/all")];
-    SystemdConfinement::new(&machine.systemd, ConfinementOptions { user: None, hidden })
+    SystemdSandbox::new(&machine.systemd, SandboxOptions { user: None, hidden })
 }
 
 /// Waits until no unit of ours is loaded.
@@ -31,8 +31,8 @@ async fn no_unit_is_left() -> Result<()> {
 #[tokio::test]
 async fn systemd_keeps_the_contract_and_no_unit_is_left() -> Result<()> {
     let Some(machine) = Machine::get("confinement contract").await? else { return Ok(()) };
-    let confinement = confinement(&machine);
-    confinement_contract(&confinement).await?;
+    let sandbox = sandbox(&machine);
+    sandbox_contract(&sandbox).await?;
     no_unit_is_left().await
 }
 
@@ -41,7 +41,7 @@ async fn a_confined_program_is_nobody_and_sees_and_changes_nothing_of_ours() -> 
     let Some(machine) = Machine::get("confinement walls").await? else { return Ok(()) };
     std::fs::create_dir_all(HIDDEN)?;
     std::fs::write(format!("{HIDDEN}/open"), "secret")?;
-    let confinement = confinement(&machine);
+    let sandbox = sandbox(&machine);
     for forbidden in [
         "test $(id -u) = 0",
         "cat /etc/shadow",
@@ -58,12 +58,12 @@ async fn a_confined_program_is_nobody_and_sees_and_changes_nothing_of_ours() -> 
         "cat /proc/net/dev | grep -v lo: | grep :",
         "grep -q 'CapEff:.*[1-9a-f]' /proc/self/status",
     ] {
-        let (result, stderr) = run_confined(&confinement, shell(forbidden)).await;
+        let (result, stderr) = run_sandboxed(&sandbox, shell(forbidden)).await;
         let output = result?;
         ensure!(output.end != ProgramEnd::Exited(0), "{forbidden}: {output:?} {stderr}");
     }
     let allowed = "echo x > /tmp/x && cat /tmp/x && grep -q 'NoNewPrivs:.1' /proc/self/status";
-    let (result, stderr) = run_confined(&confinement, shell(allowed)).await;
+    let (result, stderr) = run_sandboxed(&sandbox, shell(allowed)).await;
     ensure!(result.is_ok_and(|output| output.end == ProgramEnd::Exited(0)), "{stderr}");
     std::fs::remove_dir_all(HIDDEN)?;
     Ok(())
@@ -73,7 +73,7 @@ async fn a_confined_program_is_nobody_and_sees_and_changes_nothing_of_ours() -> 
 async fn children_that_outlive_their_program_are_killed_with_it() -> Result<()> {
     let Some(machine) = Machine::get("confinement children").await? else { return Ok(()) };
     let program = shell("setsid sleep 4321 > /dev/null 2>&1 & echo $!");
-    let (result, _) = run_confined(&confinement(&machine), program).await;
+    let (result, _) = run_sandboxed(&sandbox(&machine), program).await;
     let pid = String::from_utf8(result?.stdout)?;
     let status = std::fs::read_to_string(format!("/proc/{}/status", pid.trim()));
     ensure!(
@@ -88,7 +88,7 @@ async fn a_program_cannot_have_more_processes_than_it_may() -> Result<()> {
     let Some(machine) = Machine::get("confinement processes").await? else { return Ok(()) };
     // No bomb: if the limit did not hold, the machine would have to.
     let program = shell("i=0; while [ $i -lt 100 ]; do sleep 1000 & i=$((i+1)); done");
-    let (result, stderr) = run_confined(&confinement(&machine), program).await;
+    let (result, stderr) = run_sandboxed(&sandbox(&machine), program).await;
     ensure!(!matches!(&result, Ok(output) if output.end == ProgramEnd::Exited(0)), "{result:?}");
     ensure!(stderr.contains("fork"), "{stderr}");
     no_unit_is_left().await
@@ -99,6 +99,6 @@ async fn a_daemon_stops_what_one_before_it_has_left() -> Result<()> {
     let Some(machine) = Machine::get("confinement left behind").await? else { return Ok(()) };
     let unit = "blixard-confined-evaluate-0-0";
     run(&["systemd-run", "--unit", unit, "--slice=blixardbuild.slice", "sleep", "1000"]).await?;
-    let _confinement = confinement(&machine);
+    let _sandbox = sandbox(&machine);
     no_unit_is_left().await
 }

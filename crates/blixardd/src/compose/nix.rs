@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use blixard_core::ports::sandbox::Confinement;
+use blixard_core::ports::sandbox::Sandbox;
 use blixard_nix::{NixCli, NixCliOptions};
-use blixard_systemd::{ConfinementOptions, Systemd, SystemdConfinement};
+use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 
 use crate::config::Config;
 
 /// Its command line, and with it the store.
 pub(super) fn nix(config: &Config, systemd: &Systemd) -> Arc<NixCli> {
-    let confinement: Arc<dyn Confinement> = Arc::new(confinement(config, systemd));
-    let nix = NixCli::new(options(config), &confinement);
+    let sandbox: Arc<dyn Sandbox> = Arc::new(sandbox(config, systemd));
+    let nix = NixCli::new(options(config), &sandbox);
     nix.sweep_uploads();
     Arc::new(nix)
 }
@@ -31,7 +31,7 @@ fn options(config: &Config) -> NixCliOptions {
 }
 
 /// Where flakes are evaluated: out of reach of everything that is the daemon's or the vms'.
-fn confinement(config: &Config, systemd: &Systemd) -> SystemdConfinement {
+fn sandbox(config: &Config, systemd: &Systemd) -> SystemdSandbox {
     let socket_folder = config.api.socket.parent().map(ToOwned::to_owned);
     let mut hidden =
         vec![config.storage.data_dir.clone(), config.host.state_dir.clone(), config.host.runtime_dir.clone()];
@@ -40,5 +40,5 @@ fn confinement(config: &Config, systemd: &Systemd) -> SystemdConfinement {
     hidden.push(
         socket_folder.filter(|folder| folder != Path::new("/run")).unwrap_or(config.api.socket.clone()),
     );
-    SystemdConfinement::new(systemd, ConfinementOptions { user: config.evaluation.user.clone(), hidden })
+    SystemdSandbox::new(systemd, SandboxOptions { user: config.evaluation.user.clone(), hidden })
 }

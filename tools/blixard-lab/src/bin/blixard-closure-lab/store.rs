@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_core::ports::nix::NixStore;
-use blixard_core::ports::sandbox::Confinement;
+use blixard_core::ports::sandbox::Sandbox;
 use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
@@ -12,8 +12,8 @@ use rustix::time::{ClockId, clock_gettime};
 
 /// The store by the Nix command line; nothing is evaluated or built here.
 pub(crate) fn store() -> Arc<dyn NixStore> {
-    let confinement: Arc<dyn Confinement> = Arc::new(ChildProcesses);
-    Arc::new(NixCli::new(NixCliOptions::default(), &confinement))
+    let sandbox: Arc<dyn Sandbox> = Arc::new(ChildProcesses);
+    Arc::new(NixCli::new(NixCliOptions::default(), &sandbox))
 }
 
 pub(crate) async fn reference(path: StorePath) -> anyhow::Result<String> {
