@@ -32,7 +32,7 @@ use blixard_core::ports::journal::Journal;
 use blixard_core::ports::lease_watchdog::LeaseWatchdog;
 use blixard_core::ports::networks::Networks;
 use blixard_core::ports::nix::NixStore;
-use blixard_core::ports::sleep_inhibitor::Wakefulness;
+use blixard_core::ports::sleep_inhibitor::SleepInhibitor;
 use blixard_core::ports::units::UnitManager;
 use blixard_core::ports::volumes::Volumes;
 use blixard_core::ports::{BoxFuture, Clock};
@@ -61,7 +61,7 @@ pub struct Host {
     /// What holds its lease.
     pub watchdog: Arc<dyn LeaseWatchdog>,
     /// What keeps it from sleeping.
-    pub wakefulness: Arc<dyn Wakefulness>,
+    pub sleep_inhibitor: Arc<dyn SleepInhibitor>,
     /// Its users.
     pub accounts: Arc<dyn Accounts>,
     /// The accounts that specs may name here.

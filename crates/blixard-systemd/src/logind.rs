@@ -1,10 +1,10 @@
-//! The port [`Wakefulness`] by a lock of logind, which lasts as long as its file is open. See
+//! The port [`SleepInhibitor`] by a lock of logind, which lasts as long as its file is open. See
 //! `org.freedesktop.login1(5)`.
 
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::sleep_inhibitor::{Awake, NotKeptAwake, Wakefulness};
+use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard, SleepInhibitor};
 
 use crate::Systemd;
 use crate::bus::Bus;
@@ -26,13 +26,13 @@ impl Logind {
     }
 }
 
-impl Wakefulness for Logind {
-    fn keep(&self) -> BoxFuture<'_, Result<Awake, NotKeptAwake>> {
+impl SleepInhibitor for Logind {
+    fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>> {
         Box::pin(async move {
-            let refused = |reason: String| NotKeptAwake { reason };
+            let refused = |reason: String| InhibitError { reason };
             let link = self.bus.link().map_err(|error| refused(error.to_string()))?;
             let lock = link.inhibit_sleep(WHO, WHY).await.map_err(|error| refused(error.words()))?;
-            Ok(Awake::holding(lock))
+            Ok(InhibitGuard::holding(lock))
         })
     }
 }

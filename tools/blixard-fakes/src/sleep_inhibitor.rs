@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::sleep_inhibitor::{Awake, NotKeptAwake, Wakefulness};
+use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard, SleepInhibitor};
 
 /// The machine. Clones are the same one.
 #[derive(Debug, Clone, Default)]
-pub struct FakeWakefulness(Arc<()>);
+pub struct FakeSleepInhibitor(Arc<()>);
 
-impl FakeWakefulness {
+impl FakeSleepInhibitor {
     /// How many keep it awake.
     #[must_use]
     pub fn held(&self) -> usize {
@@ -17,10 +17,10 @@ impl FakeWakefulness {
     }
 }
 
-impl Wakefulness for FakeWakefulness {
-    fn keep(&self) -> BoxFuture<'_, Result<Awake, NotKeptAwake>> {
+impl SleepInhibitor for FakeSleepInhibitor {
+    fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>> {
         let lock = Arc::downgrade(&self.0);
-        Box::pin(std::future::ready(Ok(Awake::holding(lock))))
+        Box::pin(std::future::ready(Ok(InhibitGuard::holding(lock))))
     }
 }
 
@@ -30,7 +30,7 @@ mod tests {
 
     #[tokio::test]
     async fn it_is_kept_awake_until_that_is_let_go() {
-        let machine = FakeWakefulness::default();
+        let machine = FakeSleepInhibitor::default();
         let awake = machine.keep().await.unwrap();
         assert_eq!(machine.held(), 1);
         drop(awake);

@@ -8,7 +8,7 @@ use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::journal::FakeJournal;
-use blixard_fakes::sleep_inhibitor::FakeWakefulness;
+use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_host::{AccessError, Host, Offload, ServerAccess};
 use blixard_proto::Hello;
 use blixard_proto::v1::host_service_client::HostServiceClient;
@@ -39,7 +39,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, ground: &Ground) -> Host
         servers: Arc::new(Leader { log: Arc::clone(&server.log), channels }),
         units: Arc::new(Systemd(ground.clone())),
         watchdog: Arc::new(Watchdog(ground.clone())),
-        wakefulness: Arc::new(FakeWakefulness::default()),
+        sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
         accounts: Arc::new(ground.accounts()),
         named_accounts: Vec::new(),
         networks: Arc::new(ground.networks()),

@@ -6,11 +6,11 @@ use std::fmt;
 use super::BoxFuture;
 
 /// The machine does not sleep until this is dropped, whoever asks it to.
-pub struct Awake {
+pub struct InhibitGuard {
     _held: Box<dyn Any + Send>,
 }
 
-impl Awake {
+impl InhibitGuard {
     /// Whatever it is that is held.
     #[must_use]
     pub fn holding(what: impl Any + Send) -> Self {
@@ -18,7 +18,7 @@ impl Awake {
     }
 }
 
-impl fmt::Debug for Awake {
+impl fmt::Debug for InhibitGuard {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.debug_struct("Awake").finish_non_exhaustive()
     }
@@ -27,13 +27,13 @@ impl fmt::Debug for Awake {
 /// Nothing keeps it from sleeping.
 #[derive(Debug, thiserror::Error)]
 #[error("nothing keeps this machine from sleeping: {reason}")]
-pub struct NotKeptAwake {
+pub struct InhibitError {
     /// Why not.
     pub reason: String,
 }
 
 /// Whoever decides on this machine whether it may sleep.
-pub trait Wakefulness: Send + Sync + 'static {
+pub trait SleepInhibitor: Send + Sync + 'static {
     /// Has it not sleep.
-    fn keep(&self) -> BoxFuture<'_, Result<Awake, NotKeptAwake>>;
+    fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>>;
 }

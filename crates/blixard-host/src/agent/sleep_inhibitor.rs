@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::grant::LeaseDeadline;
 use blixard_core::host::unit::ENV_KEPT;
-use blixard_core::ports::sleep_inhibitor::{Awake, NotKeptAwake};
+use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard};
 use blixard_core::ports::units::ObservedUnit;
 use blixard_types::chain;
 use tokio::task::{JoinError, JoinSet};
@@ -22,8 +22,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// What is held against sleep.
 #[derive(Debug, Default)]
 pub(super) struct Wake {
-    held: Option<Awake>,
-    pub(super) asking: JoinSet<Result<Awake, NotKeptAwake>>,
+    held: Option<InhibitGuard>,
+    pub(super) asking: JoinSet<Result<InhibitGuard, InhibitError>>,
     again_at: Option<Instant>,
     complained: bool,
 }
@@ -37,12 +37,12 @@ impl Agent {
         }
         let pauses = self.wake.again_at.is_some_and(|at| Instant::now() < at);
         if self.wake.held.is_none() && self.wake.asking.is_empty() && !pauses {
-            let wakefulness = self.host.wakefulness.clone();
-            self.wake.asking.spawn(async move { wakefulness.keep().await });
+            let sleep_inhibitor = self.host.sleep_inhibitor.clone();
+            self.wake.asking.spawn(async move { sleep_inhibitor.keep().await });
         }
     }
 
-    pub(super) fn on_awake(&mut self, kept: Result<Result<Awake, NotKeptAwake>, JoinError>) {
+    pub(super) fn on_awake(&mut self, kept: Result<Result<InhibitGuard, InhibitError>, JoinError>) {
         match kept {
             Ok(Ok(awake)) => {
                 (self.wake.held, self.wake.again_at, self.wake.complained) = (Some(awake), None, false);

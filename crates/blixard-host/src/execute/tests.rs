@@ -16,7 +16,7 @@ use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::lease_watchdog::FakeWatchdog;
 use blixard_fakes::networks::FakeNetworks;
 use blixard_fakes::nix::{FakeNix, fake_store_path};
-use blixard_fakes::sleep_inhibitor::FakeWakefulness;
+use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
 use blixard_fakes::units::{FakeUnits, Operation, UnitCall};
 use blixard_fakes::volumes::FakeVolumes;
 use blixard_proto::Hello;
@@ -110,7 +110,7 @@ fn host(folder: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         servers: Arc::new(Nobody),
         units: Arc::new(units.clone()),
         watchdog: Arc::new(FakeWatchdog::new(Arc::new(Nobody))),
-        wakefulness: Arc::new(FakeWakefulness::default()),
+        sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
         accounts: Arc::new(FakeAccounts::default()),
         named_accounts: Vec::new(),
         networks: Arc::new(FakeNetworks::default()),

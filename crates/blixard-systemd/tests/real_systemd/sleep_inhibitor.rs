@@ -1,7 +1,7 @@
 //! A lock of logind, as logind tells of it.
 
 use anyhow::{Result, ensure};
-use blixard_core::ports::sleep_inhibitor::Wakefulness as _;
+use blixard_core::ports::sleep_inhibitor::SleepInhibitor as _;
 use blixard_systemd::Logind;
 
 use crate::machine::{Machine, run};
