@@ -263,7 +263,7 @@ impl Agent {
             cleaning.entry(vm).or_default().generations.insert(generation);
         }
         for vm in forsaken {
-            cleaning.entry(vm).or_default().home = true;
+            cleaning.entry(vm).or_default().state_dir = true;
         }
         cleaning.retain(|vm, _| !plan.actions.contains_key(vm));
         for preparation in plan.vain.iter().filter_map(|vm| self.preparations.get(vm)) {
@@ -446,8 +446,8 @@ impl Agent {
                 memory.work = Work::Idle;
                 memory.deleted.insert((volume, instance));
             }
-            Done::Cleaned { vm, generations, home } => {
-                if home {
+            Done::Cleaned { vm, generations, state_dir } => {
+                if state_dir {
                     self.homes.remove(&vm);
                 }
                 // A root that stays is forgotten, too: the next look around finds it, and until then the vm is free.

@@ -51,7 +51,7 @@ pub(crate) enum Done {
     /// One of its volumes is removed.
     VolumeDeleted { vm: VmId, volume: VolumeName, instance: Epoch },
     /// The roots of these generations were dropped, as far as that works, and the directory if it was to go.
-    Cleaned { vm: VmId, generations: BTreeSet<GenerationNumber>, home: bool },
+    Cleaned { vm: VmId, generations: BTreeSet<GenerationNumber>, state_dir: bool },
 }
 
 /// What is started.
@@ -424,7 +424,7 @@ pub(crate) async fn delete_volume(host: Host, vm: VmId, volume: VolumeName, inst
 /// Drops roots, one that cannot be dropped is tried again when the next look around finds it; and of a vm that is gone what
 /// a daemon before this one may have left: its interfaces, and its directory unless its guest has left files there.
 pub(crate) async fn clean(host: Host, vm: VmId, litter: Litter) -> Done {
-    if litter.home {
+    if litter.state_dir {
         if let Err(error) = host.networks.remove(vm.clone()).await {
             tracing::warn!(%vm, error = chain(&error), "the interfaces of a vm that is gone stay");
         }
@@ -433,13 +433,13 @@ pub(crate) async fn clean(host: Host, vm: VmId, litter: Litter) -> Done {
         account::close(&host, &vm).await;
         state_dir::remove_empty(host.files(), &vm).await;
     }
-    let Litter { generations, home } = litter;
+    let Litter { generations, state_dir } = litter;
     for &generation in &generations {
         if let Err(error) = host.store.remove_root(generation_root(&vm, generation)).await {
             tracing::warn!(%vm, %generation, error = chain(&error), "a root stays, trying again later");
         }
     }
-    Done::Cleaned { vm, generations, home }
+    Done::Cleaned { vm, generations, state_dir }
 }
 
 /// What a vm leaves behind on its host.
@@ -448,7 +448,7 @@ pub(crate) struct Litter {
     /// Generations that nothing needs.
     pub(crate) generations: BTreeSet<GenerationNumber>,
     /// Whether its directory goes, too.
-    pub(crate) home: bool,
+    pub(crate) state_dir: bool,
 }
 
 #[cfg(test)]

@@ -42,8 +42,8 @@ fn vm_of(path: &Path) -> Option<VmId> {
 
 /// Removes the directory of a vm that is gone, if nothing is in it but sockets, at which nobody is.
 pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
-    let home = files.layout.vm_state_dir(vm);
-    let folder = home.clone();
+    let state_dir = files.layout.vm_state_dir(vm);
+    let folder = state_dir.clone();
     let remove = move || {
         for entry in std::fs::read_dir(&folder)? {
             let entry = entry?;
@@ -54,22 +54,22 @@ pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
         std::fs::remove_dir(folder)
     };
     match files.blocking(remove).await {
-        Ok(()) => tracing::info!(%vm, home, "the directory of a vm that is gone is removed"),
+        Ok(()) => tracing::info!(%vm, state_dir, "the directory of a vm that is gone is removed"),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
-            tracing::info!(%vm, home, "a vm is gone, and the files of its guest are kept");
+            tracing::info!(%vm, state_dir, "a vm is gone, and the files of its guest are kept");
         }
-        Err(error) => stays(vm, &home, &error),
+        Err(error) => stays(vm, &state_dir, &error),
     }
 }
 
 /// Removes the directory of a vm with all that is in it.
 pub(crate) async fn remove(files: Files<'_>, vm: &VmId) -> std::io::Result<()> {
-    let home = files.layout.vm_state_dir(vm);
-    let folder = home.clone();
+    let state_dir = files.layout.vm_state_dir(vm);
+    let folder = state_dir.clone();
     match files.blocking(move || std::fs::remove_dir_all(folder)).await {
         Ok(()) => {
-            tracing::info!(%vm, home, "the files of a vm are removed, as was asked");
+            tracing::info!(%vm, state_dir, "the files of a vm are removed, as was asked");
             Ok(())
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -77,8 +77,8 @@ pub(crate) async fn remove(files: Files<'_>, vm: &VmId) -> std::io::Result<()> {
     }
 }
 
-fn stays(vm: &VmId, home: &str, error: &Error) {
-    tracing::warn!(%vm, home, error = chain(error), "the directory of a vm that is gone stays");
+fn stays(vm: &VmId, state_dir: &str, error: &Error) {
+    tracing::warn!(%vm, state_dir, error = chain(error), "the directory of a vm that is gone stays");
 }
 
 #[cfg(test)]
@@ -112,14 +112,14 @@ mod tests {
     async fn files_go_where_that_is_asked_for_and_no_link_leads_out() {
         let folder = tempfile::tempdir().unwrap();
         let (layout, vm): (_, VmId) = (layout(folder.path()), "web".parse().unwrap());
-        let home = folder.path().join("vms/default/web");
-        std::fs::create_dir_all(home.join("deep")).unwrap();
-        std::fs::write(home.join("deep/disk"), "precious").unwrap();
+        let state_dir = folder.path().join("vms/default/web");
+        std::fs::create_dir_all(state_dir.join("deep")).unwrap();
+        std::fs::write(state_dir.join("deep/disk"), "precious").unwrap();
         std::fs::create_dir(folder.path().join("other")).unwrap();
         std::fs::write(folder.path().join("other/file"), "").unwrap();
-        std::os::unix::fs::symlink(folder.path().join("other"), home.join("link")).unwrap();
+        std::os::unix::fs::symlink(folder.path().join("other"), state_dir.join("link")).unwrap();
         remove(files(&layout), &vm).await.unwrap();
-        assert!(!home.exists());
+        assert!(!state_dir.exists());
         assert!(folder.path().join("other/file").exists());
         remove(files(&layout), &vm).await.unwrap();
     }
@@ -128,15 +128,15 @@ mod tests {
     async fn files_of_a_guest_are_kept_and_an_empty_directory_is_not() {
         let folder = tempfile::tempdir().unwrap();
         let (layout, vm): (_, VmId) = (layout(folder.path()), "web".parse().unwrap());
-        let home = folder.path().join("vms/default/web");
-        std::fs::create_dir_all(&home).unwrap();
-        std::fs::write(home.join("disk"), "precious").unwrap();
+        let state_dir = folder.path().join("vms/default/web");
+        std::fs::create_dir_all(&state_dir).unwrap();
+        std::fs::write(state_dir.join("disk"), "precious").unwrap();
         remove_empty(files(&layout), &vm).await;
-        assert_eq!(std::fs::read_to_string(home.join("disk")).unwrap(), "precious");
-        std::fs::remove_file(home.join("disk")).unwrap();
-        drop(std::os::unix::net::UnixListener::bind(home.join("store.sock")).unwrap());
+        assert_eq!(std::fs::read_to_string(state_dir.join("disk")).unwrap(), "precious");
+        std::fs::remove_file(state_dir.join("disk")).unwrap();
+        drop(std::os::unix::net::UnixListener::bind(state_dir.join("store.sock")).unwrap());
         remove_empty(files(&layout), &vm).await;
-        assert!(!home.exists());
+        assert!(!state_dir.exists());
         remove_empty(files(&layout), &vm).await;
     }
 }

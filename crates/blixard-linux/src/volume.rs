@@ -31,7 +31,7 @@ use blixard_types::{Epoch, VmId, VolumeId, VolumeName, chain};
 use tokio::sync::Mutex;
 
 use format::Formatter;
-use image::{Home, Owner};
+use image::{Owner, VmDir};
 use register::{Entry, Kind, Register};
 
 /// Volumes below a state directory. Clones share their locks: one thing at a time is done to a vm's images. What
@@ -99,8 +99,8 @@ impl Volumes for DiskVolumes {
         let formatter = self.formatter.clone();
         self.alone(&vm.clone(), move |state_dir| {
             let owner = account.map(|account| ids(&account)).transpose()?;
-            let home = Home::make(state_dir, &vm, formatter)?;
-            let mut work = Work { home, register: Register::read(state_dir, &vm)?, owner, vm };
+            let vm_dir = VmDir::make(state_dir, &vm, formatter)?;
+            let mut work = Work { vm_dir, register: Register::read(state_dir, &vm)?, owner, vm };
             work.make_way(&images)?;
             let (imported, others) = work.split_imported(images)?;
             let made = work.prepare(&others)?;
@@ -121,10 +121,10 @@ impl Volumes for DiskVolumes {
             if register.entries().all(|(_, entry)| entry.kind != Kind::Ephemeral) {
                 return Ok(());
             }
-            let home = Home::make(state_dir, &vm, formatter)?;
+            let vm_dir = VmDir::make(state_dir, &vm, formatter)?;
             for (name, entry) in register.all() {
                 if entry.kind == Kind::Ephemeral {
-                    home.remove(&entry.image)?;
+                    vm_dir.remove(&entry.image)?;
                     register.drop_entry(&name)?;
                 }
             }
@@ -149,7 +149,7 @@ impl Volumes for DiskVolumes {
             if !known && register.entries().any(|(_, other)| other.image == image) {
                 return Ok(());
             }
-            Home::make(state_dir, &vm, formatter)?.remove(&image)?;
+            VmDir::make(state_dir, &vm, formatter)?.remove(&image)?;
             if known {
                 register.drop_entry(&volume)?;
             }
@@ -171,7 +171,7 @@ fn aside(volume: &VolumeName, instance: Epoch) -> String {
 /// One vm, of which nothing runs.
 struct Work {
     vm: VmId,
-    home: Home,
+    vm_dir: VmDir,
     register: Register,
     owner: Option<Owner>,
 }
@@ -190,8 +190,10 @@ impl Work {
             }
             let blocks = wanted.is_some() || images.iter().any(|image| image.image == entry.image);
             match entry.kind {
-                Kind::Ephemeral => self.home.remove(&entry.image)?,
-                Kind::Local if blocks => self.home.set_aside(&entry.image, &aside(&name, entry.instance))?,
+                Kind::Ephemeral => self.vm_dir.remove(&entry.image)?,
+                Kind::Local if blocks => {
+                    self.vm_dir.set_aside(&entry.image, &aside(&name, entry.instance))?
+                }
                 Kind::Local => continue,
             }
             self.register.drop_entry(&name)?;
@@ -203,7 +205,7 @@ impl Work {
     /// (docs/adr/0093-what-a-vm-takes-of-its-host.md).
     fn is_too_large(&self, entry: &Entry, wanted: &VolumeImage) -> Result<bool, VolumeError> {
         let ephemeral = entry.kind == Kind::Ephemeral;
-        Ok(ephemeral && self.home.size_of(&entry.image)? > Some(wanted.size_mib << 20))
+        Ok(ephemeral && self.vm_dir.size_of(&entry.image)? > Some(wanted.size_mib << 20))
     }
 
     /// Has all of them there, and gives those that it has made. Where one cannot be had, those go again: nobody would know
@@ -226,7 +228,7 @@ impl Work {
     fn take_back(&mut self, made: &[VolumeName]) {
         for name in made {
             let Some(image) = self.register.get(name).map(|entry| entry.image.clone()) else { continue };
-            let gone = self.home.remove(&image).and_then(|()| self.register.drop_entry(name));
+            let gone = self.vm_dir.remove(&image).and_then(|()| self.register.drop_entry(name));
             if let Err(error) = gone {
                 tracing::error!(image, error = chain(&error), "a new image stays, which nothing uses");
             }
@@ -237,7 +239,7 @@ impl Work {
     fn prepare_one(&mut self, wanted: &VolumeImage) -> Result<bool, VolumeError> {
         let made = match &wanted.origin {
             ImageOrigin::Shared { path } => {
-                return self.home.link(wanted, path, self.owner).map(|()| false);
+                return self.vm_dir.link(wanted, path, self.owner).map(|()| false);
             }
             ImageOrigin::Local { made, .. } => *made,
             ImageOrigin::Ephemeral { .. } => Creation::Reserved,
@@ -245,13 +247,13 @@ impl Work {
         let known = self.register.get(&wanted.name).is_some();
         if !known && made == Creation::Reserved {
             // It has led to a shared volume. No image of ours is a link.
-            self.home.remove_link(&wanted.image)?;
+            self.vm_dir.remove_link(&wanted.image)?;
         }
-        match (self.home.is_there(&wanted.image)?, known) {
-            (true, true) => self.home.adopt(wanted, self.owner).map(|()| false),
+        match (self.vm_dir.is_there(&wanted.image)?, known) {
+            (true, true) => self.vm_dir.adopt(wanted, self.owner).map(|()| false),
             (true, false) if matches!(wanted.origin, ImageOrigin::Local { .. }) => {
                 let volume = VolumeId { vm: self.vm.clone(), name: wanted.name.clone() };
-                Err(VolumeError::NotImported { volume, path: self.home.path_of(&wanted.image) })
+                Err(VolumeError::NotImported { volume, path: self.vm_dir.path_of(&wanted.image) })
             }
             (true, false) => {
                 let (volume, image) = (wanted.name.clone(), wanted.image.clone());
@@ -265,7 +267,7 @@ impl Work {
                 if let Some(entry) = Entry::of(wanted).filter(|_| !known) {
                     self.register.add(&wanted.name, entry)?;
                 }
-                let created = self.home.create(wanted, self.owner);
+                let created = self.vm_dir.create(wanted, self.owner);
                 if created.is_err() && !known {
                     self.take_back(std::slice::from_ref(&wanted.name));
                 }

@@ -27,7 +27,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 /// `strerror(ENOSPC)`, in glibc and in musl. Nix removes what a failed builder wrote, so a look at the disk comes too late.
 const NO_SPACE: &str = "No space left on device";
 /// Lines at the end of a log that tell what a builder died of; `make` adds one for each of its levels.
-const LAST_WORDS: usize = 5;
+const STDERR_TAIL: usize = 5;
 
 /// The confined client that asks nix-daemon to build, and what it asks for.
 #[derive(Debug, Clone, Copy)]
@@ -88,7 +88,7 @@ async fn build_batch(
     };
     if !finished.status.success() {
         return Err(failure(&said).unwrap_or_else(|| {
-            command.failed(format!("{}: {}", finished.status, said.last_words())).into()
+            command.failed(format!("{}: {}", finished.status, said.stderr_tail())).into()
         }));
     }
     check_outputs(queries, &command, drvs).await
@@ -158,7 +158,7 @@ fn failure(said: &Interpreter) -> Option<BuildError> {
         }
         let drv = fault.drv.as_ref()?;
         let (message, log_tail) = (words(fault), said.log_tail(drv));
-        let last = log_tail.iter().rev().take(LAST_WORDS).map(String::as_str);
+        let last = log_tail.iter().rev().take(STDERR_TAIL).map(String::as_str);
         if let Some(line) = last.chain(message.lines()).find(|line| line.contains(NO_SPACE)) {
             return Some(BuildError::NoSpace { drv: drv.to_string(), said: line.trim().to_owned() });
         }

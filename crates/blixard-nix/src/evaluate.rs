@@ -359,13 +359,13 @@ impl<'a> Evaluation<'a> {
         if finished.status.success() {
             return Ok(finished.stdout);
         }
-        let message = said.last_words();
+        let message = said.stderr_tail();
         if let Some(input) = self.call.inputs.iter().find(|input| input.is_reported_missing(&message)) {
             return Err(Failure::Builder(input.missing("it is not in the store")));
         }
         // Code 1 and 102 are Nix's own. Without a word of explanation, or killed, it is not the flake's fault.
         if finished.status.code().is_none() || (said.faults().is_empty() && trace == Trace::Short) {
-            let words = said.last_words();
+            let words = said.stderr_tail();
             let words = if words.is_empty() { NOTHING_SAID } else { &words };
             return Err(Failure::Command(command.failed(format!("{}: {words}", finished.status))));
         }

@@ -54,7 +54,7 @@ async fn hold_batch(nix: &Path, paths: &[StorePath]) -> io::Result<()> {
     if finished.status.success() {
         return Ok(());
     }
-    let failed: NixCommandError = command.failed(format!("{}: {}", finished.status, said.last_words()));
+    let failed: NixCommandError = command.failed(format!("{}: {}", finished.status, said.stderr_tail()));
     Err(io::Error::other(failed))
 }
 

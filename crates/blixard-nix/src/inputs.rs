@@ -182,7 +182,7 @@ impl<'a> Fetcher<'a> {
         // Nix 2.35 copies a tree to the store only if the result refers to it.
         let expression = format!("(builtins.fetchTree (builtins.fromJSON {tree})).outPath");
         let output = self.run("eval", &["--json", "--expr", &expression]).await?;
-        if self.queries.has(&input.path).await? { Ok(()) } else { Err(input.missing(output.last_words())) }
+        if self.queries.has(&input.path).await? { Ok(()) } else { Err(input.missing(output.stderr_tail())) }
     }
 
     /// Ignores the exit status, because the store shows whether the command worked. Warnings are not passed on either: a

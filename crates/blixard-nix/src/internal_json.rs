@@ -94,7 +94,7 @@ impl Interpreter {
     }
 
     /// The best words there are for a command that failed.
-    pub(crate) fn last_words(&self) -> String {
+    pub(crate) fn stderr_tail(&self) -> String {
         match self.faults.last() {
             Some(fault) => fault.message.clone(),
             None => Vec::from(self.strays.clone()).join("\n"),

@@ -127,7 +127,7 @@ async fn succeed(command: &NixCommand) -> Result<String, NixCommandError> {
         })
         .await?;
     if !finished.status.success() {
-        return Err(command.failed(format!("{}: {}", finished.status, said.last_words())));
+        return Err(command.failed(format!("{}: {}", finished.status, said.stderr_tail())));
     }
     String::from_utf8(finished.stdout).map_err(|cause| command.unexpected(cause.to_string()))
 }

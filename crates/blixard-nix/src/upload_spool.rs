@@ -98,7 +98,7 @@ impl Inbox {
         if finished.status.success() {
             return Ok(());
         }
-        Err(command.failed(format!("{}: {}", finished.status, said.last_words())))
+        Err(command.failed(format!("{}: {}", finished.status, said.stderr_tail())))
     }
 }
 

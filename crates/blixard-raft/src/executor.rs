@@ -22,7 +22,7 @@ pub enum Place {
 
 /// The place of one node.
 #[derive(Debug)]
-pub(crate) struct Home(Option<OwnThread>);
+pub(crate) struct RaftRuntime(Option<OwnThread>);
 
 #[derive(Debug)]
 struct OwnThread {
@@ -31,7 +31,7 @@ struct OwnThread {
     thread: thread::JoinHandle<()>,
 }
 
-impl Home {
+impl RaftRuntime {
     pub(crate) fn open(place: Place) -> io::Result<Self> {
         match place {
             Place::Caller => Ok(Self(None)),

@@ -26,7 +26,7 @@ use crate::alive::Gone;
 use crate::batch::Gatherer;
 use crate::checkpoint::CheckpointStore;
 use crate::disk::DiskFile;
-use crate::executor::Home;
+use crate::executor::RaftRuntime;
 use crate::files::SharedFiles;
 use crate::log::WriterHandle;
 use crate::machine::Machine;
@@ -73,16 +73,16 @@ struct Inner {
 struct Rest {
     gone: Gone,
     writer: WriterHandle,
-    home: Home,
+    executor: RaftRuntime,
 }
 
 impl Rest {
     /// Waits until the files are closed and all threads have ended.
     async fn wait(self) {
-        let Self { gone, writer, home } = self;
+        let Self { gone, writer, executor } = self;
         gone.wait().await;
         writer.ended().await;
-        home.end().await;
+        executor.end().await;
     }
 }
 

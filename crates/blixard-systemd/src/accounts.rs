@@ -69,25 +69,25 @@ impl UserRecords {
         done.await.unwrap_or_else(|panic| Err(refused("work on", &self.records)(Error::other(panic))))
     }
 
-    fn home(&self, vm: &VmId) -> PathBuf {
+    fn state_dir(&self, vm: &VmId) -> PathBuf {
         self.vms_dir.join(vm.tenant().as_str()).join(vm.name().as_str())
     }
 
     fn open_now(&self, vm: &VmId) -> Result<Account, AccountError> {
-        let home = self.home(vm);
-        let number = self.number(vm, &home)?;
+        let state_dir = self.state_dir(vm);
+        let number = self.number(vm, &state_dir)?;
         let (account, uid) = (number.account(), number.uid());
         // The directory comes last of what is given away, so that one that has an owner has it with all that is in it.
-        directory::hand_over(&home, (uid, uid)).map_err(refused("give away", &home))?;
-        self.record(&account.user, uid, &home, &format!("Blixard: microVM {vm}"))?;
+        directory::hand_over(&state_dir, (uid, uid)).map_err(refused("give away", &state_dir))?;
+        self.record(&account.user, uid, &state_dir, &format!("Blixard: microVM {vm}"))?;
         Ok(account)
     }
 
     /// The number of a vm: the one that owns its directory, or one that owns none. It begins to look at the same place
     /// on every host, so that a vm mostly has the same one everywhere.
-    fn number(&self, vm: &VmId, home: &Path) -> Result<OwnNumber, AccountError> {
-        let taken = self.taken_beside(home)?;
-        let own = owner(home).map_err(refused("look at", home))?;
+    fn number(&self, vm: &VmId, state_dir: &Path) -> Result<OwnNumber, AccountError> {
+        let taken = self.taken_beside(state_dir)?;
+        let own = owner(state_dir).map_err(refused("look at", state_dir))?;
         if let Some(own) = own.filter(|own| !taken.contains(own)) {
             return Ok(own);
         }
@@ -99,10 +99,10 @@ impl UserRecords {
     }
 
     /// The numbers that own directories of other vms, those that are gone and have left files included.
-    fn taken_beside(&self, home: &Path) -> Result<BTreeSet<OwnNumber>, AccountError> {
+    fn taken_beside(&self, state_dir: &Path) -> Result<BTreeSet<OwnNumber>, AccountError> {
         let mut taken = BTreeSet::new();
         for tenant in entries(&self.vms_dir)? {
-            for other in entries(&tenant)?.into_iter().filter(|other| other != home) {
+            for other in entries(&tenant)?.into_iter().filter(|other| other != state_dir) {
                 taken.extend(owner(&other).map_err(refused("look at", &other))?);
             }
         }
@@ -110,9 +110,9 @@ impl UserRecords {
     }
 
     /// Tells the host of a user and a group, and asks whether it has heard.
-    fn record(&self, name: &str, uid: u32, home: &Path, whose: &str) -> Result<(), AccountError> {
+    fn record(&self, name: &str, uid: u32, state_dir: &Path, whose: &str) -> Result<(), AccountError> {
         let user = json!({
-            "userName": name, "uid": uid, "gid": uid, "realName": whose, "homeDirectory": home,
+            "userName": name, "uid": uid, "gid": uid, "realName": whose, "homeDirectory": state_dir,
             "shell": "/usr/sbin/nologin", "locked": true,
         });
         let group = json!({ "groupName": name, "gid": uid, "description": whose });
@@ -147,8 +147,8 @@ impl UserRecords {
     }
 
     fn close_now(&self, vm: &VmId) -> Result<(), AccountError> {
-        let home = self.home(vm);
-        let Some(own) = owner(&home).map_err(refused("look at", &home))? else { return Ok(()) };
+        let state_dir = self.state_dir(vm);
+        let Some(own) = owner(&state_dir).map_err(refused("look at", &state_dir))? else { return Ok(()) };
         let (name, uid) = (own.account().user, own.uid().to_string());
         for name in [uid, name] {
             for kind in ["user", "group"] {

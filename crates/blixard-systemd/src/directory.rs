@@ -154,18 +154,18 @@ mod tests {
         if own_ids().unwrap().0 != 0 {
             return;
         }
-        let home = base.path().join("home");
-        std::fs::create_dir_all(home.join("deep")).unwrap();
-        std::fs::write(home.join("deep/disk.img"), "").unwrap();
+        let state_dir = base.path().join("home");
+        std::fs::create_dir_all(state_dir.join("deep")).unwrap();
+        std::fs::write(state_dir.join("deep/disk.img"), "").unwrap();
         std::fs::write(base.path().join("outside"), "").unwrap();
-        std::os::unix::fs::symlink("../outside", home.join("link")).unwrap();
-        give(&home, (4321, 1234)).unwrap();
+        std::os::unix::fs::symlink("../outside", state_dir.join("link")).unwrap();
+        give(&state_dir, (4321, 1234)).unwrap();
         let owner = |path: &Path| {
             let found = fs::symlink_metadata(path).unwrap();
             (found.uid(), found.gid())
         };
         for own in ["", "deep", "deep/disk.img", "link"] {
-            assert_eq!(owner(&home.join(own)), (4321, 1234), "{own}");
+            assert_eq!(owner(&state_dir.join(own)), (4321, 1234), "{own}");
         }
         assert_eq!(owner(&base.path().join("outside")), own_ids().unwrap());
     }

@@ -194,15 +194,15 @@ mod tests {
     #[test]
     fn the_space_that_volumes_take_already_is_theirs() {
         let folder = tempfile::tempdir().unwrap();
-        let home = folder.path().join("vms/default/web/deep");
-        fs::create_dir_all(&home).unwrap();
-        let image = home.join("disk.img");
+        let state_dir = folder.path().join("vms/default/web/deep");
+        fs::create_dir_all(&state_dir).unwrap();
+        let image = state_dir.join("disk.img");
         fs::write(&image, vec![7; 3 << 20]).unwrap();
         if fs::metadata(&image).unwrap().blocks() < 3 << 11 {
             // ZFS counts what it has written out, and that compressed.
             return;
         }
-        fs::File::create(home.join("sparse.img")).unwrap().set_len(1 << 40).unwrap();
+        fs::File::create(state_dir.join("sparse.img")).unwrap().set_len(1 << 40).unwrap();
         let used = used(&folder.path().join("vms"), FOLDERS_DEEP) >> 20;
         assert!((3..=4).contains(&used), "{used} MiB");
         assert_eq!(super::used(&folder.path().join("nothing"), FOLDERS_DEEP), 0);

@@ -18,23 +18,23 @@ pub(super) struct Tie {
     /// What its new volumes take.
     pub(super) new: Usage,
     /// The host that takes it back although it takes no new vms.
-    pub(super) home: Option<NodeId>,
+    pub(super) state_dir: Option<NodeId>,
 }
 
 impl Tie {
     pub(super) fn of(state: &ClusterState, id: &VmId, vm: &Vm) -> Self {
         let takes_back =
             |&id: &NodeId| state.nodes.get(&id).is_some_and(|node| filter::takes_back(id, node, vm));
-        let home = vm.last_host.filter(takes_back);
+        let state_dir = vm.last_host.filter(takes_back);
         let Some(spec) = state.target_spec(vm).filter(|spec| !spec.volumes.is_empty()) else {
-            return Self { home, ..Self::default() };
+            return Self { state_dir, ..Self::default() };
         };
         let going = state.going_volume(id, spec);
         Self {
             pin: state.pin(id, vm, spec),
             going: going.map(|volume| RefusalReason::VolumeGoing { volume }),
             new: new(state, id, spec),
-            home,
+            state_dir,
         }
     }
 

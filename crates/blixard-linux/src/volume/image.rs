@@ -33,7 +33,7 @@ pub(crate) struct Owner {
 
 /// The directory of a vm.
 #[derive(Debug)]
-pub(crate) struct Home {
+pub(crate) struct VmDir {
     folder: OwnedFd,
     path: String,
     formatter: Formatter,
@@ -45,7 +45,7 @@ const LENT: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXE
 const PRIVATE_FOLDER: Mode = Mode::RWXU;
 const PRIVATE_FILE: Mode = Mode::RUSR.union(Mode::WUSR);
 
-impl Home {
+impl VmDir {
     /// Opens it, and makes it if it is not there, for root: who starts the vm gives it away.
     pub(crate) fn make(state_dir: &Path, vm: &VmId, formatter: Formatter) -> Result<Self, VolumeError> {
         let path = state_dir.join("vms").join(vm.tenant().as_str()).join(vm.name().as_str());

@@ -17,7 +17,7 @@ use blixard_core::ports::volumes::{
 use blixard_core::state_machine::state::Creation;
 use blixard_types::{VolumeName, chain};
 
-use crate::volume::image::Home;
+use crate::volume::image::VmDir;
 use crate::volume::register::{Entry, Kind, Register};
 use crate::volume::{DiskVolumes, Work};
 
@@ -34,16 +34,16 @@ pub(crate) async fn begin(
 ) -> Result<Box<dyn ImportWriter>, VolumeError> {
     let (formatter, checked) = (volumes.formatter.clone(), import.clone());
     let created = volumes.alone(&import.volume.vm, move |state_dir| {
-        let home = Home::make(state_dir, &checked)?;
-        check_vacant(state_dir, &home, &checked)?;
-        Ok((home.create_unnamed(checked.size)?, home.path_of("")))
+        let vm_dir = VmDir::make(state_dir, &checked.volume.vm, formatter)?;
+        check_vacant(state_dir, &vm_dir, &checked)?;
+        Ok((vm_dir.create_unnamed(checked.size)?, vm_dir.path_of("")))
     });
     let (file, directory) = created.await?;
     Ok(Box::new(Writer { volumes, import, file: Arc::new(file), directory }))
 }
 
 /// Refuses to take the place of the volume's image or of an earlier import, unless the caller asked for that.
-fn check_vacant(state_dir: &Path, home: &Home, import: &Import) -> Result<(), VolumeError> {
+fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(), VolumeError> {
     if import.replace {
         return Ok(());
     }
@@ -51,25 +51,25 @@ fn check_vacant(state_dir: &Path, home: &Home, import: &Import) -> Result<(), Vo
     let entry = register.get(&import.volume.name).filter(|entry| entry.kind == Kind::Local);
     let image = entry.map(|entry| entry.image.clone());
     for name in image.into_iter().chain([import_name(&import.volume.name)]) {
-        if home.is_there(&name)? {
-            return Err(VolumeError::Exists { volume: import.volume.clone(), path: home.path_of(&name) });
+        if vm_dir.is_there(&name)? {
+            return Err(VolumeError::Exists { volume: import.volume.clone(), path: vm_dir.path_of(&name) });
         }
     }
     Ok(())
 }
 
 /// Renames the file, if it exists, to the first free `<volume>.replaced-<n>`.
-fn keep_replaced(home: &Home, volume: &VolumeName, file: &str) -> Result<(), VolumeError> {
-    if !home.is_there(file)? {
+fn keep_replaced(vm_dir: &VmDir, volume: &VolumeName, file: &str) -> Result<(), VolumeError> {
+    if !vm_dir.is_there(file)? {
         return Ok(());
     }
-    let (taken, mut number) = (home.names()?, 1);
+    let (taken, mut number) = (vm_dir.names()?, 1);
     let name = |number: u32| format!("{volume}.replaced-{number}");
     while taken.contains(&name(number)) {
         number += 1;
     }
-    home.rename(file, &name(number), None)?;
-    tracing::warn!(kept = home.path_of(&name(number)), "an imported disk replaces a file, which is kept");
+    vm_dir.rename(file, &name(number), None)?;
+    tracing::warn!(kept = vm_dir.path_of(&name(number)), "an imported disk replaces a file, which is kept");
     Ok(())
 }
 
@@ -117,12 +117,12 @@ impl ImportWriter for Writer {
             let (vm, formatter) = (import.volume.vm.clone(), volumes.formatter.clone());
             let linked = volumes.alone(&vm, move |state_dir| {
                 // Opened again: the agent removes the directory of an unknown VM while it looks empty.
-                let home = Home::make(state_dir, &import.volume.vm, formatter)?;
-                check_vacant(state_dir, &home, &import)?;
+                let vm_dir = VmDir::make(state_dir, &import.volume.vm, formatter)?;
+                check_vacant(state_dir, &vm_dir, &import)?;
                 let name = import_name(&import.volume.name);
-                keep_replaced(&home, &import.volume.name, &name)?;
-                home.give_name(&file, &name)?;
-                Ok(home.path_of(&name))
+                keep_replaced(&vm_dir, &import.volume.name, &name)?;
+                vm_dir.give_name(&file, &name)?;
+                Ok(vm_dir.path_of(&name))
             });
             linked.await
         })
@@ -138,7 +138,7 @@ impl Work {
         &self,
         images: Vec<VolumeImage>,
     ) -> Result<(Vec<VolumeImage>, Vec<VolumeImage>), VolumeError> {
-        let mut files = self.home.names()?;
+        let mut files = self.vm_dir.names()?;
         // A spec may give an image a name that looks like an import.
         files.retain(|file| images.iter().all(|image| image.image != *file));
         files.retain(|file| self.register.entries().all(|(_, entry)| entry.image != *file));
@@ -153,7 +153,7 @@ impl Work {
                 && self.register.get(&image.name).is_none()
         };
         if let (Some(name), Some(empty)) = (waiting.pop(), others.iter().find(starts_empty)) {
-            let path = self.home.path_of(&import_name(&name));
+            let path = self.vm_dir.path_of(&import_name(&name));
             return Err(VolumeError::UnmatchedImport { imported: name, empty: empty.name.clone(), path });
         }
         Ok((imported, others))
@@ -164,7 +164,7 @@ impl Work {
         for (done, image) in images.iter().enumerate() {
             let Err(error) = self.adopt_import(image) else { continue };
             for image in images.iter().take(done) {
-                if let Err(error) = self.home.rename(&image.image, &import_name(&image.name), None) {
+                if let Err(error) = self.vm_dir.rename(&image.image, &import_name(&image.name), None) {
                     tracing::error!(image = image.image, error = chain(&error), "cannot undo an import");
                 }
             }
@@ -176,14 +176,14 @@ impl Work {
     /// The rename is the last step, so that the next start repeats an adoption that a crash interrupted.
     fn adopt_import(&mut self, wanted: &VolumeImage) -> Result<(), VolumeError> {
         let waiting = import_name(&wanted.name);
-        self.home.adopt(&VolumeImage { image: waiting.clone(), ..wanted.clone() }, self.owner)?;
-        self.home.remove_link(&wanted.image)?;
-        keep_replaced(&self.home, &wanted.name, &wanted.image)?;
+        self.vm_dir.adopt(&VolumeImage { image: waiting.clone(), ..wanted.clone() }, self.owner)?;
+        self.vm_dir.remove_link(&wanted.image)?;
+        keep_replaced(&self.vm_dir, &wanted.name, &wanted.image)?;
         if let Some(entry) = Entry::of(wanted) {
             self.register.add(&wanted.name, entry)?;
         }
-        self.home.rename(&waiting, &wanted.image, self.owner)?;
-        tracing::info!(image = self.home.path_of(&wanted.image), "adopted an imported disk");
+        self.vm_dir.rename(&waiting, &wanted.image, self.owner)?;
+        tracing::info!(image = self.vm_dir.path_of(&wanted.image), "adopted an imported disk");
         Ok(())
     }
 }

@@ -87,10 +87,10 @@ mod real_disk {
         // ZFS counts its own node of the file.
         assert!(found.len() == 4 << 20 && found.blocks() < 8, "{found:?}");
         assert_eq!(found.permissions().mode() & 0o7777, 0o600);
-        let home = image.parent().unwrap();
-        assert_eq!(home.metadata().unwrap().permissions().mode() & 0o7777, 0o700);
-        assert_eq!(home.parent().unwrap().metadata().unwrap().permissions().mode() & 0o7777, 0o711);
-        assert_eq!(fs::read_dir(home).unwrap().count(), 1);
+        let state_dir = image.parent().unwrap();
+        assert_eq!(state_dir.metadata().unwrap().permissions().mode() & 0o7777, 0o700);
+        assert_eq!(state_dir.parent().unwrap().metadata().unwrap().permissions().mode() & 0o7777, 0o711);
+        assert_eq!(fs::read_dir(state_dir).unwrap().count(), 1);
         let register = scene.disk.0.join("volumes/default/db");
         assert_eq!(register.metadata().unwrap().permissions().mode() & 0o7777, 0o700);
     }

@@ -51,7 +51,7 @@ pub(super) fn failed(Search { culprits, unchecked }: Search, said: &Interpreter)
     let of_vms = culprits.iter().filter_map(|one| Some((one.attribute.clone()?, one.message.clone())));
     let grouped = group_vm_errors(of_vms);
     let first = culprits.into_iter().next().unwrap_or_default();
-    let message = [grouped, first.message, said.last_words()].into_iter().find(|text| !text.is_empty());
+    let message = [grouped, first.message, said.stderr_tail()].into_iter().find(|text| !text.is_empty());
     let message = message.unwrap_or_else(|| NOTHING_SAID.to_owned());
     let message = match unchecked {
         0 => message,

@@ -196,13 +196,13 @@ fn lines_that_make_no_sense_do_no_harm() {
     ));
     insta::assert_snapshot!(progress(&said), @r#"BuildLog { drv: "", line: "of an unknown build" }"#);
     assert!(said.interpreter.faults().is_empty());
-    assert_eq!(said.interpreter.last_words(), "error: the disk is full");
+    assert_eq!(said.interpreter.stderr_tail(), "error: the disk is full");
 }
 
 #[test]
 fn the_last_of_many_plain_lines_are_the_last_words() {
     let lines: Vec<String> = (0..100).map(|n| format!("line {n}")).collect();
-    let words = read(&lines.join("\n")).interpreter.last_words();
+    let words = read(&lines.join("\n")).interpreter.stderr_tail();
     assert!(words.starts_with("line 75\n") && words.ends_with("\nline 99"), "{words}");
 }
 

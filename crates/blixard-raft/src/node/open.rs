@@ -17,7 +17,7 @@ use crate::checkpoint::{CheckpointError, CheckpointStore};
 use crate::compaction::{self, Due, Upkeep};
 use crate::database::DatabaseError;
 use crate::disk::{DiskError, DiskFile, RealFile};
-use crate::executor::Home;
+use crate::executor::RaftRuntime;
 use crate::log::{FoundLog, LogFile, LogOpenError, LogStore};
 use crate::machine::Machine;
 use crate::network::PeerNetwork;
@@ -181,7 +181,7 @@ pub(super) async fn open(
     let stop = StopCause::default();
     let (alive, gone) = alive::watch();
     let node = options.node.0;
-    let home = Home::open(options.place).map_err(OpenError::Thread)?;
+    let executor = RaftRuntime::open(options.place).map_err(OpenError::Thread)?;
     let peer = options.peer.clone();
     let (transport, answer_limit) = (options.transport.clone(), options.answer_limit);
     let network = PeerNetwork { transport, me: node, answer_limit };
@@ -199,16 +199,16 @@ pub(super) async fn open(
     let tail = log.tail();
     let start =
         start(Raft::new(node, Arc::new(config), network, log, machine), due, checkpoints.unreadable());
-    let (raft, proposals) = match home.run(start).await.map_err(OpenError::Task)? {
+    let (raft, proposals) = match executor.run(start).await.map_err(OpenError::Task)? {
         Ok(started) => started,
         Err(fatal) => {
             // The files are closed before the error is told.
-            Rest { gone, writer, home }.wait().await;
+            Rest { gone, writer, executor }.wait().await;
             return Err(OpenError::Recover { reason: stop.or(&fatal) });
         }
     };
     let standings = Standings { metrics: raft.metrics(), tail, stop, members: Arc::default() };
-    let rest = Mutex::new(Some(Rest { gone, writer, home }));
+    let rest = Mutex::new(Some(Rest { gone, writer, executor }));
     let inner = Inner {
         proposals,
         raft,

@@ -61,18 +61,18 @@ async fn what_root_has_left_becomes_the_accounts_and_no_vm_gets_the_number_of_an
         return;
     }
     let (accounts, vm): (_, VmId) = (records(&folder), "web".parse().unwrap());
-    let home = accounts.home(&vm);
-    fs::create_dir_all(home.join("disks")).unwrap();
-    fs::write(home.join("disks/data.img"), "").unwrap();
+    let state_dir = accounts.state_dir(&vm);
+    fs::create_dir_all(state_dir.join("disks")).unwrap();
+    fs::write(state_dir.join("disks/data.img"), "").unwrap();
     let first = OwnNumber::of(&accounts.open(vm.clone()).await.unwrap()).unwrap();
-    assert_eq!(fs::metadata(home.join("disks/data.img")).unwrap().uid(), first.uid());
+    assert_eq!(fs::metadata(state_dir.join("disks/data.img")).unwrap().uid(), first.uid());
     // Files of a vm that is gone have the number that this one would get.
-    fs::rename(&home, home.with_file_name("gone")).unwrap();
+    fs::rename(&state_dir, state_dir.with_file_name("gone")).unwrap();
     let second = OwnNumber::of(&accounts.open(vm.clone()).await.unwrap()).unwrap();
     assert_eq!(second, first.next());
     // A copy that somebody has made is not the vm's, either.
-    fs::create_dir(home.with_file_name("copy")).unwrap();
-    std::os::unix::fs::chown(home.with_file_name("copy"), Some(second.uid()), None).unwrap();
+    fs::create_dir(state_dir.with_file_name("copy")).unwrap();
+    std::os::unix::fs::chown(state_dir.with_file_name("copy"), Some(second.uid()), None).unwrap();
     assert_eq!(OwnNumber::of(&accounts.open(vm).await.unwrap()), Some(second.next()));
 }
 

@@ -21,7 +21,7 @@ use crate::status;
 const PLACED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a host may take for what a vm said last: journald tells who follows it of new lines up to a quarter of a second
 /// late.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const STDERR_TAIL: Duration = Duration::from_millis(500);
 /// Pause between two questions whether a host is back.
 const ASK_AGAIN: Duration = Duration::from_secs(1);
 
@@ -55,7 +55,7 @@ impl VmApi {
             // It has yet to start there. What is there already is of an earlier stay.
             let from_now = LogsRequest { tail: Some(0), ..request.clone() };
             let next = self.console_on(host, vm.clone(), from_now).await;
-            while let Ok(Some(Ok(line))) = timeout(LAST_WORDS, console.next()).await {
+            while let Ok(Some(Ok(line))) = timeout(STDERR_TAIL, console.next()).await {
                 send(&outgoing, line).await?;
             }
             let name = self.server.replica.read(|state| state.name_of(host));

@@ -44,9 +44,9 @@ fn report(error: &dyn std::error::Error) -> String {
 
 /// Prepares the local volume of `db` for a start, with an image that has data in it.
 async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError> {
-    let home = data_dir.join("vms/default/db");
-    fs::create_dir_all(&home).unwrap();
-    fs::write(home.join("data.img"), vec![7; 4 << 20]).unwrap();
+    let state_dir = data_dir.join("vms/default/db");
+    fs::create_dir_all(&state_dir).unwrap();
+    fs::write(state_dir.join("data.img"), vec![7; 4 << 20]).unwrap();
     let image = VolumeImage {
         name: "data".parse().unwrap(),
         image: "data.img".to_owned(),
