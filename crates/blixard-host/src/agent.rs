@@ -34,7 +34,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::Instant;
 
 use crate::cancel_start::Wanted;
-use crate::execute::{self, Done, Litter, Rooted, StartOrder};
+use crate::execute::{self, Done, Leftovers, Rooted, StartOrder};
 use crate::memory::{Memories, prune};
 use crate::server_stream::{self, LinkEvent};
 use crate::{Host, clocks, fetch, state_dir};
@@ -225,7 +225,7 @@ impl Agent {
 
     /// Whether the machine goes down. Said once: on a machine that stays up nobody would know otherwise why
     /// nothing happens.
-    fn rests(&mut self) -> bool {
+    fn is_shutting_down(&mut self) -> bool {
         let down = goes_down();
         if down && !self.down {
             tracing::warn!(
@@ -246,7 +246,7 @@ impl Agent {
     /// Asks core what to do next, and begins it.
     fn plan(&mut self) {
         self.again_at = None;
-        if !self.observation.made || self.rests() {
+        if !self.observation.made || self.is_shutting_down() {
             return;
         }
         let Some(granted) = self.gate.assignments() else {
@@ -256,17 +256,17 @@ impl Agent {
         let plan = reconcile::plan(granted, &self.units, &self.memories, now);
         self.again_at = plan.again_at.map(|at| Instant::now() + Duration::from_millis(at.since(now)));
         let stale = reconcile::stale_generations(&self.rooted, granted, &self.units, &self.memories);
-        let forsaken = reconcile::forsaken(&self.homes, granted, &self.units, &self.memories);
+        let orphaned = reconcile::orphaned(&self.homes, granted, &self.units, &self.memories);
         prune(&mut self.memories, granted, &self.units);
-        let mut cleaning: BTreeMap<VmId, Litter> = BTreeMap::new();
+        let mut cleaning: BTreeMap<VmId, Leftovers> = BTreeMap::new();
         for (vm, generation) in stale {
             cleaning.entry(vm).or_default().generations.insert(generation);
         }
-        for vm in forsaken {
+        for vm in orphaned {
             cleaning.entry(vm).or_default().state_dir = true;
         }
         cleaning.retain(|vm, _| !plan.actions.contains_key(vm));
-        for preparation in plan.vain.iter().filter_map(|vm| self.preparations.get(vm)) {
+        for preparation in plan.obsolete.iter().filter_map(|vm| self.preparations.get(vm)) {
             preparation.abort();
         }
         for (vm, action) in plan.actions {
@@ -274,9 +274,9 @@ impl Agent {
                 self.begin(vm, action, now);
             }
         }
-        for (vm, litter) in cleaning {
+        for (vm, leftovers) in cleaning {
             self.set_work(&vm, Work::Busy);
-            self.work.spawn(execute::clean(self.host.clone(), vm, litter));
+            self.work.spawn(execute::clean(self.host.clone(), vm, leftovers));
         }
     }
 

@@ -423,8 +423,8 @@ pub(crate) async fn delete_volume(host: Host, vm: VmId, volume: VolumeName, inst
 
 /// Drops roots, one that cannot be dropped is tried again when the next look around finds it; and of a vm that is gone what
 /// a daemon before this one may have left: its interfaces, and its directory unless its guest has left files there.
-pub(crate) async fn clean(host: Host, vm: VmId, litter: Litter) -> Done {
-    if litter.state_dir {
+pub(crate) async fn clean(host: Host, vm: VmId, leftovers: Leftovers) -> Done {
+    if leftovers.state_dir {
         if let Err(error) = host.networks.remove(vm.clone()).await {
             tracing::warn!(%vm, error = chain(&error), "the interfaces of a vm that is gone stay");
         }
@@ -433,7 +433,7 @@ pub(crate) async fn clean(host: Host, vm: VmId, litter: Litter) -> Done {
         account::close(&host, &vm).await;
         state_dir::remove_empty(host.files(), &vm).await;
     }
-    let Litter { generations, state_dir } = litter;
+    let Leftovers { generations, state_dir } = leftovers;
     for &generation in &generations {
         if let Err(error) = host.store.remove_root(generation_root(&vm, generation)).await {
             tracing::warn!(%vm, %generation, error = chain(&error), "a root stays, trying again later");
@@ -444,7 +444,7 @@ pub(crate) async fn clean(host: Host, vm: VmId, litter: Litter) -> Done {
 
 /// What a vm leaves behind on its host.
 #[derive(Debug, Default)]
-pub(crate) struct Litter {
+pub(crate) struct Leftovers {
     /// Generations that nothing needs.
     pub(crate) generations: BTreeSet<GenerationNumber>,
     /// Whether its directory goes, too.

@@ -182,8 +182,9 @@ impl PeerClient {
         }));
         let answers: Incoming =
             self.transport.append(&self.peer, messages).await.map_err(|error| failed(&error))?;
-        let owing = Owing { answers, owed, peer: self.peer.node, limit: self.answer_limit };
-        let answers = owing.in_time().map(move |answer| {
+        let pending_appends =
+            PendingAppends { answers, owed, peer: self.peer.node, limit: self.answer_limit };
+        let answers = pending_appends.in_time().map(move |answer| {
             let _held = &leash;
             decode(answer)
         });
@@ -193,14 +194,14 @@ impl PeerClient {
 
 /// The answers to appended entries, of which so many are owed. While entries are under way to a peer, openraft purges
 /// none of them. Once the peer is given up it does, and sends a snapshot, which has no limit.
-struct Owing {
+struct PendingAppends {
     answers: Incoming,
     owed: Arc<AtomicU64>,
     peer: NodeId,
     limit: Duration,
 }
 
-impl Owing {
+impl PendingAppends {
     async fn answer(&mut self) -> Option<Result<Bytes, PeerError>> {
         loop {
             let owes = self.owed.load(Ordering::Relaxed) > 0;
@@ -221,11 +222,11 @@ impl Owing {
 
     /// The answers, until one is late.
     fn in_time(self) -> Incoming {
-        let next = |owing: Option<Self>| async move {
-            let mut owing = owing?;
-            let answer = owing.answer().await?;
+        let next = |pending_appends: Option<Self>| async move {
+            let mut pending_appends = pending_appends?;
+            let answer = pending_appends.answer().await?;
             let goes_on = answer.is_ok();
-            Some((answer, goes_on.then_some(owing)))
+            Some((answer, goes_on.then_some(pending_appends)))
         };
         stream::unfold(Some(self), next).boxed()
     }
@@ -356,7 +357,8 @@ mod tests {
         let (limit, owed) = (Duration::from_secs(10), Arc::new(AtomicU64::new(0)));
         let answers = stream::iter([Ok(Bytes::new())]).chain(stream::pending()).boxed();
         owed.store(1, Ordering::Relaxed);
-        let mut answers = Owing { answers, owed: Arc::clone(&owed), peer: NodeId(2), limit }.in_time();
+        let mut answers =
+            PendingAppends { answers, owed: Arc::clone(&owed), peer: NodeId(2), limit }.in_time();
         assert_eq!(answers.next().await, Some(Ok(Bytes::new())));
         assert!(tokio::time::timeout(limit * 9, answers.next()).await.is_err(), "nothing was asked");
 

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use assigned::Assigned;
-use changes::Teller;
+use changes::ChangeNotifier;
 pub use changes::{Changes, NoMoreChanges};
 pub use digest::StateDigest;
 use digest::{DIGEST_CHECK_INTERVAL, Digests};
@@ -31,7 +31,7 @@ const CHECKPOINT_VERSION: u32 = 1;
 #[derive(Debug)]
 pub struct Replica {
     state: RwLock<ClusterState>,
-    changes: Teller,
+    changes: ChangeNotifier,
     digests: Arc<Digests>,
     assigned: Assigned,
     known: SupportedVersions,
@@ -91,7 +91,7 @@ impl Replica {
 
     fn knowing(known: SupportedVersions, entries: u64) -> Self {
         let (digests, assigned) = (Arc::new(Digests::every(entries)), Assigned::default());
-        Self { state: RwLock::default(), changes: Teller::default(), digests, assigned, known }
+        Self { state: RwLock::default(), changes: ChangeNotifier::default(), digests, assigned, known }
     }
 
     /// The state's digest, now.

@@ -182,7 +182,7 @@ async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight)
     let in_flight = builds.work().clone();
     let needed = needed_builds(replica);
     for (name, _) in roots {
-        if !is_litter(&name, &needed, &in_flight) {
+        if !is_leftover(&name, &needed, &in_flight) {
             continue;
         }
         if let Err(error) = store.remove_root(name).await {
@@ -193,7 +193,7 @@ async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight)
 }
 
 /// Whether a root is the builder's, and nothing needs it. Others are the host's.
-fn is_litter(name: &RootName, needed: &BTreeSet<Build>, in_flight: &Work) -> bool {
+fn is_leftover(name: &RootName, needed: &BTreeSet<Build>, in_flight: &Work) -> bool {
     if let Some(upload) = upload_of(name) {
         return !in_flight.uploads.contains(&upload);
     }

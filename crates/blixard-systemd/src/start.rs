@@ -54,7 +54,7 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
         // What served an earlier run would be in the way.
         stop::stop(&link, files.name.as_str()).await?;
     }
-    if is_haunted(&link, unit).await.map_err(|error| error.during(ACTION, name))? {
+    if has_leftover_process(&link, unit).await.map_err(|error| error.during(ACTION, name))? {
         return Err(refused("a process of its last run is left, which the kernel has not ended".to_owned()));
     }
     // A start that fails is followed by a stop, in systemd too.
@@ -87,7 +87,7 @@ fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
 
 /// Whether systemd has forgotten a unit of this name of which a process is left. It may write to what the next
 /// run has.
-async fn is_haunted(link: &Link, unit: &TransientUnit) -> Result<bool, CallError> {
+async fn has_leftover_process(link: &Link, unit: &TransientUnit) -> Result<bool, CallError> {
     for group in unit.name.control_groups() {
         if cgroup::is_populated(&cgroup::directory(&group)).await
             && !link.is_loaded(unit.name.as_str()).await?

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use blixard_core::store::transfer::{Ask, Parting, PeerFault, PeerIndex, WINDOW_PATHS};
+use blixard_core::store::transfer::{Ask, PeerFault, PeerIndex, PeerRetry, WINDOW_PATHS};
 use blixard_proto::fetch_closure;
 use blixard_proto::v1::closure_service_client::ClosureServiceClient;
 use blixard_proto::v1::{FetchRequest, NarPart, fetch_request};
@@ -25,12 +25,12 @@ pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
         let parting = session.transfer().parted(index, fault.clone());
         session.changed();
         match parting {
-            Parting::Dropped => {
+            PeerRetry::Dropped => {
                 let root = &session.closure.root;
                 tracing::warn!(%node, %fault, %root, "this node is not asked any more");
                 return;
             }
-            Parting::Again { after_ms } => {
+            PeerRetry::Again { after_ms } => {
                 tracing::info!(%node, %fault, "a stream has failed, trying again");
                 tokio::time::sleep(Duration::from_millis(after_ms)).await;
             }

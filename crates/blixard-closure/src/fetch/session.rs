@@ -129,10 +129,10 @@ async fn receive(
                 other => return Err(unexpected(other)),
             },
             Some(_) = peers.join_next() => {
-                if peers.is_empty() && session.transfer().hopeless().is_none() {
+                if peers.is_empty() && session.transfer().all_peers_failed().is_none() {
                     return Err(FetchError::Import { reason: "every stream has ended early".to_owned() });
                 }
-                if let Some(faults) = session.transfer().hopeless() {
+                if let Some(faults) = session.transfer().all_peers_failed() {
                     let named = |(index, fault)| {
                         let PeerIndex(index) = index;
                         Some((*nodes.get(index)?, fault))

@@ -129,7 +129,7 @@ impl LeaderLeases {
         if stamp != self.stamp {
             return Err(GrantDenied::Deposed { term: stamp.term });
         }
-        let host = speaker(state, node, heartbeat.daemon).ok_or(GrantDenied::StaleSession { node })?;
+        let host = reporter(state, node, heartbeat.daemon).ok_or(GrantDenied::StaleSession { node })?;
         if state.fencing.quarantine == Quarantine::Waiting && state.fencing.since.is_some() {
             return Err(GrantDenied::Quarantine);
         }
@@ -150,7 +150,7 @@ impl LeaderLeases {
     #[must_use]
     pub fn heard(&self, state: &ClusterState, heartbeat: &Heartbeat) -> Option<Duty> {
         let Heartbeat { node, daemon, .. } = *heartbeat;
-        let host = speaker(state, node, daemon)?;
+        let host = reporter(state, node, daemon)?;
         if host.presence == Presence::Lost {
             return Some(FenceCommand::NodeBack { node, stamp: self.stamp });
         }
@@ -225,7 +225,7 @@ fn can_be_lost(host: &Node) -> bool {
 }
 
 /// The host that a heartbeat is of, if it is from the daemon whose session is open.
-fn speaker(state: &ClusterState, node: NodeId, daemon: DaemonId) -> Option<&Node> {
+fn reporter(state: &ClusterState, node: NodeId, daemon: DaemonId) -> Option<&Node> {
     let open = |host: &&Node| host.session.as_ref().is_some_and(|session| session.daemon == daemon);
     state.nodes.get(&node).filter(open)
 }

@@ -259,7 +259,7 @@ pub struct HostPlan {
     /// What to do, at most one action for each vm.
     pub actions: BTreeMap<VmId, Action>,
     /// The vms whose preparations are for nothing, and given up.
-    pub vain: BTreeSet<VmId>,
+    pub obsolete: BTreeSet<VmId>,
     /// When to plan again although nothing has changed.
     pub again_at: Option<BootMillis>,
 }
@@ -281,12 +281,12 @@ pub fn plan(
         if memory
             .preparation
             .as_ref()
-            .is_some_and(|one| one.is_vain(granted.assignments.get(vm), units.get(vm)))
+            .is_some_and(|one| one.is_obsolete(granted.assignments.get(vm), units.get(vm)))
         {
-            plan.vain.insert(vm.clone());
+            plan.obsolete.insert(vm.clone());
         }
         if memory.work != Work::Idle {
-            let abandoned = memory.work.in_vain(granted.assignments.get(vm));
+            let abandoned = memory.work.is_futile(granted.assignments.get(vm));
             plan.actions.extend(abandoned.map(|action| (vm.clone(), action)));
             continue;
         }
@@ -473,7 +473,7 @@ pub fn stale_generations(
 
 /// The vms that have left the host for good, of those that have a directory of their own there.
 #[must_use]
-pub fn forsaken(
+pub fn orphaned(
     homes: &BTreeSet<VmId>,
     granted: &AssignmentSet,
     units: &BTreeMap<VmId, ObservedUnit>,

@@ -32,7 +32,7 @@ use crate::state_machine::state::{ClusterState, Event, EventKind};
 
 /// Where and when a command is applied.
 #[derive(Debug, Clone, Copy)]
-struct Moment {
+struct ApplyContext {
     revision: Revision,
     term: u64,
     at: UnixMillis,
@@ -52,58 +52,58 @@ impl ClusterState {
         if let Some(outcome) = self.requests.outcome(envelope.request) {
             return outcome.clone();
         }
-        if self.requests.is_full(envelope.command.asker()) {
+        if self.requests.is_full(envelope.command.caller()) {
             // Not remembered: asked again, it may be taken.
             return Err(Rejection::TooManyCalls);
         }
         let (revision, term) = (position.revision(), position.term);
-        let moment = Moment { revision, term, at: envelope.at, by: envelope.by };
-        let outcome = self.change(&envelope.command, moment);
+        let context = ApplyContext { revision, term, at: envelope.at, by: envelope.by };
+        let outcome = self.change(&envelope.command, context);
         self.requests.remember(envelope.request, outcome.clone());
         outcome
     }
 
-    fn change(&mut self, command: &Command, moment: Moment) -> Result<Outcome, Rejection> {
+    fn change(&mut self, command: &Command, context: ApplyContext) -> Result<Outcome, Rejection> {
         if self.identity.is_none() && !matches!(command, Command::InitCluster { .. }) {
             return Err(Rejection::NotInitialised);
         }
         match command {
             Command::InitCluster { cluster, machine_version } => {
-                self.init_cluster(*cluster, *machine_version, moment)
+                self.init_cluster(*cluster, *machine_version, context)
             }
-            Command::RegisterNode { node, name, roles } => self.register_node(*node, name, roles, moment),
+            Command::RegisterNode { node, name, roles } => self.register_node(*node, name, roles, context),
             Command::OpenSession { node, daemon, boot, facts } => {
-                self.open_session(*node, *daemon, boot, facts, moment)
+                self.open_session(*node, *daemon, boot, facts, context)
             }
-            Command::SetNodeKey { node, key } => self.set_node_key(*node, *key, moment),
-            Command::Deploy(deploy) => self.deploy(deploy, moment),
-            Command::Place { vm, node, epoch } => self.place(vm, *node, *epoch, moment),
+            Command::SetNodeKey { node, key } => self.set_node_key(*node, *key, context),
+            Command::Deploy(deploy) => self.deploy(deploy, context),
+            Command::Place { vm, node, epoch } => self.place(vm, *node, *epoch, context),
             Command::Report { node, daemon, sequence, vm, epoch, report } => {
-                let speaker = Speaker { node: *node, daemon: *daemon, sequence: *sequence };
-                self.report(speaker, vm, *epoch, report, moment)
+                let reporter = Reporter { node: *node, daemon: *daemon, sequence: *sequence };
+                self.report(reporter, vm, *epoch, report, context)
             }
-            Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, moment),
-            Command::RestartVm { vm } => self.restart_vm(vm, moment),
-            Command::MoveVm { vm, epoch } => self.move_vm(vm, *epoch, moment),
+            Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, context),
+            Command::RestartVm { vm } => self.restart_vm(vm, context),
+            Command::MoveVm { vm, epoch } => self.move_vm(vm, *epoch, context),
             Command::DeleteVm { vm, files, source, base_revision } => {
                 self.check_source(vm, source.as_ref())?;
                 self.check_seen(vm, *base_revision)?;
-                self.delete_vm(vm, *files, moment)
+                self.delete_vm(vm, *files, context)
             }
-            Command::ForgetGenerations { keep } => Ok(self.forget_generations(*keep, moment)),
-            Command::CacheEvaluation(remember) => Ok(self.remember_evaluation(remember, moment)),
-            Command::Volume(command) => self.change_volume(command, moment),
-            Command::Placement(command) => self.change_placement(command, moment),
-            Command::Fence(command) => self.fence(command, moment),
-            Command::Membership(command) => self.change_membership(command, moment),
-            Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, moment),
+            Command::ForgetGenerations { keep } => Ok(self.forget_generations(*keep, context)),
+            Command::CacheEvaluation(remember) => Ok(self.remember_evaluation(remember, context)),
+            Command::Volume(command) => self.change_volume(command, context),
+            Command::Placement(command) => self.change_placement(command, context),
+            Command::Fence(command) => self.fence(command, context),
+            Command::Membership(command) => self.change_membership(command, context),
+            Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
             // What it says is compared by whoever holds the state; the state itself is not changed.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),
         }
     }
 
-    fn note(&mut self, moment: Moment, kind: EventKind) {
-        let event = Event { revision: moment.revision, at: moment.at, by: moment.by, kind };
+    fn note(&mut self, context: ApplyContext, kind: EventKind) {
+        let event = Event { revision: context.revision, at: context.at, by: context.by, kind };
         if let Some(forgotten) = self.events.push(event) {
             self.events_forgotten = forgotten.revision;
         }
@@ -112,13 +112,13 @@ impl ClusterState {
 
 /// Who reports, and the how-manieth time.
 #[derive(Debug, Clone, Copy)]
-struct Speaker {
+struct Reporter {
     node: NodeId,
     daemon: DaemonId,
     sequence: u64,
 }
 
-impl Moment {
+impl ApplyContext {
     const fn changed(self) -> Outcome {
         Outcome::Changed { revision: self.revision }
     }

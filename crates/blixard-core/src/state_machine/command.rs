@@ -172,7 +172,7 @@ pub enum Command {
 
 /// On whose behalf commands of a kind are proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Asker {
+pub enum Caller {
     /// Somebody who calls.
     Caller,
     /// The servers and hosts, to keep vms running and never twice.
@@ -182,7 +182,7 @@ pub enum Asker {
 impl Command {
     /// On whose behalf it is proposed.
     #[must_use]
-    pub const fn asker(&self) -> Asker {
+    pub const fn caller(&self) -> Caller {
         match self {
             Self::OpenSession { .. }
             | Self::Place { .. }
@@ -195,7 +195,7 @@ impl Command {
             )
             | Self::Fence(_)
             | Self::CheckDigest { .. }
-            | Self::AnnounceVersion { .. } => Asker::Cluster,
+            | Self::AnnounceVersion { .. } => Caller::Cluster,
             Self::InitCluster { .. }
             | Self::RegisterNode { .. }
             | Self::SetNodeKey { .. }
@@ -207,7 +207,7 @@ impl Command {
             | Self::CacheEvaluation(_)
             | Self::Volume(_)
             | Self::Placement(_)
-            | Self::Membership(_) => Asker::Caller,
+            | Self::Membership(_) => Caller::Caller,
         }
     }
 }

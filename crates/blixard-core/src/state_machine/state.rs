@@ -160,7 +160,7 @@ impl ClusterState {
     }
 
     /// Whether the host that is to remove a vm's files is not there.
-    pub fn discards_in_vain(&self, vm: &Vm) -> bool {
+    pub fn discard_is_futile(&self, vm: &Vm) -> bool {
         let gone = |node: NodeId| self.nodes.get(&node).is_none_or(|node| node.presence != Presence::Present);
         vm.discards().is_some_and(gone)
     }

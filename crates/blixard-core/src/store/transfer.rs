@@ -51,7 +51,7 @@ pub enum PeerFault {
 
 /// What becomes of a peer that has parted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Parting {
+pub enum PeerRetry {
     /// It is tried again after this pause.
     Again {
         /// In milliseconds.
@@ -187,8 +187,8 @@ impl Transfer {
     }
 
     /// A peer has parted: what it was asked for is open again.
-    pub fn parted(&mut self, peer: PeerIndex, fault: PeerFault) -> Parting {
-        let Some(state) = self.peers.get_mut(peer.0) else { return Parting::Dropped };
+    pub fn parted(&mut self, peer: PeerIndex, fault: PeerFault) -> PeerRetry {
+        let Some(state) = self.peers.get_mut(peer.0) else { return PeerRetry::Dropped };
         for path in std::mem::take(&mut state.asked) {
             let size = self.sizes.get(&path).copied().unwrap_or_default();
             self.open.insert((Reverse(size), path));
@@ -197,13 +197,13 @@ impl Transfer {
         state.broken += 1;
         if matches!(fault, PeerFault::Lied(_)) || state.broken >= TRIES {
             state.dropped = Some(fault);
-            return Parting::Dropped;
+            return PeerRetry::Dropped;
         }
-        Parting::Again { after_ms: PAUSE_MS * u64::from(state.broken) }
+        PeerRetry::Again { after_ms: PAUSE_MS * u64::from(state.broken) }
     }
 
     /// If no peer is left: why each was dropped.
-    pub fn hopeless(&self) -> Option<Vec<(PeerIndex, PeerFault)>> {
+    pub fn all_peers_failed(&self) -> Option<Vec<(PeerIndex, PeerFault)>> {
         let faults = self.peers.iter().enumerate();
         let faults = faults.map(|(index, peer)| Some((PeerIndex(index), peer.dropped.clone()?)));
         faults.collect::<Option<Vec<_>>>().filter(|_| !self.is_done())

@@ -243,8 +243,8 @@ async fn a_root_that_cannot_be_removed_is_left_to_the_next_look_around_and_holds
     let nix = FakeNix::new();
     nix.keep_roots();
     host.store = Arc::new(nix);
-    let litter = Litter { generations: [GenerationNumber(1)].into(), state_dir: false };
-    let done = clean(host, vm, litter).now_or_never();
+    let leftovers = Leftovers { generations: [GenerationNumber(1)].into(), state_dir: false };
+    let done = clean(host, vm, leftovers).now_or_never();
     // What is named here is not planned again until it is found again.
     assert!(matches!(&done, Some(Done::Cleaned { generations, .. }) if generations.len() == 1), "{done:?}");
 }

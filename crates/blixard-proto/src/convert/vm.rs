@@ -151,7 +151,7 @@ fn discarding(state: &ClusterState, id: &VmId, vm: &Vm) -> String {
     let host = vm.discards().and_then(|node| state.nodes.get(&node));
     let Some(host) = host else { return String::new() };
     let waits = format!("waits for {} to remove its files", host.name);
-    if !state.discards_in_vain(vm) {
+    if !state.discard_is_futile(vm) {
         return waits;
     }
     format!(

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 /// Tells who listens.
 #[derive(Debug, Default)]
-pub(super) struct Teller(Arc<Mutex<Turns>>);
+pub(super) struct ChangeNotifier(Arc<Mutex<Turns>>);
 
 #[derive(Debug, Default)]
 struct Turns {
@@ -39,7 +39,7 @@ fn locked(turns: &Mutex<Turns>) -> MutexGuard<'_, Turns> {
     turns.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Teller {
+impl ChangeNotifier {
     /// Something has changed.
     pub(super) fn tell(&self) {
         self.wake(|turns| turns.told += 1);
@@ -61,7 +61,7 @@ impl Teller {
     }
 }
 
-impl Drop for Teller {
+impl Drop for ChangeNotifier {
     fn drop(&mut self) {
         self.wake(|turns| turns.over = true);
     }
@@ -119,30 +119,30 @@ mod tests {
 
     #[test]
     fn who_waits_is_woken_in_the_order_of_listening() {
-        let (teller, woken) = (Teller::default(), Arc::default());
-        let mut listeners: Vec<_> = (0..20).map(|name| (name, teller.listen())).collect();
+        let (notifier, woken) = (ChangeNotifier::default(), Arc::default());
+        let mut listeners: Vec<_> = (0..20).map(|name| (name, notifier.listen())).collect();
         for (name, changes) in listeners.iter_mut().rev() {
             let waker = Waker::from(Arc::new(Named(*name, Arc::clone(&woken))));
             assert!(changes.poll(&Context::from_waker(&waker)).is_pending());
         }
-        teller.tell();
+        notifier.tell();
         assert_eq!(*woken.lock().unwrap(), (0..20).collect::<Vec<_>>());
         assert!(listeners.iter_mut().all(|(_, changes)| changes.changed().now_or_never() == Some(Ok(()))));
     }
 
     #[test]
     fn a_change_is_heard_of_once_and_the_end_is_told() {
-        let teller = Teller::default();
-        let mut changes = teller.listen();
+        let notifier = ChangeNotifier::default();
+        let mut changes = notifier.listen();
         assert!(changes.changed().now_or_never().is_none());
-        teller.tell();
-        teller.tell();
+        notifier.tell();
+        notifier.tell();
         assert_eq!(changes.changed().now_or_never(), Some(Ok(())));
         assert!(changes.changed().now_or_never().is_none());
-        teller.tell();
+        notifier.tell();
         changes.mark_unchanged();
         assert!(changes.changed().now_or_never().is_none(), "it is known");
-        drop(teller);
+        drop(notifier);
         assert_eq!(changes.changed().now_or_never(), Some(Err(NoMoreChanges)));
     }
 }

@@ -27,13 +27,13 @@ fn roots_go_with_what_needed_them_and_those_of_hosts_are_left_alone() {
         upload_root(UploadId([5; 16]), &source),
         generation_root(&vm, GenerationNumber(1)),
     ];
-    let litter = || {
+    let leftovers = || {
         let work = builds.work().clone();
-        names.iter().map(|name| is_litter(name, &needed, &work)).collect::<Vec<_>>()
+        names.iter().map(|name| is_leftover(name, &needed, &work)).collect::<Vec<_>>()
     };
-    assert_eq!(litter(), [false, false, true, false, true, false]);
+    assert_eq!(leftovers(), [false, false, true, false, true, false]);
     drop((build, upload));
-    assert_eq!(litter(), [false, true, true, true, true, false]);
+    assert_eq!(leftovers(), [false, true, true, true, true, false]);
 }
 
 /// A majority answers from then on.

@@ -36,7 +36,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         builder.run_ok(&["blixard", "deploy", &flake])?;
     }
     let all = [&builder, &runner, &witness];
-    let garbage = all.map(litter).into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let garbage = all.map(leftovers).into_iter().collect::<anyhow::Result<Vec<_>>>()?;
 
     a_dry_run_names_every_store(&builder, &all)?;
     ensure!(
@@ -99,7 +99,7 @@ fn everywhere(asked: &Host, all: &[&Host; 3], garbage: &[String]) -> anyhow::Res
 }
 
 fn one_is_gone(asked: &Host, other: &Host, gone: &Host) -> anyhow::Result<()> {
-    let garbage = [litter(asked)?, litter(other)?];
+    let garbage = [leftovers(asked)?, leftovers(other)?];
     gone.kill()?;
     let output = asked.run(&["blixard", "gc"])?;
     let said = output.unexpected("who is gone must be named");
@@ -116,7 +116,7 @@ fn one_is_gone(asked: &Host, other: &Host, gone: &Host) -> anyhow::Result<()> {
 }
 
 /// A path that nothing needs.
-fn litter(host: &Host) -> anyhow::Result<String> {
+fn leftovers(host: &Host) -> anyhow::Result<String> {
     Ok(host.shell("date +%s%N > /tmp/garbage; nix-store --add /tmp/garbage")?.trim().to_owned())
 }
 

@@ -130,9 +130,9 @@ async fn what_is_no_program_is_named(sandbox: &dyn Sandbox) -> Result<()> {
 
 async fn a_dropped_run_leaves_no_process(sandbox: &dyn Sandbox) -> Result<()> {
     let told = Arc::new((Mutex::new(String::new()), tokio::sync::Notify::new()));
-    let teller = Arc::clone(&told);
+    let notifier = Arc::clone(&told);
     let mut tell = move |bytes: &[u8]| {
-        let (text, heard) = &*teller;
+        let (text, heard) = &*notifier;
         *text.lock().unwrap_or_else(PoisonError::into_inner) += &String::from_utf8_lossy(bytes);
         heard.notify_one();
     };

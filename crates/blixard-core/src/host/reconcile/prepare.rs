@@ -50,7 +50,7 @@ impl Preparation {
     }
 
     /// Whether it is under way for nothing: something else is wanted, or nothing runs that must not be stopped.
-    pub(super) fn is_vain(&self, assignment: Option<&Assignment>, unit: Option<&ObservedUnit>) -> bool {
+    pub(super) fn is_obsolete(&self, assignment: Option<&Assignment>, unit: Option<&ObservedUnit>) -> bool {
         let runs = unit.is_some_and(|unit| unit.epoch == Some(self.epoch) && unit.is_up());
         self.is_under_way() && !(runs && is_wanted(assignment, self.epoch, self.generation))
     }

@@ -69,9 +69,9 @@ fn look_at_those_under_way(
             (copy.epoch, lacks) == (preparation.epoch, Some(preparation.generation))
         });
         if wanted && !roll_back {
-            plan.vain.remove(vm);
+            plan.obsolete.remove(vm);
         } else {
-            plan.vain.insert(vm.clone());
+            plan.obsolete.insert(vm.clone());
         }
     }
     if own { 0 } else { AT_A_TIME.saturating_sub(copying) }

@@ -128,9 +128,9 @@ fn shown(plan: &HostPlan) -> String {
         Action::DeleteVolume { volume, instance } => format!("delete {volume} of {instance}"),
         Action::Report { epoch, report } => format!("report at {epoch}: {}", shown_report(report)),
     });
-    let vain = plan.vain.iter().map(|_| "prepare no more".to_owned());
+    let obsolete = plan.obsolete.iter().map(|_| "prepare no more".to_owned());
     let again = plan.again_at.map(|at| format!("wait until {}", at.0));
-    let words: Vec<_> = vain.chain(actions).chain(again).collect();
+    let words: Vec<_> = obsolete.chain(actions).chain(again).collect();
     if words.is_empty() { "wait".to_owned() } else { words.join(", ") }
 }
 

@@ -39,7 +39,7 @@ impl Work {
     }
 
     /// What gives it up, if it is for nothing.
-    pub(super) fn in_vain(self, assignment: Option<&Assignment>) -> Option<Action> {
+    pub(super) fn is_futile(self, assignment: Option<&Assignment>) -> Option<Action> {
         match self {
             Self::Fetching { epoch, generation } if !is_wanted(assignment, epoch, generation) => {
                 Some(Action::CancelFetch)

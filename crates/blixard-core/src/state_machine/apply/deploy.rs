@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::{Epoch, GenerationNumber, Revision, Sha256Hash, VmId};
 
 use super::fence::runs_next;
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::state_machine::command::{Deploy, DeployedVm, Outcome, TakeOver, VmChange, VmDefinition};
 use crate::state_machine::signature;
 use crate::state_machine::state::{
@@ -14,7 +14,7 @@ use crate::state_machine::state::{
 };
 
 impl ClusterState {
-    pub(super) fn deploy(&mut self, deploy: &Deploy, moment: Moment) -> Result<Outcome, Rejection> {
+    pub(super) fn deploy(&mut self, deploy: &Deploy, context: ApplyContext) -> Result<Outcome, Rejection> {
         self.check_builder(deploy)?;
         self.check_deploy(deploy)?;
         self.check_volumes(deploy)?;
@@ -25,18 +25,23 @@ impl ClusterState {
         let leaving = self.leaving(deploy, &defined);
         if !leaving.is_empty() {
             let mut then = self.clone();
-            then.define_all(deploy, &digests, moment);
-            then.check_places(&leaving, moment)?;
+            then.define_all(deploy, &digests, context);
+            then.check_places(&leaving, context)?;
         }
-        let vms = self.define_all(deploy, &digests, moment);
-        self.leave_hosts(&leaving, moment);
+        let vms = self.define_all(deploy, &digests, context);
+        self.leave_hosts(&leaving, context);
         self.drop_unused_specs();
-        Ok(Outcome::Deployed { revision: moment.revision, vms })
+        Ok(Outcome::Deployed { revision: context.revision, vms })
     }
 
-    fn define_all(&mut self, deploy: &Deploy, digests: &[Sha256Hash], moment: Moment) -> Vec<DeployedVm> {
+    fn define_all(
+        &mut self,
+        deploy: &Deploy,
+        digests: &[Sha256Hash],
+        context: ApplyContext,
+    ) -> Vec<DeployedVm> {
         let vms = deploy.vms.iter().zip(digests);
-        vms.map(|(definition, &digest)| self.define(deploy, definition, digest, moment)).collect()
+        vms.map(|(definition, &digest)| self.define(deploy, definition, digest, context)).collect()
     }
 
     /// A reference is taken only from a node that builds. As long as no builder has made its key known
@@ -116,7 +121,7 @@ impl ClusterState {
         deploy: &Deploy,
         definition: &VmDefinition,
         spec: Sha256Hash,
-        moment: Moment,
+        context: ApplyContext,
     ) -> DeployedVm {
         let id = definition.vm.clone();
         let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
@@ -129,7 +134,7 @@ impl ClusterState {
             // The newest generation says on which machine the path is that defines it.
             let taken_over = before != deploy.source || deploy.take_over == TakeOver::Allow;
             if let Some(mut newest) = vm.generations.last_entry().filter(|_| taken_over) {
-                newest.get_mut().by = moment.by;
+                newest.get_mut().by = context.by;
             }
             // Who builds it now has it, and has signed for it; the builder of before may be gone for good.
             let (generation, by) = (vm.target, deploy.builder.as_ref().map(|signature| signature.node));
@@ -138,7 +143,7 @@ impl ClusterState {
                 && known.builder != by
             {
                 (known.builder, known.deployment) = (by, deploy.deployment);
-                self.note(moment, EventKind::Rebuilt { vm: id.clone(), generation, node });
+                self.note(context, EventKind::Rebuilt { vm: id.clone(), generation, node });
             }
             return DeployedVm { vm: id, generation, change: VmChange::Unchanged };
         }
@@ -150,16 +155,16 @@ impl ClusterState {
             system: definition.system.clone(),
             deployment: deploy.deployment,
             builder: deploy.builder.as_ref().map(|signature| signature.node),
-            at: moment.at,
-            by: moment.by,
-            revision: moment.revision,
+            at: context.at,
+            by: context.by,
+            revision: context.revision,
             health_history: HealthHistory::None,
         };
         runs_next(vm, definition.spec.keeps_in_partition());
         vm.generations.insert(number, generation);
         (vm.target, vm.preparing, vm.rollback) = (number, None, None);
         // A new generation is a new try: what failed before says nothing of it.
-        vm.forgive();
+        vm.reset_failures();
         // One that still runs keeps its claims, so it is not forgotten. Nor is the one that this may return to.
         let needed = [vm.run.generation(), vm.last_healthy()];
         while vm.generations.len() > GENERATIONS_KEPT
@@ -169,7 +174,7 @@ impl ClusterState {
         }
         self.specs.entry(spec).or_insert_with(|| definition.spec.clone());
         self.grow_volumes(&id, &definition.spec);
-        self.note(moment, EventKind::GenerationAdded { vm: id.clone(), generation: number });
+        self.note(context, EventKind::GenerationAdded { vm: id.clone(), generation: number });
         DeployedVm { vm: id, generation: number, change }
     }
 

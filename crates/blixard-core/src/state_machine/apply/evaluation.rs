@@ -1,13 +1,17 @@
 //! Remembering evaluations.
 
-use super::Moment;
+use super::ApplyContext;
 use crate::state_machine::command::{CacheEvaluation, Outcome};
 use crate::state_machine::state::{ClusterState, Evaluation};
 
 impl ClusterState {
     /// Remembers an evaluation, if the state still has its specs: they come with the deployment that was
     /// made of it, and a vm may have been deleted since.
-    pub(super) fn remember_evaluation(&mut self, remember: &CacheEvaluation, moment: Moment) -> Outcome {
+    pub(super) fn remember_evaluation(
+        &mut self,
+        remember: &CacheEvaluation,
+        context: ApplyContext,
+    ) -> Outcome {
         let mut bytes = remember.configurations.iter().flatten().map(String::len).sum::<usize>();
         for vm in &remember.vms {
             let spec = self.specs.get(&vm.spec).and_then(|spec| spec.to_canonical_json().ok());
@@ -20,6 +24,6 @@ impl ClusterState {
             return Outcome::Unchanged;
         }
         self.drop_unused_specs();
-        moment.changed()
+        context.changed()
     }
 }

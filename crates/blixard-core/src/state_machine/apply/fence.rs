@@ -2,7 +2,7 @@
 
 use blixard_types::{CertificateSerial, DaemonId, Epoch, Incarnation, NodeId, Revision, VmId};
 
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::command::{FenceCommand, Outcome};
@@ -21,43 +21,47 @@ fn floor_of(incarnation: Incarnation) -> u64 {
 }
 
 impl ClusterState {
-    pub(super) fn fence(&mut self, command: &FenceCommand, moment: Moment) -> Result<Outcome, Rejection> {
+    pub(super) fn fence(
+        &mut self,
+        command: &FenceCommand,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
         match *command {
-            FenceCommand::NodeLost { node, stamp } => self.node_lost(node, stamp, moment),
-            FenceCommand::NodeBack { node, stamp } => self.node_back(node, stamp, moment),
-            FenceCommand::DeclareLost { node } => self.declare_lost(node, moment),
-            FenceCommand::FenceArmed { node, daemon, held } => self.fence_armed(node, daemon, held, moment),
-            FenceCommand::SetLeaseTimings { timings } => self.set_lease_times(timings, moment),
+            FenceCommand::NodeLost { node, stamp } => self.node_lost(node, stamp, context),
+            FenceCommand::NodeBack { node, stamp } => self.node_back(node, stamp, context),
+            FenceCommand::DeclareLost { node } => self.declare_lost(node, context),
+            FenceCommand::FenceArmed { node, daemon, held } => self.fence_armed(node, daemon, held, context),
+            FenceCommand::SetLeaseTimings { timings } => self.set_lease_times(timings, context),
             FenceCommand::CommitLeaseTimings { stamp, since } => {
-                self.check_leader_stamp(stamp, moment)?;
+                self.check_leader_stamp(stamp, context)?;
                 // Who has waited for one change has not waited for the next.
                 if since != self.fencing.pending_change_since {
                     return Ok(Outcome::Unchanged);
                 }
                 let settled = self.fencing.pending_change.take();
-                Ok(settled.map_or(Outcome::Unchanged, |_| moment.changed()))
+                Ok(settled.map_or(Outcome::Unchanged, |_| context.changed()))
             }
             FenceCommand::BeginIncarnation { incarnation, survivor } => {
-                self.begin_incarnation(incarnation, survivor, moment)
+                self.begin_incarnation(incarnation, survivor, context)
             }
             FenceCommand::EndQuarantine { stamp } => {
-                self.check_leader_stamp(stamp, moment)?;
+                self.check_leader_stamp(stamp, context)?;
                 let before = std::mem::take(&mut self.fencing.quarantine);
-                Ok(if before == Quarantine::Over { Outcome::Unchanged } else { moment.changed() })
+                Ok(if before == Quarantine::Over { Outcome::Unchanged } else { context.changed() })
             }
             FenceCommand::Drain { node, max_parallel, within_ms } => {
-                let deadline = within_ms.map(|ms| UnixMillis(moment.at.0.saturating_add(ms)));
-                self.set_admission(node, Eligibility::Draining { max_parallel, deadline }, moment)
+                let deadline = within_ms.map(|ms| UnixMillis(context.at.0.saturating_add(ms)));
+                self.set_admission(node, Eligibility::Draining { max_parallel, deadline }, context)
             }
             FenceCommand::SetEligibility { node, eligibility } => {
-                self.set_admission(node, eligibility, moment)
+                self.set_admission(node, eligibility, context)
             }
         }
     }
 
     /// What one leader has waited for, the next one has not.
-    fn check_leader_stamp(&self, stamp: LeaderStamp, moment: Moment) -> Result<(), Rejection> {
-        let now = LeaderStamp { incarnation: self.incarnation(), term: moment.term };
+    fn check_leader_stamp(&self, stamp: LeaderStamp, context: ApplyContext) -> Result<(), Rejection> {
+        let now = LeaderStamp { incarnation: self.incarnation(), term: context.term };
         if stamp == now { Ok(()) } else { Err(Rejection::OtherLeadership { term: stamp.term }) }
     }
 
@@ -65,8 +69,13 @@ impl ClusterState {
         self.nodes.get_mut(&node).ok_or(Rejection::UnknownNode { node })
     }
 
-    fn node_lost(&mut self, node: NodeId, stamp: LeaderStamp, moment: Moment) -> Result<Outcome, Rejection> {
-        self.check_leader_stamp(stamp, moment)?;
+    fn node_lost(
+        &mut self,
+        node: NodeId,
+        stamp: LeaderStamp,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        self.check_leader_stamp(stamp, context)?;
         let host = self.known_node(node)?;
         if host.presence == Presence::Lost {
             return Ok(Outcome::Unchanged);
@@ -77,38 +86,43 @@ impl ClusterState {
         }
         let declared = host.presence == Presence::DeclaredLost;
         host.presence = Presence::Lost;
-        self.note(moment, EventKind::NodeLost { node });
+        self.note(context, EventKind::NodeLost { node });
         // Of what may be either, a lease says nothing; with a person's word nothing of it is left.
         let over = |which| which == InPartition::Stops || declared;
-        self.end_placements(Some(node), over, moment);
-        Ok(moment.changed())
+        self.end_placements(Some(node), over, context);
+        Ok(context.changed())
     }
 
-    fn node_back(&mut self, node: NodeId, stamp: LeaderStamp, moment: Moment) -> Result<Outcome, Rejection> {
-        self.check_leader_stamp(stamp, moment)?;
+    fn node_back(
+        &mut self,
+        node: NodeId,
+        stamp: LeaderStamp,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
+        self.check_leader_stamp(stamp, context)?;
         let host = self.known_node(node)?;
         match host.presence {
             Presence::Present => Ok(Outcome::Unchanged),
             Presence::DeclaredLost => Err(Rejection::DeclaredLost { node }),
             Presence::Lost => {
                 host.presence = Presence::Present;
-                self.note(moment, EventKind::NodeBack { node });
-                Ok(moment.changed())
+                self.note(context, EventKind::NodeBack { node });
+                Ok(context.changed())
             }
         }
     }
 
     /// What is kept in a partition has no lease to wait for: the person's word ends it. What stops, or may,
     /// still waits for the silence that `NodeLost` stands for, unless that has come before.
-    fn declare_lost(&mut self, node: NodeId, moment: Moment) -> Result<Outcome, Rejection> {
+    fn declare_lost(&mut self, node: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let host = self.known_node(node)?;
         let (newly, waited) = (host.presence == Presence::Present, host.presence == Presence::Lost);
         if newly {
             host.presence = Presence::DeclaredLost;
-            self.note(moment, EventKind::NodeDeclaredLost { node });
+            self.note(context, EventKind::NodeDeclaredLost { node });
         }
-        let ended = self.end_placements(Some(node), |which| waited || which == InPartition::MayRun, moment);
-        Ok(if newly || ended > 0 { moment.changed() } else { Outcome::Unchanged })
+        let ended = self.end_placements(Some(node), |which| waited || which == InPartition::MayRun, context);
+        Ok(if newly || ended > 0 { context.changed() } else { Outcome::Unchanged })
     }
 
     /// Ends the epochs of the vms of a host, or of all, that a partition has one of these meanings for.
@@ -116,7 +130,7 @@ impl ClusterState {
         &mut self,
         of: Option<NodeId>,
         which: impl Fn(InPartition) -> bool,
-        moment: Moment,
+        context: ApplyContext,
     ) -> usize {
         let placed = self.vms.iter().filter(|(_, vm)| which(vm.in_partition));
         let placed: Vec<(VmId, Epoch, NodeId)> = placed
@@ -128,7 +142,7 @@ impl ClusterState {
             })
             .collect();
         for (id, epoch, node) in &placed {
-            self.end(id, *epoch, Unplaced::Lost { node: *node }, moment);
+            self.end(id, *epoch, Unplaced::Lost { node: *node }, context);
         }
         placed.len()
     }
@@ -138,7 +152,7 @@ impl ClusterState {
         node: NodeId,
         daemon: DaemonId,
         held: Revision,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let since = self.fencing.since;
         let host = self.known_node(node)?;
@@ -153,11 +167,15 @@ impl ClusterState {
             return Ok(Outcome::Unchanged);
         }
         host.fence = Fence::Armed;
-        self.note(moment, EventKind::NodeFenced { node });
-        Ok(moment.changed())
+        self.note(context, EventKind::NodeFenced { node });
+        Ok(context.changed())
     }
 
-    fn set_lease_times(&mut self, timings: LeaseTimings, moment: Moment) -> Result<Outcome, Rejection> {
+    fn set_lease_times(
+        &mut self,
+        timings: LeaseTimings,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
         if self.fencing.timings == timings {
             return Ok(Outcome::Unchanged);
         }
@@ -166,20 +184,20 @@ impl ClusterState {
             return Err(Rejection::TimingChangePending);
         }
         // What nobody can hold needs no waiting for: a young cluster gets the times of its configuration.
-        self.fencing.pending_change_since = moment.revision;
+        self.fencing.pending_change_since = context.revision;
         self.fencing.pending_change = self.fencing.may_be_held().then_some(self.fencing.timings);
         self.fencing.max_heartbeat_timeout_ms =
             self.fencing.max_heartbeat_timeout_ms.max(self.fencing.heartbeat_timeout_ms());
         self.fencing.timings = timings;
-        self.note(moment, EventKind::LeaseTimingsSet { timings });
-        Ok(moment.changed())
+        self.note(context, EventKind::LeaseTimingsSet { timings });
+        Ok(context.changed())
     }
 
     fn begin_incarnation(
         &mut self,
         incarnation: Incarnation,
         survivor: Option<NodeId>,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         survivor.map(|node| self.known_node(node).map(drop)).transpose()?;
         let Some(identity) = self.identity.as_mut() else {
@@ -193,8 +211,8 @@ impl ClusterState {
         }
         identity.incarnation = incarnation;
         self.fencing.quarantine = Quarantine::Waiting;
-        self.note(moment, EventKind::IncarnationBegun { incarnation });
-        self.end_placements(None, |which| which == InPartition::Stops, moment);
+        self.note(context, EventKind::IncarnationBegun { incarnation });
+        self.end_placements(None, |which| which == InPartition::Stops, context);
         // Every daemon says hello again: what it said before, it said to another incarnation.
         self.nodes.values_mut().for_each(|node| node.session = None);
         let floor = Epoch(floor_of(incarnation));
@@ -205,7 +223,7 @@ impl ClusterState {
             self.cut_off_all_but(survivor, incarnation);
             self.review_version();
         }
-        Ok(moment.changed())
+        Ok(context.changed())
     }
 
     /// What was lost may be found again, and would not know that it was: no certificate of it counts, no token gets
@@ -228,15 +246,15 @@ impl ClusterState {
         &mut self,
         node: NodeId,
         eligibility: Eligibility,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let host = self.known_node(node)?;
         if host.eligibility == eligibility {
             return Ok(Outcome::Unchanged);
         }
         host.eligibility = eligibility;
-        self.note(moment, EventKind::EligibilitySet { node, eligibility });
-        Ok(moment.changed())
+        self.note(context, EventKind::EligibilitySet { node, eligibility });
+        Ok(context.changed())
     }
 
     /// Whether a host may be given something to run, as far as leases are concerned.
@@ -257,11 +275,11 @@ impl ClusterState {
     }
 
     /// Keeps what is known of leases in step with the number of hosts.
-    pub(super) fn review_fencing(&mut self, moment: Moment) {
+    pub(super) fn review_fencing(&mut self, context: ApplyContext) {
         let hosts: Vec<NodeId> = self.hosts().collect();
         match (hosts.as_slice(), self.fencing.since) {
             ([_, _, ..], None) => {
-                self.fencing.since = Some(moment.revision);
+                self.fencing.since = Some(context.revision);
                 self.fencing.deadlines = Deadlines::Granted;
             }
             ([] | [_], Some(_)) => {

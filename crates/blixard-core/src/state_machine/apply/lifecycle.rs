@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use blixard_types::{Epoch, NodeId, Spec, VmId};
 
 use super::fence::in_partition;
-use super::{MembershipRejection, Moment, Rejection, Speaker};
+use super::{ApplyContext, MembershipRejection, Rejection, Reporter};
 use crate::scheduler::{self, FAILURES_MAX, RefusalReason};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{
@@ -26,7 +26,7 @@ impl ClusterState {
         id: &VmId,
         node: NodeId,
         epoch: Epoch,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         if let Run::Placed { node: host, epoch, .. } = vm.run {
@@ -53,8 +53,8 @@ impl ClusterState {
         vm.preempted_by = None;
         vm.last_report_sequence = 0;
         self.promise_volumes(id, node, epoch);
-        self.note(moment, EventKind::Placed { vm: id.clone(), node, epoch });
-        Ok(moment.changed())
+        self.note(context, EventKind::Placed { vm: id.clone(), node, epoch });
+        Ok(context.changed())
     }
 
     fn check_room(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
@@ -88,24 +88,24 @@ impl ClusterState {
 
     pub(super) fn report(
         &mut self,
-        Speaker { node, daemon, sequence }: Speaker,
+        Reporter { node, daemon, sequence }: Reporter,
         id: &VmId,
         epoch: Epoch,
         report: &VmReport,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
         if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
             return Err(Rejection::StaleSession { node });
         }
         if *report == VmReport::FilesGone {
-            return self.files_gone(id, (node, epoch), moment);
+            return self.files_gone(id, (node, epoch), context);
         }
         if let VmReport::VolumeGone { volume } = report {
-            return self.volume_gone(id, volume, (node, epoch), moment);
+            return self.volume_gone(id, volume, (node, epoch), context);
         }
         if let VmReport::Prefetched { generation, last_error } = report {
-            return self.copied(id, (node, epoch), (*generation, last_error.as_deref()), moment);
+            return self.copied(id, (node, epoch), (*generation, last_error.as_deref()), context);
         }
         let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
         let vm = self.known_vm(id)?;
@@ -123,22 +123,22 @@ impl ClusterState {
         match report {
             VmReport::Fetching { generation } => {
                 let reached = Phase::Fetching { generation: *generation };
-                Ok(self.reach(id, epoch, reached, moment))
+                Ok(self.reach(id, epoch, reached, context))
             }
             VmReport::Preparing { generation, last_error } => {
                 let last_error = last_error.as_deref().map(cut);
-                Ok(self.prepares(id, epoch, Preparing { generation: *generation, last_error }, moment))
+                Ok(self.prepares(id, epoch, Preparing { generation: *generation, last_error }, context))
             }
             VmReport::Starting { generation } => {
                 let reached = Phase::Starting { generation: *generation };
-                Ok(self.reach(id, epoch, reached, moment))
+                Ok(self.reach(id, epoch, reached, context))
             }
             VmReport::Running { generation, health } => {
                 let reached = Phase::Running { generation: *generation, health: bounded(health) };
                 if *health == HealthStatus::Healthy && reached != *phase {
                     // A task is well as soon as it runs, and may fail all the same.
                     if !is_task {
-                        vm.forgive();
+                        vm.reset_failures();
                     }
                     vm.moves_from = vm.moves_from.filter(|&from| from == node);
                     if let Some(proven) = vm.generations.get_mut(generation) {
@@ -148,23 +148,23 @@ impl ClusterState {
                 vm.came_from = None;
                 let is_target = *generation == vm.target;
                 self.volumes_are_made(id, node, *generation);
-                let outcome = self.reach(id, epoch, reached, moment);
+                let outcome = self.reach(id, epoch, reached, context);
                 Ok(match health {
                     HealthStatus::Unhealthy { reason } if is_target => {
-                        self.cancel_move(id, cut_reason(reason), outcome, moment)
+                        self.cancel_move(id, cut_reason(reason), outcome, context)
                     }
                     _ => outcome,
                 })
             }
-            VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, moment)),
+            VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, context)),
             // Said of an epoch that is over, and heard above.
             VmReport::FilesGone | VmReport::VolumeGone { .. } | VmReport::Prefetched { .. } => {
                 Ok(Outcome::Unchanged)
             }
             VmReport::Succeeded { generation } => {
-                vm.forgive();
-                let why = Unplaced::Succeeded { at: moment.at, generation: *generation };
-                Ok(self.end(id, epoch, why, moment))
+                vm.reset_failures();
+                let why = Unplaced::Succeeded { at: context.at, generation: *generation };
+                Ok(self.end(id, epoch, why, context))
             }
             VmReport::Failed { generation, reason } | VmReport::HostFailed { generation, reason } => {
                 let host_failed = matches!(report, VmReport::HostFailed { .. });
@@ -176,11 +176,11 @@ impl ClusterState {
                 }
                 // Whoever is at fault, the vm is down, and the generation before may need less of its host.
                 let abandoned = *generation == vm.target && vm.tries() >= FAILURES_MAX;
-                let (at, generation) = (moment.at, *generation);
+                let (at, generation) = (context.at, *generation);
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
-                let outcome = self.end(id, epoch, why, moment);
+                let outcome = self.end(id, epoch, why, context);
                 Ok(if abandoned {
-                    self.cancel_move(id, cut_reason(reason), outcome, moment)
+                    self.cancel_move(id, cut_reason(reason), outcome, context)
                 } else {
                     outcome
                 })
@@ -189,17 +189,17 @@ impl ClusterState {
     }
 
     /// The host makes a generation ready. How far the one that runs has come is not touched by that.
-    fn prepares(&mut self, id: &VmId, epoch: Epoch, preparing: Preparing, moment: Moment) -> Outcome {
+    fn prepares(&mut self, id: &VmId, epoch: Epoch, preparing: Preparing, context: ApplyContext) -> Outcome {
         let Preparing { generation, last_error } = preparing.clone();
         match self.vms.get_mut(id) {
             Some(vm) if vm.preparing.as_ref() != Some(&preparing) => vm.preparing = Some(preparing),
             _ => return Outcome::Unchanged,
         }
-        self.note(moment, EventKind::Preparing { vm: id.clone(), epoch, generation, last_error });
-        moment.changed()
+        self.note(context, EventKind::Preparing { vm: id.clone(), epoch, generation, last_error });
+        context.changed()
     }
 
-    fn reach(&mut self, id: &VmId, epoch: Epoch, reached: Phase, moment: Moment) -> Outcome {
+    fn reach(&mut self, id: &VmId, epoch: Epoch, reached: Phase, context: ApplyContext) -> Outcome {
         let Some(vm) = self.vms.get_mut(id) else {
             return Outcome::Unchanged;
         };
@@ -213,12 +213,12 @@ impl ClusterState {
         {
             self.volumes_are_begun(id);
         }
-        self.note(moment, EventKind::PhaseReached { vm: id.clone(), epoch, phase: reached });
-        moment.changed()
+        self.note(context, EventKind::PhaseReached { vm: id.clone(), epoch, phase: reached });
+        context.changed()
     }
 
     /// Ends an epoch: the host has no process of the vm any more, or cannot execute it.
-    pub(super) fn end(&mut self, id: &VmId, epoch: Epoch, why: Unplaced, moment: Moment) -> Outcome {
+    pub(super) fn end(&mut self, id: &VmId, epoch: Epoch, why: Unplaced, context: ApplyContext) -> Outcome {
         let kind = match &why {
             Unplaced::Failed { reason, .. } => {
                 EventKind::Failed { vm: id.clone(), epoch, reason: reason.clone() }
@@ -227,7 +227,7 @@ impl ClusterState {
             Unplaced::Lost { .. } => EventKind::HostLost { vm: id.clone(), epoch },
             Unplaced::New | Unplaced::Stopped => EventKind::Stopped { vm: id.clone(), epoch },
         };
-        self.note(moment, kind);
+        self.note(context, kind);
         self.unpromise_volumes(id, epoch, &why);
         let Some(vm) = self.vms.get_mut(id) else {
             return Outcome::Unchanged;
@@ -242,12 +242,12 @@ impl ClusterState {
             }
             // It was to end: however it did, the next try is a first one.
             vm.restart = Restart::No;
-            vm.forgive();
+            vm.reset_failures();
         }
         if vm.deletion == Deletion::Requested && vm.discards().is_none() {
-            self.forget(id, moment);
+            self.forget(id, context);
         }
-        moment.changed()
+        context.changed()
     }
 
     /// The host has removed the files of a vm that goes away: that was the last thing to be done.
@@ -255,7 +255,7 @@ impl ClusterState {
         &mut self,
         id: &VmId,
         (node, epoch): (NodeId, Epoch),
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.known_vm(id)?;
         if (vm.discards(), vm.last_epoch) != (Some(node), epoch) {
@@ -265,15 +265,15 @@ impl ClusterState {
             volumes.retain(|_, volume| volume.node != node);
         }
         self.drop_abandoned(|of, _, image| of == id && image.node == node);
-        self.forget(id, moment);
-        Ok(moment.changed())
+        self.forget(id, context);
+        Ok(context.changed())
     }
 
     pub(super) fn set_desired(
         &mut self,
         id: &VmId,
         desired: Desired,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.known_vm(id)?;
         if vm.deletion == Deletion::Requested {
@@ -291,12 +291,12 @@ impl ClusterState {
             return Ok(Outcome::Unchanged);
         }
         vm.desired = desired;
-        self.note(moment, EventKind::DesiredSet { vm: id.clone(), desired });
-        Ok(moment.changed())
+        self.note(context, EventKind::DesiredSet { vm: id.clone(), desired });
+        Ok(context.changed())
     }
 
     /// A restart is a new placement: the epoch ends when its host says so, and the next one follows.
-    pub(super) fn restart_vm(&mut self, id: &VmId, moment: Moment) -> Result<Outcome, Rejection> {
+    pub(super) fn restart_vm(&mut self, id: &VmId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let vm = self.known_vm(id)?;
         if vm.deletion == Deletion::Requested {
             return Err(Rejection::BeingDeleted { vm: id.clone() });
@@ -312,13 +312,18 @@ impl ClusterState {
         if !asked && !try_again(vm) {
             return Ok(Outcome::Unchanged);
         }
-        self.note(moment, EventKind::RestartRequested { vm: id.clone() });
-        Ok(moment.changed())
+        self.note(context, EventKind::RestartRequested { vm: id.clone() });
+        Ok(context.changed())
     }
 
     /// A move is a restart that is remembered until the vm is healthy on another host. What was decided for a
     /// placement is not done to the one after it, and what was decided for a drain not once that has ended.
-    pub(super) fn move_vm(&mut self, id: &VmId, epoch: Epoch, moment: Moment) -> Result<Outcome, Rejection> {
+    pub(super) fn move_vm(
+        &mut self,
+        id: &VmId,
+        epoch: Epoch,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
         let balanced = self.is_rebalanced(id, epoch);
         let drained = self.vms.get(id).and_then(|vm| self.nodes.get(&vm.run.host()?));
         let drained = drained.is_some_and(|host| matches!(host.eligibility, Eligibility::Draining { .. }));
@@ -340,8 +345,8 @@ impl ClusterState {
         }
         (vm.restart, vm.moves_from, vm.balances) = (vm.restart.asked(), Some(node), !drained);
         self.is_moved(id);
-        self.note(moment, EventKind::MoveRequested { vm: id.clone(), node });
-        Ok(moment.changed())
+        self.note(context, EventKind::MoveRequested { vm: id.clone(), node });
+        Ok(context.changed())
     }
 
     /// Who asks again may ask for more: then the files go, too. Or for less, where the host that is to remove them is
@@ -350,9 +355,9 @@ impl ClusterState {
         &mut self,
         id: &VmId,
         files: Files,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let gives_up = files == Files::Keep && self.vms.get(id).is_some_and(|vm| self.discards_in_vain(vm));
+        let gives_up = files == Files::Keep && self.vms.get(id).is_some_and(|vm| self.discard_is_futile(vm));
         let vm = self.known_vm(id)?;
         let asked =
             vm.deletion == Deletion::Requested && (vm.files == Files::Discard || files == Files::Keep);
@@ -364,22 +369,22 @@ impl ClusterState {
         let vm = self.known_vm(id)?;
         (vm.deletion, vm.files) = (Deletion::Requested, files);
         let runs_nowhere = vm.run.host().is_none() && vm.discards().is_none();
-        self.note(moment, EventKind::DeletionRequested { vm: id.clone() });
+        self.note(context, EventKind::DeletionRequested { vm: id.clone() });
         if runs_nowhere {
-            self.forget(id, moment);
+            self.forget(id, context);
         }
-        Ok(moment.changed())
+        Ok(context.changed())
     }
 
-    pub(super) fn forget(&mut self, id: &VmId, moment: Moment) {
+    pub(super) fn forget(&mut self, id: &VmId, context: ApplyContext) {
         if let Some(vm) = self.vms.remove(id) {
             self.retired_epoch = self.retired_epoch.max(vm.last_epoch);
             if vm.files == Files::Discard {
-                self.discard_volumes(id, moment);
+                self.discard_volumes(id, context);
             }
         }
         self.drop_unused_specs();
-        self.note(moment, EventKind::Deleted { vm: id.clone() });
+        self.note(context, EventKind::Deleted { vm: id.clone() });
     }
 }
 
@@ -392,7 +397,7 @@ pub(super) fn try_again(vm: &mut Vm) -> bool {
         Run::Placed { .. } => false,
     };
     if again {
-        vm.forgive();
+        vm.reset_failures();
         vm.run = over;
     }
     again

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, Sha256Hash};
 
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::ports::UnixMillis;
 use crate::state_machine::apply::rejection::MembershipRejection as Refused;
 use crate::state_machine::command::{AdmitNode, MembershipCommand, Outcome};
@@ -23,28 +23,32 @@ impl ClusterState {
     pub(super) fn change_membership(
         &mut self,
         command: &MembershipCommand,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         match command {
-            MembershipCommand::AdoptAuthority { fingerprint } => self.adopt_authority(*fingerprint, moment),
-            MembershipCommand::SetAddress { node, address } => self.set_address(*node, address, moment),
+            MembershipCommand::AdoptAuthority { fingerprint } => self.adopt_authority(*fingerprint, context),
+            MembershipCommand::SetAddress { node, address } => self.set_address(*node, address, context),
             MembershipCommand::CreateToken { token, roles, ttl_ms } => {
-                self.create_token(*token, roles, *ttl_ms, moment)
+                self.create_token(*token, roles, *ttl_ms, context)
             }
-            MembershipCommand::AdmitNode(admit) => self.admit_node(admit, moment),
-            MembershipCommand::CertifyNode { node, shown } => self.certify_node(*node, *shown, moment),
-            MembershipCommand::RemoveNode { node } => self.remove_node(*node, moment),
-            MembershipCommand::ForgetNode { node } => self.forget_node(*node, moment),
+            MembershipCommand::AdmitNode(admit) => self.admit_node(admit, context),
+            MembershipCommand::CertifyNode { node, shown } => self.certify_node(*node, *shown, context),
+            MembershipCommand::RemoveNode { node } => self.remove_node(*node, context),
+            MembershipCommand::ForgetNode { node } => self.forget_node(*node, context),
         }
     }
 
-    fn adopt_authority(&mut self, fingerprint: Sha256Hash, moment: Moment) -> Result<Outcome, Rejection> {
+    fn adopt_authority(
+        &mut self,
+        fingerprint: Sha256Hash,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
         match self.registry.authority {
             Some(present) if present == fingerprint => Ok(Outcome::Unchanged),
             Some(_) => Err(Refused::OtherAuthority.into()),
             None => {
                 self.registry.authority = Some(fingerprint);
-                Ok(moment.changed())
+                Ok(context.changed())
             }
         }
     }
@@ -53,7 +57,7 @@ impl ClusterState {
         &mut self,
         id: NodeId,
         address: &NodeAddress,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let node = self.known_node(id)?;
         if node.address.as_ref() == Some(address) {
@@ -61,8 +65,8 @@ impl ClusterState {
         }
         node.address = Some(address.clone());
         let name = node.name.clone();
-        self.note(moment, EventKind::NodeRegistered { node: id, name });
-        Ok(moment.changed())
+        self.note(context, EventKind::NodeRegistered { node: id, name });
+        Ok(context.changed())
     }
 
     fn create_token(
@@ -70,7 +74,7 @@ impl ClusterState {
         token: Sha256Hash,
         roles: &Roles,
         ttl_ms: u64,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if self.registry.authority.is_none() {
             return Err(Refused::NoAuthority.into());
@@ -84,28 +88,28 @@ impl ClusterState {
         if self.registry.tokens.contains_key(&token) {
             return Err(Refused::TokenKnown.into());
         }
-        let kept = |token: &Token| is_kept(token, moment.at);
+        let kept = |token: &Token| is_kept(token, context.at);
         if self.registry.tokens.values().filter(|token| kept(token)).count() >= TOKENS_MAX {
             return Err(Refused::TooManyTokens.into());
         }
         self.registry.tokens.retain(|_, token| kept(token));
-        let expires = UnixMillis(moment.at.0.saturating_add(ttl_ms));
+        let expires = UnixMillis(context.at.0.saturating_add(ttl_ms));
         self.registry.tokens.insert(token, Token { roles: roles.clone(), expires, used: None });
-        self.note(moment, EventKind::TokenCreated { roles: roles.clone(), expires });
-        Ok(moment.changed())
+        self.note(context, EventKind::TokenCreated { roles: roles.clone(), expires });
+        Ok(context.changed())
     }
 
     /// A token makes one node. Two machines that race with it are told apart by their keys; the one that
     /// won may ask again, and gets the same node with another certificate.
-    fn admit_node(&mut self, admit: &AdmitNode, moment: Moment) -> Result<Outcome, Rejection> {
+    fn admit_node(&mut self, admit: &AdmitNode, context: ApplyContext) -> Result<Outcome, Rejection> {
         let token = self.registry.tokens.get(&admit.token).ok_or(Refused::UnknownToken)?;
         if let Some(used) = token.used {
             if used.key != admit.key || !self.nodes.contains_key(&used.node) {
                 return Err(Refused::TokenUsed.into());
             }
-            return self.certify_node(used.node, None, moment);
+            return self.certify_node(used.node, None, context);
         }
-        if moment.at > token.expires {
+        if context.at > token.expires {
             return Err(Refused::TokenExpired.into());
         }
         if !admit.roles.is_subset(&token.roles) || admit.roles.is_empty() {
@@ -125,12 +129,12 @@ impl ClusterState {
         let node = Node { address: admit.address.clone(), ..node };
         self.nodes.insert(id, node);
         self.registry.highest_node = id;
-        self.review_fencing(moment);
+        self.review_fencing(context);
         if let Some(token) = self.registry.tokens.get_mut(&admit.token) {
             token.used = Some(TokenUse { node: id, key: admit.key });
         }
-        self.note(moment, EventKind::NodeRegistered { node: id, name: admit.name.clone() });
-        self.certify_node(id, None, moment)
+        self.note(context, EventKind::NodeRegistered { node: id, name: admit.name.clone() });
+        self.certify_node(id, None, context)
     }
 
     /// The newest count, and before them the one that the node has shown: of those that it has not, nobody knows whether
@@ -139,7 +143,7 @@ impl ClusterState {
         &mut self,
         id: NodeId,
         shown: Option<CertificateSerial>,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if self.registry.authority.is_none() {
             return Err(Refused::NoAuthority.into());
@@ -152,10 +156,10 @@ impl ClusterState {
             node.certificates.remove(oldest.unwrap_or_default());
         }
         self.registry.highest_serial = serial;
-        Ok(Outcome::Certified { revision: moment.revision, node: id, serial })
+        Ok(Outcome::Certified { revision: context.revision, node: id, serial })
     }
 
-    fn remove_node(&mut self, id: NodeId, moment: Moment) -> Result<Outcome, Rejection> {
+    fn remove_node(&mut self, id: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let stays = |(&other, node): (&NodeId, &Node)| {
             other != id && node.roles.contains(&Role::Server) && node.departure == Departure::Stays
         };
@@ -178,11 +182,11 @@ impl ClusterState {
         }
         node.departure = Departure::Requested;
         let name = node.name.clone();
-        self.note(moment, EventKind::NodeLeaving { node: id, name });
-        Ok(moment.changed())
+        self.note(context, EventKind::NodeLeaving { node: id, name });
+        Ok(context.changed())
     }
 
-    fn forget_node(&mut self, id: NodeId, moment: Moment) -> Result<Outcome, Rejection> {
+    fn forget_node(&mut self, id: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let node = self.known_node(id)?;
         if node.departure == Departure::Stays {
             return Err(Refused::NotLeaving { name: node.name.clone() }.into());
@@ -190,23 +194,23 @@ impl ClusterState {
         let name = node.name.clone();
         self.nodes.remove(&id);
         self.drop_abandoned(|_, _, image| image.node == id);
-        self.leave_files_of(id, moment);
-        self.review_fencing(moment);
+        self.leave_files_of(id, context);
+        self.review_fencing(context);
         self.review_version();
-        self.registry.removed.push_back(RemovedNode { node: id, name: name.clone(), at: moment.at });
+        self.registry.removed.push_back(RemovedNode { node: id, name: name.clone(), at: context.at });
         if self.registry.removed.len() > REMOVED_REMEMBERED {
             self.registry.removed.pop_front();
         }
-        self.note(moment, EventKind::NodeRemoved { node: id, name });
-        Ok(moment.changed())
+        self.note(context, EventKind::NodeRemoved { node: id, name });
+        Ok(context.changed())
     }
 
     /// Nobody is left who could remove what is on a node that is gone: what waits for that waits no longer.
-    fn leave_files_of(&mut self, gone: NodeId, moment: Moment) {
+    fn leave_files_of(&mut self, gone: NodeId, context: ApplyContext) {
         let waits = |vm: &Vm| vm.discards() == Some(gone);
         let waiting: Vec<_> = self.vms.iter().filter(|(_, vm)| waits(vm)).map(|(id, _)| id.clone()).collect();
         for vm in &waiting {
-            self.forget(vm, moment);
+            self.forget(vm, context);
         }
         for vm in self.vms.values_mut() {
             vm.last_host = vm.last_host.filter(|&host| host != gone);

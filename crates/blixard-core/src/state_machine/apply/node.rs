@@ -2,7 +2,7 @@
 
 use blixard_types::{ClusterId, DaemonId, Incarnation, NodeId, NodeName};
 
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::signature::NodeKey;
 use crate::state_machine::state::{
@@ -15,14 +15,14 @@ impl ClusterState {
         &mut self,
         cluster: ClusterId,
         machine_version: StateMachineVersion,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if self.identity.is_some() {
             return Err(Rejection::AlreadyInitialised);
         }
         self.identity = Some(Identity { cluster, incarnation: Incarnation(1) });
         self.machine_version = machine_version;
-        Ok(moment.changed())
+        Ok(context.changed())
     }
 
     pub(super) fn register_node(
@@ -30,7 +30,7 @@ impl ClusterState {
         id: NodeId,
         name: &NodeName,
         roles: &Roles,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if let Some((other, _)) = self.node_by_name(name).filter(|&(other, _)| other != id) {
             return Err(Rejection::NameTaken { name: name.clone(), other });
@@ -46,10 +46,10 @@ impl ClusterState {
         };
         self.nodes.insert(id, node);
         self.registry.highest_node = self.registry.highest_node.max(id);
-        self.review_fencing(moment);
+        self.review_fencing(context);
         self.review_version();
-        self.note(moment, EventKind::NodeRegistered { node: id, name });
-        Ok(moment.changed())
+        self.note(context, EventKind::NodeRegistered { node: id, name });
+        Ok(context.changed())
     }
 
     /// The key by which a node signs what it has built. A new one replaces the old: what was accepted
@@ -58,13 +58,13 @@ impl ClusterState {
         &mut self,
         id: NodeId,
         key: NodeKey,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
         if node.key.replace(key) == Some(key) {
             return Ok(Outcome::Unchanged);
         }
-        Ok(moment.changed())
+        Ok(context.changed())
     }
 
     pub(super) fn open_session(
@@ -73,7 +73,7 @@ impl ClusterState {
         daemon: DaemonId,
         boot: &str,
         facts: &NodeFacts,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
         let same =
@@ -93,13 +93,13 @@ impl ClusterState {
             }
         }
         let (boot, facts) = (boot.to_owned(), facts.clone());
-        let session = Session { daemon, boot, facts, opened: moment.revision };
+        let session = Session { daemon, boot, facts, opened: context.revision };
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
             self.daemon_begins(id);
         }
         // Also when the same daemon only measures its disk again: planners follow the state by its events.
-        self.note(moment, EventKind::SessionOpened { node: id });
-        Ok(moment.changed())
+        self.note(context, EventKind::SessionOpened { node: id });
+        Ok(context.changed())
     }
 
     /// A new daemon counts its reports from 1. Of a start that the one before it had begun it does not know what that has

@@ -2,7 +2,7 @@
 
 use blixard_types::{Epoch, VmId};
 
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::scheduler::rebalance::execute::{MOVES_MAX, Rebalancing};
 use crate::state_machine::command::{Outcome, PlacementCommand};
 use crate::state_machine::state::{ClusterState, EventKind, Preemption, Restart, Run};
@@ -11,22 +11,22 @@ impl ClusterState {
     pub(super) fn change_placement(
         &mut self,
         command: &PlacementCommand,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         match command {
             PlacementCommand::Rebalance { moves, max_parallel } => {
-                self.begin_rebalance(moves, *max_parallel, moment)
+                self.begin_rebalance(moves, *max_parallel, context)
             }
             PlacementCommand::EndRebalance => Ok(match self.rebalancing.take() {
                 Some(_) => {
-                    self.note(moment, EventKind::RebalanceEnded);
-                    moment.changed()
+                    self.note(context, EventKind::RebalanceEnded);
+                    context.changed()
                 }
                 None => Outcome::Unchanged,
             }),
-            PlacementCommand::SetPreemption { preemption } => Ok(self.set_preemption(*preemption, moment)),
-            PlacementCommand::SetStandby { vm, epoch, node } => self.set_standby(vm, *epoch, *node, moment),
-            PlacementCommand::Preempt { vm, epoch, by } => self.preempt(vm, *epoch, by, moment),
+            PlacementCommand::SetPreemption { preemption } => Ok(self.set_preemption(*preemption, context)),
+            PlacementCommand::SetStandby { vm, epoch, node } => self.set_standby(vm, *epoch, *node, context),
+            PlacementCommand::Preempt { vm, epoch, by } => self.preempt(vm, *epoch, by, context),
         }
     }
 
@@ -35,7 +35,7 @@ impl ClusterState {
         &mut self,
         moves: &[(VmId, Epoch)],
         max_parallel: u32,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         if moves.len() > MOVES_MAX {
             return Err(Rejection::TooManyMoves { moves: moves.len() });
@@ -55,8 +55,8 @@ impl ClusterState {
         let moved = self.rebalancing.take().map(|before| before.moved).unwrap_or_default();
         let begun = Rebalancing { max_parallel, moves: moves.iter().cloned().collect(), moved };
         self.rebalancing = Some(begun).filter(|begun| !begun.moves.is_empty());
-        self.note(moment, EventKind::RebalanceBegun { moves: moves.len() as u64 });
-        Ok(moment.changed())
+        self.note(context, EventKind::RebalanceBegun { moves: moves.len() as u64 });
+        Ok(context.changed())
     }
 
     /// Whether a placement is to end for the sake of balance.
@@ -78,17 +78,23 @@ impl ClusterState {
         }
     }
 
-    fn set_preemption(&mut self, preemption: Preemption, moment: Moment) -> Outcome {
+    fn set_preemption(&mut self, preemption: Preemption, context: ApplyContext) -> Outcome {
         if self.preemption == preemption {
             return Outcome::Unchanged;
         }
         self.preemption = preemption;
-        self.note(moment, EventKind::PreemptionSet { preemption });
-        moment.changed()
+        self.note(context, EventKind::PreemptionSet { preemption });
+        context.changed()
     }
 
     /// A vm makes room for another only while that one wants it, may ask for it, and has a higher priority.
-    fn preempt(&mut self, id: &VmId, epoch: Epoch, by: &VmId, moment: Moment) -> Result<Outcome, Rejection> {
+    fn preempt(
+        &mut self,
+        id: &VmId,
+        epoch: Epoch,
+        by: &VmId,
+        context: ApplyContext,
+    ) -> Result<Outcome, Rejection> {
         if self.preemption == Preemption::Off {
             return Err(Rejection::NoPreemption);
         }
@@ -114,7 +120,7 @@ impl ClusterState {
         if let Some(vm) = self.vms.get_mut(id) {
             (vm.restart, vm.preempted_by) = (Restart::Requested, Some(by.clone()));
         }
-        self.note(moment, EventKind::Preempted { vm: id.clone(), by: by.clone() });
-        Ok(moment.changed())
+        self.note(context, EventKind::Preempted { vm: id.clone(), by: by.clone() });
+        Ok(context.changed())
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use blixard_types::spec::VolumeKind;
 use blixard_types::{NodeId, Spec, VmId};
 
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::scheduler::{self, Planner};
 use crate::state_machine::command::{Deploy, VmDefinition};
 use crate::state_machine::state::{ClusterState, EventKind, Restart, Usage, Vm};
@@ -43,9 +43,9 @@ impl ClusterState {
     }
 
     /// Each of these finds a place once all is as it was defined, those before it included.
-    pub(super) fn check_places(&self, leaving: &[VmId], moment: Moment) -> Result<(), Rejection> {
+    pub(super) fn check_places(&self, leaving: &[VmId], context: ApplyContext) -> Result<(), Rejection> {
         let mut planner = Planner::of(self);
-        planner.placements(self, moment.at);
+        planner.placements(self, context.at);
         for id in leaving {
             if planner.move_away(self, id).is_some() {
                 continue;
@@ -58,12 +58,12 @@ impl ClusterState {
     }
 
     /// Nobody keeps a place for them where they go. One that comes back to its host keeps its place there.
-    pub(super) fn leave_hosts(&mut self, leaving: &[VmId], moment: Moment) {
+    pub(super) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
         for id in leaving {
             let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
             let Some(vm) = self.vms.get_mut(id).filter(|vm| vm.restart != Restart::Leaves) else { continue };
             vm.restart = if comes_back { vm.restart.asked() } else { Restart::Leaves };
-            self.note(moment, EventKind::RestartRequested { vm: id.clone() });
+            self.note(context, EventKind::RestartRequested { vm: id.clone() });
         }
     }
 

@@ -1,12 +1,12 @@
 //! Old generations, forgotten on request.
 
-use super::Moment;
+use super::ApplyContext;
 use crate::state_machine::command::Outcome;
 use crate::state_machine::retention::forgettable;
 use crate::state_machine::state::ClusterState;
 
 impl ClusterState {
-    pub(super) fn forget_generations(&mut self, keep: u64, moment: Moment) -> Outcome {
+    pub(super) fn forget_generations(&mut self, keep: u64, context: ApplyContext) -> Outcome {
         let old = forgettable(self, usize::try_from(keep).unwrap_or(usize::MAX));
         if old.is_empty() {
             return Outcome::Unchanged;
@@ -17,6 +17,6 @@ impl ClusterState {
             }
         }
         self.drop_unused_specs();
-        moment.changed()
+        context.changed()
     }
 }

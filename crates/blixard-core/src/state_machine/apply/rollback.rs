@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use blixard_types::spec::VmKind;
 use blixard_types::{GenerationNumber, Spec, VmId};
 
-use super::Moment;
+use super::ApplyContext;
 use super::fence::runs_next;
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, EventKind, Generation, HealthHistory, Rollback, Vm};
@@ -18,7 +18,7 @@ impl ClusterState {
         id: &VmId,
         reason: &str,
         without: Outcome,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Outcome {
         let Some((to, keeps)) = self.vms.get(id).and_then(|vm| self.way_back(id, vm)) else { return without };
         let Some(vm) = self.vms.get_mut(id) else { return without };
@@ -27,10 +27,10 @@ impl ClusterState {
         vm.preparing = None;
         vm.rollback = Some(Rollback { from, reason: reason.to_owned() });
         // What it did before, it can do again: its next try is a first one.
-        vm.forgive();
+        vm.reset_failures();
         let (vm, reason) = (id.clone(), reason.to_owned());
-        self.note(moment, EventKind::Rollback { vm, from, to, reason });
-        moment.changed()
+        self.note(context, EventKind::Rollback { vm, from, to, reason });
+        context.changed()
     }
 
     /// The newest generation before that was healthy, if it can run now where the vm is, with the volumes that there

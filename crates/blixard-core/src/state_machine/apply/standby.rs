@@ -2,7 +2,7 @@
 
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId};
 
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, Deletion, EventKind, Role, Run, cut_reason};
 
@@ -13,7 +13,7 @@ impl ClusterState {
         id: &VmId,
         epoch: Epoch,
         standby: Option<NodeId>,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.vms.get(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         if vm.deletion == Deletion::Requested {
@@ -43,8 +43,8 @@ impl ClusterState {
                 None => vm.standbys = <_>::default(),
             }
         }
-        self.note(moment, EventKind::StandbySet { vm: id.clone(), node: standby });
-        Ok(moment.changed())
+        self.note(context, EventKind::StandbySet { vm: id.clone(), node: standby });
+        Ok(context.changed())
     }
 
     /// A host says that it has a copy, or why it has none.
@@ -53,7 +53,7 @@ impl ClusterState {
         id: &VmId,
         (node, epoch): (NodeId, Epoch),
         (generation, last_error): (GenerationNumber, Option<&str>),
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.vms.get_mut(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         let asked = vm.standbys.of(node, epoch).filter(|_| vm.generations.contains_key(&generation));
@@ -69,7 +69,7 @@ impl ClusterState {
         }
         standby.last_error.clone_from(&last_error);
         vm.standbys.relieve(vm.target);
-        self.note(moment, EventKind::Prefetched { vm: id.clone(), node, generation, last_error });
-        Ok(moment.changed())
+        self.note(context, EventKind::Prefetched { vm: id.clone(), node, generation, last_error });
+        Ok(context.changed())
     }
 }

@@ -2,7 +2,7 @@
 
 use blixard_types::NodeId;
 
-use super::{Moment, Rejection};
+use super::{ApplyContext, Rejection};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, Role};
 use crate::state_machine::version::StateMachineVersion;
@@ -13,14 +13,14 @@ impl ClusterState {
         &mut self,
         server: NodeId,
         newest: StateMachineVersion,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let node = self.known_node(server)?;
         if std::mem::replace(&mut node.machine_version, newest) == newest {
             return Ok(Outcome::Unchanged);
         }
         self.review_version();
-        Ok(moment.changed())
+        Ok(context.changed())
     }
 
     /// From the next entry on, what all servers know holds. It never becomes less: what was applied by newer rules

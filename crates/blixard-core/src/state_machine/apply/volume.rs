@@ -7,7 +7,7 @@ use blixard_types::spec::VolumeKind;
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec, VmId, VolumeId, VolumeName};
 
 use super::lifecycle::try_again;
-use super::{Moment, Rejection, VolumeRejection as Refused};
+use super::{ApplyContext, Rejection, VolumeRejection as Refused};
 use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand};
 use crate::state_machine::state::{
     ClusterState, Creation, EventKind, Hold, Phase, Run, Unplaced, Vm, Volume, VolumeDisposition,
@@ -42,11 +42,11 @@ impl ClusterState {
     pub(super) fn change_volume(
         &mut self,
         command: &VolumeCommand,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         match command {
-            VolumeCommand::Delete { volume, instance } => self.delete_volume(volume, *instance, moment),
-            VolumeCommand::Forget { vm, volume } => self.forget_volumes(vm, volume.as_ref(), moment),
+            VolumeCommand::Delete { volume, instance } => self.delete_volume(volume, *instance, context),
+            VolumeCommand::Forget { vm, volume } => self.forget_volumes(vm, volume.as_ref(), context),
         }
     }
 
@@ -240,7 +240,7 @@ impl ClusterState {
         &mut self,
         id: &VolumeId,
         instance: Option<Epoch>,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let Volume { instance, disposition, .. } = *self.check_volume_deletion(id, instance)?;
         if disposition == VolumeDisposition::Delete {
@@ -254,9 +254,9 @@ impl ClusterState {
         });
         if let Some(node) = node {
             let (vm, volume) = (id.vm.clone(), id.name.clone());
-            self.note(moment, EventKind::VolumeDeletionRequested { vm, volume, node });
+            self.note(context, EventKind::VolumeDeletionRequested { vm, volume, node });
         }
-        Ok(moment.changed())
+        Ok(context.changed())
     }
 
     /// The volumes of a vm, and what is left of those that were given up.
@@ -267,7 +267,7 @@ impl ClusterState {
     }
 
     /// What a vm that is gone has left elsewhere than where it was last.
-    pub(super) fn discard_volumes(&mut self, id: &VmId, moment: Moment) {
+    pub(super) fn discard_volumes(&mut self, id: &VmId, context: ApplyContext) {
         let mut going = Vec::new();
         for (name, image) in
             self.images_of_mut(id).filter(|(_, image)| image.disposition == VolumeDisposition::Keep)
@@ -279,7 +279,7 @@ impl ClusterState {
             self.volumes.remove(id);
         }
         for (volume, node) in going {
-            self.note(moment, EventKind::VolumeDeletionRequested { vm: id.clone(), volume, node });
+            self.note(context, EventKind::VolumeDeletionRequested { vm: id.clone(), volume, node });
         }
     }
 
@@ -289,7 +289,7 @@ impl ClusterState {
         id: &VmId,
         volume: &VolumeName,
         (node, instance): (NodeId, Epoch),
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let told = |image: &Volume| {
             (image.node, image.instance, image.disposition) == (node, instance, VolumeDisposition::Delete)
@@ -299,8 +299,8 @@ impl ClusterState {
         } else if !self.drop_abandoned(|of, name, image| (of, name) == (id, volume) && told(image)) {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch: instance });
         }
-        self.note(moment, EventKind::VolumeDeleted { vm: id.clone(), volume: volume.clone(), node });
-        Ok(moment.changed())
+        self.note(context, EventKind::VolumeDeleted { vm: id.clone(), volume: volume.clone(), node });
+        Ok(context.changed())
     }
 
     /// Takes records out.
@@ -331,12 +331,12 @@ impl ClusterState {
         &mut self,
         id: &VmId,
         only: Option<&VolumeName>,
-        moment: Moment,
+        context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let abandoned = self.to_declare_lost(id, only)?;
         for (volume, node) in &abandoned {
             let (vm, volume, node) = (id.clone(), volume.clone(), *node);
-            self.note(moment, EventKind::VolumeForgotten { vm, volume, node });
+            self.note(context, EventKind::VolumeForgotten { vm, volume, node });
         }
         let names: Vec<VolumeName> = abandoned.into_keys().collect();
         let recorded = |name: &VolumeName| self.volumes_of(id).any(|(known, _)| known == name);
@@ -351,7 +351,7 @@ impl ClusterState {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }
         }
-        Ok(moment.changed())
+        Ok(context.changed())
     }
 
     /// The volumes of a vm that would be given up, with their hosts.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ports::UnixMillis;
 use crate::state_machine::apply::Rejection;
-use crate::state_machine::command::{Asker, Outcome};
+use crate::state_machine::command::{Caller, Outcome};
 
 /// How long an outcome is remembered at least. A server asks for 8 s, and `blixard` waits for a server for
 /// 30 s, so the last repetition of a call comes within 38.
@@ -71,10 +71,10 @@ impl RequestLog {
     }
 
     /// Whether there is no room for another.
-    pub(crate) fn is_full(&self, asker: Asker) -> bool {
-        let room = match asker {
-            Asker::Caller => REQUESTS_MAX,
-            Asker::Cluster => REQUESTS_MAX + REQUESTS_RESERVED,
+    pub(crate) fn is_full(&self, caller: Caller) -> bool {
+        let room = match caller {
+            Caller::Caller => REQUESTS_MAX,
+            Caller::Cluster => REQUESTS_MAX + REQUESTS_RESERVED,
         };
         self.applied.len() >= room
     }

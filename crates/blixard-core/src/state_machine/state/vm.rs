@@ -120,7 +120,7 @@ impl Vm {
     }
 
     /// Its next try is a first one.
-    pub(crate) fn forgive(&mut self) {
+    pub(crate) fn reset_failures(&mut self) {
         (self.failures, self.host_failures) = (0, 0);
         self.failed_on.clear();
     }

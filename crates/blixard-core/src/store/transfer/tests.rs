@@ -51,7 +51,7 @@ fn what_was_asked_of_a_peer_that_parts_is_asked_of_another() {
     let mut transfer = Transfer::new([(0, 10), (1, 30)], 2);
     assert_eq!((transfer.ask(A), transfer.ask(B)), (Ask::Path(1), Ask::Path(0)));
     assert_eq!(transfer.ask(B), Ask::Nothing);
-    assert_eq!(transfer.parted(A, broken()), Parting::Again { after_ms: 500 });
+    assert_eq!(transfer.parted(A, broken()), PeerRetry::Again { after_ms: 500 });
     transfer.landed(B, 0);
     assert_eq!(transfer.ask(B), Ask::Path(1));
     transfer.landed(B, 1);
@@ -64,12 +64,12 @@ fn a_peer_that_lies_is_never_asked_again() {
     let mut transfer = Transfer::new([(0, 10)], 2);
     transfer.ask(A);
     let lie = PeerFault::Lied("another hash".to_owned());
-    assert_eq!(transfer.parted(A, lie.clone()), Parting::Dropped);
+    assert_eq!(transfer.parted(A, lie.clone()), PeerRetry::Dropped);
     assert_eq!(transfer.ask(A), Ask::Nothing);
-    assert_eq!(transfer.hopeless(), None);
+    assert_eq!(transfer.all_peers_failed(), None);
     transfer.ask(B);
     transfer.parted(B, lie.clone());
-    assert_eq!(transfer.hopeless(), Some(vec![(A, lie.clone()), (B, lie)]));
+    assert_eq!(transfer.all_peers_failed(), Some(vec![(A, lie.clone()), (B, lie)]));
 }
 
 #[test]
@@ -79,13 +79,13 @@ fn a_peer_that_breaks_without_delivering_is_dropped_and_one_that_delivers_is_not
         let Ask::Path(path) = transfer.ask(A) else { panic!("nothing to ask for") };
         transfer.landed(A, path);
         transfer.ask(A);
-        assert_ne!(transfer.parted(A, broken()), Parting::Dropped);
+        assert_ne!(transfer.parted(A, broken()), PeerRetry::Dropped);
     }
     for _ in 1..TRIES - 1 {
-        assert_ne!(transfer.parted(A, broken()), Parting::Dropped);
+        assert_ne!(transfer.parted(A, broken()), PeerRetry::Dropped);
     }
-    assert_eq!(transfer.parted(A, broken()), Parting::Dropped);
-    assert!(transfer.hopeless().is_some());
+    assert_eq!(transfer.parted(A, broken()), PeerRetry::Dropped);
+    assert!(transfer.all_peers_failed().is_some());
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_path_lands_once_and_is_then_asked_of_nobody_whoever_brought_it() {
 fn nothing_missing_is_done_and_fits_anywhere() {
     let mut transfer = Transfer::new([], 0);
     assert_eq!(transfer.ask(A), Ask::Done);
-    assert_eq!(transfer.hopeless(), None);
+    assert_eq!(transfer.all_peers_failed(), None);
     assert_eq!(check_room(0, 0, Space { whole: 0, free: 0 }), Ok(()));
 }
 
@@ -172,7 +172,7 @@ proptest! {
         for peer in 0..3 {
             transfer.parted(PeerIndex(peer), PeerFault::Lied(String::new()));
         }
-        prop_assert_eq!(transfer.hopeless(), None);
+        prop_assert_eq!(transfer.all_peers_failed(), None);
         while let Ask::Path(path) = transfer.ask(good) {
             transfer.landed(good, path);
         }

@@ -92,11 +92,15 @@ impl ClusterApi {
         let node = self.server.replica.read(|state| find(state, &request.node))?;
         let remove = Command::Membership(MembershipCommand::RemoveNode { node });
         self.server.ask_for((id, by), remove).await?;
-        self.see_off(request, node).await
+        self.wait_for_removal(request, node).await
     }
 
     /// Waits until a node that is to go is gone, or the time is over.
-    async fn see_off(&self, request: RemoveNodeRequest, node: NodeId) -> Result<RemoveNodeResponse, Status> {
+    async fn wait_for_removal(
+        &self,
+        request: RemoveNodeRequest,
+        node: NodeId,
+    ) -> Result<RemoveNodeResponse, Status> {
         if node != self.server.node {
             let gone = |state: &ClusterState| !state.nodes.contains_key(&node);
             self.server.wait(request.wait_ms, gone).await?;
@@ -264,7 +268,7 @@ mod tests {
             std::future::pending::<()>().await;
         };
         tokio::select! {
-            answer = api.see_off(request, HERE) => assert!(answer.unwrap().gone),
+            answer = api.wait_for_removal(request, HERE) => assert!(answer.unwrap().gone),
             () = majority => {}
         }
     }

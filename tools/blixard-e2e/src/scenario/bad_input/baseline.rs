@@ -27,7 +27,7 @@ impl Standing {
             let list: Value = serde_json::from_str(&json).context("`vm list -o json` is no JSON")?;
             let vms = list.get("vms").context("`vm list -o json` has no vms")?;
             let now = Self { vms: vms.to_string(), ..Self::without_daemon(host)? };
-            let left = litter(&now.roots, vms).join(" ");
+            let left = leftovers(&now.roots, vms).join(" ");
             Ok(if left.is_empty() { Seen::Done(now) } else { Seen::Instead(left) })
         })
     }
@@ -59,7 +59,7 @@ impl Standing {
 }
 
 /// Those of the daemon's roots and their folders, each ending with `/`, that no generation of these vms accounts for.
-fn litter<'r>(roots: &'r str, vms: &Value) -> Vec<&'r str> {
+fn leftovers<'r>(roots: &'r str, vms: &Value) -> Vec<&'r str> {
     let mut needed = Vec::new();
     for vm in vms.as_array().into_iter().flatten() {
         let name = vm["vm"].as_str().unwrap_or_default();
@@ -78,6 +78,6 @@ mod tests {
     fn roots_of_an_unchanged_deployment_of_an_upload_and_of_a_deleted_vm_are_litter() {
         let vms = serde_json::json!([{ "vm": "t/a", "generations": [{ "number": 1, "deployment": "d" }] }]);
         let roots = "builds/\nbuilds/d/t/a/\nbuilds/e/\nuploads/\nvms/t/\nvms/t/a/1/\nvms/t/b/\nvms-of-mine/";
-        assert_eq!(super::litter(roots, &vms), ["builds/e/", "uploads/", "vms/t/b/"]);
+        assert_eq!(super::leftovers(roots, &vms), ["builds/e/", "uploads/", "vms/t/b/"]);
     }
 }

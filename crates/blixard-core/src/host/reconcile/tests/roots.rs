@@ -7,7 +7,7 @@ use blixard_types::{Epoch, GenerationNumber};
 use super::{active, run};
 use crate::fencing::assignment::AssignmentSet;
 use crate::fixture::vm;
-use crate::host::reconcile::{Action, StopCause, VmMemory, Work, forsaken, plan, stale_generations};
+use crate::host::reconcile::{Action, StopCause, VmMemory, Work, orphaned, plan, stale_generations};
 use crate::ports::BootMillis;
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
@@ -45,13 +45,13 @@ fn a_directory_is_forsaken_when_its_vm_has_left_the_host_and_nothing_of_it_goes_
         retained: BTreeMap::from([(vm("kept"), BTreeSet::new())]),
         ..AssignmentSet::default()
     };
-    let forsaken = forsaken(
+    let orphaned = orphaned(
         &homes,
         &granted,
         &BTreeMap::from([(vm("runs"), seen)]),
         &BTreeMap::from([(vm("busy"), busy), (vm("gone"), VmMemory::default())]),
     );
-    assert_eq!(forsaken, BTreeSet::from([vm("gone")]));
+    assert_eq!(orphaned, BTreeSet::from([vm("gone")]));
 }
 
 #[test]

@@ -117,6 +117,6 @@ fn the_roots_of_copies_stay_and_nothing_else_of_the_vm_does() {
     let rooted = [1, 2].map(|generation| (vm("web"), GenerationNumber(generation))).into();
     let stale = stale_generations(&rooted, &granted, &BTreeMap::new(), &BTreeMap::new());
     assert_eq!(stale, [(vm("web"), GenerationNumber(2))]);
-    let forsaken = forsaken(&[vm("web")].into(), &granted, &BTreeMap::new(), &BTreeMap::new());
-    assert_eq!(forsaken, [vm("web")].into());
+    let orphaned = orphaned(&[vm("web")].into(), &granted, &BTreeMap::new(), &BTreeMap::new());
+    assert_eq!(orphaned, [vm("web")].into());
 }

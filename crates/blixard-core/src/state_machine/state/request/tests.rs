@@ -15,7 +15,7 @@ fn request(number: u64) -> RequestId {
 
 fn apply(log: &mut RequestLog, number: u64, term: u64, at: u64) {
     log.advance(term, UnixMillis(at));
-    if log.outcome(request(number)).is_none() && !log.is_full(Asker::Caller) {
+    if log.outcome(request(number)).is_none() && !log.is_full(Caller::Caller) {
         log.remember(request(number), Ok(Outcome::Unchanged));
     }
 }
@@ -38,7 +38,7 @@ fn many_calls_in_a_minute_push_none_out_and_are_refused_when_there_is_no_room() 
     for number in 0..=REQUESTS_MAX as u64 {
         apply(&mut log, number, 1, 1_000);
     }
-    assert!(log.is_full(Asker::Caller));
+    assert!(log.is_full(Caller::Caller));
     assert!(log.outcome(request(0)).is_some(), "the oldest is pushed out");
     assert!(log.outcome(request(REQUESTS_MAX as u64)).is_none());
     apply(&mut log, REQUESTS_MAX as u64, 1, 71_001);
@@ -53,10 +53,10 @@ fn where_there_is_no_room_for_callers_there_is_some_for_the_cluster_but_not_with
         apply(&mut log, number, 1, 1_000);
     }
     for number in 0..REQUESTS_RESERVED as u64 {
-        assert!(!log.is_full(Asker::Cluster));
+        assert!(!log.is_full(Caller::Cluster));
         log.remember(request(1 << 32 | number), Ok(Outcome::Unchanged));
     }
-    assert!(log.is_full(Asker::Cluster));
+    assert!(log.is_full(Caller::Cluster));
 }
 
 #[test]
