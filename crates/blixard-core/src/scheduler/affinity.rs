@@ -8,13 +8,13 @@ use super::requirements::Peers;
 
 /// The vms that are on hosts.
 #[derive(Debug, Default)]
-pub(super) struct Company {
+pub(super) struct AffinityIndex {
     vms: BTreeMap<VmId, NodeId>,
     /// By label and value, how many are on each host.
     labels: BTreeMap<String, BTreeMap<String, BTreeMap<NodeId, usize>>>,
 }
 
-impl Company {
+impl AffinityIndex {
     pub(super) fn add(&mut self, vm: &VmId, node: NodeId, labels: &BTreeMap<String, String>) {
         self.vms.insert(vm.clone(), node);
         for (key, value) in labels {

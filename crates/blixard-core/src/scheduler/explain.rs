@@ -55,12 +55,12 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
     };
     let (mut planner, gate) = (Planner::of(state), Gate::of(state));
     planner.forget(id);
-    let shape = planner.shape(state, vm.target_generation()?)?;
+    let requirements = planner.requirements(state, vm.target_generation()?)?;
     let mut good = Vec::new();
     let mut bad = Vec::new();
     for (&node, of) in &state.nodes {
         let name = of.name.clone();
-        match planner.score(state, gate, node, &shape, (id, vm)) {
+        match planner.score(state, gate, node, &requirements, (id, vm)) {
             Ok((rank, score)) => good.push((rank, Verdict { node, name, result: Ok(score) })),
             Err(reason) => bad.push(Verdict { node, name, result: Err(reason) }),
         }

@@ -17,12 +17,12 @@ use std::sync::Arc;
 
 use blixard_types::{NodeId, Revision, Sha256Hash, VmId};
 
-use super::affinity::Company;
+use super::affinity::AffinityIndex;
 use super::choose::{FreeCapacity, Rank};
 use super::explain::HostScore;
 use super::filter::{self, Gate};
 use super::reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
-use super::requirements::{Requirement, Shape};
+use super::requirements::{Requirement, VmRequirements};
 use super::volumes::{Tie, name};
 use super::{PlacementDecision, SchedulePlan, backoff, score};
 use crate::ports::UnixMillis;
@@ -42,11 +42,11 @@ pub struct Planner {
     /// The vms to place: higher priority first, then those that can be on one host only, then by name.
     pending: BTreeSet<(Reverse<i32>, Reverse<bool>, VmId)>,
     /// What generations ask for, by the digest of the spec and the platform.
-    shapes: BTreeMap<Sha256Hash, BTreeMap<String, Arc<Shape>>>,
+    shapes: BTreeMap<Sha256Hash, BTreeMap<String, Arc<VmRequirements>>>,
     orders: Orders,
     /// The hosts whose place in the orders is not that of their load any more.
     unsorted: BTreeSet<NodeId>,
-    company: Company,
+    affinity_index: AffinityIndex,
     /// The vms that the last plan has placed here and the state may not have.
     tentative: Vec<VmId>,
 }
@@ -67,7 +67,7 @@ struct Known {
     takes: Usage,
     /// The host's devices that it has there; of one that is on none, those that it wants.
     devices: BTreeSet<String>,
-    shape: Arc<Shape>,
+    requirements: Arc<VmRequirements>,
     /// Whether a host has volumes of it. That room cannot be had elsewhere.
     tied: bool,
 }
@@ -157,25 +157,26 @@ impl Planner {
         id: &VmId,
         vm: &Vm,
     ) -> Option<(NodeId, Usage)> {
-        let shape = Arc::clone(&self.vms.get(id)?.shape);
+        let requirements = Arc::clone(&self.vms.get(id)?.requirements);
         let tie = Tie::of(state, id, vm);
         if let Some(pin) = &tie.pin {
-            let good = self.verdict(state, gate, pin.node, &shape, &tie).is_ok();
+            let good = self.verdict(state, gate, pin.node, &requirements, &tie).is_ok();
             return good.then_some((pin.node, tie.new));
         }
         self.sort();
-        let takes = shape.takes.and(tie.new);
-        let rank_of =
-            |hosts: &BTreeMap<NodeId, Host>, node: NodeId| rank(hosts, state, &shape.requirement, node);
-        let order = self.orders.get(&shape.requirement, |order| {
+        let takes = requirements.takes.and(tie.new);
+        let rank_of = |hosts: &BTreeMap<NodeId, Host>, node: NodeId| {
+            rank(hosts, state, &requirements.requirement, node)
+        };
+        let order = self.orders.get(&requirements.requirement, |order| {
             for &node in self.hosts.keys() {
                 order.set(node, rank_of(&self.hosts, node));
             }
         });
-        let good = |node| gate.lets(node) && devices::are_free(&self.vms, node, &shape).is_ok();
+        let good = |node| gate.lets(node) && devices::are_free(&self.vms, node, &requirements).is_ok();
         let room = |node| self.hosts.get(&node).filter(|_| good(node)).and_then(Host::room);
-        let points = score::points(state, &self.company, &shape, vm);
-        let strategy = shape.requirement.strategy;
+        let points = score::points(state, &self.affinity_index, &requirements, vm);
+        let strategy = requirements.requirement.strategy;
         let plain = order.best(strategy, takes, |node| points.contains_key(&node), room);
         let place = |node: NodeId| {
             room(node).filter(|room| room.has(takes))?;
@@ -187,7 +188,7 @@ impl Planner {
         let beside = beside.filter_map(|(&node, _)| place(node));
         let Some(best) = beside.chain(plain).max() else {
             let state_dir =
-                tie.state_dir.filter(|&node| self.verdict(state, gate, node, &shape, &tie).is_ok());
+                tie.state_dir.filter(|&node| self.verdict(state, gate, node, &requirements, &tie).is_ok());
             return state_dir.map(|node| (node, tie.new));
         };
         if vm.balances && vm.moves_from.is_some() {
@@ -218,8 +219,8 @@ impl Planner {
     pub(super) fn leave(&mut self, id: &VmId) {
         let Some(known) = self.vms.get_mut(id) else { return };
         let Some(node) = known.host.take() else { return };
-        let (shape, takes) = (Arc::clone(&known.shape), known.takes);
-        self.company.remove(id, node, &shape.labels);
+        let (requirements, takes) = (Arc::clone(&known.requirements), known.takes);
+        self.affinity_index.remove(id, node, &requirements.labels);
         if let Some(host) = self.hosts.get_mut(&node) {
             host.used = host.used.without(takes);
         }
@@ -230,8 +231,8 @@ impl Planner {
     pub(super) fn take(&mut self, id: &VmId, node: NodeId, new: Usage) {
         let Some(known) = self.vms.get_mut(id) else { return };
         // What it runs where it was stays there.
-        known.devices.clone_from(&known.shape.requirement.devices);
-        let takes = known.shape.takes;
+        known.devices.clone_from(&known.requirements.requirement.devices);
+        let takes = known.requirements.takes;
         if let Some(host) = self.hosts.get_mut(&node).filter(|_| new != Usage::default()) {
             host.used = host.used.and(new);
             let counted = self.volumes.entry(id.clone()).or_default().entry(node).or_default();
@@ -245,7 +246,7 @@ impl Planner {
         let (Some(known), Some(host)) = (self.vms.get_mut(id), self.hosts.get_mut(&node)) else { return };
         (known.host, known.takes) = (Some(node), takes);
         host.used = host.used.and(takes);
-        self.company.add(id, node, &known.shape.labels);
+        self.affinity_index.add(id, node, &known.requirements.labels);
         self.load_changed(node);
     }
 
@@ -268,15 +269,15 @@ impl Planner {
         if !makers.is_empty() {
             return Some(WaitingOn::FreeCapacity { vms: makers.iter().map(|&(vm, _)| vm.clone()).collect() });
         }
-        let (gate, shape) = (Gate::of(state), &self.vms.get(id)?.shape);
+        let (gate, requirements) = (Gate::of(state), &self.vms.get(id)?.requirements);
         let tie = Tie::of(state, id, state.vms.get(id)?);
         if let Some(pin) = &tie.pin {
-            let reason = self.verdict(state, gate, pin.node, shape, &tie).err()?;
+            let reason = self.verdict(state, gate, pin.node, requirements, &tie).err()?;
             let volumes = pin.volumes.iter().cloned().collect();
             return Some(WaitingOn::Volume { vm: id.clone(), host: name(state, pin.node), volumes, reason });
         }
         let refusal = |(&node, of): (&NodeId, &Node)| {
-            let reason = self.verdict(state, gate, node, shape, &tie).err()?;
+            let reason = self.verdict(state, gate, node, requirements, &tie).err()?;
             Some(HostRefusal { name: of.name.to_string(), reason })
         };
         let refusals: Vec<_> = state.nodes.iter().take(REFUSALS_SHOWN).filter_map(refusal).collect();
@@ -290,7 +291,7 @@ impl Planner {
         state: &ClusterState,
         gate: Gate,
         node: NodeId,
-        shape: &Shape,
+        requirements: &VmRequirements,
         tie: &Tie,
     ) -> Result<(), RefusalReason> {
         let of = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
@@ -299,12 +300,12 @@ impl Planner {
             Err(RefusalReason::Cordoned) if tie.state_dir == Some(node) => {}
             admitted => admitted?,
         }
-        filter::meets(of, &shape.requirement)?;
-        self.has_devices(node, shape).map_err(RefusalReason::Device)?;
+        filter::meets(of, &requirements.requirement)?;
+        self.has_devices(node, requirements).map_err(RefusalReason::Device)?;
         gate.check(state, node)?;
         let facts = &of.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
         let used = self.hosts.get(&node).map(|host| host.used).unwrap_or_default();
-        facts.capacity().fits(used, shape.takes.and(tie.new)).map_err(RefusalReason::FreeCapacity)
+        facts.capacity().fits(used, requirements.takes.and(tie.new)).map_err(RefusalReason::FreeCapacity)
     }
 
     /// A host's place among those that will do for a vm that this planner does as if it were not there.
@@ -313,18 +314,19 @@ impl Planner {
         state: &ClusterState,
         gate: Gate,
         node: NodeId,
-        shape: &Shape,
+        requirements: &VmRequirements,
         (id, vm): (&VmId, &Vm),
     ) -> Result<(Rank, HostScore), RefusalReason> {
-        self.verdict(state, gate, node, shape, &Tie::of(state, id, vm))?;
+        self.verdict(state, gate, node, requirements, &Tie::of(state, id, vm))?;
         let host = self.hosts.get(&node).ok_or(RefusalReason::Role)?;
         let session = state.nodes.get(&node).and_then(|node| node.session.as_ref());
         let capacity = session.ok_or(RefusalReason::NoSession)?.facts.capacity();
         let free_mib = FreeCapacity { capacity, used: host.used }.free_mib();
-        let points = score::points(state, &self.company, shape, vm).remove(&node).unwrap_or_default();
+        let points =
+            score::points(state, &self.affinity_index, requirements, vm).remove(&node).unwrap_or_default();
         // Where nothing new is placed, it goes back only if no other host will do.
         let counts = if host.capacity.is_some() { points.total() } else { i32::MIN };
-        let rank = Rank::new(shape.requirement.strategy, free_mib, node).with(counts);
+        let rank = Rank::new(requirements.requirement.strategy, free_mib, node).with(counts);
         Ok((rank, HostScore { points, free_mib, closure: vm.closure_at(node) }))
     }
 

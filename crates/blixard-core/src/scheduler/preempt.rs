@@ -12,7 +12,7 @@ use blixard_types::{Epoch, NodeId, VmId};
 
 use super::filter::{self, Gate};
 use super::planner::Planner;
-use super::requirements::Shape;
+use super::requirements::VmRequirements;
 use super::volumes::Tie;
 use crate::ports::UnixMillis;
 use crate::state_machine::state::{ClusterState, Preemption, Run, Usage, Vm};
@@ -101,14 +101,14 @@ fn room_for(
         planner.take(id, node, new);
         return None;
     }
-    let (shape, tie) = (planner.shape_of(id)?, Tie::of(state, id, vm));
-    let takes = shape.takes.and(tie.new);
+    let (requirements, tie) = (planner.requirements_of(id)?, Tie::of(state, id, vm));
+    let takes = requirements.takes.and(tie.new);
     let mut best: Option<((i32, usize, NodeId), Vec<Victim>)> = None;
     for (&node, there) in &*candidates {
         // The lowest come first.
         let lower = there.partition_point(|victim| victim.priority < priority);
         let lower = there.get(..lower).unwrap_or_default();
-        let Some(victims) = victims(state, planner, gate, (node, &shape, &tie), (takes, lower)) else {
+        let Some(victims) = victims(state, planner, gate, (node, &requirements, &tie), (takes, lower)) else {
             continue;
         };
         let highest = victims.iter().map(|victim| victim.priority).max()?;
@@ -134,14 +134,14 @@ fn victims(
     state: &ClusterState,
     planner: &Planner,
     gate: Gate,
-    (node, shape, tie): (NodeId, &Shape, &Tie),
+    (node, requirements, tie): (NodeId, &VmRequirements, &Tie),
     (takes, lower): (Usage, &[Victim]),
 ) -> Option<Vec<Victim>> {
     let of = state.nodes.get(&node)?;
     tie.admits(state, node).ok()?;
     filter::admits(of).ok()?;
-    filter::meets(of, &shape.requirement).ok()?;
-    planner.has_devices(node, shape).ok()?;
+    filter::meets(of, &requirements.requirement).ok()?;
+    planner.has_devices(node, requirements).ok()?;
     gate.check(state, node).ok()?;
     let mut freed = Usage::default();
     let last = lower.iter().position(|victim| {
@@ -166,8 +166,10 @@ fn candidates(state: &ClusterState, planner: &Planner) -> Candidates {
     let mut candidates = Candidates::new();
     for (id, vm) in state.vms.iter().filter(|(_, vm)| vm.wanted_there()) {
         let Run::Placed { node, epoch, .. } = vm.run else { continue };
-        let Some((shape, takes)) = planner.shape_of(id).zip(planner.takes_of(id)) else { continue };
-        let victim = Victim { priority: shape.priority, vm: id.clone(), epoch, takes };
+        let Some((requirements, takes)) = planner.requirements_of(id).zip(planner.takes_of(id)) else {
+            continue;
+        };
+        let victim = Victim { priority: requirements.priority, vm: id.clone(), epoch, takes };
         candidates.entry(node).or_default().push(victim);
     }
     for there in candidates.values_mut() {

@@ -64,7 +64,7 @@ pub(super) enum Kvm {
 
 /// A generation as the scheduler sees it.
 #[derive(Debug)]
-pub(super) struct Shape {
+pub(super) struct VmRequirements {
     pub(super) requirement: Requirement,
     pub(super) takes: Usage,
     pub(super) priority: i32,
@@ -74,7 +74,7 @@ pub(super) struct Shape {
     pub(super) labels: BTreeMap<String, String>,
 }
 
-impl Shape {
+impl VmRequirements {
     pub(super) fn of(generation: &Generation, spec: &Spec) -> Self {
         let placement = &spec.placement;
         Self {

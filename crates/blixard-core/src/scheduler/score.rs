@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use blixard_types::NodeId;
 
-use super::affinity::Company;
-use super::requirements::Shape;
+use super::affinity::AffinityIndex;
+use super::requirements::VmRequirements;
 use crate::state_machine::state::{ClusterState, Run, Unplaced, Vm};
 
 /// For each preference that the host's labels meet.
@@ -53,21 +53,21 @@ impl Points {
 /// The points of the hosts that have any for this vm; all others have none.
 pub(super) fn points(
     state: &ClusterState,
-    company: &Company,
-    shape: &Shape,
+    affinity_index: &AffinityIndex,
+    requirements: &VmRequirements,
     vm: &Vm,
 ) -> BTreeMap<NodeId, Points> {
     let mut points: BTreeMap<NodeId, Points> = BTreeMap::new();
-    for preference in &shape.preferences {
+    for preference in &requirements.preferences {
         for (&node, _) in state.nodes.iter().filter(|(_, of)| preference.holds(of.label(&preference.label))) {
             points.entry(node).or_default().preference += PREFERENCE;
         }
     }
-    for peers in &shape.affinity {
-        company.each(peers, |node, _| points.entry(node).or_default().affinity += AFFINITY);
+    for peers in &requirements.affinity {
+        affinity_index.each(peers, |node, _| points.entry(node).or_default().affinity += AFFINITY);
     }
-    for peers in &shape.anti_affinity {
-        company.each(peers, |node, count| {
+    for peers in &requirements.anti_affinity {
+        affinity_index.each(peers, |node, count| {
             let away = i32::try_from(count).unwrap_or(i32::MAX).saturating_mul(ANTI_AFFINITY);
             let of = points.entry(node).or_default();
             of.anti_affinity = of.anti_affinity.saturating_add(away);

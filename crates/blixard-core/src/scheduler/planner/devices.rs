@@ -5,12 +5,16 @@ use std::collections::BTreeMap;
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner};
-use crate::scheduler::requirements::Shape;
+use crate::scheduler::requirements::VmRequirements;
 use crate::state_machine::state::NoDevice;
 
 /// Whether no vm that is on a host has a device that this shape wants. Few want any, so that nothing is counted ahead.
-pub(super) fn are_free(vms: &BTreeMap<VmId, Known>, node: NodeId, shape: &Shape) -> Result<(), NoDevice> {
-    let wanted = &shape.requirement.devices;
+pub(super) fn are_free(
+    vms: &BTreeMap<VmId, Known>,
+    node: NodeId,
+    requirements: &VmRequirements,
+) -> Result<(), NoDevice> {
+    let wanted = &requirements.requirement.devices;
     if wanted.is_empty() {
         return Ok(());
     }
@@ -23,7 +27,11 @@ pub(super) fn are_free(vms: &BTreeMap<VmId, Known>, node: NodeId, shape: &Shape)
 
 impl Planner {
     /// The same, of a host and a vm that is on none.
-    pub(in crate::scheduler) fn has_devices(&self, node: NodeId, shape: &Shape) -> Result<(), NoDevice> {
-        are_free(&self.vms, node, shape)
+    pub(in crate::scheduler) fn has_devices(
+        &self,
+        node: NodeId,
+        requirements: &VmRequirements,
+    ) -> Result<(), NoDevice> {
+        are_free(&self.vms, node, requirements)
     }
 }

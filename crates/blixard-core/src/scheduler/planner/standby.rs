@@ -14,7 +14,7 @@ use blixard_types::{Epoch, NodeId, VmId};
 use super::{Planner, score};
 use crate::scheduler::choose::{Rank, comes_close};
 use crate::scheduler::filter;
-use crate::scheduler::requirements::Shape;
+use crate::scheduler::requirements::VmRequirements;
 use crate::state_machine::state::{ClosureThere, ClusterState, Phase, Run, Vm};
 
 /// Hosts that will do, of which the best is taken.
@@ -75,9 +75,9 @@ struct Reserved {
 }
 
 impl Reserved {
-    fn add(&mut self, from: NodeId, to: NodeId, shape: &Shape) {
-        *self.all.entry(to).or_default() += shape.takes.memory_mib;
-        *self.between.entry((from, to)).or_default() += shape.takes.memory_mib;
+    fn add(&mut self, from: NodeId, to: NodeId, requirements: &VmRequirements) {
+        *self.all.entry(to).or_default() += requirements.takes.memory_mib;
+        *self.between.entry((from, to)).or_default() += requirements.takes.memory_mib;
     }
 
     /// How much of a host counts as taken for a vm of another one. What comes at the same time counts more.
@@ -96,23 +96,23 @@ impl Planner {
         let mut due = Vec::new();
         for (id, vm) in &state.vms {
             let Run::Placed { node: host, epoch, phase } = &vm.run else { continue };
-            let Some(shape) = self.vms.get(id).map(|known| &*known.shape) else { continue };
+            let Some(requirements) = self.vms.get(id).map(|known| &*known.requirements) else { continue };
             let runs = matches!(phase, Phase::Running { .. }) && vm.wanted_there();
-            match self.need(state, (id, vm), shape, runs) {
+            match self.need(state, (id, vm), requirements, runs) {
                 Need::Nothing => {}
-                Need::Kept(node) => reserved.add(*host, node, shape),
-                Need::Host => due.push((id, vm, shape, Some(*host), *epoch)),
-                Need::Release => due.push((id, vm, shape, None, *epoch)),
+                Need::Kept(node) => reserved.add(*host, node, requirements),
+                Need::Host => due.push((id, vm, requirements, Some(*host), *epoch)),
+                Need::Release => due.push((id, vm, requirements, None, *epoch)),
             }
         }
         let begin = due.partition_point(|(id, ..)| after.is_some_and(|after| *id <= after));
         let left = due.len() > begin + most;
         let mut plan = StandbyPlan::default();
-        for (id, vm, shape, from, epoch) in due.into_iter().skip(begin).take(most) {
+        for (id, vm, requirements, from, epoch) in due.into_iter().skip(begin).take(most) {
             plan.left = Some(id.clone()).filter(|_| left);
-            let node = from.and_then(|from| self.likely(state, vm, shape, from, &reserved));
+            let node = from.and_then(|from| self.likely(state, vm, requirements, from, &reserved));
             if let Some((from, node)) = from.zip(node) {
-                reserved.add(from, node, shape);
+                reserved.add(from, node, requirements);
             }
             if node.is_some() || from.is_none() {
                 plan.changes.push(StandbyChange { vm: id.clone(), epoch, node });
@@ -121,7 +121,13 @@ impl Planner {
         plan
     }
 
-    fn need(&self, state: &ClusterState, (id, vm): (&VmId, &Vm), shape: &Shape, runs: bool) -> Need {
+    fn need(
+        &self,
+        state: &ClusterState,
+        (id, vm): (&VmId, &Vm),
+        requirements: &VmRequirements,
+        runs: bool,
+    ) -> Need {
         let Some(spec) = state.target_spec(vm) else { return Need::Nothing };
         let next = vm.standbys.next.as_ref().map(|next| next.node);
         // A task begins anew, which is not urgent; a vm with a local volume is nowhere else.
@@ -129,30 +135,31 @@ impl Planner {
             return if vm.standbys.is_empty() { Need::Nothing } else { Need::Release };
         }
         match next {
-            Some(node) if !runs || self.would_do(state, node, shape) => Need::Kept(node),
+            Some(node) if !runs || self.would_do(state, node, requirements) => Need::Kept(node),
             _ if !runs || spec.keeps_in_partition() => Need::Nothing,
             _ => Need::Host,
         }
     }
 
     /// Whether a host would take one more of this shape.
-    fn would_do(&self, state: &ClusterState, node: NodeId, shape: &Shape) -> bool {
+    fn would_do(&self, state: &ClusterState, node: NodeId, requirements: &VmRequirements) -> bool {
         let room = self.hosts.get(&node).and_then(super::Host::room);
-        let fits = room.is_some_and(|room| room.has(shape.takes)) && self.has_devices(node, shape).is_ok();
-        fits && state.nodes.get(&node).is_some_and(|of| filter::meets(of, &shape.requirement).is_ok())
+        let fits = room.is_some_and(|room| room.has(requirements.takes))
+            && self.has_devices(node, requirements).is_ok();
+        fits && state.nodes.get(&node).is_some_and(|of| filter::meets(of, &requirements.requirement).is_ok())
     }
 
     fn likely(
         &self,
         state: &ClusterState,
         vm: &Vm,
-        shape: &Shape,
+        requirements: &VmRequirements,
         from: NodeId,
         reserved: &Reserved,
     ) -> Option<NodeId> {
-        let good = |node: &NodeId| *node != from && self.would_do(state, *node, shape);
+        let good = |node: &NodeId| *node != from && self.would_do(state, *node, requirements);
         let later = self.hosts.range((Excluded(from), Unbounded)).chain(self.hosts.range(..from));
-        let points = score::points(state, &self.company, shape, vm);
+        let points = score::points(state, &self.affinity_index, requirements, vm);
         let near = later.map(|(&node, _)| node).filter(good).take(LOOKED_AT);
         let beside = points.keys().copied().filter(good);
         near.chain(beside).max_by_key(|node| {

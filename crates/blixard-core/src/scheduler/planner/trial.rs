@@ -7,19 +7,19 @@ use blixard_types::{NodeId, VmId};
 
 use super::Planner;
 use crate::scheduler::WaitingOn;
-use crate::scheduler::affinity::Company;
+use crate::scheduler::affinity::AffinityIndex;
 use crate::scheduler::filter::Gate;
 use crate::scheduler::rebalance::plan::{Share, leaving};
-use crate::scheduler::requirements::Shape;
+use crate::scheduler::requirements::VmRequirements;
 use crate::state_machine::state::{ClusterState, Usage};
 
 impl Planner {
-    pub(in crate::scheduler) fn company(&self) -> &Company {
-        &self.company
+    pub(in crate::scheduler) fn affinity_index(&self) -> &AffinityIndex {
+        &self.affinity_index
     }
 
-    pub(in crate::scheduler) fn shape_of(&self, id: &VmId) -> Option<Arc<Shape>> {
-        self.vms.get(id).map(|known| Arc::clone(&known.shape))
+    pub(in crate::scheduler) fn requirements_of(&self, id: &VmId) -> Option<Arc<VmRequirements>> {
+        self.vms.get(id).map(|known| Arc::clone(&known.requirements))
     }
 
     /// What is counted of a vm on its host: more than it is to take, while something larger runs.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use blixard_types::{NodeId, VmId};
 
 use super::{Known, Planner, rank};
-use crate::scheduler::requirements::Shape;
+use crate::scheduler::requirements::VmRequirements;
 use crate::scheduler::{filter, volumes};
 use crate::state_machine::state::{ClusterState, Generation, Subject, Vm};
 
@@ -35,7 +35,8 @@ impl Planner {
         self.seen = revision;
         // Of generations that are gone nothing is kept.
         if self.shapes.len() > 2 * state.specs.len() + 16 {
-            self.shapes.retain(|_, shapes| shapes.values().any(|shape| Arc::strong_count(shape) > 1));
+            self.shapes
+                .retain(|_, shapes| shapes.values().any(|requirements| Arc::strong_count(requirements) > 1));
         }
     }
 
@@ -94,41 +95,41 @@ impl Planner {
     /// Does as if a vm were not there.
     pub(in crate::scheduler) fn forget(&mut self, id: &VmId) {
         self.leave(id);
-        if let Some(Known { shape, tied, .. }) = self.vms.remove(id) {
-            self.pending.remove(&(Reverse(shape.priority), Reverse(tied), id.clone()));
+        if let Some(Known { requirements, tied, .. }) = self.vms.remove(id) {
+            self.pending.remove(&(Reverse(requirements.priority), Reverse(tied), id.clone()));
         }
     }
 
     fn know(&mut self, state: &ClusterState, id: &VmId, vm: &Vm) {
         let Some(generation) = vm.target_generation() else { return };
-        let Some(shape) = self.shape(state, generation) else { return };
+        let Some(requirements) = self.requirements(state, generation) else { return };
         let (host, takes, devices) = (vm.run.host(), state.taken_by(id, vm), state.devices_of(vm));
         let tied = state.target_spec(vm).is_some_and(|spec| state.volumes_on(id, spec).is_some());
         if host.is_none() && vm.wanted() {
-            self.pending.insert((Reverse(shape.priority), Reverse(tied), id.clone()));
+            self.pending.insert((Reverse(requirements.priority), Reverse(tied), id.clone()));
         }
         if let Some(node) = host {
-            self.company.add(id, node, &shape.labels);
+            self.affinity_index.add(id, node, &requirements.labels);
             if let Some(host) = self.hosts.get_mut(&node) {
                 host.used = host.used.and(takes);
             }
             self.load_changed(node);
         }
-        self.vms.insert(id.clone(), Known { host, takes, devices, shape, tied });
+        self.vms.insert(id.clone(), Known { host, takes, devices, requirements, tied });
     }
 
-    pub(in crate::scheduler) fn shape(
+    pub(in crate::scheduler) fn requirements(
         &mut self,
         state: &ClusterState,
         generation: &Generation,
-    ) -> Option<Arc<Shape>> {
+    ) -> Option<Arc<VmRequirements>> {
         let known = self.shapes.get(&generation.spec).and_then(|shapes| shapes.get(&generation.system));
-        if let Some(shape) = known {
-            return Some(Arc::clone(shape));
+        if let Some(requirements) = known {
+            return Some(Arc::clone(requirements));
         }
-        let shape = Arc::new(Shape::of(generation, state.specs.get(&generation.spec)?));
+        let requirements = Arc::new(VmRequirements::of(generation, state.specs.get(&generation.spec)?));
         let shapes = self.shapes.entry(generation.spec).or_default();
-        shapes.insert(generation.system.clone(), Arc::clone(&shape));
-        Some(shape)
+        shapes.insert(generation.system.clone(), Arc::clone(&requirements));
+        Some(requirements)
     }
 }

@@ -74,7 +74,7 @@ pub enum MoveReason {
     Unfit(RefusalReason),
     /// More of its preferences and affinities are met elsewhere.
     #[error("{there:+} points by affinities there, {here:+} here")]
-    Company {
+    AffinityIndex {
         /// Points where it is.
         here: i32,
         /// Points where it goes.
@@ -101,7 +101,7 @@ pub fn plan(state: &ClusterState) -> RebalancePlan {
     let mut rebalancer = Rebalancer::of(state);
     let before = rebalancer.planner.shares();
     rebalancer.leave_unfit_hosts();
-    rebalancer.seek_company();
+    rebalancer.seek_affinities();
     rebalancer.seek_room();
     let after = rebalancer.planner.shares();
     let share = |of: &BTreeMap<NodeId, Share>, node| of.get(&node).copied().unwrap_or_default();
@@ -119,7 +119,7 @@ struct Rebalancer<'a> {
 }
 
 /// A host that a vm could go to.
-struct Prospect {
+struct Candidate {
     to: NodeId,
     here: i32,
     there: i32,
@@ -148,20 +148,20 @@ impl<'a> Rebalancer<'a> {
             let Some(vm) = self.state.vms.get(&id) else { continue };
             let Some(host) = self.state.nodes.get(&from) else { continue };
             let Err(reason) = crate::scheduler::meets(self.state, vm, host) else { continue };
-            if let Some(prospect) = self.prospect(&id, from) {
-                self.settle_on(&id, prospect.to, MoveReason::Unfit(reason));
+            if let Some(candidate) = self.candidate(&id, from) {
+                self.settle_on(&id, candidate.to, MoveReason::Unfit(reason));
             }
         }
     }
 
     /// One that has moved may change the points of others, so it is looked at until nobody wants to move.
-    fn seek_company(&mut self) {
+    fn seek_affinities(&mut self) {
         loop {
             let before = self.moves.len();
             for (id, from) in self.candidates() {
-                let Some(Prospect { to, here, there }) = self.prospect(&id, from) else { continue };
+                let Some(Candidate { to, here, there }) = self.candidate(&id, from) else { continue };
                 if there > here {
-                    self.settle_on(&id, to, MoveReason::Company { here, there });
+                    self.settle_on(&id, to, MoveReason::AffinityIndex { here, there });
                 }
             }
             if self.moves.len() == before {
@@ -203,16 +203,16 @@ impl<'a> Rebalancer<'a> {
         share: Share,
         (id, from): (VmId, NodeId),
     ) -> Option<(Share, VmId, NodeId, MoveReason)> {
-        let shape = self.planner.shape_of(&id)?;
-        if shape.requirement.strategy == Strategy::Binpack {
+        let requirements = self.planner.requirements_of(&id)?;
+        if requirements.requirement.strategy == Strategy::Binpack {
             return None;
         }
-        let Prospect { to, here, there } = self.prospect(&id, from)?;
+        let Candidate { to, here, there } = self.candidate(&id, from)?;
         if there < here {
             return None;
         }
-        let from_then = self.planner.share_with(from, |used| used.without(shape.takes))?;
-        let to_then = self.planner.share_with(to, |used| used.and(shape.takes))?;
+        let from_then = self.planner.share_with(from, |used| used.without(requirements.takes))?;
+        let to_then = self.planner.share_with(to, |used| used.and(requirements.takes))?;
         let fuller = from_then.max(to_then);
         let gains = fuller.0.saturating_add(GAIN.0) <= share.0;
         let reason = MoveReason::FreeCapacity { from: share, to: *shares.get(&to)?, from_then, to_then };
@@ -220,14 +220,14 @@ impl<'a> Rebalancer<'a> {
     }
 
     /// Where a vm would be placed if it had to leave its host, and the points that its spec gives here and there.
-    fn prospect(&mut self, id: &VmId, from: NodeId) -> Option<Prospect> {
+    fn candidate(&mut self, id: &VmId, from: NodeId) -> Option<Candidate> {
         let vm = leaving(self.state.vms.get(id)?, from);
-        let shape = self.planner.shape_of(id)?;
+        let requirements = self.planner.requirements_of(id)?;
         self.planner.aside(id, |planner| {
             let (to, _) = planner.choose(self.state, self.gate, id, &vm)?;
-            let points = score::points(self.state, planner.company(), &shape, &vm);
+            let points = score::points(self.state, planner.affinity_index(), &requirements, &vm);
             let of = |node| points.get(&node).map_or(0, |points| points.by_spec());
-            (to != from).then(|| Prospect { to, here: of(from), there: of(to) })
+            (to != from).then(|| Candidate { to, here: of(from), there: of(to) })
         })
     }
 

@@ -195,9 +195,9 @@ proptest! {
     ) {
         let hosts: Vec<_> = memories.iter().zip(1..).map(|(&memory, node)| (node, memory)).collect();
         let mut cluster = Cluster::with_hosts(&hosts);
-        for (at, (node, memory, company)) in vms.into_iter().enumerate() {
+        for (at, (node, memory, affinity_index)) in vms.into_iter().enumerate() {
             let mut spec = spec(memory * 10);
-            match company {
+            match affinity_index {
                 1 => drop(spec.placement.anti_affinity.insert("app".to_owned(), "x".to_owned())),
                 2 => drop(spec.labels.insert("app".to_owned(), "x".to_owned())),
                 _ => {}
