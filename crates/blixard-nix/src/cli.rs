@@ -13,7 +13,7 @@ use blixard_core::ports::nix::{
     Sharing,
 };
 use blixard_core::ports::sandbox::{Limits, Network, Sandbox};
-use blixard_core::ports::sources::{ContentSource, IncomingSource, SourceInbox, TakeError};
+use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
 use blixard_types::{Manifest, Sha256Hash, StorePath};
 
 use crate::build::Client;
@@ -23,7 +23,7 @@ use crate::evaluate::{Evaluation, FlakeCall};
 use crate::inputs::Fetcher;
 use crate::query::StoreQueries;
 use crate::roots::RootsFolder;
-use crate::upload_spool::{Inbox, space};
+use crate::upload_spool::{SpoolRoot, space};
 use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
 
 /// Where our roots are unless said otherwise: below the collector's own folder, so that links in it
@@ -144,7 +144,7 @@ pub struct NixCli {
     nix: PathBuf,
     nix_store: PathBuf,
     roots: RootsFolder,
-    inbox: Arc<Inbox>,
+    spool: Arc<SpoolRoot>,
     fetching: Cell,
     evaluation: Cell,
     evaluation_limits: EvaluationLimits,
@@ -185,7 +185,7 @@ impl NixCli {
         };
         let network = if options.evaluation.allow_network { Network::Host } else { Network::None };
         Self {
-            inbox: Inbox::new(options.nix.clone(), options.uploads, options.sources.upload_max),
+            spool: SpoolRoot::new(options.nix.clone(), options.uploads, options.sources.upload_max),
             nix: options.nix,
             nix_store: options.nix_store,
             roots: RootsFolder::new(options.roots),
@@ -199,7 +199,7 @@ impl NixCli {
 
     /// Removes what a daemon before this one has left of uploads. To be called before any begins.
     pub fn sweep_uploads(&self) {
-        self.inbox.sweep();
+        self.spool.sweep();
     }
 
     fn queries(&self) -> StoreQueries<'_> {
@@ -254,9 +254,9 @@ impl FlakeEvaluator for NixCli {
     }
 }
 
-impl SourceInbox for NixCli {
+impl UploadSpool for NixCli {
     fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>> {
-        Box::pin(self.inbox.take(source))
+        Box::pin(self.spool.take(source))
     }
 }
 

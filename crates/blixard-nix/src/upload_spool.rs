@@ -30,7 +30,7 @@ pub(crate) type SpaceOf = fn(&Path) -> io::Result<Space>;
 
 /// Where sources are kept until they are whole.
 #[derive(Debug)]
-pub(crate) struct Inbox {
+pub(crate) struct SpoolRoot {
     nix: PathBuf,
     folder: PathBuf,
     bytes_max: u64,
@@ -43,7 +43,7 @@ pub(crate) struct Inbox {
     swept: OnceCell<()>,
 }
 
-impl Inbox {
+impl SpoolRoot {
     pub(crate) fn new(nix: PathBuf, folder: PathBuf, bytes_max: u64) -> Arc<Self> {
         Arc::new(Self::bare(nix, folder, bytes_max))
     }
@@ -105,28 +105,28 @@ impl Inbox {
 /// A folder that goes with this, and what is in it.
 #[derive(Debug)]
 struct Spool {
-    inbox: Arc<Inbox>,
+    root: Arc<SpoolRoot>,
     folder: PathBuf,
     bytes: u64,
 }
 
 impl Spool {
-    fn make(inbox: Arc<Inbox>, number: u64) -> io::Result<Self> {
-        let folder = inbox.folder.join(number.to_string());
+    fn make(root: Arc<SpoolRoot>, number: u64) -> io::Result<Self> {
+        let folder = root.folder.join(number.to_string());
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        Ok(Self { inbox, folder, bytes: 0 })
+        Ok(Self { root, folder, bytes: 0 })
     }
 
     /// Counts what comes next. Gives what is coming in all.
     fn count(&mut self, bytes: u64) -> u64 {
         self.bytes = self.bytes.saturating_add(bytes);
-        self.inbox.coming.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes)
+        self.root.coming.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes)
     }
 }
 
 impl Drop for Spool {
     fn drop(&mut self) {
-        self.inbox.coming.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.root.coming.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Err(error) = remove(&self.folder) {
             tracing::warn!(folder = %self.folder.display(), %error, "what is left of an upload stays until the next start");
         }
@@ -158,16 +158,16 @@ impl Incoming {
     async fn add(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
         let length = bytes.len() as u64;
         let coming = self.spool.count(length);
-        let Spool { inbox, folder, bytes: so_far } = &self.spool;
-        let failed = |cause| inbox.failed(&self.source, cause);
-        if *so_far > inbox.bytes_max {
-            let mib = inbox.bytes_max >> 20;
+        let Spool { root, folder, bytes: so_far } = &self.spool;
+        let failed = |cause| root.failed(&self.source, cause);
+        if *so_far > root.bytes_max {
+            let mib = root.bytes_max >> 20;
             return Err(TakeError::TooLarge { path: self.source.path().clone(), mib });
         }
         // Nix writes it once more, into the store, and those that come beside it.
-        let space = (inbox.space)(folder).map_err(failed)?;
+        let space = (root.space)(folder).map_err(failed)?;
         if !space.takes(coming.saturating_add(length)) {
-            let (folder, mib) = (inbox.folder.display().to_string(), space.reserve() >> 20);
+            let (folder, mib) = (root.folder.display().to_string(), space.reserve() >> 20);
             return Err(TakeError::InsufficientCapacity { path: self.source.path().clone(), folder, mib });
         }
         self.hasher.update(bytes);
@@ -176,16 +176,16 @@ impl Incoming {
 
     async fn complete(self) -> Result<(), TakeError> {
         let Self { source, spool, mut file, hasher } = self;
-        let Spool { inbox, folder, bytes } = &spool;
+        let Spool { root, folder, bytes } = &spool;
         let (wanted, found) = (source.nar_hash(), Sha256Hash(hasher.finalize().into()));
         if found != wanted {
             return Err(TakeError::WrongHash { path: source.path().clone(), wanted, found });
         }
-        let failed = |cause| inbox.failed(&source, cause);
+        let failed = |cause| root.failed(&source, cause);
         file.flush().await.map_err(failed)?;
         drop(file);
         describe(folder, &source, *bytes).map_err(failed)?;
-        Ok(inbox.register(&source, folder).await?)
+        Ok(root.register(&source, folder).await?)
     }
 }
 

@@ -24,7 +24,7 @@ const REST_MOST: Duration = Duration::from_millis(250);
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum ChannelKind {
     /// Appended entries: bulk, in order.
     Append,
     /// Heartbeats and votes: small, and must not wait.
@@ -35,7 +35,7 @@ pub enum Lane {
     Requests,
 }
 
-type Links = BTreeMap<(NodeId, Lane), Arc<State>>;
+type Links = BTreeMap<(NodeId, ChannelKind), Arc<State>>;
 
 /// The channels of one node. Clones share them.
 #[derive(Debug, Clone)]
@@ -76,7 +76,7 @@ impl Channels {
     ///
     /// # Errors
     /// At once while the peer rests after a failure, and when its address is of no use.
-    pub fn link(&self, peer: &PeerAddress, lane: Lane) -> Result<Link, PeerError> {
+    pub fn link(&self, peer: &PeerAddress, lane: ChannelKind) -> Result<Link, PeerError> {
         let state = self.state(peer, lane)?;
         let rest = lock(&state.rest);
         if let Some(until) = rest.until
@@ -94,7 +94,7 @@ impl Channels {
         lock(&self.links).retain(|(known, _), _| *known != node);
     }
 
-    fn state(&self, peer: &PeerAddress, lane: Lane) -> Result<Arc<State>, PeerError> {
+    fn state(&self, peer: &PeerAddress, lane: ChannelKind) -> Result<Arc<State>, PeerError> {
         let mut links = lock(&self.links);
         let known = links.get(&(peer.node, lane)).filter(|known| known.address == peer.address);
         if let Some(known) = known {

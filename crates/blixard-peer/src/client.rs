@@ -18,7 +18,7 @@ use tonic::transport::Channel;
 use tonic::{Code, ConnectError, Status};
 
 use crate::MAX_MESSAGE_BYTES;
-use crate::channels::{Channels, Lane, Link};
+use crate::channels::{ChannelKind, Channels, Link};
 
 /// Peers over gRPC.
 #[derive(Debug, Clone)]
@@ -143,7 +143,7 @@ impl PeerTransport for GrpcPeers {
         peer: &PeerAddress,
         messages: Outgoing,
     ) -> BoxFuture<'static, Result<Incoming, PeerError>> {
-        let link = self.channels.link(peer, Lane::Append);
+        let link = self.channels.link(peer, ChannelKind::Append);
         let messages = Messages { contents: messages.fuse(), end: None };
         Box::pin(async move {
             let link = link?;
@@ -163,7 +163,7 @@ impl PeerTransport for GrpcPeers {
         call: PeerCall,
         content: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let link = self.channels.link(peer, Lane::Calls);
+        let link = self.channels.link(peer, ChannelKind::Calls);
         Box::pin(async move {
             let link = link?;
             let mut client = client(&link);
@@ -182,7 +182,7 @@ impl PeerTransport for GrpcPeers {
         peer: &PeerAddress,
         pieces: Outgoing,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let link = self.channels.link(peer, Lane::Snapshots);
+        let link = self.channels.link(peer, ChannelKind::Snapshots);
         let last = PeerMessage { content: Bytes::new(), last: true };
         let messages = Messages { contents: pieces.fuse(), end: Some(last) };
         Box::pin(async move {

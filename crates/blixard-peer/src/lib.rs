@@ -16,7 +16,7 @@ mod client;
 mod dialer;
 mod server;
 
-pub use channels::{Channels, Lane, Link};
+pub use channels::{ChannelKind, Channels, Link};
 pub use client::GrpcPeers;
 pub use dialer::{DialError, Dialer, PlainDialer, configure};
 pub use server::{PeerService, configure_server, service};

@@ -30,7 +30,7 @@ pub(crate) enum Due {
 
 /// Counts what was applied since the last checkpoint, and says when that is too much.
 #[derive(Debug)]
-pub(crate) struct Upkeep {
+pub(crate) struct Compaction {
     limit: u64,
     bytes: u64,
     purge: Purge,
@@ -45,7 +45,7 @@ pub(crate) struct Purge {
     said: mpsc::Sender<Due>,
 }
 
-impl Upkeep {
+impl Compaction {
     /// With the side that hears it.
     pub(crate) fn new(options: &RaftOptions, engine: Arc<dyn LogEngine>) -> (Self, mpsc::Receiver<Due>) {
         let (said, heard) = mpsc::channel(ASKED_AT_ONCE);

@@ -19,7 +19,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use crate::alive::Alive;
 use crate::checkpoint::{CheckpointBody, CheckpointStore};
-use crate::compaction::{Purge, Upkeep};
+use crate::compaction::{Compaction, Purge};
 use crate::offload::Offload;
 use crate::stop::StopCause;
 use crate::types::{Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, position};
@@ -32,7 +32,7 @@ pub(crate) struct Machine {
     pub(crate) membership: StoredMembership,
     pub(crate) stop: StopCause,
     pub(crate) offload: Offload,
-    pub(crate) upkeep: Upkeep,
+    pub(crate) compaction: Compaction,
     /// Last, so that all else is gone when it goes.
     pub(crate) alive: Alive,
 }
@@ -53,7 +53,7 @@ impl Machine {
             EntryPayload::Blank => Reply::default(),
             EntryPayload::Normal(command) => match self.apply_command(id, &command.0) {
                 Ok(outcome) => {
-                    self.upkeep.count(command.0.len());
+                    self.compaction.count(command.0.len());
                     Reply(outcome)
                 }
                 Err(halt) => return Err(self.stop.fail(&halt)),
@@ -103,14 +103,14 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
-        self.upkeep.begun();
+        self.compaction.begun();
         CheckpointBuilder {
             meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
             captured: Mutex::new(Some(self.replicated.checkpoint())),
             checkpoints: Arc::clone(&self.checkpoints),
             stop: self.stop.clone(),
             offload: self.offload.clone(),
-            purge: self.upkeep.purge(),
+            purge: self.compaction.purge(),
             alive: self.alive.clone(),
         }
     }

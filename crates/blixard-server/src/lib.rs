@@ -25,7 +25,7 @@ use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::members::Membership;
 use blixard_core::ports::nix::{FlakeEvaluator, NixStore};
 use blixard_core::ports::signer::Signer;
-use blixard_core::ports::sources::SourceInbox;
+use blixard_core::ports::sources::UploadSpool;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_types::{NodeAddress, NodeId};
 
@@ -83,7 +83,7 @@ pub trait Disk: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Builder {
     /// Takes what callers send.
-    pub inbox: Arc<dyn SourceInbox>,
+    pub spool: Arc<dyn UploadSpool>,
     /// Evaluates.
     pub evaluator: Arc<dyn FlakeEvaluator>,
     /// Builds, and holds what was built.

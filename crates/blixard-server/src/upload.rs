@@ -101,7 +101,7 @@ async fn take(
     parts: &mut Parts<impl Stream<Item = Result<UploadRequest, Status>> + Unpin>,
 ) -> Result<(), Status> {
     let path = source.path().clone();
-    let mut incoming = builder.inbox.take(source).await.map_err(|error| status::take(&error))?;
+    let mut incoming = builder.spool.take(source).await.map_err(|error| status::take(&error))?;
     while let Some(bytes) = piece(&path, parts).await? {
         incoming.piece(&bytes).await.map_err(|error| status::take(&error))?;
     }

@@ -92,7 +92,7 @@ impl Net {
 
     /// Whether a node is up and what one says reaches it, and the other way.
     pub(crate) fn is_open(&self, from: NodeId, to: NodeId) -> bool {
-        self.inbox(from, &PeerAddress { node: to, address: String::new() }).is_ok()
+        self.spool(from, &PeerAddress { node: to, address: String::new() }).is_ok()
     }
 
     /// How many messages were delivered, and a digest of them and of when.
@@ -108,8 +108,8 @@ impl Net {
 
     fn plug(&self, node: NodeId) -> mpsc::UnboundedReceiver<Parcel> {
         // Bounded by what the peers send at once: each waits for answers, or fills a bounded stream.
-        let (inbox, parcels) = mpsc::unbounded_channel();
-        self.lock().inboxes.insert(node, inbox);
+        let (spool, parcels) = mpsc::unbounded_channel();
+        self.lock().inboxes.insert(node, spool);
         parcels
     }
 
@@ -149,14 +149,14 @@ impl Net {
         tokio::time::sleep(wait).await;
     }
 
-    fn inbox(&self, from: NodeId, peer: &PeerAddress) -> Result<mpsc::UnboundedSender<Parcel>, PeerError> {
+    fn spool(&self, from: NodeId, peer: &PeerAddress) -> Result<mpsc::UnboundedSender<Parcel>, PeerError> {
         let inner = self.lock();
         let cut = |from, to| inner.links.get(&(from, to)).is_some_and(|link| link.cut);
         let reason = if cut(from, peer.node) || cut(peer.node, from) {
             "the link is cut"
         } else {
             match inner.inboxes.get(&peer.node) {
-                Some(inbox) => return Ok(inbox.clone()),
+                Some(spool) => return Ok(spool.clone()),
                 None => "nobody listens",
             }
         };
@@ -208,15 +208,15 @@ impl PeerTransport for NetTransport {
         messages: Outgoing,
     ) -> BoxFuture<'static, Result<Incoming, PeerError>> {
         let (net, me, node) = (self.net.clone(), self.from, peer.node);
-        let inbox = self.net.inbox(me, peer);
+        let spool = self.net.spool(me, peer);
         Box::pin(async move {
-            let inbox = inbox?;
+            let spool = spool?;
             let there = Connection::new(net.clone(), me, node);
             let back = there.reverse();
             let (answers, arriving) = mpsc::unbounded_channel();
             let (pump, messages) = pumped(messages, there);
             let parcel = Parcel::Append { messages, answers, back: back.clone() };
-            inbox.send(parcel).map_err(|_| broken(node))?;
+            spool.send(parcel).map_err(|_| broken(node))?;
             Ok(received(arriving, back, Some(pump)))
         })
     }
@@ -228,12 +228,12 @@ impl PeerTransport for NetTransport {
         message: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (net, from, node) = (self.net.clone(), self.from, peer.node);
-        let inbox = self.net.inbox(from, peer);
+        let spool = self.net.spool(from, peer);
         Box::pin(async move {
-            let inbox = inbox?;
+            let spool = spool?;
             let (answer, answered) = oneshot::channel();
             if let Some(message) = net.send(from, node, message) {
-                inbox.send(Parcel::Call { from, call, message, answer }).map_err(|_| broken(node))?;
+                spool.send(Parcel::Call { from, call, message, answer }).map_err(|_| broken(node))?;
             }
             Self::answered(net, (from, node), answered).await
         })
@@ -245,13 +245,13 @@ impl PeerTransport for NetTransport {
         pieces: Outgoing,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (net, from, node) = (self.net.clone(), self.from, peer.node);
-        let inbox = self.net.inbox(from, peer);
+        let spool = self.net.spool(from, peer);
         Box::pin(async move {
-            let inbox = inbox?;
+            let spool = spool?;
             let (answer, answered) = oneshot::channel();
             let there = Connection::new(net.clone(), from, node);
             let (pump, pieces) = pumped(pieces.boxed(), there);
-            inbox.send(Parcel::Snapshot { from, pieces, answer }).map_err(|_| broken(node))?;
+            spool.send(Parcel::Snapshot { from, pieces, answer }).map_err(|_| broken(node))?;
             let answer = Self::answered(net, (from, node), answered).await;
             drop(pump);
             answer

@@ -102,9 +102,9 @@ fn keys(ground: Option<&Ground>) -> KeyFiles {
 }
 
 fn builder(ground: &Ground, outside: &Outside) -> Option<Builder> {
-    let (inbox, evaluator, store) = (Arc::new(ground.nix()), Arc::new(ground.nix()), Arc::new(ground.nix()));
+    let (spool, evaluator, store) = (Arc::new(ground.nix()), Arc::new(ground.nix()), Arc::new(ground.nix()));
     let signer = Arc::new(FileSigner::open(&ground.folder(), outside).ok()?);
-    Some(Builder { inbox, evaluator, store, signer })
+    Some(Builder { spool, evaluator, store, signer })
 }
 
 /// What a server does besides answering, as `blixardd` starts it.

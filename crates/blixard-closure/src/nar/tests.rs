@@ -13,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
 use super::parse::{Chunk, NarStream, Piece, PiecesError, read_pieces};
-use super::unpack::{Plant, PlantError};
+use super::unpack::{UnpackError, Unpacker};
 use super::*;
 
 /// A tree as a test thinks of it.
@@ -131,12 +131,12 @@ fn open(folder: &Path) -> OwnedFd {
     File::open(folder).unwrap().into()
 }
 
-fn plant(folder: &Path, nar: &[u8], chunk: usize) -> Result<(Sha256Hash, u64), String> {
+fn unpacker(folder: &Path, nar: &[u8], chunk: usize) -> Result<(Sha256Hash, u64), String> {
     let store = open(folder);
-    let mut plant = Plant::new(&store, "tree", nar.len() as u64);
+    let mut unpacker = Unpacker::new(&store, "tree", nar.len() as u64);
     let mut refused = None;
     let read = read_pieces(&mut stream(nar, chunk, true), |piece| {
-        plant.take(piece).map_err(|error| {
+        unpacker.take(piece).map_err(|error| {
             refused = Some(error.to_string());
             io::ErrorKind::InvalidData.into()
         })
@@ -144,7 +144,7 @@ fn plant(folder: &Path, nar: &[u8], chunk: usize) -> Result<(Sha256Hash, u64), S
     match (read, refused) {
         (_, Some(refused)) => Err(refused),
         (Err(error), None) => Err(error.to_string()),
-        (Ok(()), None) => plant.finish().map_err(|error| error.to_string()),
+        (Ok(()), None) => unpacker.finish().map_err(|error| error.to_string()),
     }
 }
 
@@ -178,7 +178,7 @@ proptest! {
         make(&tree, &folder.path().join("before"));
         let nar = packed(&folder.path().join("before"));
         prop_assert_eq!(&nar, &reference(&tree));
-        let (hash, size) = plant(folder.path(), &nar, chunk).unwrap();
+        let (hash, size) = unpacker(folder.path(), &nar, chunk).unwrap();
         prop_assert_eq!(hash, Sha256Hash(Sha256::digest(&nar).into()));
         prop_assert_eq!(size, nar.len() as u64);
         let after = folder.path().join("tree");
@@ -197,9 +197,9 @@ proptest! {
         let mut changed = nar.clone();
         changed[at.index(nar.len())] ^= flip;
         let folder = tempfile::tempdir().unwrap();
-        prop_assert_ne!(plant(folder.path(), &changed, 999).ok().map(|(hash, _)| hash), Some(good));
+        prop_assert_ne!(unpacker(folder.path(), &changed, 999).ok().map(|(hash, _)| hash), Some(good));
         let folder = tempfile::tempdir().unwrap();
-        prop_assert!(plant(folder.path(), &nar[..at.index(nar.len())], 999).is_err());
+        prop_assert!(unpacker(folder.path(), &nar[..at.index(nar.len())], 999).is_err());
         let only_below: Vec<_> =
             fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         prop_assert!(only_below.is_empty() || only_below == ["tree"]);
@@ -213,7 +213,7 @@ fn a_file_larger_than_a_chunk_streams_through() {
     fs::write(folder.path().join("before"), contents).unwrap();
     let nar = packed(&folder.path().join("before"));
     let expected = hash_path(&folder.path().join("before"), CaseHack::Disabled).unwrap();
-    let (hash, size) = plant(folder.path(), &nar, 100_000).unwrap();
+    let (hash, size) = unpacker(folder.path(), &nar, 100_000).unwrap();
     assert_eq!((hash.0, size), (expected.sha256, expected.size));
 }
 
@@ -269,9 +269,9 @@ fn pieces_that_are_no_tree_are_refused_by_what_makes_it() {
     for (pieces, reason) in cases {
         let folder = tempfile::tempdir().unwrap();
         let store = open(folder.path());
-        let mut plant = Plant::new(&store, "tree", 10_000);
-        let taken = pieces.iter().try_for_each(|piece| plant.take(*piece));
-        let Err(PlantError::Bad(said)) = taken else { panic!("{pieces:?}: {taken:?}") };
+        let mut unpacker = Unpacker::new(&store, "tree", 10_000);
+        let taken = pieces.iter().try_for_each(|piece| unpacker.take(*piece));
+        let Err(UnpackError::Bad(said)) = taken else { panic!("{pieces:?}: {taken:?}") };
         assert!(said.contains(reason), "{pieces:?}: {said}");
     }
 }
@@ -280,7 +280,7 @@ fn pieces_that_are_no_tree_are_refused_by_what_makes_it() {
 fn a_tree_may_not_be_larger_than_its_record_says_nor_end_in_the_middle_nor_be_bottomless() {
     let folder = tempfile::tempdir().unwrap();
     let store = open(folder.path());
-    let mut large = Plant::new(&store, "large", 600);
+    let mut large = Unpacker::new(&store, "large", 600);
     let fill = (0..100_u8).try_for_each(|at| match at {
         0 => large.take(Piece::Directory { name: b"" }),
         at => large.take(Piece::Symlink { name: &[at], target: b"x" }).or_else(|error| match at {
@@ -289,10 +289,10 @@ fn a_tree_may_not_be_larger_than_its_record_says_nor_end_in_the_middle_nor_be_bo
         }),
     });
     assert!(fill.unwrap_err().to_string().contains("more than 600"));
-    let mut open_ended = Plant::new(&store, "open", 600);
+    let mut open_ended = Unpacker::new(&store, "open", 600);
     open_ended.take(Piece::Directory { name: b"" }).unwrap();
     assert!(open_ended.finish().is_err());
-    let mut deep = Plant::new(&store, "deep", 1 << 20);
+    let mut deep = Unpacker::new(&store, "deep", 1 << 20);
     deep.take(Piece::Directory { name: b"" }).unwrap();
     let down = (0..100).try_for_each(|_| deep.take(Piece::Directory { name: b"d" }));
     assert!(down.unwrap_err().to_string().contains("deep"));
@@ -309,8 +309,8 @@ fn nothing_is_written_through_a_link_or_over_what_is_there() {
         Piece::File { name: b"", executable: true, size: 0 },
         Piece::Symlink { name: b"", target: b"x" },
     ] {
-        let taken = Plant::new(&store, "tree", 1000).take(piece);
-        assert!(matches!(taken, Err(PlantError::Write(_))), "{taken:?}");
+        let taken = Unpacker::new(&store, "tree", 1000).take(piece);
+        assert!(matches!(taken, Err(UnpackError::Write(_))), "{taken:?}");
     }
     assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 0);
 }

@@ -21,7 +21,7 @@ const TARGET_MAX: usize = 4095;
 
 /// Why a tree was not made.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PlantError {
+pub(crate) enum UnpackError {
     /// The pieces are no tree that may be in the store. Whoever sent them is at fault.
     #[error("{0}")]
     Bad(String),
@@ -32,7 +32,7 @@ pub(crate) enum PlantError {
 
 /// A tree that is being made.
 #[derive(Debug)]
-pub(crate) struct Plant<'a> {
+pub(crate) struct Unpacker<'a> {
     store: &'a OwnedFd,
     root: Vec<u8>,
     hasher: NarHasher,
@@ -57,7 +57,7 @@ struct OpenFile {
     left: u64,
 }
 
-impl<'a> Plant<'a> {
+impl<'a> Unpacker<'a> {
     /// A tree of this name in this folder. Its NAR may have so many bytes and no more.
     pub(crate) fn new(store: &'a OwnedFd, root: &str, size_max: u64) -> Self {
         Self {
@@ -75,7 +75,7 @@ impl<'a> Plant<'a> {
     ///
     /// # Errors
     /// When the piece may not be there, or cannot be written. The tree is of no use then.
-    pub(crate) fn take(&mut self, piece: Piece<'_>) -> Result<(), PlantError> {
+    pub(crate) fn take(&mut self, piece: Piece<'_>) -> Result<(), UnpackError> {
         match piece {
             Piece::Directory { name } => self.directory(name)?,
             Piece::Up => self.up()?,
@@ -93,7 +93,7 @@ impl<'a> Plant<'a> {
     ///
     /// # Errors
     /// When pieces are missing.
-    pub(crate) fn finish(self) -> Result<(Sha256Hash, u64), PlantError> {
+    pub(crate) fn finish(self) -> Result<(Sha256Hash, u64), UnpackError> {
         if !self.complete {
             return Err(bad("it ends in the middle"));
         }
@@ -101,7 +101,7 @@ impl<'a> Plant<'a> {
         Ok((self.hasher.finish(), size))
     }
 
-    fn directory(&mut self, name: &[u8]) -> Result<(), PlantError> {
+    fn directory(&mut self, name: &[u8]) -> Result<(), UnpackError> {
         self.admit(name)?;
         if self.folders.len() + 1 >= DEPTH_MAX {
             return Err(bad(&format!("it is more than {DEPTH_MAX} folders deep")));
@@ -115,7 +115,7 @@ impl<'a> Plant<'a> {
         Ok(())
     }
 
-    fn up(&mut self) -> Result<(), PlantError> {
+    fn up(&mut self) -> Result<(), UnpackError> {
         self.ensure_no_file()?;
         let folder = self.folders.pop().ok_or_else(|| bad("a folder ends that never began"))?;
         rustix::fs::fchmod(&folder.fd, Mode::from_raw_mode(0o555)).map_err(write)?;
@@ -125,7 +125,7 @@ impl<'a> Plant<'a> {
         Ok(())
     }
 
-    fn file(&mut self, name: &[u8], executable: bool, size: u64) -> Result<(), PlantError> {
+    fn file(&mut self, name: &[u8], executable: bool, size: u64) -> Result<(), UnpackError> {
         self.admit(name)?;
         if size > self.size_max {
             return Err(bad(&format!("a file of {size} bytes is in a NAR of {}", self.size_max)));
@@ -140,16 +140,16 @@ impl<'a> Plant<'a> {
         self.end_file_if_full()
     }
 
-    fn data(&mut self, bytes: &[u8]) -> Result<(), PlantError> {
+    fn data(&mut self, bytes: &[u8]) -> Result<(), UnpackError> {
         let open = self.file.as_mut().ok_or_else(|| bad("data of no file"))?;
         open.left =
             open.left.checked_sub(bytes.len() as u64).ok_or_else(|| bad("more data than its file has"))?;
-        open.file.write_all(bytes).map_err(PlantError::Write)?;
+        open.file.write_all(bytes).map_err(UnpackError::Write)?;
         self.hasher.data(bytes);
         self.end_file_if_full()
     }
 
-    fn end_file_if_full(&mut self) -> Result<(), PlantError> {
+    fn end_file_if_full(&mut self) -> Result<(), UnpackError> {
         let Some(open) = self.file.take_if(|open| open.left == 0) else { return Ok(()) };
         rustix::fs::futimens(&open.file, &stored_times()).map_err(write)?;
         self.hasher.end_file(open.size);
@@ -157,7 +157,7 @@ impl<'a> Plant<'a> {
         Ok(())
     }
 
-    fn symlink(&mut self, name: &[u8], target: &[u8]) -> Result<(), PlantError> {
+    fn symlink(&mut self, name: &[u8], target: &[u8]) -> Result<(), UnpackError> {
         self.admit(name)?;
         if target.is_empty() || target.len() > TARGET_MAX || target.contains(&0) {
             return Err(bad(&format!("a link leads to {:?}", shown(target))));
@@ -171,7 +171,7 @@ impl<'a> Plant<'a> {
     }
 
     /// Whether a node of this name may come now.
-    fn admit(&mut self, name: &[u8]) -> Result<(), PlantError> {
+    fn admit(&mut self, name: &[u8]) -> Result<(), UnpackError> {
         self.ensure_no_file()?;
         if self.complete {
             return Err(bad("it has two roots"));
@@ -191,7 +191,7 @@ impl<'a> Plant<'a> {
         Ok(())
     }
 
-    fn ensure_no_file(&self) -> Result<(), PlantError> {
+    fn ensure_no_file(&self) -> Result<(), UnpackError> {
         if self.file.is_some() { Err(bad("a file ends early")) } else { Ok(()) }
     }
 
@@ -217,12 +217,12 @@ fn shown(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes.get(..bytes.len().min(NAME_MAX)).unwrap_or_default()).into_owned()
 }
 
-fn bad(reason: &str) -> PlantError {
-    PlantError::Bad(reason.to_owned())
+fn bad(reason: &str) -> UnpackError {
+    UnpackError::Bad(reason.to_owned())
 }
 
-fn write(error: rustix::io::Errno) -> PlantError {
-    PlantError::Write(error.into())
+fn write(error: rustix::io::Errno) -> UnpackError {
+    UnpackError::Write(error.into())
 }
 
 /// One second after the epoch, as everything in the store.

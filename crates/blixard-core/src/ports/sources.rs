@@ -110,7 +110,7 @@ pub trait IncomingSource: Send {
 }
 
 /// Takes sources.
-pub trait SourceInbox: Send + Sync + 'static {
+pub trait UploadSpool: Send + Sync + 'static {
     /// Begins to take one.
     fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>>;
 }

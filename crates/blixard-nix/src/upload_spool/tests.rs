@@ -10,7 +10,7 @@ const NAR_BYTES: &[u8] = b"what a source consists of; the inbox does not look in
 
 struct Ground {
     folder: tempfile::TempDir,
-    inbox: Arc<Inbox>,
+    spool: Arc<SpoolRoot>,
     source: ContentSource,
 }
 
@@ -27,15 +27,15 @@ fn ground_on(bytes_max: u64, space: SpaceOf) -> Ground {
     fs::write(&nix, script).unwrap();
     fs::set_permissions(&nix, fs::Permissions::from_mode(0o755)).unwrap();
     let uploads = folder.path().join("uploads");
-    let inbox = Arc::new(Inbox { space, ..Inbox::bare(nix, uploads, bytes_max) });
+    let spool = Arc::new(SpoolRoot { space, ..SpoolRoot::bare(nix, uploads, bytes_max) });
     let nar_hash = Sha256Hash::of(NAR_BYTES);
     let source = ContentSource::new(StorePath::of_source(nar_hash).unwrap(), nar_hash).unwrap();
-    Ground { folder, inbox, source }
+    Ground { folder, spool, source }
 }
 
 impl Ground {
     async fn send(&self, pieces: &[&[u8]]) -> Result<(), TakeError> {
-        let mut incoming = self.inbox.take(self.source.clone()).await?;
+        let mut incoming = self.spool.take(self.source.clone()).await?;
         for piece in pieces {
             incoming.piece(piece).await?;
         }
@@ -100,13 +100,13 @@ async fn a_source_leaves_what_a_server_needs_of_its_disk() {
 #[tokio::test]
 async fn sources_that_come_together_leave_it_too() {
     let ground = ground_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
-    let mut one = ground.inbox.take(ground.source.clone()).await.unwrap();
+    let mut one = ground.spool.take(ground.source.clone()).await.unwrap();
     one.piece(&NAR_BYTES[..10]).await.unwrap();
-    let mut other = ground.inbox.take(ground.source.clone()).await.unwrap();
+    let mut other = ground.spool.take(ground.source.clone()).await.unwrap();
     let error = other.piece(&NAR_BYTES[..11]).await.unwrap_err();
     assert!(matches!(error, TakeError::InsufficientCapacity { .. }), "{error}");
     drop((one, other));
-    ground.inbox.take(ground.source.clone()).await.unwrap().piece(&NAR_BYTES[..15]).await.unwrap();
+    ground.spool.take(ground.source.clone()).await.unwrap().piece(&NAR_BYTES[..15]).await.unwrap();
 }
 
 #[tokio::test]
@@ -115,7 +115,7 @@ async fn what_a_daemon_that_was_killed_has_left_goes_at_the_next_start() {
     let left = ground.folder.path().join("uploads/0");
     fs::create_dir_all(&left).unwrap();
     fs::write(left.join(NAR), "half").unwrap();
-    ground.inbox.sweep();
+    ground.spool.sweep();
     assert!(!left.exists());
     ground.send(&[NAR_BYTES]).await.unwrap();
 }

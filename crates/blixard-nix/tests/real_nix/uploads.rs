@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::ports::sandbox::Sandbox;
-use blixard_core::ports::sources::{SourceInbox as _, TakeError};
-use blixard_fakes::nix::upload_spool_contract::{nar_of_file, source_inbox_contract, source_of};
+use blixard_core::ports::sources::{TakeError, UploadSpool as _};
+use blixard_fakes::nix::upload_spool_contract::{nar_of_file, source_of, upload_spool_contract};
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions, SourceLimits};
 
@@ -28,7 +28,7 @@ fn nix(trial: &Trial) -> NixCli {
 async fn the_real_inbox_keeps_the_contract_and_leaves_no_file() {
     let Some(trial) = Trial::new() else { return };
     let salt = trial.folder.path().display().to_string();
-    source_inbox_contract(&nix(&trial), &salt, BYTES_MAX).await.unwrap();
+    upload_spool_contract(&nix(&trial), &salt, BYTES_MAX).await.unwrap();
     let left = std::fs::read_dir(trial.folder.path().join("uploads")).unwrap().count();
     assert_eq!(left, 0);
 }

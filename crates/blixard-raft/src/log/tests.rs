@@ -19,7 +19,7 @@ use super::{LogFile, WriterHandle};
 use crate::DiskFile as _;
 use crate::alive;
 use crate::checkpoint::CheckpointStore;
-use crate::compaction::Upkeep;
+use crate::compaction::Compaction;
 use crate::database::DatabaseError;
 use crate::disk::RealFile;
 use crate::files::RealFiles;
@@ -42,7 +42,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
         let stop = StopCause::default();
         let found = FoundLog::read(0, Arc::new(engine)).unwrap();
         let options = RaftOptions::new(NodeId(0), directory.path());
-        let (upkeep, _) = Upkeep::new(&options, found.engine());
+        let (compaction, _) = Compaction::new(&options, found.engine());
         let (log, _) = LogStore::start(found, stop.clone(), alive.clone(), &Offload::Threads).unwrap();
         let checkpoints = directory.path().join("checkpoints");
         let (checkpoints, _) =
@@ -54,7 +54,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
             membership: StoredMembership::default(),
             stop,
             offload: Offload::Threads,
-            upkeep,
+            compaction,
             alive,
         };
         Ok((directory, log, machine))

@@ -14,7 +14,7 @@ use tokio::sync::{Notify, mpsc};
 use super::{Inner, NodeStopped, Proposals, RaftNode, Rest};
 use crate::alive;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
-use crate::compaction::{self, Due, Upkeep};
+use crate::compaction::{self, Compaction, Due};
 use crate::database::DatabaseError;
 use crate::disk::{DiskError, DiskFile, RealFile};
 use crate::executor::RaftRuntime;
@@ -316,9 +316,9 @@ impl Parts {
         disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
     ) -> Result<Self, OpenError> {
         let OnDisk { found, meta, checkpoints } = OnDisk::read(options, machine.as_ref(), disk)?;
-        let (upkeep, due) = Upkeep::new(options, found.engine());
+        let (compaction, due) = Compaction::new(options, found.engine());
         // A crash may have taken the last purge back.
-        upkeep.purge().after(meta.last_log_id);
+        compaction.purge().after(meta.last_log_id);
         let machine = Machine {
             replicated: machine,
             checkpoints: Arc::new(checkpoints),
@@ -326,7 +326,7 @@ impl Parts {
             membership: meta.last_membership,
             stop,
             offload: options.offload.clone(),
-            upkeep,
+            compaction,
             alive,
         };
         Ok(Self { found, machine, due })

@@ -126,8 +126,8 @@ fn make_server(
     nix: &Arc<NixCli>,
     (signer, leases): (&Arc<FileSigner>, LeaseManagerHandle),
 ) -> Result<Server, RunError> {
-    let (inbox, evaluator, store) = (nix.clone(), nix.clone(), nix.clone());
-    let builder = Builder { inbox, evaluator, store, signer: signer.clone() };
+    let (spool, evaluator, store) = (nix.clone(), nix.clone(), nix.clone());
+    let builder = Builder { spool, evaluator, store, signer: signer.clone() };
     let log: Arc<RaftNode> = Arc::new(raft.clone());
     let data_dir = &config.storage.data_dir;
     Ok(Server {

@@ -7,7 +7,7 @@ use futures_util::FutureExt as _;
 use serde_json::{Value, json};
 
 use super::contract::{Prepared, nix_contract};
-use super::upload_spool_contract::source_inbox_contract;
+use super::upload_spool_contract::upload_spool_contract;
 use super::{FAKE_UPLOAD_MAX, FakeFlake, FakeNix, FakeVm, fake_store_path};
 
 /// The fake never waits.
@@ -33,7 +33,7 @@ fn the_fake_keeps_the_contract() {
 #[test]
 fn the_fake_keeps_the_contract_of_an_inbox() {
     let nix = FakeNix::new();
-    let kept = source_inbox_contract(&nix, "the fake", FAKE_UPLOAD_MAX);
+    let kept = upload_spool_contract(&nix, "the fake", FAKE_UPLOAD_MAX);
     kept.now_or_never().unwrap().unwrap();
 }
 

@@ -1,7 +1,7 @@
 //! The fake's inbox: a source is in the store when all of it has come and its hash is right.
 
 use blixard_core::ports::BoxFuture;
-use blixard_core::ports::sources::{ContentSource, IncomingSource, SourceInbox, TakeError};
+use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
 use blixard_types::{PathRecord, Sha256Hash};
 
 use super::{FakeNix, ready};
@@ -15,7 +15,7 @@ struct Incoming {
     nar: Vec<u8>,
 }
 
-impl SourceInbox for FakeNix {
+impl UploadSpool for FakeNix {
     fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>> {
         let incoming: Box<dyn IncomingSource> =
             Box::new(Incoming { nix: self.clone(), source, nar: Vec::new() });

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use blixard_core::ports::nix::NixStore;
-use blixard_core::ports::sources::{ContentSource, SourceInbox, TakeError};
+use blixard_core::ports::sources::{ContentSource, TakeError, UploadSpool};
 use blixard_types::{Sha256Hash, StorePath};
 
 /// The NAR of one file with this content, as Nix writes it.
@@ -26,7 +26,7 @@ pub fn source_of(nar: &[u8]) -> Result<ContentSource> {
 
 /// Checks all promises. `salt` makes the sources of one run new to the store; more than `bytes_max` bytes are
 /// refused.
-pub async fn source_inbox_contract<T: SourceInbox + NixStore>(
+pub async fn upload_spool_contract<T: UploadSpool + NixStore>(
     nix: &T,
     salt: &str,
     bytes_max: usize,
@@ -59,8 +59,8 @@ pub async fn source_inbox_contract<T: SourceInbox + NixStore>(
     Ok(())
 }
 
-async fn send<T: SourceInbox>(inbox: &T, source: &ContentSource, pieces: &[&[u8]]) -> Result<(), TakeError> {
-    let mut incoming = inbox.take(source.clone()).await?;
+async fn send<T: UploadSpool>(spool: &T, source: &ContentSource, pieces: &[&[u8]]) -> Result<(), TakeError> {
+    let mut incoming = spool.take(source.clone()).await?;
     for piece in pieces {
         incoming.piece(piece).await?;
     }

@@ -37,14 +37,14 @@ impl Net {
     /// Connects to what a node serves.
     pub(crate) async fn connect(&self, from: NodeId, to: NodeId) -> io::Result<End> {
         let refused = |error| io::Error::new(io::ErrorKind::ConnectionRefused, error);
-        let inbox = self.inbox(from, &PeerAddress { node: to, address: String::new() }).map_err(refused)?;
+        let spool = self.spool(from, &PeerAddress { node: to, address: String::new() }).map_err(refused)?;
         let round_trip = self.lock().dice.millis(2, 10);
         tokio::time::sleep(round_trip).await;
         let there = Connection::new(self.clone(), from, to);
         let (near, inner_near) = duplex(WINDOW_BYTES);
         let (far, inner_far) = duplex(WINDOW_BYTES);
         let far = End { io: far, peer: from, _pump: None };
-        inbox
+        spool
             .send(Parcel::Stream { end: far })
             .map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         let (near_reads, near_writes) = split(inner_near);

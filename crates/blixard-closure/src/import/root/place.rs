@@ -16,7 +16,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags};
 
 use super::leftover;
 use crate::nar::parse::Piece;
-use crate::nar::unpack::{Plant, PlantError};
+use crate::nar::unpack::{UnpackError, Unpacker};
 
 /// The store.
 pub(super) const STORE: &str = "/nix/store";
@@ -53,7 +53,7 @@ pub(super) struct Places<'a> {
 #[derive(Debug)]
 enum Lane<'a> {
     /// A tree is being made.
-    Making { path: u32, record: &'a PathRecord, plant: Box<Plant<'a>> },
+    Making { path: u32, record: &'a PathRecord, unpacker: Box<Unpacker<'a>> },
     /// What comes is of no use: it has landed, or was refused.
     Skipping { path: u32, landed: bool },
 }
@@ -94,8 +94,9 @@ impl<'a> Places<'a> {
         let made = match self.missing.get(&path) {
             Some(&record) => {
                 remove(&unfinished(lane, record)).map_err(Trouble::Write)?;
-                let plant = Box::new(Plant::new(self.store, &unfinished_name(lane, record), record.nar_size));
-                Lane::Making { path, record, plant }
+                let unpacker =
+                    Box::new(Unpacker::new(self.store, &unfinished_name(lane, record), record.nar_size));
+                Lane::Making { path, record, unpacker }
             }
             // It came from another peer meanwhile.
             None if self.landed.contains_key(&path) => Lane::Skipping { path, landed: true },
@@ -107,11 +108,11 @@ impl<'a> Places<'a> {
 
     pub(super) fn piece(&mut self, lane: u8, piece: Piece<'_>) -> Result<Landing, Trouble> {
         let state = self.lanes.get_mut(&lane).ok_or(Trouble::Order("a piece of no path"))?;
-        let Lane::Making { path, record, plant } = state else { return Ok(Landing::GoesOn) };
-        match plant.take(piece) {
+        let Lane::Making { path, record, unpacker } = state else { return Ok(Landing::GoesOn) };
+        match unpacker.take(piece) {
             Ok(()) => Ok(Landing::GoesOn),
-            Err(PlantError::Write(cause)) => Err(Trouble::Write(cause)),
-            Err(PlantError::Bad(reason)) => {
+            Err(UnpackError::Write(cause)) => Err(Trouble::Write(cause)),
+            Err(UnpackError::Bad(reason)) => {
                 let (path, unfinished) = (*path, unfinished(lane, record));
                 self.lanes.insert(lane, Lane::Skipping { path, landed: false });
                 remove(&unfinished).map_err(Trouble::Write)?;
@@ -124,7 +125,7 @@ impl<'a> Places<'a> {
         match self.lanes.remove(&lane).ok_or(Trouble::Order("the end of no path"))? {
             Lane::Skipping { landed: false, .. } => Ok(Landing::GoesOn),
             Lane::Skipping { path, landed: true } => Ok(Landing::Landed(path)),
-            Lane::Making { path, record, plant } => self.land(lane, path, record, *plant),
+            Lane::Making { path, record, unpacker } => self.land(lane, path, record, *unpacker),
         }
     }
 
@@ -133,17 +134,17 @@ impl<'a> Places<'a> {
         lane: u8,
         path: u32,
         record: &'a PathRecord,
-        plant: Plant<'a>,
+        unpacker: Unpacker<'a>,
     ) -> Result<Landing, Trouble> {
         let unfinished = unfinished(lane, record);
-        let reason = match plant.finish() {
+        let reason = match unpacker.finish() {
             Ok(made) if made == (record.nar_hash, record.nar_size) => None,
             Ok((hash, size)) => Some(format!(
                 "{} has {size} bytes with the hash {hash}, its record says {} with {}",
                 record.path, record.nar_size, record.nar_hash
             )),
-            Err(PlantError::Bad(reason)) => Some(reason),
-            Err(PlantError::Write(cause)) => {
+            Err(UnpackError::Bad(reason)) => Some(reason),
+            Err(UnpackError::Write(cause)) => {
                 let _ = remove(&unfinished);
                 return Err(Trouble::Write(cause));
             }
