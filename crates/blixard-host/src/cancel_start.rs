@@ -63,7 +63,7 @@ mod tests {
     use std::time::Duration;
 
     use blixard_core::ports::units::UnitState;
-    use blixard_fakes::units::contract::Ground;
+    use blixard_fakes::units::contract::Fixture;
     use blixard_fakes::units::{FakeProgram, FakeUnits};
     use blixard_types::VmId;
 
@@ -71,7 +71,7 @@ mod tests {
 
     fn unit(vm: &VmId) -> TransientUnit {
         let argv = |program: &str| vec![program.to_owned()];
-        let ground = Ground {
+        let fixture = Fixture {
             state_dir: "/state".to_owned(),
             runtime_dir: "/run/vms".to_owned(),
             runs: argv("/bin/runs"),
@@ -80,7 +80,7 @@ mod tests {
             completes: argv("/bin/completes"),
             missing: argv("/bin/missing"),
         };
-        ground.unit(vm, &ground.never_ready)
+        fixture.unit(vm, &fixture.never_ready)
     }
 
     #[tokio::test]

@@ -91,7 +91,7 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
 
 #[cfg(test)]
 mod tests {
-    use blixard_fakes::units::contract::Ground;
+    use blixard_fakes::units::contract::Fixture;
     use blixard_types::VmId;
     use blixard_types::unit::FilesUnitName;
 
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn what_serves_files_writes_only_where_guests_may_and_takes_no_more_than_its_vm() {
         let argv = |program: &str| vec![program.to_owned()];
-        let ground = Ground {
+        let fixture = Fixture {
             state_dir: "/state".to_owned(),
             runtime_dir: "/run/vms".to_owned(),
             runs: argv("/bin/runs"),
@@ -112,7 +112,7 @@ mod tests {
         let vm: VmId = "acme/web".parse().unwrap();
         let writable = vec!["/home/films".to_owned()];
         let files = FilesUnit { name: FilesUnitName::of(&vm), argv: argv("/bin/serves"), writable };
-        let all = settings(&ground.unit(&vm, &ground.runs), &files).unwrap();
+        let all = settings(&fixture.unit(&vm, &fixture.runs), &files).unwrap();
         let told = ["ProtectSystem", "ProtectHome", "ReadWritePaths", "MemoryMax", "CPUQuotaPerSecUSec"];
         let told = all.iter().filter(|(name, _)| told.contains(name));
         let told: Vec<String> = told.map(|(name, value)| format!("{name} = {value}")).collect();

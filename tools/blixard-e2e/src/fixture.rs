@@ -14,7 +14,7 @@ use crate::host::Host;
 /// A flake to deploy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fixture {
-    /// Two real guests under QEMU, `hello` and `world`; each says one line on its console.
+    /// Two real guests under QEMU, `hello` and `test_cluster`; each says one line on its console.
     Guests,
     /// Three of those, `one`, `two` and `three`: one for each host of a cluster.
     ThreeGuests,

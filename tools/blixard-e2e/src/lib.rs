@@ -7,7 +7,7 @@
 //! | module | owns |
 //! |---|---|
 //! | [`image`] | the root file system of a host: its recipe and its cache |
-//! | [`world`] | hosts on one bridge, in namespaces that die with the test |
+//! | [`test_cluster`] | hosts on one bridge, in namespaces that die with the test |
 //! | [`host`] | what one can do to a host: run, write, read its journal, crash it, install Blixard |
 //! | [`fixture`] | flakes whose microVMs need neither nixpkgs nor a network |
 //! | [`beside`] | repositories of others on a host, and what stands in for nixpkgs |

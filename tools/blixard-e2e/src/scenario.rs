@@ -45,7 +45,7 @@ use anyhow::Context as _;
 use crate::Workspace;
 use crate::host::{Binaries, Host};
 use crate::image::Image;
-use crate::test_cluster::{Lifetime, World};
+use crate::test_cluster::{Lifetime, TestCluster};
 
 pub use runner::{Skipped, Tally, Verdict, run};
 
@@ -147,7 +147,7 @@ pub fn select(names: &[String]) -> anyhow::Result<Vec<Scenario>> {
 pub struct Context {
     workspace: Workspace,
     image: Image,
-    worlds: Vec<World>,
+    worlds: Vec<TestCluster>,
     built: Built,
 }
 
@@ -175,9 +175,9 @@ impl Context {
     ///
     /// # Errors
     /// When one does not boot.
-    pub fn world(&mut self, hosts: usize) -> anyhow::Result<&World> {
-        let world = World::start(&self.workspace, &self.image, hosts, Lifetime::Attached)?;
-        self.worlds.push(world);
+    pub fn test_cluster(&mut self, hosts: usize) -> anyhow::Result<&TestCluster> {
+        let test_cluster = TestCluster::start(&self.workspace, &self.image, hosts, Lifetime::Attached)?;
+        self.worlds.push(test_cluster);
         self.worlds.last().context("a world was just made")
     }
 
@@ -185,16 +185,16 @@ impl Context {
     ///
     /// # Errors
     /// When none was made.
-    pub fn last_world(&self) -> anyhow::Result<&World> {
+    pub fn last_cluster(&self) -> anyhow::Result<&TestCluster> {
         self.worlds.last().context("no world was made")
     }
 
     /// A new world of one host.
     ///
     /// # Errors
-    /// As [`Context::world`].
+    /// As [`Context::test_cluster`].
     pub fn host(&mut self) -> anyhow::Result<Host> {
-        Ok(self.world(1)?.host(0)?.clone())
+        Ok(self.test_cluster(1)?.host(0)?.clone())
     }
 
     /// Ends all worlds made so far.
@@ -202,7 +202,7 @@ impl Context {
     /// # Errors
     /// When one does not end.
     pub fn end_worlds(&mut self) -> anyhow::Result<()> {
-        self.worlds.drain(..).try_for_each(World::end)
+        self.worlds.drain(..).try_for_each(TestCluster::end)
     }
 
     /// The folder with this checkout of somebody else's repository. It stands beside ours and never in it,

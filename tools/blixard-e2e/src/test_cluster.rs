@@ -52,13 +52,13 @@ const DETACHED: &str = "testhost";
 pub enum Lifetime {
     /// As long as this process; dropping the world ends it.
     Attached,
-    /// Until [`World::end`] is called on it, by any process; one such world at a time.
+    /// Until [`TestCluster::end`] is called on it, by any process; one such world at a time.
     Detached,
 }
 
 /// Hosts on one bridge.
 #[derive(Debug)]
-pub struct World {
+pub struct TestCluster {
     record: Record,
     folder: PathBuf,
     hosts: Vec<Host>,
@@ -67,7 +67,7 @@ pub struct World {
     supervisor: Option<Child>,
 }
 
-impl World {
+impl TestCluster {
     /// Starts a world of `count` hosts, named n1, n2 …, and waits until their systemd is up.
     ///
     /// # Errors
@@ -82,17 +82,17 @@ impl World {
         let worlds = workspace.worlds();
         fs::create_dir_all(&worlds).with_context(|| format!("cannot make {}", worlds.display()))?;
         let base = Cgroup::base(workspace.root())?;
-        let world = {
+        let test_cluster = {
             // Held until the keeper has the world's own lock, so that nobody sweeps a world being made.
             let lock = File::create(worlds.join("lock")).context("cannot make the lock of the worlds")?;
             rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("cannot lock the worlds")?;
             sweep::sweep(&worlds, &base)?;
             Self::make(&worlds, &base, image, count, lifetime)?
         };
-        match world.boot() {
-            Ok(()) => Ok(world),
+        match test_cluster.boot() {
+            Ok(()) => Ok(test_cluster),
             Err(error) => {
-                world.end().context("a host did not boot, and then its world did not end")?;
+                test_cluster.end().context("a host did not boot, and then its world did not end")?;
                 Err(error)
             }
         }
@@ -156,7 +156,7 @@ impl World {
     /// Plugs it in again.
     ///
     /// # Errors
-    /// As [`World::cut`].
+    /// As [`TestCluster::cut`].
     pub fn mend(&self, host: &Host) -> anyhow::Result<()> {
         self.on_the_bridge(&["ip", "link", "set", &host.wire(), "up"]).map(drop)
     }
@@ -232,7 +232,7 @@ impl World {
     }
 }
 
-impl Drop for World {
+impl Drop for TestCluster {
     fn drop(&mut self) {
         if self.supervisor.is_some()
             && let Err(error) = self.finish()

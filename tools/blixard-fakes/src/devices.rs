@@ -102,6 +102,6 @@ mod tests {
 
     #[tokio::test]
     async fn the_fake_keeps_the_contract() {
-        contract::keeps(&FakeDevices::new(&contract::GROUND)).await.unwrap();
+        contract::keeps(&FakeDevices::new(&contract::FIXTURE)).await.unwrap();
     }
 }

@@ -96,7 +96,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_fake_keeps_the_contract() {
-        let ground = contract::Ground { bridge: "br0".to_owned(), foreign: "other".to_owned() };
-        contract::keeps(&FakeNetworks::new(&["br0"], &["other"]), &ground).await.unwrap();
+        let fixture = contract::Fixture { bridge: "br0".to_owned(), foreign: "other".to_owned() };
+        contract::keeps(&FakeNetworks::new(&["br0"], &["other"]), &fixture).await.unwrap();
     }
 }

@@ -15,7 +15,7 @@ use blixard_core::state_machine::state::Creation;
 use blixard_types::spec::Account;
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
-use contract::{Content, Ground};
+use contract::{Content, Fixture};
 
 /// Volumes in memory. Clones are handles to the same host.
 #[derive(Debug, Clone, Default)]
@@ -182,7 +182,7 @@ impl Volumes for FakeVolumes {
     }
 }
 
-impl Ground for FakeVolumes {
+impl Fixture for FakeVolumes {
     fn read(&self, vm: &VmId, path: &str) -> Option<Content> {
         self.state().files.get(&(vm.clone(), path.to_owned())).cloned()
     }

@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_raft::{DiskFile, SharedFiles};
 
+use contents::DiskContents;
 pub use contents::Keep;
-use contents::Platter;
 use files::{DiskFiles, Tree};
 
 /// A disk; clones are the same disk.
@@ -25,7 +25,7 @@ pub struct Disk(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    log: Platter,
+    log: DiskContents,
     tree: Tree,
     /// Counts the times that the power went; a handle is of one.
     powered: u64,
@@ -115,7 +115,7 @@ fn gone() -> io::Error {
 }
 
 impl Inner {
-    fn platter(&mut self, which: Which) -> Result<&mut Platter, io::Error> {
+    fn contents(&mut self, which: Which) -> Result<&mut DiskContents, io::Error> {
         match which {
             Which::Log => Ok(&mut self.log),
             Which::File(file) => Ok(self.tree.contents.get_mut(&file).ok_or(io::ErrorKind::NotFound)?),
@@ -192,28 +192,28 @@ struct Part {
 
 impl DiskFile for Part {
     fn size(&self) -> Result<u64, io::Error> {
-        Ok(self.disk.as_of(self.powered)?.platter(self.which)?.bytes().len() as u64)
+        Ok(self.disk.as_of(self.powered)?.contents(self.which)?.bytes().len() as u64)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
-        self.disk.as_of(self.powered)?.platter(self.which)?.read(offset, out)
+        self.disk.as_of(self.powered)?.contents(self.which)?.read(offset, out)
     }
 
     fn set_size(&self, length: u64) -> Result<(), io::Error> {
         let mut inner = self.disk.as_of(self.powered)?;
-        if length > inner.platter(self.which)?.bytes().len() as u64 {
+        if length > inner.contents(self.which)?.bytes().len() as u64 {
             inner.grow()?;
         } else {
             inner.step()?;
         }
-        inner.platter(self.which)?.set_len(length)
+        inner.contents(self.which)?.set_len(length)
     }
 
     fn sync(&self) -> Result<(), io::Error> {
         let mut inner = self.disk.as_of(self.powered)?;
         match inner.sync()? {
             Sync::Late if self.which == Which::Log => inner.log.sync_late(),
-            Sync::Real | Sync::Late => inner.platter(self.which)?.sync(),
+            Sync::Real | Sync::Late => inner.contents(self.which)?.sync(),
         }
         Ok(())
     }
@@ -221,6 +221,6 @@ impl DiskFile for Part {
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         let mut inner = self.disk.as_of(self.powered)?;
         inner.grow()?;
-        inner.platter(self.which)?.write(offset, data)
+        inner.contents(self.which)?.write(offset, data)
     }
 }

@@ -21,7 +21,7 @@ pub(crate) fn lasting(event: Event) -> Event {
 
 /// A chronicle; clones are the same.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Chronicle(Arc<Mutex<Inner>>);
+pub(crate) struct EventHistory(Arc<Mutex<Inner>>);
 
 #[derive(Debug, Default)]
 struct Inner {
@@ -35,7 +35,7 @@ struct Inner {
     retired: Epoch,
 }
 
-impl Chronicle {
+impl EventHistory {
     /// Writes down what a server knows besides.
     pub(crate) fn look(&self, replica: &Replica) {
         let mut inner = self.lock();

@@ -27,11 +27,11 @@ impl Executions {
     pub(crate) fn begun(&self, node: NodeId, run: &Executed, shared: &Shared) {
         let (vm, epoch) = (run.vm.to_string(), run.epoch.0);
         // Before the log ends a placement its host has seen to it that nothing starts any more, or holds no lease.
-        if shared.chronicle.is_over(&run.vm, run.epoch) {
+        if shared.event_history.is_over(&run.vm, run.epoch) {
             shared.invariants.violate(Violation::RunsAfterEpochEnded { vm: vm.clone(), epoch, node });
         }
-        for (&other, ground) in shared.grounds.iter().filter(|(other, _)| **other != node) {
-            for there in ground.running().iter().filter(|there| there.vm == run.vm) {
+        for (&other, machine) in shared.grounds.iter().filter(|(other, _)| **other != node) {
+            for there in machine.running().iter().filter(|there| there.vm == run.vm) {
                 let on = [(other, there.epoch.0), (node, epoch)];
                 shared.invariants.violate(Violation::RunsTwice { vm: vm.clone(), on });
             }

@@ -17,8 +17,8 @@ use blixard_types::DaemonId;
 use blixard_types::spec::Check;
 use tonic::transport::Channel;
 
-use crate::machine::{Closures, Ground, Systemd, Watchdog};
-use crate::rng::Dice;
+use crate::machine::{Closures, SimMachine, Systemd, Watchdog};
+use crate::rng::SeededRng;
 use crate::server::Channels;
 use crate::shared::Shared;
 use crate::workload::address_of;
@@ -28,29 +28,29 @@ const CPUS: u32 = 8;
 const MEMORY_MIB: u64 = 16 << 10;
 
 /// Makes it.
-pub(crate) fn compose(shared: &Shared, server: &Server, ground: &Ground) -> Host {
+pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) -> Host {
     let node = server.node;
     let (net, grounds) = (shared.net.clone(), Arc::clone(&shared.grounds));
     let channels = Channels::new(net.clone(), node);
     Host {
-        hello: Hello { node, daemon: DaemonId(server.entropy.id()), boot: ground.boot_id(), facts: facts() },
+        hello: Hello { node, daemon: DaemonId(server.entropy.id()), boot: machine.boot_id(), facts: facts() },
         name: format!("n{node}"),
-        layout: ground.layout(),
+        layout: machine.layout(),
         servers: Arc::new(Leader { log: Arc::clone(&server.log), channels }),
-        units: Arc::new(Systemd(ground.clone())),
-        watchdog: Arc::new(Watchdog(ground.clone())),
+        units: Arc::new(Systemd(machine.clone())),
+        watchdog: Arc::new(Watchdog(machine.clone())),
         sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
-        accounts: Arc::new(ground.accounts()),
+        accounts: Arc::new(machine.accounts()),
         named_accounts: Vec::new(),
-        networks: Arc::new(ground.networks()),
+        networks: Arc::new(machine.networks()),
         devices: Arc::new(FakeDevices::default()),
-        volumes: Arc::new(ground.volumes()),
+        volumes: Arc::new(machine.volumes()),
         gauge: None,
-        store: Arc::new(ground.nix()),
+        store: Arc::new(machine.nix()),
         closures: Arc::new(Closures { net, node, grounds }),
         journal: Arc::new(FakeJournal::new()),
-        probe: Arc::new(Guests { ground: ground.clone(), dice: shared.dice.fork() }),
-        clock: ground.clock(),
+        probe: Arc::new(Guests { machine: machine.clone(), rng: shared.rng.fork() }),
+        clock: machine.clock(),
         offload: Offload::Inline,
     }
 }
@@ -92,17 +92,17 @@ impl ServerAccess for Leader {
 
 /// The guests of a machine: one that runs mostly answers.
 struct Guests {
-    ground: Ground,
-    dice: Dice,
+    machine: SimMachine,
+    rng: SeededRng,
 }
 
 impl HealthProbe for Guests {
     fn check(&self, check: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
         Box::pin(async move {
-            tokio::time::sleep(self.dice.millis(1, 200)).await;
+            tokio::time::sleep(self.rng.millis(1, 200)).await;
             let (Check::Tcp { address } | Check::Http { address, .. }) = &check;
-            let runs = self.ground.running().iter().any(|run| address_of(&run.vm) == *address);
-            let reason = if runs && !self.dice.chance(100) { return Ok(()) } else { "no answer".to_owned() };
+            let runs = self.machine.running().iter().any(|run| address_of(&run.vm) == *address);
+            let reason = if runs && !self.rng.chance(100) { return Ok(()) } else { "no answer".to_owned() };
             Err(CheckFailure { check: format!("tcp {address}"), reason })
         })
     }

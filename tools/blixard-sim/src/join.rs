@@ -19,17 +19,19 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Joins, unless it has. With the same key each time, so that it is let in once.
 pub(crate) async fn join(shared: &Shared, id: NodeId) {
-    let Some(ground) = shared.ground(id) else { return };
-    let member = ground.folder().join(MEMBER);
+    let Some(machine) = shared.machine(id) else { return };
+    let member = machine.folder().join(MEMBER);
     if member.exists() {
         return;
     }
-    let (files, dice) = (KeyFiles::below(&ground.folder()), shared.dice.fork());
+    let (files, rng) = (KeyFiles::below(&machine.folder()), shared.rng.fork());
     let channels = Channels::new(shared.net.clone(), id);
     let done = loop {
-        tokio::time::sleep(dice.millis(200, 2000)).await;
-        let Some(token) = shared.people.token().filter(|_| shared.phase() >= Phase::Chaos) else { continue };
-        let Some(server) = dice.pick(&shared.founders()) else { continue };
+        tokio::time::sleep(rng.millis(200, 2000)).await;
+        let Some(token) = shared.workload.token().filter(|_| shared.phase() >= Phase::Chaos) else {
+            continue;
+        };
+        let Some(server) = rng.pick(&shared.founders()) else { continue };
         let asked = files
             .next_key()
             .map_err(anyhow::Error::from)

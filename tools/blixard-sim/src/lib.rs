@@ -8,16 +8,16 @@
 //!
 //! | module | owns |
 //! |---|---|
-//! | [`shape`] | what goes wrong in a run, and how often |
-//! | [`world`] | a run from its beginning to its report |
+//! | [`profile`] | what goes wrong in a run, and how often |
+//! | [`simulation`] | a run from its beginning to its report |
 //! | [`net`] | the network |
 //! | [`disk`] | the disk of a node, and what a crash leaves of it |
 //! | [`invariants`] | the promises, looked at all the time |
 //! | `server` | the code of a server on a node, its clients, and watchers |
-//! | `ground`, `host` | the machine under a node, and the host agent on it |
+//! | `machine`, `host` | the machine under a node, and the host agent on it |
 //! | `join` | a machine that joins |
-//! | `people` | who deploys, stops, starts and moves vms |
-//! | `chronicle` | all that has happened |
+//! | `workload` | who deploys, stops, starts and moves vms |
+//! | `event_history` | all that has happened |
 //! | `executions` | that no vm is executed twice, or when its placement is over |
 //! | [`history`], [`linear`] | what clients saw, and whether it is linearizable |
 
@@ -42,5 +42,5 @@ pub mod simulation;
 mod workload;
 
 pub use invariants::Violation;
-pub use profile::{BrokenRule, Fault, Program, Shape};
+pub use profile::{BrokenRule, Fault, FaultProfile, Program};
 pub use simulation::{Report, run};

@@ -29,7 +29,7 @@ use futures_util::FutureExt as _;
 use tempfile::TempDir;
 
 use crate::profile::BrokenRule;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 pub(crate) use closures::Closures;
 pub(crate) use lease_watchdog::Watchdog;
 pub(crate) use systemd::Systemd;
@@ -102,11 +102,11 @@ pub(crate) struct Executed {
 
 /// A machine; clones are the same one.
 #[derive(Clone)]
-pub(crate) struct Ground(Arc<Inner>);
+pub(crate) struct SimMachine(Arc<Inner>);
 
 struct Inner {
     now: Now,
-    dice: Dice,
+    rng: SeededRng,
     nix: FakeNix,
     accounts: FakeAccounts,
     volumes: FakeVolumes,
@@ -170,19 +170,19 @@ impl State {
     }
 }
 
-impl Ground {
+impl SimMachine {
     /// A machine that is up.
-    pub(crate) fn new(now: Now, dice: Dice, broken: Option<BrokenRule>) -> std::io::Result<Self> {
+    pub(crate) fn new(now: Now, rng: SeededRng, broken: Option<BrokenRule>) -> std::io::Result<Self> {
         let folder = tempfile::tempdir()?;
         let clock = MachineClock {
             now: now.clone(),
             booted: now.get(),
-            per_million: 1_000_000 - OFF_PPM + dice.below(2 * OFF_PPM),
-            ahead_ms: dice.below(300),
+            per_million: 1_000_000 - OFF_PPM + rng.below(2 * OFF_PPM),
+            ahead_ms: rng.below(300),
         };
         let state = Mutex::new(State::booted(1, clock, broken));
         let (nix, accounts, volumes) = (FakeNix::default(), FakeAccounts::default(), FakeVolumes::default());
-        Ok(Self(Arc::new(Inner { now, dice, nix, accounts, volumes, folder, state })))
+        Ok(Self(Arc::new(Inner { now, rng, nix, accounts, volumes, folder, state })))
     }
 
     /// The power goes, and comes back: nothing runs, and nobody knows what did.
@@ -201,7 +201,7 @@ impl Ground {
         let mut state = self.state();
         match state.killed_at {
             None if state.has_lapsed() => {
-                state.killed_at = Some(now + self.0.dice.millis(0, KILL_TAKES_MS));
+                state.killed_at = Some(now + self.0.rng.millis(0, KILL_TAKES_MS));
             }
             Some(at) if at <= now => {
                 state.kill();

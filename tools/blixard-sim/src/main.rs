@@ -12,7 +12,7 @@
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use blixard_sim::{BrokenRule, Report, Shape, run};
+use blixard_sim::{BrokenRule, FaultProfile, Report, run};
 use clap::{Parser, ValueEnum};
 
 #[derive(Parser)]
@@ -31,8 +31,8 @@ struct Arguments {
     #[arg(long)]
     minutes: Option<u64>,
     /// This shape alone; without a name, all of them
-    #[arg(long)]
-    shape: Option<String>,
+    #[arg(long, alias = "shape")]
+    profile: Option<String>,
     /// Break a rule on purpose, and stop when it is noticed
     #[arg(long)]
     broken: Option<Rule>,
@@ -87,21 +87,21 @@ fn main() -> ExitCode {
     }
 }
 
-fn shapes(arguments: &Arguments) -> Result<Vec<Shape>, String> {
-    let shapes = match &arguments.shape {
-        None => Shape::all(),
-        Some(name) => vec![Shape::named(name).ok_or_else(|| {
-            let known: Vec<_> = Shape::all().iter().map(|shape| shape.name).collect();
+fn shapes(arguments: &Arguments) -> Result<Vec<FaultProfile>, String> {
+    let shapes = match &arguments.profile {
+        None => FaultProfile::all(),
+        Some(name) => vec![FaultProfile::named(name).ok_or_else(|| {
+            let known: Vec<_> = FaultProfile::all().iter().map(|profile| profile.name).collect();
             format!("there is no shape `{name}`; there are {}", known.join(", "))
         })?],
     };
     Ok(match arguments.broken {
         None => shapes,
-        Some(rule) => shapes.into_iter().map(|shape| shape.breaking(rule.broken())).collect(),
+        Some(rule) => shapes.into_iter().map(|profile| profile.breaking(rule.broken())).collect(),
     })
 }
 
-fn simulate(arguments: &Arguments, shapes: &[Shape]) -> ExitCode {
+fn simulate(arguments: &Arguments, shapes: &[FaultProfile]) -> ExitCode {
     let begun = Instant::now();
     let limit = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let seeds = match arguments.seed {
@@ -110,8 +110,8 @@ fn simulate(arguments: &Arguments, shapes: &[Shape]) -> ExitCode {
     };
     let mut runs = 0_u64;
     for seed in seeds {
-        for shape in shapes {
-            let report = run(shape, seed);
+        for profile in shapes {
+            let report = run(profile, seed);
             runs += 1;
             if arguments.seed.is_some() {
                 for event in &report.events {

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use carry::{Connection, Stamped, pumped, received};
 pub(crate) use serve::serve;
 pub(crate) use stream::End;
@@ -35,7 +35,7 @@ pub struct Net(Arc<Mutex<Inner>>);
 struct Inner {
     inboxes: BTreeMap<NodeId, mpsc::UnboundedSender<Parcel>>,
     links: BTreeMap<(NodeId, NodeId), Link>,
-    dice: Dice,
+    rng: SeededRng,
     digest: u64,
     delivered: u64,
 }
@@ -70,9 +70,9 @@ type Answer = Option<Result<Stamped, PeerError>>;
 
 impl Net {
     /// A network whose delays and losses follow from the dice.
-    pub fn new(dice: Dice) -> Self {
+    pub fn new(rng: SeededRng) -> Self {
         let (inboxes, links) = (BTreeMap::new(), BTreeMap::new());
-        Self(Arc::new(Mutex::new(Inner { inboxes, links, dice, digest: 0, delivered: 0 })))
+        Self(Arc::new(Mutex::new(Inner { inboxes, links, rng, digest: 0, delivered: 0 })))
     }
 
     /// Peers as this node reaches them.
@@ -121,8 +121,8 @@ impl Net {
     fn send(&self, from: NodeId, to: NodeId, message: Bytes) -> Option<Stamped> {
         let inner = self.lock();
         let link = inner.links.get(&(from, to)).copied().unwrap_or_default();
-        let delay = inner.dice.millis(link.delay.0, link.delay.1);
-        let lost = link.cut || inner.dice.chance(link.loses);
+        let delay = inner.rng.millis(link.delay.0, link.delay.1);
+        let lost = link.cut || inner.rng.chance(link.loses);
         (!lost).then(|| Stamped { message, at: now() + delay })
     }
 
@@ -145,7 +145,7 @@ impl Net {
 
     /// How long an end takes to notice that nothing comes any more.
     async fn silence(&self) {
-        let wait = self.lock().dice.millis(200, 600);
+        let wait = self.lock().rng.millis(200, 600);
         tokio::time::sleep(wait).await;
     }
 

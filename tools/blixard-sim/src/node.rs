@@ -41,7 +41,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
     if !shared.founders().contains(&id) {
         join(&shared, id).await;
     }
-    let (machine, replicated): (_, Arc<dyn ReplicatedMachine>) = match shared.shape.program {
+    let (machine, replicated): (_, Arc<dyn ReplicatedMachine>) = match shared.profile.program {
         Program::Registers => {
             let registers = Registers::new(id, shared.invariants.clone());
             (Machine::Registers(Arc::clone(&registers)), registers)
@@ -104,9 +104,9 @@ fn start_server(
     let Some((server, asks)) = server::compose(shared, id, node, replica) else { return };
     let builds = BuildsInFlight::default();
     tasks.spawn(server::serve(server.clone(), builds.clone(), ends));
-    if let Some(ground) = shared.ground(id) {
+    if let Some(machine) = shared.machine(id) {
         server::start_duties((shared, node), &server, builds, asks, tasks);
-        tasks.spawn(run_agent(shared.clone(), host::compose(shared, &server, &ground)));
+        tasks.spawn(run_agent(shared.clone(), host::compose(shared, &server, &machine)));
     }
     if shared.phase() == Phase::Forming && id == NodeId(1) {
         tasks.spawn(server::prepare(shared.clone(), server.clone()));
@@ -130,7 +130,7 @@ async fn run_agent(shared: Shared, host: Host) {
 
 fn options(shared: &Shared, id: NodeId) -> RaftOptions {
     let mut options = RaftOptions::new(id, "/data");
-    options.peer = match server::address(id).filter(|_| shared.shape.program.hosts()) {
+    options.peer = match server::address(id).filter(|_| shared.profile.program.hosts()) {
         Some(address) => Peer { name: server::node_name(id), address: address.to_string() },
         None => Peer { name: format!("node {id}"), address: format!("at {id}") },
     };
@@ -138,9 +138,9 @@ fn options(shared: &Shared, id: NodeId) -> RaftOptions {
     options.files = shared.disk(id).files();
     options.offload = Offload::Inline(shared.pace());
     options.wal_sectors = WAL_SECTORS;
-    options.checkpoint_every = shared.shape.checkpoint_every;
-    options.keep_entries = shared.shape.checkpoint_every / 4;
-    options.restore_leadership = shared.shape.restores_leadership();
+    options.checkpoint_every = shared.profile.checkpoint_every;
+    options.keep_entries = shared.profile.checkpoint_every / 4;
+    options.restore_leadership = shared.profile.restores_leadership();
     options
 }
 
@@ -169,16 +169,16 @@ async fn watch(shared: Shared, id: NodeId, node: RaftNode) {
 
 /// Writes and reads, as fast as people would, until told to be quiet.
 async fn client(shared: Shared, node: RaftNode, machine: Arc<Registers>) {
-    let dice = shared.dice.fork();
+    let rng = shared.rng.fork();
     while shared.phase() != Phase::Quiet {
-        tokio::time::sleep(dice.millis(5, 60)).await;
+        tokio::time::sleep(rng.millis(5, 60)).await;
         // Who does not lead refuses; asked now and then all the same.
-        let asks = node.raft_status().leads() || dice.chance(100);
+        let asks = node.raft_status().leads() || rng.chance(100);
         if !asks || shared.phase() == Phase::Forming {
             continue;
         }
-        let register = dice.below(REGISTERS);
-        match dice.below(10) {
+        let register = rng.below(REGISTERS);
+        match rng.below(10) {
             0..=5 => write(&shared, &node, register).await,
             6..=7 => {
                 let begun = shared.history.now();

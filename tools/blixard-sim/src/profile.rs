@@ -25,8 +25,8 @@ const OF_SERVERS: &[(Fault, u64)] = &[
 
 /// A kind of run.
 #[derive(Debug, Clone)]
-pub struct Shape {
-    /// Its name, as `cargo xtask sim --shape` takes it.
+pub struct FaultProfile {
+    /// Its name, as `cargo xtask sim --profile` takes it.
     pub name: &'static str,
     /// Nodes, numbered from 1.
     pub nodes: u64,
@@ -131,7 +131,7 @@ pub enum BrokenRule {
     IgnoresTombstone,
 }
 
-impl Shape {
+impl FaultProfile {
     /// Whether openraft's own default is kept, which this program does not.
     pub(crate) fn restores_leadership(&self) -> bool {
         self.broken == Some(BrokenRule::RestoresLeadership)
@@ -145,7 +145,7 @@ impl Shape {
 
     /// The shape of this name.
     pub fn named(name: &str) -> Option<Self> {
-        Self::all().into_iter().find(|shape| shape.name == name)
+        Self::all().into_iter().find(|profile| profile.name == name)
     }
 
     /// Every one.

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 /// A source of numbers; clones draw from the same one. SplitMix64 (Steele, Lea, Flood 2014).
 #[derive(Debug, Clone)]
-pub struct Dice(Arc<Mutex<u64>>);
+pub struct SeededRng(Arc<Mutex<u64>>);
 
-impl Dice {
+impl SeededRng {
     /// The numbers of this seed.
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(seed)))

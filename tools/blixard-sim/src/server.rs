@@ -33,7 +33,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::machine::Ground;
+use crate::machine::SimMachine;
 use crate::net::End;
 use crate::profile::BrokenRule;
 use crate::shared::{Phase, Shared};
@@ -62,14 +62,14 @@ pub(crate) fn compose(
     node: &RaftNode,
     replica: Arc<Replica>,
 ) -> Option<(Server, LeaseRequests)> {
-    let outside = Arc::new(Outside { dice: shared.dice.fork() });
-    let log: SharedConsensus = match shared.shape.broken {
+    let outside = Arc::new(Outside { rng: shared.rng.fork() });
+    let log: SharedConsensus = match shared.profile.broken {
         Some(BrokenRule::ForwardsAsNewCalls) => Arc::new(Renumbering::new(node.clone(), outside.clone())),
         _ => Arc::new(node.clone()),
     };
     let peers = Arc::new(Channels::new(shared.net.clone(), id));
-    let ground = shared.ground(id);
-    let clock: Arc<dyn Clock> = ground.as_ref().map_or(outside.clone(), Ground::clock);
+    let machine = shared.machine(id);
+    let clock: Arc<dyn Clock> = machine.as_ref().map_or(outside.clone(), SimMachine::clock);
     let (leases, asks) = LeaseManagerHandle::new();
     let server = Server {
         node: id,
@@ -80,12 +80,12 @@ pub(crate) fn compose(
         membership: Arc::new(node.clone()),
         peers,
         leases,
-        keyring: Arc::new(Keyring::open(keys(ground.as_ref())).ok()?),
-        address: if ground.is_some() { Some(address(id)?) } else { None },
+        keyring: Arc::new(Keyring::open(keys(machine.as_ref())).ok()?),
+        address: if machine.is_some() { Some(address(id)?) } else { None },
         disk: outside.clone(),
         clock,
-        builder: match ground {
-            Some(ground) => Some(builder(&ground, &outside)?),
+        builder: match machine {
+            Some(machine) => Some(builder(&machine, &outside)?),
             None => None,
         },
         entropy: outside,
@@ -94,16 +94,17 @@ pub(crate) fn compose(
 }
 
 /// Nobody has keys where there are no machines.
-fn keys(ground: Option<&Ground>) -> KeyFiles {
-    match ground {
-        Some(ground) => KeyFiles::below(&ground.folder()),
+fn keys(machine: Option<&SimMachine>) -> KeyFiles {
+    match machine {
+        Some(machine) => KeyFiles::below(&machine.folder()),
         None => KeyFiles::below(Path::new("/nonexistent/blixard-sim")),
     }
 }
 
-fn builder(ground: &Ground, outside: &Outside) -> Option<Builder> {
-    let (spool, evaluator, store) = (Arc::new(ground.nix()), Arc::new(ground.nix()), Arc::new(ground.nix()));
-    let signer = Arc::new(FileSigner::open(&ground.folder(), outside).ok()?);
+fn builder(machine: &SimMachine, outside: &Outside) -> Option<Builder> {
+    let (spool, evaluator, store) =
+        (Arc::new(machine.nix()), Arc::new(machine.nix()), Arc::new(machine.nix()));
+    let signer = Arc::new(FileSigner::open(&machine.folder(), outside).ok()?);
     Some(Builder { spool, evaluator, store, signer })
 }
 
@@ -116,7 +117,7 @@ pub(crate) fn start_duties(
     tasks: &mut JoinSet<()>,
 ) -> Option<()> {
     let timings = Some(Profile::Fast.timings());
-    let log: SharedConsensus = match shared.shape.broken {
+    let log: SharedConsensus = match shared.profile.broken {
         Some(BrokenRule::GrantsUnasked) => Arc::new(Unasked(node.clone())),
         _ => Arc::clone(&server.log),
     };
@@ -181,7 +182,7 @@ pub(crate) async fn prepare(shared: Shared, server: Server) {
     }];
     for node in shared.founders() {
         let Some(name) = name(&node_name(node)) else { continue };
-        if !shared.shape.program.hosts() {
+        if !shared.profile.program.hosts() {
             commands.push(Command::RegisterNode { node, name, roles: [Role::Server].into() });
             continue;
         }
@@ -207,10 +208,11 @@ pub(crate) fn is_prepared(state: &ClusterState, servers: usize) -> bool {
 /// The clients of one node.
 pub(crate) fn start_clients(shared: &Shared, server: &Server, tasks: &mut JoinSet<()>) {
     // Where registers are nodes, a machine that joins could not know its number before.
-    if shared.shape.spare > 0 {
+    if shared.profile.spare > 0 {
         return;
     }
-    let (clients, pause) = if shared.shape.program.hosts() { (1, (150, 900)) } else { (CLIENTS, (20, 150)) };
+    let (clients, pause) =
+        if shared.profile.program.hosts() { (1, (150, 900)) } else { (CLIENTS, (20, 150)) };
     for _ in 0..clients {
         tasks.spawn(client(shared.clone(), server.clone(), pause));
     }
@@ -218,18 +220,18 @@ pub(crate) fn start_clients(shared: &Shared, server: &Server, tasks: &mut JoinSe
 
 /// Writes and reads here, whoever leads, until told to be quiet.
 async fn client(shared: Shared, server: Server, (least, most): (u64, u64)) {
-    let dice = shared.dice.fork();
+    let rng = shared.rng.fork();
     while shared.phase() != Phase::Quiet {
-        tokio::time::sleep(dice.millis(least, most)).await;
+        tokio::time::sleep(rng.millis(least, most)).await;
         if shared.phase() == Phase::Forming {
             continue;
         }
         if shared.take_storm() {
             storm(&server, &shared).await;
         }
-        let register = dice.below(REGISTERS);
+        let register = rng.below(REGISTERS);
         let begun = shared.history.now();
-        let read = match dice.below(10) {
+        let read = match rng.below(10) {
             0..=5 => {
                 write(&shared, &server, register).await;
                 continue;

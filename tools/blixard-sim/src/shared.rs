@@ -11,15 +11,15 @@ use blixard_types::NodeId;
 use tokio::sync::mpsc;
 
 use crate::disk::Disk;
-use crate::event_history::Chronicle;
+use crate::event_history::EventHistory;
 use crate::executions::Executions;
 use crate::history::History;
 use crate::invariants::InvariantChecker;
-use crate::machine::{Ground, Now};
+use crate::machine::{Now, SimMachine};
 use crate::net::Net;
-use crate::profile::Shape;
+use crate::profile::FaultProfile;
 use crate::registers::Registers;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::server::watcher::Told;
 use crate::workload::Progress;
 
@@ -68,19 +68,19 @@ pub(crate) enum Order {
 /// Clones are the same.
 #[derive(Clone)]
 pub(crate) struct Shared {
-    pub(crate) shape: Shape,
-    pub(crate) dice: Dice,
+    pub(crate) profile: FaultProfile,
+    pub(crate) rng: SeededRng,
     pub(crate) net: Net,
     pub(crate) invariants: InvariantChecker,
     pub(crate) history: History,
     pub(crate) told: Told,
-    pub(crate) chronicle: Chronicle,
+    pub(crate) event_history: EventHistory,
     storms: Arc<AtomicU64>,
     pub(crate) disks: Arc<BTreeMap<NodeId, Disk>>,
     /// The machines of hosts, if nodes are some.
-    pub(crate) grounds: Arc<BTreeMap<NodeId, Ground>>,
+    pub(crate) grounds: Arc<BTreeMap<NodeId, SimMachine>>,
     pub(crate) executions: Executions,
-    pub(crate) people: Progress,
+    pub(crate) workload: Progress,
     pub(crate) time: Now,
     values: Arc<AtomicU64>,
     inner: Arc<Mutex<Inner>>,
@@ -95,11 +95,11 @@ struct Inner {
 }
 
 impl Shared {
-    pub(crate) fn new(shape: Shape, seed: u64) -> Self {
-        let dice = Dice::new(seed);
-        let nodes = (1..=shape.nodes).map(NodeId);
-        let (time, net) = (Now::default(), Net::new(dice.fork()));
-        let grounds = if shape.program.hosts() { grounds(&shape, &time, &dice) } else { BTreeMap::new() };
+    pub(crate) fn new(profile: FaultProfile, seed: u64) -> Self {
+        let rng = SeededRng::new(seed);
+        let nodes = (1..=profile.nodes).map(NodeId);
+        let (time, net) = (Now::default(), Net::new(rng.fork()));
+        let grounds = if profile.program.hosts() { grounds(&profile, &time, &rng) } else { BTreeMap::new() };
         let inner = Inner {
             phase: Phase::Forming,
             statuses: BTreeMap::new(),
@@ -107,18 +107,18 @@ impl Shared {
             events: Vec::new(),
         };
         Self {
-            shape,
+            profile,
             net,
-            dice,
+            rng,
             invariants: InvariantChecker::default(),
             history: History::default(),
             told: Told::default(),
-            chronicle: Chronicle::default(),
+            event_history: EventHistory::default(),
             storms: Arc::default(),
             disks: Arc::new(nodes.map(|node| (node, Disk::default())).collect()),
             grounds: Arc::new(grounds),
             executions: Executions::default(),
-            people: Progress::default(),
+            workload: Progress::default(),
             time,
             values: Arc::default(),
             inner: Arc::new(Mutex::new(inner)),
@@ -131,13 +131,13 @@ impl Shared {
 
     /// Those that are there from the beginning.
     pub(crate) fn founders(&self) -> Vec<NodeId> {
-        let founders = self.shape.nodes - self.shape.spare;
+        let founders = self.profile.nodes - self.profile.spare;
         self.nodes().into_iter().filter(|node| node.0 <= founders).collect()
     }
 
     /// Those that are members in the end, or are not yet known to be none.
     pub(crate) fn remaining(&self) -> Vec<NodeId> {
-        let removed = self.chronicle.removed();
+        let removed = self.event_history.removed();
         self.nodes().into_iter().filter(|node| !removed.contains(node)).collect()
     }
 
@@ -145,7 +145,7 @@ impl Shared {
         self.disks.get(&node).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn ground(&self, node: NodeId) -> Option<Ground> {
+    pub(crate) fn machine(&self, node: NodeId) -> Option<SimMachine> {
         self.grounds.get(&node).cloned()
     }
 
@@ -221,7 +221,7 @@ impl Shared {
 
     /// How long a disk takes.
     pub(crate) fn pace(&self) -> Arc<dyn Pace> {
-        Arc::new(DiskPace(self.dice.fork()))
+        Arc::new(DiskPace(self.rng.fork()))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -229,14 +229,14 @@ impl Shared {
     }
 }
 
-fn grounds(shape: &Shape, now: &Now, dice: &Dice) -> BTreeMap<NodeId, Ground> {
+fn grounds(profile: &FaultProfile, now: &Now, rng: &SeededRng) -> BTreeMap<NodeId, SimMachine> {
     // A machine without a folder for its files runs nothing, which is noticed.
-    let ground = |node| Some((NodeId(node), Ground::new(now.clone(), dice.fork(), shape.broken).ok()?));
-    (1..=shape.nodes).filter_map(ground).collect()
+    let machine = |node| Some((NodeId(node), SimMachine::new(now.clone(), rng.fork(), profile.broken).ok()?));
+    (1..=profile.nodes).filter_map(machine).collect()
 }
 
 #[derive(Debug)]
-struct DiskPace(Dice);
+struct DiskPace(SeededRng);
 
 impl Pace for DiskPace {
     /// A disk that is mostly quick.

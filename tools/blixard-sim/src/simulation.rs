@@ -23,14 +23,14 @@ use turmoil::Sim;
 use crate::disk::{Keep, Trouble};
 use crate::invariants::Violation;
 use crate::log_corruption;
-use crate::machine::Ground;
+use crate::machine::SimMachine;
 use crate::node;
-use crate::profile::{BrokenRule, Shape};
-use crate::rng::Dice;
+use crate::profile::{BrokenRule, FaultProfile};
+use crate::rng::SeededRng;
 use crate::server;
 use crate::server::watcher::{self, WATCHERS};
 use crate::shared::{Order, Phase, Shared, Status};
-use crate::workload::{self, PEOPLE};
+use crate::workload::{self, WORKLOAD};
 
 /// How far a host goes before the next has its turn.
 const TICK: Duration = Duration::from_millis(2);
@@ -48,7 +48,7 @@ const BACK_WITHIN_MS: u64 = 300;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
     /// The shape's name.
-    pub shape: &'static str,
+    pub profile: &'static str,
     /// The seed.
     pub seed: u64,
     /// The promises that were broken.
@@ -82,7 +82,7 @@ impl fmt::Display for Report {
         write!(
             out,
             "{} seed {}: {} writes acknowledged, {} terms led, {} crashes, {} messages, {:.1} s",
-            self.shape,
+            self.profile,
             self.seed,
             self.acknowledged,
             self.terms,
@@ -107,42 +107,42 @@ impl fmt::Display for Report {
 impl Report {
     /// How to see this again.
     pub fn repro(&self) -> String {
-        format!("cargo xtask sim --shape {} --seed {}", self.shape, self.seed)
+        format!("cargo xtask sim --profile {} --seed {}", self.profile, self.seed)
     }
 }
 
 /// Runs a shape with a seed.
-pub fn run(shape: &Shape, seed: u64) -> Report {
+pub fn run(profile: &FaultProfile, seed: u64) -> Report {
     blixard_raft::draw_from_seed(seed);
-    let shared = Shared::new(shape.clone(), seed);
-    let mut world = World::new(shared.clone(), seed);
-    world.form();
+    let shared = Shared::new(profile.clone(), seed);
+    let mut simulation = Simulation::new(shared.clone(), seed);
+    simulation.form();
     if shared.invariants.violations().is_empty() {
-        world.chaos();
-        world.settle();
+        simulation.chaos();
+        simulation.settle();
     }
     Report {
-        shape: shape.name,
+        profile: profile.name,
         seed,
         violations: shared.invariants.violations(),
         events: shared.events(),
         digest: shared.net.digest(),
         acknowledged: shared.history.acknowledged().len(),
         terms: shared.invariants.terms(),
-        crashes: world.crashes,
+        crashes: simulation.crashes,
         resumed: shared.told.resumed(),
         compacted: shared.told.compacted(),
         executions: shared.executions.count(),
-        hosts_lost: shared.chronicle.count("node-lost"),
-        desired_state_requests: shared.people.granted(),
-        elapsed: world.sim.elapsed(),
+        hosts_lost: shared.event_history.count("node-lost"),
+        desired_state_requests: shared.workload.granted(),
+        elapsed: simulation.sim.elapsed(),
     }
 }
 
-struct World {
+struct Simulation {
     sim: Sim<'static>,
     shared: Shared,
-    dice: Dice,
+    rng: SeededRng,
     /// When nodes that are down start again.
     restarts: BTreeMap<NodeId, Duration>,
     /// When nodes that were removed are switched off.
@@ -154,7 +154,7 @@ fn host(node: NodeId) -> String {
     format!("node-{node}")
 }
 
-impl World {
+impl Simulation {
     fn new(shared: Shared, seed: u64) -> Self {
         let mut builder = turmoil::Builder::new();
         // The driver says when it ends.
@@ -165,18 +165,18 @@ impl World {
             let shared = shared.clone();
             sim.host(host(id), move || node::run(shared.clone(), id));
         }
-        if shared.shape.program.hosts() {
+        if shared.profile.program.hosts() {
             let shared = shared.clone();
-            sim.host("people", move || workload::run(shared.clone(), PEOPLE));
+            sim.host("people", move || workload::run(shared.clone(), WORKLOAD));
         }
-        if shared.shape.program.serves() {
+        if shared.profile.program.serves() {
             for watcher in WATCHERS {
                 let shared = shared.clone();
                 sim.host(format!("watcher-{watcher}"), move || watcher::run(shared.clone(), watcher));
             }
         }
-        let dice = shared.dice.fork();
-        Self { sim, shared, dice, restarts: BTreeMap::new(), retired: BTreeMap::new(), crashes: 0 }
+        let rng = shared.rng.fork();
+        Self { sim, shared, rng, restarts: BTreeMap::new(), retired: BTreeMap::new(), crashes: 0 }
     }
 
     /// Everybody goes on for a moment, and what has to be restarted is.
@@ -189,7 +189,7 @@ impl World {
         self.shared.time.set(now);
         self.machines();
         for (_, replica) in checks::replicas(&self.shared) {
-            self.shared.chronicle.look(&replica);
+            self.shared.event_history.look(&replica);
         }
         for id in self.shared.nodes() {
             if self.restarts.contains_key(&id) {
@@ -197,11 +197,11 @@ impl World {
             }
             let failed = self.shared.status(id, |status| matches!(status, Status::Failed));
             if !self.shared.disk(id).is_on() {
-                self.crash(id, Keep::Some(self.dice.number()));
-            } else if failed && self.shared.shape.program.hosts() {
+                self.crash(id, Keep::Some(self.rng.number()));
+            } else if failed && self.shared.profile.program.hosts() {
                 self.kill_daemon(id);
             } else if failed {
-                self.crash(id, Keep::Some(self.dice.number()));
+                self.crash(id, Keep::Some(self.rng.number()));
             }
         }
         let due: Vec<NodeId> =
@@ -214,10 +214,10 @@ impl World {
 
     /// A machine that was removed is switched off, a while later.
     fn retire(&mut self) {
-        if self.shared.shape.spare == 0 {
+        if self.shared.profile.spare == 0 {
             return;
         }
-        for id in self.shared.chronicle.removed() {
+        for id in self.shared.event_history.removed() {
             let now = self.sim.elapsed();
             if *self.retired.entry(id).or_insert(now + RETIRED_AFTER) <= now
                 && self.restarts.insert(id, Duration::MAX) != Some(Duration::MAX)
@@ -225,15 +225,15 @@ impl World {
                 self.event(&format!("node {id} is switched off for ever"));
                 self.down(id, Keep::All);
                 self.restarts.insert(id, Duration::MAX);
-                self.shared.ground(id).iter().for_each(Ground::reboot);
+                self.shared.machine(id).iter().for_each(SimMachine::reboot);
             }
         }
     }
 
     /// The machines below the nodes do what is due there.
     fn machines(&self) {
-        for (&id, ground) in self.shared.grounds.iter() {
-            for run in ground.step() {
+        for (&id, machine) in self.shared.grounds.iter() {
+            for run in machine.step() {
                 let (vm, epoch, generation) = (&run.vm, run.epoch, run.generation);
                 self.event(&format!("node {id} executes {vm}, epoch {epoch}, generation {generation}"));
                 self.shared.executions.begun(id, &run, &self.shared);
@@ -243,7 +243,7 @@ impl World {
 
     /// Steps until this holds; a violation if it does not within the limit.
     fn until(&mut self, waiting_for: &str, holds: impl Fn(&Shared) -> bool) -> bool {
-        let patience = if self.shared.shape.program.hosts() { LIMIT_OF_HOSTS } else { LIMIT };
+        let patience = if self.shared.profile.program.hosts() { LIMIT_OF_HOSTS } else { LIMIT };
         let limit = self.sim.elapsed() + patience;
         while self.sim.elapsed() < limit {
             self.step();
@@ -263,30 +263,30 @@ impl World {
 
     /// The first node forms the cluster and adds the others.
     fn form(&mut self) {
-        let voters = (1..=self.shared.shape.voters).map(NodeId).collect();
+        let voters = (1..=self.shared.profile.voters).map(NodeId).collect();
         let first = NodeId(1);
         self.until("the first node leads", |shared| {
             shared.up().iter().any(|(id, node, _)| *id == first && node.raft_status().leads())
         });
         // Where there are duties of a leader, one of them is to add the others.
-        if !self.shared.shape.program.hosts() {
+        if !self.shared.profile.program.hosts() {
             self.shared.order(first, Order::Members(voters));
         }
-        let wanted: Vec<NodeId> = (1..=self.shared.shape.voters).map(NodeId).collect();
+        let wanted: Vec<NodeId> = (1..=self.shared.profile.voters).map(NodeId).collect();
         self.until("the cluster is formed", |shared| {
             let up = shared.up();
             let formed = up.iter().filter(|(_, node, _)| node.raft_status().voters == wanted).count();
-            formed as u64 == shared.shape.voters
+            formed as u64 == shared.profile.voters
         });
         self.until("the servers have a state", |shared| {
             let servers = shared.founders().len();
             let replicas = checks::replicas(shared);
             replicas.iter().all(|(_, replica)| replica.read(|state| server::is_prepared(state, servers)))
         });
-        if self.shared.shape.program.hosts() {
-            self.shared.people.begin();
+        if self.shared.profile.program.hosts() {
+            self.shared.workload.begin();
             self.until("every vm runs", |shared| {
-                shared.people.has_deployed() && hosts::settled(shared).is_ok()
+                shared.workload.has_deployed() && hosts::settled(shared).is_ok()
             });
         }
     }
@@ -294,8 +294,8 @@ impl World {
     fn crash(&mut self, id: NodeId, keep: Keep) {
         self.event(&format!("node {id} crashes, its disk keeps {keep:?}"));
         self.down(id, keep);
-        if let Some(ground) = self.shared.ground(id) {
-            ground.reboot();
+        if let Some(machine) = self.shared.machine(id) {
+            machine.reboot();
         }
     }
 
@@ -305,8 +305,8 @@ impl World {
         let late = self.is_late(id);
         self.down(id, Keep::All);
         // The next daemon knows nothing of that start, and may have ended its placement before PID 1 is done.
-        if late && self.dice.chance(700) {
-            let back = self.sim.elapsed() + self.dice.millis(20, BACK_WITHIN_MS);
+        if late && self.rng.chance(700) {
+            let back = self.sim.elapsed() + self.rng.millis(20, BACK_WITHIN_MS);
             self.restarts.insert(id, back);
         }
     }
@@ -314,7 +314,7 @@ impl World {
     /// Whether PID 1 of a node is to start something later than another daemon could be there.
     fn is_late(&self, id: NodeId) -> bool {
         let back = self.sim.elapsed() + Duration::from_millis(BACK_WITHIN_MS);
-        self.shared.ground(id).is_some_and(|ground| ground.starts_after(back))
+        self.shared.machine(id).is_some_and(|machine| machine.starts_after(back))
     }
 
     fn down(&mut self, id: NodeId, keep: Keep) {
@@ -324,8 +324,8 @@ impl World {
         self.shared.set_status(id, Status::Down);
         self.sim.crash(host(id));
         // Hosts now and then stay away for longer than they are waited for.
-        let long = self.shared.shape.program.hosts() && self.dice.chance(350);
-        let after = if long { self.dice.millis(2500, 9000) } else { self.dice.millis(20, 1500) };
+        let long = self.shared.profile.program.hosts() && self.rng.chance(350);
+        let after = if long { self.rng.millis(2500, 9000) } else { self.rng.millis(20, 1500) };
         self.restarts.insert(id, self.sim.elapsed() + after);
     }
 
@@ -334,7 +334,7 @@ impl World {
         let disk = self.shared.disk(id);
         disk.power_on();
         self.shared.untroubled(id);
-        match self.shared.shape.broken {
+        match self.shared.profile.broken {
             Some(BrokenRule::AcknowledgesBeforeSync) => disk.trouble(Trouble::Lies),
             Some(BrokenRule::ForgetsItsVote) => log_corruption::forget_the_vote(&disk),
             Some(_) | None => {}
@@ -345,19 +345,19 @@ impl World {
 
     /// Things go wrong for a while.
     fn chaos(&mut self) {
-        if self.shared.shape.broken == Some(BrokenRule::AcknowledgesBeforeSync) {
+        if self.shared.profile.broken == Some(BrokenRule::AcknowledgesBeforeSync) {
             for id in self.shared.nodes() {
                 self.shared.disk(id).trouble(Trouble::Lies);
             }
         }
         self.shared.enter(Phase::Chaos);
-        let end = self.sim.elapsed() + self.shared.shape.chaos;
+        let end = self.sim.elapsed() + self.shared.profile.chaos;
         let mut next = self.sim.elapsed();
         while self.sim.elapsed() < end {
             self.step();
             if self.sim.elapsed() >= next {
-                let (least, most) = self.shared.shape.pause;
-                next = self.sim.elapsed() + self.dice.millis(least, most);
+                let (least, most) = self.shared.profile.pause;
+                next = self.sim.elapsed() + self.rng.millis(least, most);
                 self.fault();
             }
         }
@@ -368,15 +368,15 @@ impl World {
         self.heal_all();
         self.shared.enter(Phase::Healed);
         let acknowledged =
-            |shared: &Shared| shared.history.acknowledged().len() as u64 + shared.people.granted();
+            |shared: &Shared| shared.history.acknowledged().len() as u64 + shared.workload.granted();
         let before = acknowledged(&self.shared);
         let written = self.until("a write is acknowledged", |shared| acknowledged(shared) > before);
         if written {
-            if self.shared.shape.faults.iter().any(|(fault, _)| *fault == chaos::MEMBERS) {
+            if self.shared.profile.faults.iter().any(|(fault, _)| *fault == chaos::MEMBERS) {
                 self.gather();
             }
-            if self.shared.shape.program.hosts() {
-                self.until("people are heard", |shared| shared.people.is_done());
+            if self.shared.profile.program.hosts() {
+                self.until("people are heard", |shared| shared.workload.is_done());
                 self.until("every vm runs once, where it should", |shared| hosts::settled(shared).is_ok());
             }
             self.shared.enter(Phase::Quiet);

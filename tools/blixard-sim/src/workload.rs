@@ -20,12 +20,12 @@ use blixard_types::{NodeId, VmId};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::server::Channels;
 use crate::shared::{Phase, Shared};
 
 /// The machine they sit at, numbered after all nodes and watchers.
-pub(crate) const PEOPLE: NodeId = NodeId(201);
+pub(crate) const WORKLOAD: NodeId = NodeId(201);
 /// How many vms there are.
 pub(crate) const VMS: u64 = 4;
 /// How long one server may take to answer.
@@ -109,31 +109,31 @@ pub(crate) fn address_of(vm: &VmId) -> String {
     format!("10.0.0.{}:80", vm.name().to_string().trim_start_matches("vm-"))
 }
 
-struct People {
+struct Workload {
     lot: u64,
     shared: Shared,
     channels: Channels,
-    dice: Dice,
+    rng: SeededRng,
 }
 
 /// Wishes until its host ends.
 pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
-    let (channels, dice) = (Channels::new(shared.net.clone(), me), shared.dice.fork());
-    let people = People { lot: dice.number(), shared: shared.clone(), channels, dice };
-    while !shared.people.0.begins.load(Ordering::Relaxed) {
+    let (channels, rng) = (Channels::new(shared.net.clone(), me), shared.rng.fork());
+    let workload = Workload { lot: rng.number(), shared: shared.clone(), channels, rng };
+    while !shared.workload.0.begins.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    if shared.shape.spare > 0 {
-        people.insist(&Wish::Token).await;
+    if shared.profile.spare > 0 {
+        workload.insist(&Wish::Token).await;
     }
-    people.insist(&Wish::Deploy((1..=VMS).collect())).await;
-    shared.people.0.deployed.store(true, Ordering::Relaxed);
+    workload.insist(&Wish::Deploy((1..=VMS).collect())).await;
+    shared.workload.0.deployed.store(true, Ordering::Relaxed);
     while shared.phase() < Phase::Healed {
-        tokio::time::sleep(people.dice.millis(200, 2500)).await;
+        tokio::time::sleep(workload.rng.millis(200, 2500)).await;
         if shared.phase() == Phase::Chaos
-            && let Some(wish) = people.draw()
+            && let Some(wish) = workload.draw()
         {
-            let outcome = tokio::time::timeout(PERSISTENCE, people.ask(&wish)).await;
+            let outcome = tokio::time::timeout(PERSISTENCE, workload.ask(&wish)).await;
             let outcome = match outcome {
                 Ok(Ok(())) => "granted".to_owned(),
                 Ok(Err(refusal)) => format!("refused: {}", refusal.message()),
@@ -143,30 +143,31 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
         }
     }
     // First, or the vms of the server that goes have nowhere to go.
-    let goes = people.goes();
+    let goes = workload.goes();
     for node in shared.remaining().into_iter().filter(|&node| Some(node) != goes) {
-        people.insist(&Wish::Open(node)).await;
+        workload.insist(&Wish::Open(node)).await;
     }
-    people.renew().await;
-    people.insist(&Wish::Deploy((1..=VMS).collect())).await;
+    workload.renew().await;
+    workload.insist(&Wish::Deploy((1..=VMS).collect())).await;
     for vm in 1..=VMS {
-        people.insist(&Wish::Run(vm)).await;
+        workload.insist(&Wish::Run(vm)).await;
     }
     shared.event("people: every vm is to run");
-    shared.people.0.done.store(true, Ordering::Relaxed);
+    shared.workload.0.done.store(true, Ordering::Relaxed);
     std::future::pending().await
 }
 
-impl People {
+impl Workload {
     fn draw(&self) -> Option<Wish> {
-        let (vm, node) = (1 + self.dice.below(VMS), self.dice.pick(&self.shared.remaining())?);
-        if let Some(goes) = self.goes().filter(|_| self.shared.chronicle.joined() == self.shared.shape.nodes)
-            && self.dice.chance(300)
+        let (vm, node) = (1 + self.rng.below(VMS), self.rng.pick(&self.shared.remaining())?);
+        if let Some(goes) =
+            self.goes().filter(|_| self.shared.event_history.joined() == self.shared.profile.nodes)
+            && self.rng.chance(300)
         {
-            return Some(if self.dice.chance(500) { Wish::Drain(goes) } else { Wish::Remove(goes) });
+            return Some(if self.rng.chance(500) { Wish::Drain(goes) } else { Wish::Remove(goes) });
         }
-        Some(match self.dice.below(100) {
-            0..=29 => Wish::Deploy((1..=VMS).filter(|_| self.dice.chance(500)).collect()),
+        Some(match self.rng.below(100) {
+            0..=29 => Wish::Deploy((1..=VMS).filter(|_| self.rng.chance(500)).collect()),
             30..=44 => Wish::Restart(vm),
             45..=54 => Wish::Stop(vm),
             55..=69 => Wish::Run(vm),
@@ -179,11 +180,11 @@ impl People {
     /// Once the machine that joins is in, another one goes.
     async fn renew(&self) {
         let Some(goes) = self.goes() else { return };
-        while self.shared.chronicle.joined() < self.shared.shape.nodes {
+        while self.shared.event_history.joined() < self.shared.profile.nodes {
             tokio::time::sleep(LOOK_EVERY).await;
         }
         // It may have been asked for before, and be done at any time.
-        while !self.shared.chronicle.removed().contains(&goes) {
+        while !self.shared.event_history.removed().contains(&goes) {
             for wish in [Wish::Drain(goes), Wish::Remove(goes)] {
                 if let Err(refusal) = self.ask(&wish).await {
                     self.heard(&wish, refusal.message());
@@ -197,19 +198,19 @@ impl People {
     fn goes(&self) -> Option<NodeId> {
         let servers = self.shared.founders();
         let which = usize::try_from(self.lot % servers.len().max(1) as u64).ok()?;
-        servers.get(which).copied().filter(|_| self.shared.shape.spare > 0)
+        servers.get(which).copied().filter(|_| self.shared.profile.spare > 0)
     }
 
     /// Until it is granted.
     async fn insist(&self, wish: &Wish) {
         while let Err(refusal) = self.ask(wish).await {
             self.heard(wish, refusal.message());
-            tokio::time::sleep(self.dice.millis(50, 300)).await;
+            tokio::time::sleep(self.rng.millis(50, 300)).await;
         }
     }
 
     fn heard(&self, wish: &Wish, what: &str) {
-        let mut last = self.shared.people.0.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.shared.workload.0.last.lock().unwrap_or_else(PoisonError::into_inner);
         *last = format!("{wish:?}: {what}");
     }
 
@@ -221,23 +222,23 @@ impl People {
             _ => None,
         };
         loop {
-            let Some(server) = self.dice.pick(&self.shared.remaining()) else { return Ok(()) };
+            let Some(server) = self.rng.pick(&self.shared.remaining()) else { return Ok(()) };
             let asked = tokio::time::timeout(PATIENCE, self.call(server, wish, &request, source.as_ref()));
             match asked.await {
                 Ok(Ok(())) => {
-                    self.shared.people.0.granted.fetch_add(1, Ordering::Relaxed);
+                    self.shared.workload.0.granted.fetch_add(1, Ordering::Relaxed);
                     return Ok(());
                 }
                 Ok(Err(status)) if is_final(&status) => return Err(status),
                 Ok(Err(status)) => self.heard(wish, &format!("server {server}: {status}")),
                 Err(_) => self.heard(wish, &format!("server {server} does not answer")),
             }
-            tokio::time::sleep(self.dice.millis(20, 200)).await;
+            tokio::time::sleep(self.rng.millis(20, 200)).await;
         }
     }
 
     fn request_id(&self) -> Bytes {
-        let halves = [self.dice.number(), self.dice.number()];
+        let halves = [self.rng.number(), self.rng.number()];
         halves.iter().flat_map(|half| half.to_be_bytes()).collect()
     }
 
@@ -258,8 +259,8 @@ impl People {
         let flake = FakeFlake::Vms(flake.collect());
         let mut source =
             FlakeSource { id: "git+https://example.org/machines".to_owned(), ..FlakeSource::default() };
-        for ground in self.shared.grounds.values() {
-            let locked = ground.nix().add_flake(&format!("source-{version}"), flake.clone());
+        for machine in self.shared.grounds.values() {
+            let locked = machine.nix().add_flake(&format!("source-{version}"), flake.clone());
             (source.path, source.nar_hash) = (locked.path.to_string(), locked.nar_hash.to_string());
         }
         source
@@ -321,7 +322,7 @@ impl People {
         let asked = CreateTokenRequest { request_id, ttl_ms: TOKEN_MS, ..CreateTokenRequest::default() };
         let token = first.create_token(asked).await?.into_inner().token;
         let token = token.parse().map_err(|error| Status::internal(format!("{error}")))?;
-        *self.shared.people.0.token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        *self.shared.workload.0.token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::ensure;
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
-use blixard_e2e::test_cluster::{Lifetime, World};
+use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::{Workspace, web_guest};
 
 use crate::{step, testhost};
@@ -16,15 +16,16 @@ pub(crate) fn demo(keep: bool) -> anyhow::Result<ExitCode> {
     step::build_blixard(&workspace)?;
     let image = Image::ready(&workspace, &mut step::say)?;
     let lifetime = if keep { Lifetime::Detached } else { Lifetime::Attached };
-    let world = step::step("booting a test host", || World::start(&workspace, &image, 1, lifetime))?;
-    let host = world.host(0)?;
+    let test_cluster =
+        step::step("booting a test host", || TestCluster::start(&workspace, &image, 1, lifetime))?;
+    let host = test_cluster.host(0)?;
     let shown = show(host, &Binaries::built(&workspace)?);
     if keep {
         println!("the host is still up");
         testhost::explain();
         shown?;
     } else {
-        shown.and(world.end())?;
+        shown.and(test_cluster.end())?;
     }
     println!("demo passed");
     Ok(ExitCode::SUCCESS)

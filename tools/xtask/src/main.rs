@@ -66,7 +66,7 @@ enum Command {
     },
     /// Run simulations of a cluster with many seeds; `cargo xtask sim -- --help`
     Sim {
-        /// Passed on: --seeds, --minutes, --shape, --seed, --broken
+        /// Passed on: --seeds, --minutes, --profile, --seed, --broken
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },

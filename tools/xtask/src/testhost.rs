@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use blixard_e2e::image::Image;
-use blixard_e2e::test_cluster::{Lifetime, World};
+use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
 use crate::step;
 
@@ -39,7 +39,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Up { count } => up(&workspace, count),
         Command::Enter { host, command } => enter(&workspace, &host, &command),
         Command::Down => {
-            World::detached(&workspace)?.end()?;
+            TestCluster::detached(&workspace)?.end()?;
             step::say("the test hosts are gone");
             Ok(ExitCode::SUCCESS)
         }
@@ -48,9 +48,10 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
 
 fn up(workspace: &Workspace, count: usize) -> anyhow::Result<ExitCode> {
     let image = Image::ready(workspace, &mut step::say)?;
-    let world =
-        step::step("booting test hosts", || World::start(workspace, &image, count, Lifetime::Detached))?;
-    for host in world.hosts() {
+    let test_cluster = step::step("booting test hosts", || {
+        TestCluster::start(workspace, &image, count, Lifetime::Detached)
+    })?;
+    for host in test_cluster.hosts() {
         println!("{}  {}", host.name(), host.address());
     }
     explain();
@@ -64,13 +65,13 @@ pub(crate) fn explain() {
 }
 
 fn enter(workspace: &Workspace, host: &str, command: &[String]) -> anyhow::Result<ExitCode> {
-    let world = World::detached(workspace)?;
+    let test_cluster = TestCluster::detached(workspace)?;
     let argv: Vec<&str> = if command.is_empty() {
         vec!["bash", "--login"]
     } else {
         command.iter().map(String::as_str).collect()
     };
-    let status = world.host_named(host)?.attach(&argv)?;
+    let status = test_cluster.host_named(host)?.attach(&argv)?;
     let code = status.code().context("the command was killed")?;
     Ok(ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX)))
 }

@@ -32,13 +32,13 @@ impl Clock for NoClock {
 }
 
 /// A server and a closure that it may serve.
-struct Ground {
+struct Fixture {
     client: ClosureServiceClient<Channel>,
     closure: ClosureRef,
     _serving: JoinSet<Result<(), tonic::transport::Error>>,
 }
 
-async fn ground(limits: ServeLimits) -> Ground {
+async fn fixture(limits: ServeLimits) -> Fixture {
     let path: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-a".parse().unwrap();
     let record =
         PathRecord { path: path.clone(), nar_hash: Sha256Hash::of(b"x"), nar_size: 9, references: [].into() };
@@ -68,10 +68,10 @@ async fn ground(limits: ServeLimits) -> Ground {
         std::future::ready(ours.map_err(std::io::Error::from))
     });
     let channel = Endpoint::from_static("http://peer").connect_with_connector_lazy(connect);
-    Ground { client: ClosureServiceClient::new(channel), closure, _serving: serving }
+    Fixture { client: ClosureServiceClient::new(channel), closure, _serving: serving }
 }
 
-impl Ground {
+impl Fixture {
     /// A stream of a node's; answered once it may be served.
     fn open(&self, node: u64) -> impl Future<Output = Open> + Send + use<> {
         let (wants, requests) = mpsc::channel(1);
@@ -91,12 +91,12 @@ struct Open {
 
 #[tokio::test]
 async fn a_node_has_no_more_streams_than_one_may_have_and_others_are_served() {
-    let ground = ground(ServeLimits { uploads: 4, uploads_per_node: 1, bytes_per_s: None }).await;
-    let first = ground.open(1).await;
+    let fixture = fixture(ServeLimits { uploads: 4, uploads_per_node: 1, bytes_per_s: None }).await;
+    let first = fixture.open(1).await;
     let mut waiting = JoinSet::new();
-    waiting.spawn(ground.open(1));
+    waiting.spawn(fixture.open(1));
     // Answered after the one that waits was asked for.
-    let other = ground.open(2).await;
+    let other = fixture.open(2).await;
     tokio::task::yield_now().await;
     assert!(waiting.try_join_next().is_none(), "a second stream of the same node was served");
     drop(first);
@@ -106,11 +106,11 @@ async fn a_node_has_no_more_streams_than_one_may_have_and_others_are_served() {
 
 #[tokio::test]
 async fn no_more_streams_are_served_at_once_than_allowed() {
-    let ground = ground(ServeLimits { uploads: 2, uploads_per_node: 2, bytes_per_s: None }).await;
-    let first = ground.open(1).await;
-    let second = ground.open(2).await;
+    let fixture = fixture(ServeLimits { uploads: 2, uploads_per_node: 2, bytes_per_s: None }).await;
+    let first = fixture.open(1).await;
+    let second = fixture.open(2).await;
     let mut waiting = JoinSet::new();
-    waiting.spawn(ground.open(3));
+    waiting.spawn(fixture.open(3));
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }

@@ -11,7 +11,7 @@ use blixard_core::ports::{BootMillis, BoxFuture, Clock, RawMillis};
 use blixard_core::state_machine::state::{Creation, HostPolicy, NodeFacts};
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
-use blixard_fakes::devices::contract::{DISK, GROUND};
+use blixard_fakes::devices::contract::{DISK, FIXTURE};
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::lease_watchdog::FakeWatchdog;
 use blixard_fakes::networks::FakeNetworks;
@@ -114,7 +114,7 @@ fn host(folder: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         accounts: Arc::new(FakeAccounts::default()),
         named_accounts: Vec::new(),
         networks: Arc::new(FakeNetworks::default()),
-        devices: Arc::new(FakeDevices::new(&GROUND)),
+        devices: Arc::new(FakeDevices::new(&FIXTURE)),
         volumes: Arc::new(volumes.clone()),
         gauge: None,
         store: Arc::new(nix),

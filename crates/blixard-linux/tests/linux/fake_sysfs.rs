@@ -8,7 +8,7 @@ mod like_sysfs {
     use std::path::{Path, PathBuf};
 
     use blixard_core::ports::devices::{DeviceError, Devices as _};
-    use blixard_fakes::devices::contract::{self, DISK, GROUND};
+    use blixard_fakes::devices::contract::{self, DISK, FIXTURE};
     use blixard_linux::pci::{Tree, VfioDevices};
     use blixard_types::VmId;
     use blixard_types::spec::OwnNumber;
@@ -38,7 +38,7 @@ mod like_sysfs {
             fs::create_dir_all(folder).unwrap();
         }
         fs::write(vfio.join("vfio"), "").unwrap();
-        for device in GROUND {
+        for device in FIXTURE {
             let (address, place) = (device.address, format!("devices/pci0000:00/{}", device.address));
             let folder = sys.join(&place);
             fs::create_dir_all(&folder).unwrap();

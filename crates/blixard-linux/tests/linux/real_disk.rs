@@ -10,7 +10,7 @@ mod real_disk {
 
     use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage, Volumes as _};
     use blixard_core::state_machine::state::Creation;
-    use blixard_fakes::volumes::contract::{self, Content, Ground};
+    use blixard_fakes::volumes::contract::{self, Content, Fixture};
     use blixard_linux::volume::DiskVolumes;
     use blixard_types::spec::{Account, FileSystem, OwnNumber};
     use blixard_types::{Epoch, VmId};
@@ -25,7 +25,7 @@ mod real_disk {
         }
     }
 
-    impl Ground for Disk {
+    impl Fixture for Disk {
         fn read(&self, vm: &VmId, path: &str) -> Option<Content> {
             let path = self.path(vm, path);
             let size_mib = path.metadata().ok()?.len() >> 20;

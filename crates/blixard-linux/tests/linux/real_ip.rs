@@ -6,7 +6,7 @@ mod real_ip {
     use std::path::{Path, PathBuf};
     use std::process::{Child, Command, Stdio};
 
-    use blixard_fakes::networks::contract::{self, Ground};
+    use blixard_fakes::networks::contract::{self, Fixture};
     use blixard_linux::tap::IpNetworks;
 
     /// A network namespace, for as long as a process of it runs.
@@ -67,8 +67,8 @@ mod real_ip {
         // What a daemon leaves that died between making a tap and marking it.
         namespace.ip("tuntap add dev blixard-new mode tap");
         let networks = IpNetworks::new(&namespace.ip);
-        let ground = Ground { bridge: "br-test".to_owned(), foreign: "other".to_owned() };
-        contract::keeps(&networks, &ground).await.unwrap();
+        let fixture = Fixture { bridge: "br-test".to_owned(), foreign: "other".to_owned() };
+        contract::keeps(&networks, &fixture).await.unwrap();
         let left = namespace.ip("-oneline link show");
         assert_eq!(left.lines().count(), 3, "lo, br-test and other: {left}");
     }

@@ -8,17 +8,17 @@ use super::*;
 
 const NAR_BYTES: &[u8] = b"what a source consists of; the inbox does not look into it";
 
-struct Ground {
+struct Fixture {
     folder: tempfile::TempDir,
     spool: Arc<SpoolRoot>,
     source: ContentSource,
 }
 
-fn ground(bytes_max: u64) -> Ground {
-    ground_on(bytes_max, |_| Ok(Space { whole: 100 << 30, free: 50 << 30 }))
+fn fixture(bytes_max: u64) -> Fixture {
+    fixture_on(bytes_max, |_| Ok(Space { whole: 100 << 30, free: 50 << 30 }))
 }
 
-fn ground_on(bytes_max: u64, space: SpaceOf) -> Ground {
+fn fixture_on(bytes_max: u64, space: SpaceOf) -> Fixture {
     let folder = tempfile::tempdir().unwrap();
     let nix = folder.path().join("nix");
     let calls = folder.path().join("calls");
@@ -30,10 +30,10 @@ fn ground_on(bytes_max: u64, space: SpaceOf) -> Ground {
     let spool = Arc::new(SpoolRoot { space, ..SpoolRoot::bare(nix, uploads, bytes_max) });
     let nar_hash = Sha256Hash::of(NAR_BYTES);
     let source = ContentSource::new(StorePath::of_source(nar_hash).unwrap(), nar_hash).unwrap();
-    Ground { folder, spool, source }
+    Fixture { folder, spool, source }
 }
 
-impl Ground {
+impl Fixture {
     async fn send(&self, pieces: &[&[u8]]) -> Result<(), TakeError> {
         let mut incoming = self.spool.take(self.source.clone()).await?;
         for piece in pieces {
@@ -54,68 +54,68 @@ impl Ground {
 
 #[tokio::test]
 async fn a_source_with_another_hash_than_it_was_offered_with_is_never_given_to_nix() {
-    let ground = ground(1 << 20);
+    let fixture = fixture(1 << 20);
     let mut other = NAR_BYTES.to_vec();
     other[7] ^= 1;
     for sent in [&other[..], b"", &NAR_BYTES[1..]] {
-        let error = ground.send(&[sent]).await.unwrap_err();
+        let error = fixture.send(&[sent]).await.unwrap_err();
         let TakeError::WrongHash { path, wanted, found } = error else { panic!("{error}") };
-        assert_eq!((&path, wanted), (ground.source.path(), ground.source.nar_hash()));
+        assert_eq!((&path, wanted), (fixture.source.path(), fixture.source.nar_hash()));
         assert_eq!(found, Sha256Hash::of(sent));
-        assert!(ground.is_empty(), "something is left of it");
+        assert!(fixture.is_empty(), "something is left of it");
     }
-    assert_eq!(ground.calls(), "");
+    assert_eq!(fixture.calls(), "");
 }
 
 #[tokio::test]
 async fn a_source_that_is_what_it_says_is_given_to_nix_by_its_content() {
-    let ground = ground(1 << 20);
+    let fixture = fixture(1 << 20);
     let (one, two) = NAR_BYTES.split_at(9);
-    ground.send(&[one, two]).await.unwrap();
-    let calls = ground.calls();
+    fixture.send(&[one, two]).await.unwrap();
+    let calls = fixture.calls();
     assert!(calls.starts_with("copy --from file://"), "{calls}");
-    assert!(calls.contains(&format!("StorePath: {}\n", ground.source.path())), "{calls}");
+    assert!(calls.contains(&format!("StorePath: {}\n", fixture.source.path())), "{calls}");
     assert!(
         calls.contains(&format!("NarSize: {}\n", NAR_BYTES.len())) && calls.contains("CA: fixed:r:sha256:")
     );
-    assert!(ground.is_empty());
+    assert!(fixture.is_empty());
 }
 
 #[tokio::test]
 async fn a_source_that_is_too_large_is_not_taken_further() {
-    let ground = ground(16);
-    let error = ground.send(&[&NAR_BYTES[..16], &NAR_BYTES[16..17]]).await.unwrap_err();
+    let fixture = fixture(16);
+    let error = fixture.send(&[&NAR_BYTES[..16], &NAR_BYTES[16..17]]).await.unwrap_err();
     assert!(matches!(error, TakeError::TooLarge { .. }), "{error}");
-    assert!(ground.calls().is_empty() && ground.is_empty());
+    assert!(fixture.calls().is_empty() && fixture.is_empty());
 }
 
 #[tokio::test]
 async fn a_source_leaves_what_a_server_needs_of_its_disk() {
-    let ground = ground_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
-    let error = ground.send(&[&NAR_BYTES[..10], &NAR_BYTES[10..]]).await.unwrap_err();
+    let fixture = fixture_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
+    let error = fixture.send(&[&NAR_BYTES[..10], &NAR_BYTES[10..]]).await.unwrap_err();
     assert!(matches!(error, TakeError::InsufficientCapacity { mib: 2048, .. }), "{error}");
-    assert!(ground.calls().is_empty() && ground.is_empty());
+    assert!(fixture.calls().is_empty() && fixture.is_empty());
 }
 
 #[tokio::test]
 async fn sources_that_come_together_leave_it_too() {
-    let ground = ground_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
-    let mut one = ground.spool.take(ground.source.clone()).await.unwrap();
+    let fixture = fixture_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
+    let mut one = fixture.spool.take(fixture.source.clone()).await.unwrap();
     one.piece(&NAR_BYTES[..10]).await.unwrap();
-    let mut other = ground.spool.take(ground.source.clone()).await.unwrap();
+    let mut other = fixture.spool.take(fixture.source.clone()).await.unwrap();
     let error = other.piece(&NAR_BYTES[..11]).await.unwrap_err();
     assert!(matches!(error, TakeError::InsufficientCapacity { .. }), "{error}");
     drop((one, other));
-    ground.spool.take(ground.source.clone()).await.unwrap().piece(&NAR_BYTES[..15]).await.unwrap();
+    fixture.spool.take(fixture.source.clone()).await.unwrap().piece(&NAR_BYTES[..15]).await.unwrap();
 }
 
 #[tokio::test]
 async fn what_a_daemon_that_was_killed_has_left_goes_at_the_next_start() {
-    let ground = ground(1 << 20);
-    let left = ground.folder.path().join("uploads/0");
+    let fixture = fixture(1 << 20);
+    let left = fixture.folder.path().join("uploads/0");
     fs::create_dir_all(&left).unwrap();
     fs::write(left.join(NAR), "half").unwrap();
-    ground.spool.sweep();
+    fixture.spool.sweep();
     assert!(!left.exists());
-    ground.send(&[NAR_BYTES]).await.unwrap();
+    fixture.send(&[NAR_BYTES]).await.unwrap();
 }

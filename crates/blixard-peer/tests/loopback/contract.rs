@@ -21,8 +21,8 @@ async fn peers_over_grpc_keep_the_contract_of_peers() {
 
 #[tokio::test]
 async fn a_peer_that_falls_silent_is_noticed_and_talked_to_again_when_it_is_back() {
-    let ground = OnLoopback::default();
-    let peer = ground.serve(Arc::new(Echo)).await.unwrap();
+    let fixture = OnLoopback::default();
+    let peer = fixture.serve(Arc::new(Echo)).await.unwrap();
     let proxy = Proxy::before(&peer).await.unwrap();
     let transport = peers();
     let mut messages = tokio::sync::mpsc::unbounded_channel::<Bytes>();

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use anyhow::Result;
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::{PeerAddress, SharedPeerEndpoint, SharedPeerTransport};
-use blixard_fakes::peers::contract::Ground;
+use blixard_fakes::peers::contract::Fixture;
 use blixard_peer::{Channels, GrpcPeers, PlainDialer, configure_server, service};
 use blixard_types::NodeId;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -45,7 +45,7 @@ impl OnLoopback {
     }
 }
 
-impl Ground for OnLoopback {
+impl Fixture for OnLoopback {
     fn plug(
         &self,
         endpoint: SharedPeerEndpoint,

@@ -52,7 +52,7 @@ impl ReplicatedMachine for Counter {
 struct Running {
     node: RaftNode,
     machine: Arc<Counter>,
-    ground: OnLoopback,
+    fixture: OnLoopback,
     directory: Arc<TempDir>,
     address: String,
 }
@@ -70,9 +70,9 @@ async fn start(number: u64, address: &str, directory: Arc<TempDir>) -> Running {
     options.keep_entries = 0;
     let machine = Arc::new(Counter::default());
     let node = RaftNode::open(options, Arc::clone(&machine) as _).await.unwrap();
-    let ground = OnLoopback::default();
-    ground.serve_on(listener, Arc::new(node.clone()));
-    Running { node, machine, ground, directory, address }
+    let fixture = OnLoopback::default();
+    fixture.serve_on(listener, Arc::new(node.clone()));
+    Running { node, machine, fixture, directory, address }
 }
 
 async fn until(node: &RaftNode, wanted: impl Fn(&RaftStatus) -> bool) {
@@ -116,8 +116,8 @@ async fn three_nodes_over_grpc_outlive_their_leader_and_bring_it_back_by_a_snaps
         propose(&nodes, format!("{n}")).await;
     }
 
-    let Running { node, ground, directory, address, .. } = nodes.remove(&1).unwrap();
-    drop(ground);
+    let Running { node, fixture, directory, address, .. } = nodes.remove(&1).unwrap();
+    drop(fixture);
     node.shutdown().await;
     drop(node);
     for n in 50..150 {

@@ -10,7 +10,7 @@ const SECTOR: usize = 512;
 
 /// A disk; clones are the same disk.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Disk(Arc<(Mutex<Platter>, Condvar)>);
+pub(crate) struct Disk(Arc<(Mutex<DiskContents>, Condvar)>);
 
 /// What a crash leaves of the writes since the last sync.
 #[derive(Debug, Clone, Copy)]
@@ -21,7 +21,7 @@ pub(crate) enum Keep {
 }
 
 #[derive(Debug, Default)]
-struct Platter {
+struct DiskContents {
     /// As the running program sees it.
     bytes: Vec<u8>,
     /// As it was at the last sync.
@@ -43,12 +43,12 @@ impl Disk {
 
     /// The disk that is found when the power comes back. This one runs on.
     pub(crate) fn after_a_crash(&self, keep: Keep) -> Self {
-        let platter = self.lock();
-        let mut bytes = platter.synced.clone();
+        let contents = self.lock();
+        let mut bytes = contents.synced.clone();
         if let Keep::Some(seed) = keep {
-            bytes.resize(platter.bytes.len(), 0);
+            bytes.resize(contents.bytes.len(), 0);
             let mut state = seed | 1;
-            for (offset, data) in &platter.unsynced {
+            for (offset, data) in &contents.unsynced {
                 for (offset, sector) in sectors(*offset, data) {
                     state ^= state << 13;
                     state ^= state >> 7;
@@ -93,8 +93,8 @@ impl Disk {
 
     /// There is no room for more than the file has now.
     pub(crate) fn fill_up(&self) {
-        let mut platter = self.lock();
-        platter.full_from = Some(platter.bytes.len());
+        let mut contents = self.lock();
+        contents.full_from = Some(contents.bytes.len());
     }
 
     /// Somebody has made room.
@@ -113,11 +113,11 @@ impl Disk {
     }
 
     fn with(bytes: Vec<u8>) -> Self {
-        let platter = Platter { synced: bytes.clone(), bytes, ..Platter::default() };
-        Self(Arc::new((Mutex::new(platter), Condvar::new())))
+        let contents = DiskContents { synced: bytes.clone(), bytes, ..DiskContents::default() };
+        Self(Arc::new((Mutex::new(contents), Condvar::new())))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Platter> {
+    fn lock(&self) -> MutexGuard<'_, DiskContents> {
         self.0.0.lock().unwrap()
     }
 }
@@ -137,8 +137,8 @@ impl DiskFile for Disk {
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
         let start = usize::try_from(offset).unwrap();
-        let platter = self.lock();
-        let found = platter.bytes.get(start..start + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let contents = self.lock();
+        let found = contents.bytes.get(start..start + out.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(found);
         Ok(())
     }
@@ -149,17 +149,17 @@ impl DiskFile for Disk {
     }
 
     fn sync(&self) -> Result<(), io::Error> {
-        let mut platter = self.0.1.wait_while(self.lock(), |platter| platter.held).unwrap();
-        if platter.broken {
+        let mut contents = self.0.1.wait_while(self.lock(), |contents| contents.held).unwrap();
+        if contents.broken {
             // As Linux: they can be read, and no later sync writes them.
-            platter.unsynced.clear();
+            contents.unsynced.clear();
             return Err(io::Error::other("the disk is on fire"));
         }
-        platter.syncs += 1;
-        let size = platter.bytes.len();
-        platter.synced.resize(size, 0);
-        for (offset, data) in std::mem::take(&mut platter.unsynced) {
-            if let Some(target) = platter.synced.get_mut(offset..offset + data.len()) {
+        contents.syncs += 1;
+        let size = contents.bytes.len();
+        contents.synced.resize(size, 0);
+        for (offset, data) in std::mem::take(&mut contents.unsynced) {
+            if let Some(target) = contents.synced.get_mut(offset..offset + data.len()) {
                 target.copy_from_slice(&data);
             }
         }
@@ -168,14 +168,14 @@ impl DiskFile for Disk {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
         let start = usize::try_from(offset).unwrap();
-        let mut platter = self.lock();
-        if platter.full_from.is_some_and(|full| start + data.len() > full) {
+        let mut contents = self.lock();
+        if contents.full_from.is_some_and(|full| start + data.len() > full) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let target = platter.bytes.get_mut(start..start + data.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let target = contents.bytes.get_mut(start..start + data.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         target.copy_from_slice(data);
-        platter.unsynced.push((start, data.to_vec()));
-        platter.writes += 1;
+        contents.unsynced.push((start, data.to_vec()));
+        contents.writes += 1;
         Ok(())
     }
 }

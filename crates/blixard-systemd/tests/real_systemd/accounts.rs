@@ -18,7 +18,7 @@ async fn the_user_database_of_systemd_keeps_the_contract_of_accounts() -> Result
     let Some(machine) = Machine::get("the contract of accounts").await? else {
         return Ok(());
     };
-    let accounts = UserRecords::new(&machine.ground.state_dir);
+    let accounts = UserRecords::new(&machine.fixture.state_dir);
     accounts.check()?;
     contract::keeps(&accounts).await
 }
@@ -28,7 +28,7 @@ async fn a_unit_runs_under_an_account_of_its_vms_own_and_reads_its_secrets() -> 
     let Some(machine) = Machine::get("a unit under an account of its vm's own").await? else {
         return Ok(());
     };
-    let (accounts, vm) = (UserRecords::new(&machine.ground.state_dir), vm("somebody")?);
+    let (accounts, vm) = (UserRecords::new(&machine.fixture.state_dir), vm("somebody")?);
     let account = accounts.open(vm.clone()).await?;
     let uid = OwnNumber::of(&account).context("no account of its own")?.uid();
     let secret = tempfile::NamedTempFile::new_in("/root")?;

@@ -7,14 +7,14 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::units::TransientUnit;
-use blixard_fakes::units::contract::Ground;
+use blixard_fakes::units::contract::Fixture;
 use blixard_systemd::Systemd;
 use blixard_types::VmId;
 
 /// The machine, held by one test.
 pub(crate) struct Machine {
     pub(crate) systemd: Systemd,
-    pub(crate) ground: Ground,
+    pub(crate) fixture: Fixture,
     _lock: File,
 }
 
@@ -31,7 +31,7 @@ impl Machine {
         lock.lock()?;
         Ok(Some(Self {
             systemd: Systemd::connect().await?,
-            ground: Ground {
+            fixture: Fixture {
                 state_dir: "/var/lib/blixard-real-systemd".to_owned(),
                 runtime_dir: "/run/blixard-real-systemd".to_owned(),
                 runs: argv(&["/bin/sleep", "1000"]),
@@ -46,12 +46,12 @@ impl Machine {
 
     /// A unit that runs until it is killed.
     pub(crate) fn unit(&self, vm: &VmId) -> TransientUnit {
-        self.ground.unit(vm, &self.ground.runs)
+        self.fixture.unit(vm, &self.fixture.runs)
     }
 
     /// A unit that runs a shell script.
     pub(crate) fn script(&self, vm: &VmId, script: &str) -> TransientUnit {
-        self.ground.unit(vm, &argv(&["/bin/sh", "-c", script]))
+        self.fixture.unit(vm, &argv(&["/bin/sh", "-c", script]))
     }
 }
 

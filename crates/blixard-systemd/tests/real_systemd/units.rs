@@ -21,7 +21,7 @@ async fn systemd_keeps_the_contract_of_unit_managers() -> Result<()> {
     let Some(machine) = Machine::get("the contract of unit managers").await? else {
         return Ok(());
     };
-    unit_manager_contract(&machine.systemd, &machine.ground).await
+    unit_manager_contract(&machine.systemd, &machine.fixture).await
 }
 
 #[tokio::test]

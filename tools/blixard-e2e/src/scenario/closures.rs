@@ -42,7 +42,7 @@ impl Lab {
     /// So many hosts; all but the last have the closure.
     fn start(context: &mut Context, hosts: usize, made: &Made) -> anyhow::Result<Self> {
         let binaries = context.binaries()?;
-        let hosts = context.world(hosts)?.hosts().to_vec();
+        let hosts = context.test_cluster(hosts)?.hosts().to_vec();
         let (_, sources) = hosts.split_last().context("a lab has hosts")?;
         for host in &hosts {
             host.copy_in(&binaries.closure_lab, LAB, 0o755)?;

@@ -64,7 +64,7 @@ pub(super) fn config(host: &Host, kind: Kind) -> String {
 }
 
 /// The founder needs no token.
-pub(super) fn founder_config(host: &Host, kind: Kind) -> String {
+pub(super) fn bootstrap_config(host: &Host, kind: Kind) -> String {
     config(host, kind).replace("join_file = \"/etc/blixard/join\"\n", "")
 }
 
@@ -84,9 +84,9 @@ pub(super) fn join(host: &Host, binaries: &Binaries, server: &Host, kind: Kind) 
 /// A cluster of three: the first has every role, the others are witnesses; all vote.
 pub(super) fn three(context: &mut Context) -> anyhow::Result<Vec<Host>> {
     let binaries = context.binaries()?;
-    let hosts = context.world(3)?.hosts().to_vec();
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    first.install_blixard_with(&binaries, &founder_config(first, Kind::Whole))?;
+    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::Whole))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         join(other, &binaries, first, Kind::Witness)?;

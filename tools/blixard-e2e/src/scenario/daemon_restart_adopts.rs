@@ -35,23 +35,23 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.install_blixard(&context.binaries()?)?;
     let guests = fixture::prepare(host, Fixture::Guests)?;
     host.run_ok(&["blixard", "deploy", &guests])?;
-    let [hello, world] = ["hello", "world"].map(|name| Guest { host, name });
-    for guest in [hello, world] {
+    let [hello, test_cluster] = ["hello", "world"].map(|name| Guest { host, name });
+    for guest in [hello, test_cluster] {
         guest.await_boot_after(0)?;
     }
-    let before = [hello.healthy()?, world.healthy()?];
+    let before = [hello.healthy()?, test_cluster.healthy()?];
 
     for (what, script) in DISTURBANCES {
         let daemon = daemon(host)?;
         host.shell(script)?;
         await_another_daemon(host, &daemon)?;
-        unchanged([hello, world], &before).with_context(|| format!("after {what}"))?;
+        unchanged([hello, test_cluster], &before).with_context(|| format!("after {what}"))?;
     }
     a_cluster_that_knows_nothing_of_them_is_not_founded(host)?;
-    unchanged([hello, world], &before).context("after a daemon without its data")?;
-    an_absence(host, [hello, world], &before).context("after an absence")?;
+    unchanged([hello, test_cluster], &before).context("after a daemon without its data")?;
+    an_absence(host, [hello, test_cluster], &before).context("after an absence")?;
     a_guest_that_died_meanwhile_runs_again(host, hello, &before[0])?;
-    a_unit_that_went_meanwhile_is_started_again(host, world, &before[1])
+    a_unit_that_went_meanwhile_is_started_again(host, test_cluster, &before[1])
 }
 
 /// As if the disk with the log were not mounted.

@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::cluster::{Kind, await_voters, config, founder_config, token};
+use super::cluster::{Kind, await_voters, bootstrap_config, config, token};
 use super::guest::Guest;
 use super::{Context, Scenario};
 use crate::fixture::{self, Fixture};
@@ -170,10 +170,10 @@ fn cluster_of_three(
     configured: impl Fn(&Host, String) -> String,
 ) -> anyhow::Result<Vec<Host>> {
     let binaries = context.binaries()?;
-    let hosts = context.world(3)?.hosts().to_vec();
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    let founder = configured(first, founder_config(first, Kind::Whole));
-    first.install_blixard_with(&binaries, &founder)?;
+    let bootstrap_node = configured(first, bootstrap_config(first, Kind::Whole));
+    first.install_blixard_with(&binaries, &bootstrap_node)?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::cluster::{Kind, await_voters, founder_config, join};
+use super::cluster::{Kind, await_voters, bootstrap_config, join};
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -23,9 +23,9 @@ const KEPT: &str = "{ find /nix/var/nix/gcroots/blixard/vms /nix/var/nix/gcroots
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, runner, witness] = context.world(3)?.hosts() else { anyhow::bail!("three hosts") };
+    let [builder, runner, witness] = context.test_cluster(3)?.hosts() else { anyhow::bail!("three hosts") };
     let (builder, runner, witness) = (builder.clone(), runner.clone(), witness.clone());
-    builder.install_blixard_with(&binaries, &founder_config(&builder, Kind::Builds))?;
+    builder.install_blixard_with(&binaries, &bootstrap_config(&builder, Kind::Builds))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
     join(&runner, &binaries, &builder, Kind::Runs)?;
     join(&witness, &binaries, &builder, Kind::Witness)?;

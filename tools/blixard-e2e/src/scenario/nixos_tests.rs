@@ -41,7 +41,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     all_are_here()?;
     for test in &TESTS {
-        let hosts = context.world(test.machines.len())?.hosts().to_vec();
+        let hosts = context.test_cluster(test.machines.len())?.hosts().to_vec();
         for (host, machine) in hosts.iter().zip(test.machines) {
             checkouts::make_account(host)?;
             checkouts::prepare(host, &lib, &microvm)?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::cluster::{Kind, config, founder_config, token};
+use super::cluster::{Kind, bootstrap_config, config, token};
 use super::guest::{Guest, GuestRun, await_new_run};
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
@@ -25,9 +25,9 @@ const SHARING: &str = "[host]\nshared_directories = { \"/srv/work\" = { writable
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.world(3)?.hosts().to_vec();
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [server, sharing @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    server.install_blixard_with(&binaries, &founder_config(server, Kind::Whole))?;
+    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::Whole))?;
     server.run_ok(&["blixard", "cluster", "init"])?;
     for host in sharing {
         host.shell(&format!("mkdir /srv/work; echo from-{} > /srv/work/notice", host.name()))?;
@@ -147,7 +147,7 @@ fn ends_with_the_lease(
     sharing: &[Host],
     host: &Host,
 ) -> anyhow::Result<()> {
-    context.last_world()?.cut(host)?;
+    context.last_cluster()?.cut(host)?;
     let other = sharing.iter().find(|other| other.name() != host.name()).context("one host")?;
     wait::until("nothing to be left on the host that is cut off", LIMIT, || {
         let left = processes(host)?;
@@ -159,7 +159,7 @@ fn ends_with_the_lease(
         Ok(if written.is_empty() { Seen::Instead(written) } else { Seen::Done(()) })
     })?;
     ensure!(files_pid(other)?.is_some(), "nothing serves on {}", other.name());
-    context.last_world()?.mend(host)?;
+    context.last_cluster()?.mend(host)?;
     let guest = Guest { host: server, ..guest };
     guest.await_status("healthy")?;
     // A guest hears nothing before it has booted, and this one is told to shut down soon.

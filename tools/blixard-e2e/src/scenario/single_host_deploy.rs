@@ -35,8 +35,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "deploy", &guests])?;
     both_run_and_are_listed(host)?;
     the_unit_and_the_root_are_there(host)?;
-    let [hello, world] = ["hello", "world"].map(|name| Guest { host, name });
-    accounts::are_apart(&[hello, world])?;
+    let [hello, test_cluster] = ["hello", "world"].map(|name| Guest { host, name });
+    accounts::are_apart(&[hello, test_cluster])?;
     let first_boot = boot_of(host, "hello", &[])?;
     boot_of(host, "world", &[])?;
 
@@ -47,7 +47,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     delete_leaves_nothing(host)?;
     accounts::are_known_of(host, 1)?;
-    accounts::are_missed(world)?;
+    accounts::are_missed(test_cluster)?;
     a_bad_flake_is_refused(host, Fixture::FailingBuild, "broken")?;
     a_bad_flake_is_refused(host, Fixture::EvaluationError, "the fixture throws on purpose")?;
     a_bad_flake_is_refused(host, Fixture::Empty, "microvms")?;

@@ -33,7 +33,7 @@ struct Bed {
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [node, client] = context.world(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
+    let [node, client] = context.test_cluster(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
     let (node, client) = (node.clone(), client.clone());
     node.install_blixard_with(&binaries, OPEN)?;
     let flake = fixture::prepare(&node, Fixture::Sleepers(1))?;

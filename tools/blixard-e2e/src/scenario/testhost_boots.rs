@@ -18,8 +18,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let world = context.world(2)?;
-    let (first, second) = (world.host(0)?, world.host(1)?);
+    let test_cluster = context.test_cluster(2)?;
+    let (first, second) = (test_cluster.host(0)?, test_cluster.host(1)?);
     systemd_is_whole(first)?;
     nix_builds_in_the_sandbox(first)?;
     a_guest_boots(first)?;
@@ -32,9 +32,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         })
     };
     reached()?;
-    world.cut(second)?;
+    test_cluster.cut(second)?;
     first.run(&ping)?.refused()?;
-    world.mend(second)?;
+    test_cluster.mend(second)?;
     reached()?;
 
     a_crash_takes_everything_but_the_disk(first, second)?;

@@ -19,8 +19,8 @@ pub(crate) enum Orders {
     Fifo(PathBuf),
 }
 
-pub(super) fn fifo_path(world: &Path) -> PathBuf {
-    world.join("orders")
+pub(super) fn fifo_path(test_cluster: &Path) -> PathBuf {
+    test_cluster.join("orders")
 }
 
 impl Orders {
@@ -28,8 +28,8 @@ impl Orders {
         Self::Pipe(Mutex::new(stdin))
     }
 
-    pub(super) fn fifo(world: &Path) -> anyhow::Result<Self> {
-        let path = fifo_path(world);
+    pub(super) fn fifo(test_cluster: &Path) -> anyhow::Result<Self> {
+        let path = fifo_path(test_cluster);
         if !path.exists() {
             process::run(&["mkfifo", &path.display().to_string()])?;
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
-/// A world, in `world.json` of its folder.
+/// A world, in `test_cluster.json` of its folder.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     pub(super) name: String,
@@ -33,25 +33,25 @@ impl HostRecord {
 }
 
 impl Record {
-    pub(super) fn read(world: &Path) -> anyhow::Result<Self> {
-        let path = world.join("world.json");
+    pub(super) fn read(test_cluster: &Path) -> anyhow::Result<Self> {
+        let path = test_cluster.join("world.json");
         let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
         serde_json::from_str(&text).with_context(|| format!("{} is no record of a world", path.display()))
     }
 
-    pub(super) fn write(&self, world: &Path) -> anyhow::Result<()> {
+    pub(super) fn write(&self, test_cluster: &Path) -> anyhow::Result<()> {
         let text = serde_json::to_string_pretty(self)?;
-        fs::write(world.join("world.json"), text).context("cannot write the record of the world")
+        fs::write(test_cluster.join("world.json"), text).context("cannot write the record of the world")
     }
 }
 
 /// Makes the folders of a world, with what a host must know of itself before it boots.
-pub(super) fn lay_out(world: &Path, hosts: &[HostRecord]) -> anyhow::Result<()> {
+pub(super) fn lay_out(test_cluster: &Path, hosts: &[HostRecord]) -> anyhow::Result<()> {
     let lines = hosts.iter().map(|host| format!("{} {}\n", host.address, host.name));
     let names: String =
         std::iter::once("127.0.0.1 localhost\n::1 localhost\n".to_owned()).chain(lines).collect();
     for host in hosts {
-        let folder = world.join(&host.name);
+        let folder = test_cluster.join(&host.name);
         let etc = folder.join("upper/etc");
         for made in [&etc, &folder.join("work"), &folder.join("root")] {
             fs::create_dir_all(made).with_context(|| format!("cannot make {}", made.display()))?;

@@ -15,7 +15,7 @@ pub const CARD: [&str; 2] = ["0000:02:00.0", "0000:02:00.1"];
 const UNGUARDED: &str = "0000:03:00.0";
 
 /// What the host has before, and uses itself.
-pub const GROUND: [Device; 4] = [
+pub const FIXTURE: [Device; 4] = [
     Device { address: DISK, group: Some(7), driver: "nvme" },
     Device { address: CARD[0], group: Some(12), driver: "nouveau" },
     Device { address: CARD[1], group: Some(12), driver: "snd_hda_intel" },

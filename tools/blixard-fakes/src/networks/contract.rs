@@ -6,7 +6,7 @@ use blixard_types::VmId;
 
 /// What the host has before.
 #[derive(Debug, Clone)]
-pub struct Ground {
+pub struct Fixture {
     /// A bridge.
     pub bridge: String,
     /// An interface that is not ours.
@@ -21,17 +21,17 @@ fn tap(id: &str, bridge: Option<&str>) -> Tap {
 ///
 /// # Errors
 /// The first promise that is not kept.
-pub async fn keeps(networks: &dyn Networks, ground: &Ground) -> anyhow::Result<()> {
+pub async fn keeps(networks: &dyn Networks, fixture: &Fixture) -> anyhow::Result<()> {
     let (web, db): (VmId, VmId) = ("web".parse()?, "shop/db".parse()?);
     ensure!(networks.vms().await?.is_empty(), "there is something before anything was made");
     networks.remove(web.clone()).await?;
 
-    let own = vec![tap("bx-web-0", Some(&ground.bridge)), tap("bx-web-1", None)];
+    let own = vec![tap("bx-web-0", Some(&fixture.bridge)), tap("bx-web-1", None)];
     networks.prepare(web.clone(), own.clone()).await?;
     networks.prepare(web.clone(), own).await?;
     ensure!(networks.vms().await? == [web.clone()].into(), "what was made does not tell whose it is");
 
-    refuses(networks, &db, &ground.bridge, &ground.foreign, &web).await?;
+    refuses(networks, &db, &fixture.bridge, &fixture.foreign, &web).await?;
     ensure!(networks.vms().await? == [web.clone()].into(), "a refusal has changed something");
 
     networks.prepare(db.clone(), vec![tap("bx-db-0", None)]).await?;

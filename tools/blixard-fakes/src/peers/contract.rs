@@ -27,7 +27,7 @@ const PIECE_BYTES: usize = 256 * 1024;
 const PIECES_ON_THE_WAY: usize = 64;
 
 /// Makes endpoints reachable.
-pub trait Ground: Sync {
+pub trait Fixture: Sync {
     /// Makes this endpoint reachable, in place of one before it; returns how.
     fn plug(&self, endpoint: SharedPeerEndpoint)
     -> BoxFuture<'_, Result<(SharedPeerTransport, PeerAddress)>>;
@@ -39,15 +39,15 @@ pub trait Ground: Sync {
 ///
 /// # Errors
 /// The first promise that is not kept.
-pub async fn check(ground: &impl Ground) -> Result<()> {
-    bounded("calls", calls_are_answered(ground)).await?;
-    bounded("refusals", refusals_are_told(ground)).await?;
-    bounded("order", a_stream_keeps_order_and_is_pipelined(ground)).await?;
-    bounded("hang-up", a_dropped_stream_ends_at_the_peer(ground)).await?;
-    bounded("refused stream", a_refused_stream_ends_with_the_reason(ground)).await?;
-    bounded("snapshot", a_snapshot_arrives_whole(ground)).await?;
-    bounded("back pressure", a_snapshot_waits_for_its_taker(ground)).await?;
-    bounded("given up", a_snapshot_that_is_given_up_is_no_whole_one(ground)).await
+pub async fn check(fixture: &impl Fixture) -> Result<()> {
+    bounded("calls", calls_are_answered(fixture)).await?;
+    bounded("refusals", refusals_are_told(fixture)).await?;
+    bounded("order", a_stream_keeps_order_and_is_pipelined(fixture)).await?;
+    bounded("hang-up", a_dropped_stream_ends_at_the_peer(fixture)).await?;
+    bounded("refused stream", a_refused_stream_ends_with_the_reason(fixture)).await?;
+    bounded("snapshot", a_snapshot_arrives_whole(fixture)).await?;
+    bounded("back pressure", a_snapshot_waits_for_its_taker(fixture)).await?;
+    bounded("given up", a_snapshot_that_is_given_up_is_no_whole_one(fixture)).await
 }
 
 async fn bounded(what: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
@@ -156,8 +156,8 @@ impl PeerEndpoint for Echo {
     }
 }
 
-async fn calls_are_answered(ground: &impl Ground) -> Result<()> {
-    let (transport, peer) = ground.plug(Arc::new(Scripted::default())).await?;
+async fn calls_are_answered(fixture: &impl Fixture) -> Result<()> {
+    let (transport, peer) = fixture.plug(Arc::new(Scripted::default())).await?;
     for call in PeerCall::ALL {
         for message in [Bytes::new(), Bytes::from_static(b"message"), Bytes::from(vec![7; 2 << 20])] {
             let expected = [&[call as u8], message.as_ref()].concat();
@@ -165,13 +165,13 @@ async fn calls_are_answered(ground: &impl Ground) -> Result<()> {
             ensure!(answer == expected, "{call:?}: the answer has {} bytes", answer.len());
         }
     }
-    let failed = transport.call(&ground.nowhere(), PeerCall::Vote, Bytes::new()).await;
+    let failed = transport.call(&fixture.nowhere(), PeerCall::Vote, Bytes::new()).await;
     ensure!(matches!(failed, Err(PeerError::Unreachable { .. })), "nobody listens: {failed:?}");
     Ok(())
 }
 
-async fn refusals_are_told(ground: &impl Ground) -> Result<()> {
-    let (transport, peer) = ground.plug(Arc::new(Scripted { refuses: true, ..Scripted::default() })).await?;
+async fn refusals_are_told(fixture: &impl Fixture) -> Result<()> {
+    let (transport, peer) = fixture.plug(Arc::new(Scripted { refuses: true, ..Scripted::default() })).await?;
     let call = transport.call(&peer, PeerCall::Vote, Bytes::new()).await;
     ensure_refused(call.map(drop))?;
     let pieces = stream::iter([Bytes::from_static(b"head")]).boxed();
@@ -190,10 +190,10 @@ fn numbered(count: u32) -> Outgoing {
     stream::iter((0..count).map(|number| Bytes::copy_from_slice(&number.to_be_bytes()))).boxed()
 }
 
-async fn a_stream_keeps_order_and_is_pipelined(ground: &impl Ground) -> Result<()> {
+async fn a_stream_keeps_order_and_is_pipelined(fixture: &impl Fixture) -> Result<()> {
     // Nothing is answered before the hundredth came: one at a time would hang here.
     let (transport, peer) =
-        ground.plug(Arc::new(Scripted { answers_after: 100, ..Scripted::default() })).await?;
+        fixture.plug(Arc::new(Scripted { answers_after: 100, ..Scripted::default() })).await?;
     let answers = transport.append(&peer, numbered(2_000)).await?;
     let answers: Vec<_> = answers.collect().await;
     let mut expected = 0_u32;
@@ -205,9 +205,9 @@ async fn a_stream_keeps_order_and_is_pipelined(ground: &impl Ground) -> Result<(
     Ok(())
 }
 
-async fn a_dropped_stream_ends_at_the_peer(ground: &impl Ground) -> Result<()> {
+async fn a_dropped_stream_ends_at_the_peer(fixture: &impl Fixture) -> Result<()> {
     let (appended, mut seen) = mpsc::unbounded_channel();
-    let (transport, peer) = ground
+    let (transport, peer) = fixture
         .plug(Arc::new(Scripted { appended: std::sync::Mutex::new(Some(appended)), ..Scripted::default() }))
         .await?;
     let (held, messages) = mpsc::unbounded_channel();
@@ -225,8 +225,8 @@ async fn a_dropped_stream_ends_at_the_peer(ground: &impl Ground) -> Result<()> {
     Ok(())
 }
 
-async fn a_refused_stream_ends_with_the_reason(ground: &impl Ground) -> Result<()> {
-    let (transport, peer) = ground.plug(Arc::new(Scripted { refuses: true, ..Scripted::default() })).await?;
+async fn a_refused_stream_ends_with_the_reason(fixture: &impl Fixture) -> Result<()> {
+    let (transport, peer) = fixture.plug(Arc::new(Scripted { refuses: true, ..Scripted::default() })).await?;
     let mut answers = transport.append(&peer, numbered(10).chain(stream::pending()).boxed()).await?;
     ensure!(answers.next().await.context("no answer")?? == "one");
     ensure_refused(answers.next().await.context("no error")?.map(drop))?;
@@ -245,18 +245,18 @@ fn snapshot(pieces: usize) -> (Outgoing, Arc<AtomicUsize>) {
     (pieces.boxed(), taken)
 }
 
-async fn a_snapshot_arrives_whole(ground: &impl Ground) -> Result<()> {
-    let (transport, peer) = ground.plug(Arc::new(Scripted::default())).await?;
+async fn a_snapshot_arrives_whole(fixture: &impl Fixture) -> Result<()> {
+    let (transport, peer) = fixture.plug(Arc::new(Scripted::default())).await?;
     let (pieces, _) = snapshot(100);
     let answer = transport.send_snapshot(&peer, pieces).await?;
     ensure!(answer == (100 * PIECE_BYTES).to_string(), "{answer:?}");
     Ok(())
 }
 
-async fn a_snapshot_waits_for_its_taker(ground: &impl Ground) -> Result<()> {
+async fn a_snapshot_waits_for_its_taker(fixture: &impl Fixture) -> Result<()> {
     let (open, gate) = oneshot::channel();
     let gate = std::sync::Mutex::new(Some(gate));
-    let (transport, peer) = ground.plug(Arc::new(Scripted { gate, ..Scripted::default() })).await?;
+    let (transport, peer) = fixture.plug(Arc::new(Scripted { gate, ..Scripted::default() })).await?;
     let (pieces, taken) = snapshot(400);
     let mut sent = transport.send_snapshot(&peer, pieces);
     // Until nothing moves any more: a call on the same way comes back many times.
@@ -271,10 +271,10 @@ async fn a_snapshot_waits_for_its_taker(ground: &impl Ground) -> Result<()> {
     Ok(())
 }
 
-async fn a_snapshot_that_is_given_up_is_no_whole_one(ground: &impl Ground) -> Result<()> {
+async fn a_snapshot_that_is_given_up_is_no_whole_one(fixture: &impl Fixture) -> Result<()> {
     let (end, ended) = oneshot::channel();
     let scripted = Scripted { ended: std::sync::Mutex::new(Some(end)), ..Scripted::default() };
-    let (transport, peer) = ground.plug(Arc::new(scripted)).await?;
+    let (transport, peer) = fixture.plug(Arc::new(scripted)).await?;
     let (pieces, _) = snapshot(2);
     let mut sent = transport.send_snapshot(&peer, pieces.chain(stream::pending()).boxed());
     for _ in 0..20 {

@@ -5,11 +5,11 @@ use blixard_core::ports::peer::{PeerAddress, SharedPeerEndpoint, SharedPeerTrans
 use blixard_types::NodeId;
 
 use super::PeerHub;
-use super::contract::{self, Ground};
+use super::contract::{self, Fixture};
 
 struct OnHub(PeerHub);
 
-impl Ground for OnHub {
+impl Fixture for OnHub {
     fn plug(
         &self,
         endpoint: SharedPeerEndpoint,

@@ -21,7 +21,7 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Where the contract's units live and what they execute.
 #[derive(Debug, Clone)]
-pub struct Ground {
+pub struct Fixture {
     /// The directory below which working directories are made, absolute. Not below `/tmp`, of which
     /// each unit has its own.
     pub state_dir: String,
@@ -39,7 +39,7 @@ pub struct Ground {
     pub missing: Vec<String>,
 }
 
-impl Ground {
+impl Fixture {
     /// A unit for this vm that executes `argv`, at epoch 3 and generation 7, never restarted.
     pub fn unit(&self, vm: &VmId, argv: &[String]) -> TransientUnit {
         TransientUnit {
@@ -74,8 +74,8 @@ impl Ground {
 }
 
 /// Checks all promises, one after another, on units of the tenant `contract`.
-pub async fn unit_manager_contract(manager: &dyn UnitManager, ground: &Ground) -> Result<()> {
-    let contract = Contract { manager, ground };
+pub async fn unit_manager_contract(manager: &dyn UnitManager, fixture: &Fixture) -> Result<()> {
+    let contract = Contract { manager, fixture };
     contract
         .a_started_unit_is_seen_with_its_placement()
         .await
@@ -110,13 +110,13 @@ pub async fn unit_manager_contract(manager: &dyn UnitManager, ground: &Ground) -
 
 struct Contract<'a> {
     manager: &'a dyn UnitManager,
-    ground: &'a Ground,
+    fixture: &'a Fixture,
 }
 
 impl Contract<'_> {
     async fn a_started_unit_is_seen_with_its_placement(&self) -> Result<()> {
         let vm = vm("seen-1")?;
-        self.start(&vm, &self.ground.runs).await?;
+        self.start(&vm, &self.fixture.runs).await?;
         let unit = self.seen(&vm).await?.context("it is not observed")?;
         ensure!(unit.state == UnitState::Active, "{unit:?}");
         ensure!(unit.epoch == Some(Epoch(3)), "{unit:?}");
@@ -128,7 +128,7 @@ impl Contract<'_> {
     async fn a_start_that_is_stopped_ends_at_once(&self) -> Result<()> {
         let vm = vm("boots")?;
         let start_timeout_ms = 2 * u64::try_from(PATIENCE.as_millis())?;
-        let unit = self.ground.unit(&vm, &self.ground.never_ready);
+        let unit = self.fixture.unit(&vm, &self.fixture.never_ready);
         let unit = TransientUnit { readiness: Readiness::Notified, start_timeout_ms, ..unit };
         let mut changes = self.manager.changes();
         let stopping = async {
@@ -148,9 +148,9 @@ impl Contract<'_> {
 
     async fn a_unit_that_runs_is_not_started_again(&self) -> Result<()> {
         let vm = vm("twice")?;
-        self.start(&vm, &self.ground.runs).await?;
+        self.start(&vm, &self.fixture.runs).await?;
         let before = self.seen(&vm).await?;
-        let again = self.start(&vm, &self.ground.runs).await;
+        let again = self.start(&vm, &self.fixture.runs).await;
         let refused = again
             .as_ref()
             .is_err_and(|error| matches!(error.downcast_ref(), Some(UnitError::Refused { .. })));
@@ -162,7 +162,7 @@ impl Contract<'_> {
     async fn a_stopped_unit_is_gone_and_can_be_started_again(&self) -> Result<()> {
         let vm = vm("again")?;
         for _ in 0..3 {
-            self.start(&vm, &self.ground.runs).await?;
+            self.start(&vm, &self.fixture.runs).await?;
             self.stop(&vm).await?;
             let left = self.seen(&vm).await?;
             ensure!(left.is_none(), "{left:?} is left");
@@ -177,7 +177,7 @@ impl Contract<'_> {
     async fn starts_and_stops_are_announced_to_everyone(&self) -> Result<()> {
         let vm = vm("announced")?;
         let mut listeners = [self.manager.changes(), self.manager.changes()];
-        self.start(&vm, &self.ground.runs).await?;
+        self.start(&vm, &self.fixture.runs).await?;
         for changes in &mut listeners {
             let active =
                 |unit: Option<&ObservedUnit>| unit.is_some_and(|unit| unit.state == UnitState::Active);
@@ -193,7 +193,7 @@ impl Contract<'_> {
     async fn a_program_that_fails_ends_its_unit(&self) -> Result<()> {
         let vm = vm("fails")?;
         let mut changes = self.manager.changes();
-        match self.start(&vm, &self.ground.fails).await {
+        match self.start(&vm, &self.fixture.fails).await {
             Ok(()) => {}
             // It may exit before it counts as started.
             Err(error) if matches!(error.downcast_ref(), Some(UnitError::Job { .. })) => {}
@@ -211,7 +211,8 @@ impl Contract<'_> {
     async fn how_a_program_that_runs_once_has_ended_is_seen_until_it_is_stopped(&self) -> Result<()> {
         let vm = vm("once")?;
         let failed = UnitState::Ended { result: "exit-code".to_owned() };
-        for (argv, state) in [(&self.ground.completes, UnitState::Completed), (&self.ground.fails, failed)] {
+        for (argv, state) in [(&self.fixture.completes, UnitState::Completed), (&self.fixture.fails, failed)]
+        {
             let mut changes = self.manager.changes();
             match self.start(&vm, argv).await {
                 // One that has failed by the time it counts as started is no start, and leaves nothing.
@@ -235,7 +236,7 @@ impl Contract<'_> {
         let restarted = RestartPolicy::Always { delay_ms: 50, burst: 5, within_ms: 10_000 };
         for (name, restart) in [("missing", RestartPolicy::Never), ("missing-again", restarted)] {
             let vm = vm(name)?;
-            let unit = TransientUnit { restart, ..self.ground.unit(&vm, &self.ground.missing) };
+            let unit = TransientUnit { restart, ..self.fixture.unit(&vm, &self.fixture.missing) };
             let result = self.manager.start(unit).await;
             let is_expected =
                 matches!(result, Err(UnitError::Job { action: "start", .. } | UnitError::Refused { .. }));
@@ -247,7 +248,7 @@ impl Contract<'_> {
     }
 
     async fn start(&self, vm: &VmId, argv: &[String]) -> Result<()> {
-        Ok(self.manager.start(self.ground.unit(vm, argv)).await?)
+        Ok(self.manager.start(self.fixture.unit(vm, argv)).await?)
     }
 
     async fn stop(&self, vm: &VmId) -> Result<()> {

@@ -3,15 +3,15 @@
 use blixard_types::unit::StopUnitName;
 use futures_util::StreamExt;
 
-use super::contract::{Ground, unit_manager_contract};
+use super::contract::{Fixture, unit_manager_contract};
 use super::*;
 
 fn argv(program: &str) -> Vec<String> {
     vec![program.to_owned()]
 }
 
-fn ground() -> Ground {
-    Ground {
+fn fixture() -> Fixture {
+    Fixture {
         state_dir: "/var/lib/contract".to_owned(),
         runtime_dir: "/run/contract".to_owned(),
         runs: argv("/bin/runs"),
@@ -38,13 +38,13 @@ fn vm() -> VmId {
 fn restarted(burst: u32) -> TransientUnit {
     TransientUnit {
         restart: RestartPolicy::Always { delay_ms: 0, burst, within_ms: 1 },
-        ..ground().unit(&vm(), &ground().runs)
+        ..fixture().unit(&vm(), &fixture().runs)
     }
 }
 
 #[tokio::test]
 async fn the_fake_keeps_the_contract_of_unit_managers() {
-    unit_manager_contract(&units(), &ground()).await.unwrap();
+    unit_manager_contract(&units(), &fixture()).await.unwrap();
 }
 
 #[tokio::test]

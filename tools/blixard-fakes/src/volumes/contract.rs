@@ -15,7 +15,7 @@ pub struct Content {
 }
 
 /// The directories of vms, as their guests see them.
-pub trait Ground {
+pub trait Fixture {
     /// A file of a vm.
     fn read(&self, vm: &VmId, path: &str) -> Option<Content>;
     /// Writes into it, and makes it if it is not there.
@@ -51,28 +51,28 @@ const SCRATCH: &str = "disks/scratch.img";
 ///
 /// # Errors
 /// The first promise that is not kept.
-pub async fn keeps(volumes: &dyn Volumes, ground: &dyn Ground) -> anyhow::Result<()> {
-    local_ones_stay_and_grow(volumes, ground, &"shop/db".parse()?).await?;
-    lives_are_not_mixed_up(volumes, ground, &"lives".parse()?).await?;
-    ephemeral_ones_are_of_a_placement(volumes, ground, &"build".parse()?).await?;
-    new_ones_are_told(volumes, ground, &"new".parse()?).await?;
-    import_is_adopted_at_the_first_start(volumes, ground, &"moved".parse()?).await?;
-    import_keeps_the_disk_that_it_replaces(volumes, ground, &"restored".parse()?).await?;
-    import_is_atomic(volumes, ground, &"interrupted".parse()?).await?;
-    misnamed_import_prevents_an_empty_start(volumes, ground, &"typo".parse()?).await?;
-    removal_is_of_one_life(volumes, ground, &"gone".parse()?).await
+pub async fn keeps(volumes: &dyn Volumes, fixture: &dyn Fixture) -> anyhow::Result<()> {
+    local_ones_stay_and_grow(volumes, fixture, &"shop/db".parse()?).await?;
+    lives_are_not_mixed_up(volumes, fixture, &"lives".parse()?).await?;
+    ephemeral_ones_are_of_a_placement(volumes, fixture, &"build".parse()?).await?;
+    new_ones_are_told(volumes, fixture, &"new".parse()?).await?;
+    import_is_adopted_at_the_first_start(volumes, fixture, &"moved".parse()?).await?;
+    import_keeps_the_disk_that_it_replaces(volumes, fixture, &"restored".parse()?).await?;
+    import_is_atomic(volumes, fixture, &"interrupted".parse()?).await?;
+    misnamed_import_prevents_an_empty_start(volumes, fixture, &"typo".parse()?).await?;
+    removal_is_of_one_life(volumes, fixture, &"gone".parse()?).await
 }
 
 async fn local_ones_stay_and_grow(
     volumes: &dyn Volumes,
-    ground: &dyn Ground,
+    fixture: &dyn Fixture,
     vm: &VmId,
 ) -> anyhow::Result<()> {
     let prepare = |wanted: VolumeImage| volumes.prepare(vm.clone(), None, vec![wanted]);
     prepare(local(2, 1, Creation::Reserved)).await?;
-    ensure!(ground.read(vm, DATA) == Some(Content { text: String::new(), size_mib: 2 }), "it is not made");
-    ground.write(vm, DATA, "precious");
-    let holds = |size_mib| ground.read(vm, DATA) == Some(Content { text: "precious".to_owned(), size_mib });
+    ensure!(fixture.read(vm, DATA) == Some(Content { text: String::new(), size_mib: 2 }), "it is not made");
+    fixture.write(vm, DATA, "precious");
+    let holds = |size_mib| fixture.read(vm, DATA) == Some(Content { text: "precious".to_owned(), size_mib });
     for (size_mib, has, made) in [
         (2, 2, Creation::Reserved),
         (2, 2, Creation::Created),
@@ -80,23 +80,27 @@ async fn local_ones_stay_and_grow(
         (3, 5, Creation::Created),
     ] {
         prepare(local(size_mib, 1, made)).await?;
-        ensure!(holds(has), "{size_mib} MiB of {made:?}: {:?}", ground.read(vm, DATA));
+        ensure!(holds(has), "{size_mib} MiB of {made:?}: {:?}", fixture.read(vm, DATA));
     }
     volumes.end(vm.clone()).await?;
     ensure!(holds(5), "the end of a placement takes what is local");
     // What was promised may be made again; what was made may not.
-    ground.lose(vm, DATA);
+    fixture.lose(vm, DATA);
     let missing = prepare(local(5, 1, Creation::Created)).await;
     ensure!(matches!(missing, Err(VolumeError::Missing { .. })), "an empty one takes its place: {missing:?}");
-    ensure!(ground.read(vm, DATA).is_none(), "a failure has made one");
+    ensure!(fixture.read(vm, DATA).is_none(), "a failure has made one");
     prepare(local(5, 1, Creation::Reserved)).await?;
-    ensure!(ground.read(vm, DATA).is_some(), "what was only promised is not made again");
+    ensure!(fixture.read(vm, DATA).is_some(), "what was only promised is not made again");
     Ok(())
 }
 
-async fn lives_are_not_mixed_up(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
+async fn lives_are_not_mixed_up(
+    volumes: &dyn Volumes,
+    fixture: &dyn Fixture,
+    vm: &VmId,
+) -> anyhow::Result<()> {
     let prepare = |wanted: VolumeImage| volumes.prepare(vm.clone(), None, vec![wanted]);
-    ground.write(vm, DATA, "somebody's");
+    fixture.write(vm, DATA, "somebody's");
     for made in [Creation::Reserved, Creation::Created] {
         let foreign = prepare(local(1, 1, made)).await;
         ensure!(
@@ -104,17 +108,17 @@ async fn lives_are_not_mixed_up(volumes: &dyn Volumes, ground: &dyn Ground, vm: 
             "it takes what is not ours: {foreign:?}"
         );
     }
-    ensure!(ground.read(vm, DATA).is_some_and(|file| file.text == "somebody's"), "it was touched");
-    ground.lose(vm, DATA);
+    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text == "somebody's"), "it was touched");
+    fixture.lose(vm, DATA);
     prepare(local(1, 1, Creation::Reserved)).await?;
-    ground.write(vm, DATA, "first");
+    fixture.write(vm, DATA, "first");
     prepare(local(1, 4, Creation::Reserved)).await?;
-    ensure!(ground.read(vm, DATA).is_some_and(|file| file.text.is_empty()), "a leftover is taken for it");
-    let aside = || ground.read(vm, "data.life-1");
+    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text.is_empty()), "a leftover is taken for it");
+    let aside = || fixture.read(vm, "data.life-1");
     ensure!(aside().is_some_and(|file| file.text == "first"), "what was given up is not kept");
     volumes.delete(vm.clone(), "data".parse()?, Epoch(1)).await?;
     ensure!(aside().is_none(), "what was given up cannot be removed");
-    ensure!(ground.read(vm, DATA).is_some(), "the one in its place is removed");
+    ensure!(fixture.read(vm, DATA).is_some(), "the one in its place is removed");
     let other = prepare(local(1, 1, Creation::Created)).await;
     ensure!(matches!(other, Err(VolumeError::Missing { .. })), "it takes one of another life: {other:?}");
     Ok(())
@@ -122,36 +126,36 @@ async fn lives_are_not_mixed_up(volumes: &dyn Volumes, ground: &dyn Ground, vm: 
 
 async fn ephemeral_ones_are_of_a_placement(
     volumes: &dyn Volumes,
-    ground: &dyn Ground,
+    fixture: &dyn Fixture,
     vm: &VmId,
 ) -> anyhow::Result<()> {
     let prepare = |size_mib, instance| volumes.prepare(vm.clone(), None, vec![ephemeral(size_mib, instance)]);
     let holds =
-        |text: &str, size_mib| ground.read(vm, SCRATCH) == Some(Content { text: text.to_owned(), size_mib });
+        |text: &str, size_mib| fixture.read(vm, SCRATCH) == Some(Content { text: text.to_owned(), size_mib });
     prepare(1, 1).await?;
-    ground.write(vm, SCRATCH, "first");
+    fixture.write(vm, SCRATCH, "first");
     prepare(3, 1).await?;
     ensure!(holds("first", 3), "it is not kept in its placement");
     prepare(2, 1).await?;
-    ensure!(holds("", 2), "it takes more than is asked now: {:?}", ground.read(vm, SCRATCH));
-    ground.write(vm, SCRATCH, "first");
+    ensure!(holds("", 2), "it takes more than is asked now: {:?}", fixture.read(vm, SCRATCH));
+    fixture.write(vm, SCRATCH, "first");
     prepare(2, 2).await?;
     ensure!(holds("", 2), "it is not made anew");
     volumes.end(vm.clone()).await?;
     volumes.end(vm.clone()).await?;
-    ensure!(ground.read(vm, SCRATCH).is_none(), "it outlives its placement");
+    ensure!(fixture.read(vm, SCRATCH).is_none(), "it outlives its placement");
     Ok(())
 }
 
-async fn new_ones_are_told(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
+async fn new_ones_are_told(volumes: &dyn Volumes, fixture: &dyn Fixture, vm: &VmId) -> anyhow::Result<()> {
     let prepare = |images| volumes.prepare(vm.clone(), None, images);
     let (data, scratch) = (local(1, 1, Creation::Reserved), ephemeral(1, 1));
     // The second one is somebody else's file.
-    ground.write(vm, SCRATCH, "somebody's");
+    fixture.write(vm, SCRATCH, "somebody's");
     let refused = prepare(vec![data.clone(), scratch.clone()]).await;
     ensure!(matches!(refused, Err(VolumeError::Foreign { .. })), "{refused:?}");
-    ensure!(ground.read(vm, DATA).is_none(), "a failure leaves a new one, of which nobody knows");
-    ground.lose(vm, SCRATCH);
+    ensure!(fixture.read(vm, DATA).is_none(), "a failure leaves a new one, of which nobody knows");
+    fixture.lose(vm, SCRATCH);
     let made = prepare(vec![data.clone()]).await?;
     ensure!(made == [data.name.clone()], "{made:?}");
     let made = prepare(vec![data, scratch.clone()]).await?;
@@ -159,19 +163,23 @@ async fn new_ones_are_told(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId
     Ok(())
 }
 
-async fn removal_is_of_one_life(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
+async fn removal_is_of_one_life(
+    volumes: &dyn Volumes,
+    fixture: &dyn Fixture,
+    vm: &VmId,
+) -> anyhow::Result<()> {
     let data = local(1, 3, Creation::Reserved);
     volumes.prepare(vm.clone(), None, vec![data.clone()]).await?;
     let delete = |instance| volumes.delete(vm.clone(), data.name.clone(), Epoch(instance));
     delete(2).await?;
-    ensure!(ground.read(vm, DATA).is_some(), "one of another life is removed");
+    ensure!(fixture.read(vm, DATA).is_some(), "one of another life is removed");
     delete(3).await?;
     delete(3).await?;
-    ensure!(ground.read(vm, DATA).is_none(), "it stays");
+    ensure!(fixture.read(vm, DATA).is_none(), "it stays");
     volumes.prepare(vm.clone(), None, vec![local(1, 5, Creation::Reserved)]).await?;
-    ensure!(ground.read(vm, DATA).is_some(), "it is not made after that");
+    ensure!(fixture.read(vm, DATA).is_some(), "it is not made after that");
     // A vm whose directory is gone begins anew.
-    ground.lose(vm, DATA);
+    fixture.lose(vm, DATA);
     volumes.forget(vm.clone()).await?;
     volumes.forget(vm.clone()).await?;
     volumes.prepare(vm.clone(), None, vec![local(1, 6, Creation::Reserved)]).await?;
@@ -188,67 +196,67 @@ async fn store(volumes: &dyn Volumes, import: Import, text: &str) -> Result<Stri
     writer.commit().await
 }
 
-fn text_of(ground: &dyn Ground, vm: &VmId, path: &str) -> String {
-    ground.read(vm, path).map_or_else(|| "(no file)".to_owned(), |file| file.text)
+fn text_of(fixture: &dyn Fixture, vm: &VmId, path: &str) -> String {
+    fixture.read(vm, path).map_or_else(|| "(no file)".to_owned(), |file| file.text)
 }
 
 async fn import_is_adopted_at_the_first_start(
     volumes: &dyn Volumes,
-    ground: &dyn Ground,
+    fixture: &dyn Fixture,
     vm: &VmId,
 ) -> anyhow::Result<()> {
     let prepare = |images| volumes.prepare(vm.clone(), None, images);
     store(volumes, import_of(vm, "data")?, "old disk").await?;
     // The cluster forgets the volumes of a start that fails, and the next start has another life.
-    ground.write(vm, SCRATCH, "unknown");
+    fixture.write(vm, SCRATCH, "unknown");
     ensure!(prepare(vec![local(2, 1, Creation::Reserved), ephemeral(1, 1)]).await.is_err());
-    ground.write(vm, DATA, "copied by hand");
+    fixture.write(vm, DATA, "copied by hand");
     let made = prepare(vec![local(2, 2, Creation::Reserved)]).await?;
     ensure!(made.is_empty(), "a failed start would delete the imported disk: {made:?}");
     prepare(vec![local(2, 2, Creation::Created)]).await?;
-    let found = ground.read(vm, DATA);
+    let found = fixture.read(vm, DATA);
     ensure!(found == Some(Content { text: "old disk".to_owned(), size_mib: 2 }), "{found:?}");
-    ensure!(text_of(ground, vm, "data.replaced-1") == "copied by hand", "the file in its place is lost");
+    ensure!(text_of(fixture, vm, "data.replaced-1") == "copied by hand", "the file in its place is lost");
     Ok(())
 }
 
 async fn import_keeps_the_disk_that_it_replaces(
     volumes: &dyn Volumes,
-    ground: &dyn Ground,
+    fixture: &dyn Fixture,
     vm: &VmId,
 ) -> anyhow::Result<()> {
     volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Reserved)]).await?;
-    ground.write(vm, DATA, "current");
+    fixture.write(vm, DATA, "current");
     let refused = store(volumes, import_of(vm, "data")?, "unwanted").await;
     ensure!(matches!(refused, Err(VolumeError::Exists { .. })), "{refused:?}");
     for text in ["first", "second"] {
         store(volumes, Import { replace: true, ..import_of(vm, "data")? }, text).await?;
     }
     volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Created)]).await?;
-    let texts = [DATA, "data.replaced-1", "data.replaced-2"].map(|path| text_of(ground, vm, path));
+    let texts = [DATA, "data.replaced-1", "data.replaced-2"].map(|path| text_of(fixture, vm, path));
     ensure!(texts == ["second", "first", "current"], "{texts:?}");
     Ok(())
 }
 
-async fn import_is_atomic(volumes: &dyn Volumes, ground: &dyn Ground, vm: &VmId) -> anyhow::Result<()> {
+async fn import_is_atomic(volumes: &dyn Volumes, fixture: &dyn Fixture, vm: &VmId) -> anyhow::Result<()> {
     let mut writer = volumes.import(import_of(vm, "data")?).await?;
     writer.write(0, "half".into()).await?;
     volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Reserved)]).await?;
-    ensure!(text_of(ground, vm, DATA).is_empty(), "a start adopted an incomplete import");
+    ensure!(text_of(fixture, vm, DATA).is_empty(), "a start adopted an incomplete import");
     let late = writer.commit().await;
     ensure!(matches!(late, Err(VolumeError::Exists { .. })), "the volume was created meanwhile: {late:?}");
-    ensure!(ground.read(vm, "data.import").is_none(), "a refused import left a file");
+    ensure!(fixture.read(vm, "data.import").is_none(), "a refused import left a file");
     Ok(())
 }
 
 async fn misnamed_import_prevents_an_empty_start(
     volumes: &dyn Volumes,
-    ground: &dyn Ground,
+    fixture: &dyn Fixture,
     vm: &VmId,
 ) -> anyhow::Result<()> {
     store(volumes, import_of(vm, "dta")?, "old disk").await?;
     let refused = volumes.prepare(vm.clone(), None, vec![local(1, 1, Creation::Reserved)]).await;
     ensure!(matches!(refused, Err(VolumeError::UnmatchedImport { .. })), "{refused:?}");
-    ensure!(ground.read(vm, DATA).is_none() && text_of(ground, vm, "dta.import") == "old disk");
+    ensure!(fixture.read(vm, DATA).is_none() && text_of(fixture, vm, "dta.import") == "old disk");
     Ok(())
 }

@@ -35,7 +35,7 @@ impl Keep {
 
 /// Bytes at offsets.
 #[derive(Debug, Default)]
-pub(super) struct Platter {
+pub(super) struct DiskContents {
     /// As the running program sees it.
     bytes: Vec<u8>,
     /// As it was at the last sync.
@@ -46,7 +46,7 @@ pub(super) struct Platter {
     claimed: usize,
 }
 
-impl Platter {
+impl DiskContents {
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }

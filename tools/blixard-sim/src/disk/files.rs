@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use blixard_raft::{DiskFile, Files, NewFile};
 
-use super::{Disk, Inner, Keep, Part, Platter, Which};
+use super::{Disk, DiskContents, Inner, Keep, Part, Which};
 
 /// All files.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
-    pub(super) contents: BTreeMap<u64, Platter>,
+    pub(super) contents: BTreeMap<u64, DiskContents>,
     next: u64,
     names: BTreeMap<PathBuf, u64>,
     /// Names that survive a crash.
@@ -21,7 +21,7 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    fn of(&self, path: &Path) -> Result<(u64, &Platter), io::Error> {
+    fn of(&self, path: &Path) -> Result<(u64, &DiskContents), io::Error> {
         let file = self.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         let contents = self.contents.get(file).ok_or(io::ErrorKind::NotFound)?;
         Ok((*file, contents))
@@ -106,7 +106,7 @@ impl Files for DiskFiles {
         let tree = &mut inner.tree;
         tree.next += 1;
         let file = tree.next;
-        tree.contents.insert(file, Platter::default());
+        tree.contents.insert(file, DiskContents::default());
         tree.names.insert(path.to_owned(), file);
         Ok(Box::new(Open { file: self.part(file), at: 0 }))
     }

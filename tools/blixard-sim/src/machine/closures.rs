@@ -9,14 +9,14 @@ use blixard_core::ports::nix::NixStore as _;
 use blixard_core::store::transfer::PeerFault;
 use blixard_types::{ClosureRef, NodeId};
 
-use super::Ground;
+use super::SimMachine;
 use crate::net::Net;
 
 /// The way of one machine to what the others have.
 pub(crate) struct Closures {
     pub(crate) net: Net,
     pub(crate) node: NodeId,
-    pub(crate) grounds: Arc<BTreeMap<NodeId, Ground>>,
+    pub(crate) grounds: Arc<BTreeMap<NodeId, SimMachine>>,
 }
 
 impl Closures {
@@ -29,7 +29,7 @@ impl Closures {
         if !reachable() {
             return Err(broken("it does not answer"));
         }
-        tokio::time::sleep(here.0.dice.millis(20, 400)).await;
+        tokio::time::sleep(here.0.rng.millis(20, 400)).await;
         if !reachable() {
             return Err(broken("it has fallen silent"));
         }

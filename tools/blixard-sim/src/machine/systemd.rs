@@ -18,7 +18,7 @@ use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::FutureExt as _;
 use tokio::sync::oneshot;
 
-use super::{Executed, Ground, State};
+use super::{Executed, SimMachine, State};
 use crate::profile::BrokenRule;
 
 type Reply<T> = oneshot::Sender<Result<T, UnitError>>;
@@ -55,7 +55,7 @@ impl Job {
 }
 
 /// The service manager, as an agent speaks to it.
-pub(crate) struct Systemd(pub(crate) Ground);
+pub(crate) struct Systemd(pub(crate) SimMachine);
 
 impl Systemd {
     /// Asks, and waits for what comes of it; for ever, if the machine is gone by then.
@@ -72,14 +72,14 @@ impl Systemd {
     /// Mostly at once; now and then PID 1 has much else to do, and more often where something is broken that shows
     /// when it is late. What is over can be started only if all that was asked for after that start is done before it.
     fn delay(&self, most: u64, first_start: bool) -> Duration {
-        let dice = &self.0.0.dice;
+        let rng = &self.0.0.rng;
         let late = match self.0.state().broken {
             Some(BrokenRule::StopsTooEarly) => 400,
             Some(BrokenRule::IgnoresTombstone) if first_start => 700,
             Some(BrokenRule::IgnoresTombstone) => 0,
             _ => 80,
         };
-        if dice.chance(late) { dice.millis(100, most) } else { dice.millis(1, 40) }
+        if rng.chance(late) { rng.millis(100, most) } else { rng.millis(1, 40) }
     }
 }
 
@@ -106,7 +106,7 @@ impl UnitManager for Systemd {
 
     fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
         Box::pin(async move {
-            tokio::time::sleep(self.0.0.dice.millis(0, 3)).await;
+            tokio::time::sleep(self.0.0.rng.millis(0, 3)).await;
             let units = self.0.state().units.clone();
             let mut units = units.observe().await?;
             if self.0.stops_too_early() {
@@ -132,7 +132,7 @@ impl UnitManager for Systemd {
     }
 }
 
-impl Ground {
+impl SimMachine {
     fn stops_too_early(&self) -> bool {
         self.state().broken == Some(BrokenRule::StopsTooEarly)
     }
@@ -239,30 +239,30 @@ mod tests {
 
     use super::*;
     use crate::machine::Now;
-    use crate::rng::Dice;
+    use crate::rng::SeededRng;
 
     /// Lets PID 1 work, as the simulation does from outside of all daemons.
-    async fn work(now: &Now, ground: &Ground) {
+    async fn work(now: &Now, machine: &SimMachine) {
         const STEP: Duration = Duration::from_millis(10);
         let mut passed = Duration::ZERO;
         loop {
             tokio::time::advance(STEP).await;
             passed += STEP;
             now.set(passed);
-            ground.step();
+            machine.step();
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_pid_1_that_takes_its_time_keeps_the_contract_of_unit_managers() {
         let now = Now::default();
-        let ground = Ground::new(now.clone(), Dice::new(1), None).unwrap();
+        let machine = SimMachine::new(now.clone(), SeededRng::new(1), None).unwrap();
         // As a host agent asks for it: by way of `blixard-lease run`.
         let argv = |program: &str, does| {
-            ground.state().units.program(program, does);
+            machine.state().units.program(program, does);
             ["blixard-lease", "run", "kept", "/nowhere/mark", "3", program].map(str::to_owned).to_vec()
         };
-        let on = contract::Ground {
+        let on = contract::Fixture {
             state_dir: "/var/lib/contract".to_owned(),
             runtime_dir: "/run/contract".to_owned(),
             runs: argv("runs", FakeProgram::Runs),
@@ -271,10 +271,10 @@ mod tests {
             completes: argv("completes", FakeProgram::Completes),
             missing: argv("missing", FakeProgram::Missing),
         };
-        let systemd = Systemd(ground.clone());
+        let systemd = Systemd(machine.clone());
         tokio::select! {
             kept = unit_manager_contract(&systemd, &on) => kept.unwrap(),
-            () = work(&now, &ground) => {}
+            () = work(&now, &machine) => {}
         }
     }
 }

@@ -38,7 +38,7 @@ impl Net {
     pub(crate) async fn connect(&self, from: NodeId, to: NodeId) -> io::Result<End> {
         let refused = |error| io::Error::new(io::ErrorKind::ConnectionRefused, error);
         let spool = self.spool(from, &PeerAddress { node: to, address: String::new() }).map_err(refused)?;
-        let round_trip = self.lock().dice.millis(2, 10);
+        let round_trip = self.lock().rng.millis(2, 10);
         tokio::time::sleep(round_trip).await;
         let there = Connection::new(self.clone(), from, to);
         let (near, inner_near) = duplex(WINDOW_BYTES);

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 
 /// When simulated time begins.
 const EPOCH_MS: u64 = 1_700_000_000_000;
@@ -16,7 +16,7 @@ const EPOCH_MS: u64 = 1_700_000_000_000;
 /// Clocks are the simulation's, and numbers follow from its seed.
 #[derive(Debug)]
 pub(super) struct Outside {
-    pub(super) dice: Dice,
+    pub(super) rng: SeededRng,
 }
 
 fn elapsed() -> u64 {
@@ -39,7 +39,7 @@ impl Clock for Outside {
 
 impl Entropy for Outside {
     fn id(&self) -> [u8; 16] {
-        (u128::from(self.dice.number()) << 64 | u128::from(self.dice.number())).to_be_bytes()
+        (u128::from(self.rng.number()) << 64 | u128::from(self.rng.number())).to_be_bytes()
     }
 }
 

@@ -14,10 +14,10 @@ use blixard_types::{NodeId, Revision};
 use tonic::transport::Channel;
 
 use super::Channels;
-use crate::event_history::{Chronicle, lasting};
+use crate::event_history::{EventHistory, lasting};
 use crate::invariants::Violation;
 use crate::profile::BrokenRule;
-use crate::rng::Dice;
+use crate::rng::SeededRng;
 use crate::shared::{Phase, Shared};
 
 /// The machines that watch, numbered after all nodes.
@@ -109,8 +109,8 @@ impl Told {
     }
 
     /// Compares what watchers were told with what has happened.
-    pub(crate) fn check(&self, chronicle: &Chronicle) -> Vec<Violation> {
-        let Some(happened) = chronicle.events() else { return Vec::new() };
+    pub(crate) fn check(&self, event_history: &EventHistory) -> Vec<Violation> {
+        let Some(happened) = event_history.events() else { return Vec::new() };
         let mut found = Vec::new();
         for (&watcher, story) in self.lock().iter() {
             let due = story.due(&happened);
@@ -121,7 +121,7 @@ impl Told {
             } else if story.events.len() != due.len() {
                 found.push(Violation::ToldOtherwise { watcher, revision: story.whole });
             }
-            let wrong = story.lists.iter().find(|list| chronicle.nodes_at(list.revision) != list.nodes);
+            let wrong = story.lists.iter().find(|list| event_history.nodes_at(list.revision) != list.nodes);
             if let Some(list) = wrong {
                 found.push(Violation::ToldOtherwise { watcher, revision: list.revision });
             }
@@ -132,24 +132,24 @@ impl Told {
 
 /// Watches until its host ends.
 pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
-    let dice = shared.dice.fork();
+    let rng = shared.rng.fork();
     let channels = Channels::new(shared.net.clone(), me);
     let mut last = None;
     loop {
         let lazy = me == LAZY && shared.phase() == Phase::Chaos;
-        tokio::time::sleep(if lazy { dice.millis(500, 3000) } else { dice.millis(10, 200) }).await;
+        tokio::time::sleep(if lazy { rng.millis(500, 3000) } else { rng.millis(10, 200) }).await;
         // Never the same twice: it may not have noticed yet that its watcher has gone.
         let others: Vec<NodeId> = shared.nodes().into_iter().filter(|node| Some(*node) != last).collect();
-        let Some(server) = dice.pick(&others) else { continue };
+        let Some(server) = rng.pick(&others) else { continue };
         last = Some(server);
         let follows = follow(&shared, me, &channels, server);
-        let for_a_while = patience(&dice, lazy);
+        let for_a_while = patience(&rng, lazy);
         drop(tokio::time::timeout(for_a_while, follows).await);
     }
 }
 
-fn patience(dice: &Dice, lazy: bool) -> std::time::Duration {
-    if lazy { dice.millis(50, 300) } else { dice.millis(100, 2500) }
+fn patience(rng: &SeededRng, lazy: bool) -> std::time::Duration {
+    if lazy { rng.millis(50, 300) } else { rng.millis(100, 2500) }
 }
 
 async fn follow(
@@ -159,7 +159,7 @@ async fn follow(
     server: NodeId,
 ) -> Result<(), tonic::Status> {
     let mut after = shared.told.story(me, Story::begin_again);
-    if shared.shape.broken == Some(BrokenRule::ResumesTooLate) && after > 0 {
+    if shared.profile.broken == Some(BrokenRule::ResumesTooLate) && after > 0 {
         after += 1;
     }
     let request = WatchRequest { after_revision: Some(after), ..WatchRequest::default() };

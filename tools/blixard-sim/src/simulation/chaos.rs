@@ -2,7 +2,7 @@
 
 use blixard_types::NodeId;
 
-use super::World;
+use super::Simulation;
 use crate::disk::{Keep, Trouble};
 use crate::net::Link;
 use crate::profile::Fault;
@@ -15,13 +15,13 @@ fn is_of_a_disk(fault: Fault) -> bool {
     matches!(fault, Fault::PowerCut | Fault::SyncsFail | Fault::Full)
 }
 
-impl World {
+impl Simulation {
     /// Makes one thing go wrong.
     pub(super) fn fault(&mut self) {
         let nodes = self.shared.nodes();
-        let Some(one) = self.dice.pick(&nodes) else { return };
+        let Some(one) = self.rng.pick(&nodes) else { return };
         let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != one).collect();
-        let Some(other) = self.dice.pick(&others) else { return };
+        let Some(other) = self.rng.pick(&others) else { return };
         let Some(fault) = self.draw() else { return };
         // What has no power cannot fail; a disk without trouble is found at the next start.
         if self.restarts.contains_key(&one) && is_of_a_disk(fault) {
@@ -30,7 +30,7 @@ impl World {
         match fault {
             Fault::CutOff => self.split(&[one]),
             Fault::Split => {
-                let group: Vec<NodeId> = nodes.iter().copied().filter(|_| self.dice.chance(500)).collect();
+                let group: Vec<NodeId> = nodes.iter().copied().filter(|_| self.rng.chance(500)).collect();
                 self.split(&group);
             }
             Fault::OneWay => self.link(one, other, "is cut", |link| link.cut = true),
@@ -43,7 +43,7 @@ impl World {
             Fault::Crash => self.crash_if_up(one),
             Fault::CrashAll => nodes.iter().for_each(|node| self.crash_if_up(*node)),
             Fault::PowerCut => {
-                let (writes, keep) = (self.dice.below(60), self.keep());
+                let (writes, keep) = (self.rng.below(60), self.keep());
                 self.event(&format!("the power of node {one} goes after {writes} writes"));
                 self.shared.trouble(one);
                 self.shared.disk(one).power_off_after(writes, keep);
@@ -70,7 +70,7 @@ impl World {
     fn kill_some_daemon(&mut self, or: NodeId) {
         let mut late = self.shared.nodes();
         late.retain(|&node| !self.restarts.contains_key(&node) && self.is_late(node));
-        let node = self.dice.pick(&late).unwrap_or(or);
+        let node = self.rng.pick(&late).unwrap_or(or);
         if !self.restarts.contains_key(&node) {
             self.kill_daemon(node);
         }
@@ -78,18 +78,18 @@ impl World {
 
     /// The hypervisor of one of the node's vms exits.
     fn exit_one(&self, node: NodeId) {
-        let Some(ground) = self.shared.ground(node) else { return };
-        let running = ground.running();
+        let Some(machine) = self.shared.machine(node) else { return };
+        let running = machine.running();
         let which: Vec<usize> = (0..running.len()).collect();
-        if let Some(run) = self.dice.pick(&which).and_then(|which| running.get(which)) {
+        if let Some(run) = self.rng.pick(&which).and_then(|which| running.get(which)) {
             self.event(&format!("the hypervisor of {} on node {node} exits", run.vm));
-            ground.let_exit(&run.vm);
+            machine.let_exit(&run.vm);
         }
     }
 
     fn draw(&self) -> Option<Fault> {
-        let faults = &self.shared.shape.faults;
-        let mut left = self.dice.below(faults.iter().map(|(_, weight)| weight).sum());
+        let faults = &self.shared.profile.faults;
+        let mut left = self.rng.below(faults.iter().map(|(_, weight)| weight).sum());
         for (fault, weight) in faults {
             if left < *weight {
                 return Some(*fault);
@@ -100,8 +100,8 @@ impl World {
     }
 
     fn keep(&self) -> Keep {
-        let number = self.dice.number();
-        match self.dice.below(6) {
+        let number = self.rng.number();
+        match self.rng.below(6) {
             0 | 1 => Keep::Nothing,
             2 | 3 => Keep::Some(number),
             4 => Keep::Torn(number),
@@ -140,8 +140,8 @@ impl World {
 
     fn other_members(&self, nodes: &[NodeId]) {
         let mut wanted: Vec<NodeId> = nodes.to_vec();
-        while wanted.len() > 3 && self.dice.chance(600) {
-            let gone = usize::try_from(self.dice.below(wanted.len() as u64)).unwrap_or(0);
+        while wanted.len() > 3 && self.rng.chance(600) {
+            let gone = usize::try_from(self.rng.below(wanted.len() as u64)).unwrap_or(0);
             wanted.remove(gone);
         }
         self.event(&format!("members are to be {wanted:?}"));

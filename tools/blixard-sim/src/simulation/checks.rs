@@ -51,7 +51,7 @@ pub(super) fn watchers_know(shared: &Shared) -> bool {
 
 fn servers(shared: &Shared) {
     let replicas = replicas(shared);
-    let written = shared.chronicle.values_written().map(|mut values| {
+    let written = shared.event_history.values_written().map(|mut values| {
         values.sort_unstable();
         values
     });
@@ -69,7 +69,7 @@ fn servers(shared: &Shared) {
             }
         }
     }
-    for violation in shared.told.check(&shared.chronicle) {
+    for violation in shared.told.check(&shared.event_history) {
         shared.invariants.violate(violation);
     }
     if let Some(((one, first), others)) = replicas.split_first() {

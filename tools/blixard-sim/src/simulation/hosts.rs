@@ -31,12 +31,12 @@ fn as_the_state_says(shared: &Shared, state: &ClusterState) -> Result<(), String
             return Err(format!("{id} is not well: {:?}", vm.run));
         }
         let said = Executed { vm: id.clone(), epoch: *epoch, generation: *generation };
-        let executed = shared.ground(*node).is_some_and(|ground| ground.running().contains(&said));
+        let executed = shared.machine(*node).is_some_and(|machine| machine.running().contains(&said));
         if !executed {
             return Err(format!("{id} is said to run on node {node}, and does not"));
         }
     }
-    let executed: usize = shared.grounds.values().map(|ground| ground.running().len()).sum();
+    let executed: usize = shared.grounds.values().map(|machine| machine.running().len()).sum();
     if executed as u64 == VMS { Ok(()) } else { Err(format!("{executed} vms are executed")) }
 }
 
@@ -50,8 +50,8 @@ pub(super) fn trouble(shared: &Shared) -> String {
         // Writing to a string does not fail.
         let _ = write!(said, " ({reason})");
     }
-    if !shared.people.is_done() {
-        let _ = write!(said, " (people were told: {})", shared.people.last_refusal());
+    if !shared.workload.is_done() {
+        let _ = write!(said, " (people were told: {})", shared.workload.last_refusal());
     }
     said
 }

@@ -2,7 +2,7 @@
 //!
 //! Within a few fixed seeds rather than with one: any change of the code moves what a seed does.
 
-use blixard_sim::{BrokenRule, Fault, Shape, run};
+use blixard_sim::{BrokenRule, Fault, FaultProfile, run};
 
 const SEEDS: u64 = 6;
 /// Of servers, where fewer seeds show a rule.
@@ -12,18 +12,18 @@ const HOST_SEEDS: u64 = 10;
 
 #[track_caller]
 fn noticed(rule: BrokenRule) {
-    noticed_in(Shape::all_killed(), rule, SEEDS);
+    noticed_in(FaultProfile::all_killed(), rule, SEEDS);
 }
 
 #[track_caller]
-fn noticed_in(shape: Shape, rule: BrokenRule, seeds: u64) {
-    noticed_from(shape, rule, 1, seeds);
+fn noticed_in(profile: FaultProfile, rule: BrokenRule, seeds: u64) {
+    noticed_from(profile, rule, 1, seeds);
 }
 
 #[track_caller]
-fn noticed_from(shape: Shape, rule: BrokenRule, first: u64, seeds: u64) {
-    let (shape, last) = (shape.breaking(rule), first + seeds - 1);
-    let shown = (first..=last).any(|seed| !run(&shape, seed).violations.is_empty());
+fn noticed_from(profile: FaultProfile, rule: BrokenRule, first: u64, seeds: u64) {
+    let (profile, last) = (profile.breaking(rule), first + seeds - 1);
+    let shown = (first..=last).any(|seed| !run(&profile, seed).violations.is_empty());
     assert!(shown, "no seed from {first} to {last} shows that {rule:?}");
 }
 
@@ -44,33 +44,33 @@ fn a_restarted_leader_that_goes_on_in_its_old_term_is_noticed() {
 
 #[test]
 fn forwarding_each_attempt_as_a_new_call_is_noticed() {
-    noticed_in(Shape::servers(), BrokenRule::ForwardsAsNewCalls, SERVER_SEEDS);
+    noticed_in(FaultProfile::servers(), BrokenRule::ForwardsAsNewCalls, SERVER_SEEDS);
 }
 
 #[test]
 fn a_watch_that_goes_on_one_revision_too_late_is_noticed() {
-    noticed_in(Shape::servers(), BrokenRule::ResumesTooLate, SERVER_SEEDS);
+    noticed_in(FaultProfile::servers(), BrokenRule::ResumesTooLate, SERVER_SEEDS);
 }
 
 #[test]
 fn a_host_that_takes_a_vm_for_gone_too_early_is_noticed() {
-    noticed_from(Shape::cluster(), BrokenRule::StopsTooEarly, 7, HOST_SEEDS);
+    noticed_from(FaultProfile::cluster(), BrokenRule::StopsTooEarly, 7, HOST_SEEDS);
 }
 
 #[test]
 fn what_goes_on_after_its_lease_is_noticed() {
-    noticed_from(Shape::fencing(), BrokenRule::OutlivesItsLease, 1, HOST_SEEDS);
+    noticed_from(FaultProfile::fencing(), BrokenRule::OutlivesItsLease, 1, HOST_SEEDS);
 }
 
 #[test]
 fn a_leader_that_grants_leases_without_asking_the_others_is_noticed() {
-    noticed_from(Shape::fencing(), BrokenRule::GrantsUnasked, 2, HOST_SEEDS);
+    noticed_from(FaultProfile::fencing(), BrokenRule::GrantsUnasked, 2, HOST_SEEDS);
 }
 
 #[test]
 fn a_start_that_does_not_look_whether_its_epoch_is_over_is_noticed() {
     // It takes a daemon that dies while PID 1 is late, so nothing else goes wrong.
     let faults = vec![(Fault::Daemon, 1)];
-    let shape = Shape { faults, pause: (400, 2500), ..Shape::cluster() };
-    noticed_from(shape, BrokenRule::IgnoresTombstone, 1, HOST_SEEDS);
+    let profile = FaultProfile { faults, pause: (400, 2500), ..FaultProfile::cluster() };
+    noticed_from(profile, BrokenRule::IgnoresTombstone, 1, HOST_SEEDS);
 }

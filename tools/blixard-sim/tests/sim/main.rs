@@ -13,12 +13,12 @@ mod watches;
 
 use std::ops::RangeInclusive;
 
-use blixard_sim::{Report, Shape, run};
+use blixard_sim::{FaultProfile, Report, run};
 
 /// Runs a shape with these seeds; every promise is looked at in every run.
-fn kept(shape: &Shape, seeds: RangeInclusive<u64>) -> Vec<Report> {
+fn kept(profile: &FaultProfile, seeds: RangeInclusive<u64>) -> Vec<Report> {
     let seen = |seed| {
-        let report = run(shape, seed);
+        let report = run(profile, seed);
         let broken: Vec<_> = report.violations.iter().map(ToString::to_string).collect();
         assert!(broken.is_empty(), "{report}\n{}\nrepro: {}", broken.join("\n"), report.repro());
         report

@@ -15,7 +15,7 @@ use anyhow::{Context as _, ensure};
 use blixard_e2e::Workspace;
 use blixard_e2e::host::Host;
 use blixard_e2e::image::Image;
-use blixard_e2e::test_cluster::{Lifetime, World};
+use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 
 use far::Far;
 
@@ -97,14 +97,14 @@ struct Bed<'a> {
 fn run(workspace: &Workspace, case: &Case) -> anyhow::Result<Outcome> {
     step::cargo(workspace, &["build", "--release", "--bin", "blixard-closure-lab"], &[])?;
     let image = Image::ready(workspace, &mut step::say)?;
-    let world = World::start(workspace, &image, 2, Lifetime::Attached)?;
-    let outcome = measure(workspace, &world, case);
-    outcome.and_then(|outcome| world.end().map(|()| outcome))
+    let test_cluster = TestCluster::start(workspace, &image, 2, Lifetime::Attached)?;
+    let outcome = measure(workspace, &test_cluster, case);
+    outcome.and_then(|outcome| test_cluster.end().map(|()| outcome))
 }
 
-fn measure(workspace: &Workspace, world: &World, case: &Case) -> anyhow::Result<Outcome> {
+fn measure(workspace: &Workspace, test_cluster: &TestCluster, case: &Case) -> anyhow::Result<Outcome> {
     let lab = workspace.target().join("release/blixard-closure-lab");
-    let (source, target) = (world.host(0)?, world.host(1)?);
+    let (source, target) = (test_cluster.host(0)?, test_cluster.host(1)?);
     for host in [source, target] {
         host.copy_in(&lab, LAB, 0o755)?;
         // Nix works on the store itself, as root: no daemon holds an old /nix.

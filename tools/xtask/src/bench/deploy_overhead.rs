@@ -13,7 +13,7 @@ use blixard_e2e::Workspace;
 use blixard_e2e::fixture::{self, Fixture};
 use blixard_e2e::host::{Binaries, Host};
 use blixard_e2e::image::Image;
-use blixard_e2e::test_cluster::{Lifetime, World};
+use blixard_e2e::test_cluster::{Lifetime, TestCluster};
 use blixard_e2e::wait::{self, Seen};
 
 use super::outcome::{Better, Limit, Rounds};
@@ -78,9 +78,9 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release(workspace)?;
     step::say("profile: release (what ships); vms: health.activeForMs = 0");
     let image = Image::ready(workspace, &mut step::say)?;
-    let world = World::start(workspace, &image, 1, Lifetime::Attached)?;
-    let outcome = measure(world.host(0)?, &Binaries::released(workspace)?);
-    outcome.and_then(|outcome| world.end().map(|()| outcome))
+    let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
+    let outcome = measure(test_cluster.host(0)?, &Binaries::released(workspace)?);
+    outcome.and_then(|outcome| test_cluster.end().map(|()| outcome))
 }
 
 fn measure(host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {

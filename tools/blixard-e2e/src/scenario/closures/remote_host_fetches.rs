@@ -4,7 +4,7 @@ use anyhow::ensure;
 
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::scenario::cluster::{Kind, founder_config, join};
+use crate::scenario::cluster::{Kind, bootstrap_config, join};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
@@ -19,9 +19,9 @@ const DERIVATIONS: &str = "find /nix/store -maxdepth 1 -name '*.drv' | wc -l";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, host] = context.world(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
+    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
     let (builder, host) = (builder.clone(), host.clone());
-    builder.install_blixard_with(&binaries, &founder_config(&builder, Kind::Builds))?;
+    builder.install_blixard_with(&binaries, &bootstrap_config(&builder, Kind::Builds))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
     join(&host, &binaries, &builder, Kind::Runs)?;
     let before = host.shell(DERIVATIONS)?;

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
-use crate::scenario::cluster::{Kind, config, founder_config, join};
+use crate::scenario::cluster::{Kind, bootstrap_config, config, join};
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
 
@@ -23,16 +23,16 @@ const CONFIG: &str = "/etc/blixard/blixardd.toml";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, host] = context.world(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
+    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
     let (builder, host) = (builder.clone(), host.clone());
     let sends = format!("[transfer]\nsend_bytes_per_s = {BYTES_PER_S}\n");
-    builder.install_blixard_with(&binaries, &(founder_config(&builder, Kind::Builds) + &sends))?;
+    builder.install_blixard_with(&binaries, &(bootstrap_config(&builder, Kind::Builds) + &sends))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
     join(&host, &binaries, &builder, Kind::Runs)?;
     deploy(&builder, 1)?;
     comes_slowly(&host, 1).context("its sender may send so much")?;
 
-    restart_with(&builder, &founder_config(&builder, Kind::Builds))?;
+    restart_with(&builder, &bootstrap_config(&builder, Kind::Builds))?;
     let fetches = format!("[transfer]\nfetch_bytes_per_s = {BYTES_PER_S}\n");
     restart_with(&host, &(config(&host, Kind::Runs) + &fetches))?;
     deploy(&builder, 2)?;

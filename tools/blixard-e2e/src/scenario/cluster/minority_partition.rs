@@ -19,8 +19,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     writers::deploy_sleepers(first, 1)?;
     let cut = leader(&hosts, first)?;
     let other = hosts.iter().find(|host| host.name() != cut.name()).context("one host")?;
-    let world = context.last_world()?;
-    world.cut(cut)?;
+    let test_cluster = context.last_cluster()?;
+    test_cluster.cut(cut)?;
     // Both refuse: what was a leader, and cannot know yet that it is none any more, too.
     refused_as_cut_off(cut, &["blixard", "vm", "stop", "--no-wait", "sleeper-1"])?;
     refused_as_cut_off(cut, &["blixard", "vm", "list"])?;
@@ -41,7 +41,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         Ok(if lost == [cut.name()] { Seen::Done(()) } else { Seen::Instead(format!("{lost:?}")) })
     })?;
 
-    world.mend(cut)?;
+    test_cluster.mend(cut)?;
     await_voters(cut, hosts.len())?;
     let shown = cut.run_ok(&["blixard", "vm", "show", "-o", "json", "sleeper-1"])?;
     ensure!(shown.contains("\"desired\": \"stopped\""), "it has not caught up: {shown}");

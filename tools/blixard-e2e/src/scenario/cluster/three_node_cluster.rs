@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Kind, await_equal_states, await_voters, founder_config, join};
+use super::{Kind, await_equal_states, await_voters, bootstrap_config, join};
 use crate::fixture::{self, Fixture};
 use crate::scenario::guest::Guest;
 use crate::scenario::{Context, Needs, Scenario};
@@ -16,7 +16,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.world(3)?.hosts().to_vec();
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, third] = hosts.as_slice() else { anyhow::bail!("not three hosts") };
     first.install_blixard(&binaries)?;
     let refused = first.run(&["blixard", "cluster", "init"])?.refused()?;
@@ -24,11 +24,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let guests = fixture::prepare(first, Fixture::Guests)?;
     first.run_ok(&["blixard", "deploy", &guests])?;
-    let [hello, world] = ["hello", "world"].map(|name| Guest { host: first, name });
+    let [hello, test_cluster] = ["hello", "world"].map(|name| Guest { host: first, name });
     hello.await_boot_after(0)?;
     let before = hello.healthy()?;
 
-    first.write("/etc/blixard/blixardd.toml", founder_config(first, Kind::Whole), 0o644)?;
+    first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::Whole), 0o644)?;
     first.run_ok(&["systemctl", "restart", "blixardd"])?;
     let made = first.run_ok(&["blixard", "cluster", "init"])?;
     let again = first.run_ok(&["blixard", "cluster", "init"])?;
@@ -49,7 +49,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         ensure!(said.contains("blixard-guest hello"), "no console on {}: {said}", host.name());
     }
     // A guest hears nothing before it has booted, and this one is told to shut down now.
-    world.await_boot_after(0)?;
+    test_cluster.await_boot_after(0)?;
     third.run_ok(&["blixard", "vm", "stop", "world"]).context("a write to a follower")?;
     let shown = second.run_ok(&["blixard", "vm", "show", "world", "-o", "json"])?;
     ensure!(shown.contains("\"stopped\""), "{shown}");

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Kind, config, founder_config, token};
+use super::{Kind, bootstrap_config, config, token};
 use crate::host::{Binaries, Host};
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
@@ -16,11 +16,11 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.world(3)?.hosts().to_vec();
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, third] = hosts.as_slice() else { anyhow::bail!("not three hosts") };
-    for founder in [first, third] {
-        founder.install_blixard_with(&binaries, &founder_config(founder, Kind::Whole))?;
-        founder.run_ok(&["blixard", "cluster", "init"])?;
+    for bootstrap_node in [first, third] {
+        bootstrap_node.install_blixard_with(&binaries, &bootstrap_config(bootstrap_node, Kind::Whole))?;
+        bootstrap_node.run_ok(&["blixard", "cluster", "init"])?;
     }
     let good = token(first, &["--role", "server"])?;
     let Some((secret, rest)) = good.split_once('.').and_then(|(_, rest)| rest.split_once('.')) else {

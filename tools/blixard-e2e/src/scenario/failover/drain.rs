@@ -66,12 +66,12 @@ fn a_cordoned_host_is_given_nothing_new(cordoned: &Host, open: &Host) -> anyhow:
 
 fn a_cordoned_host_takes_its_own_guests_back(home: &Host, runs: &[GuestRun]) -> anyhow::Result<()> {
     home.run_ok(&["blixard", "node", "cordon", home.name()])?;
-    let [hello, world] = VMS.map(|name| Guest { host: home, name });
+    let [hello, test_cluster] = VMS.map(|name| Guest { host: home, name });
     home.run_ok(&["blixard", "vm", "stop", hello.name])?;
     hello.await_status("stopped")?;
     home.run_ok(&["blixard", "vm", "start", "--no-wait", hello.name])?;
     await_on(hello, home)?;
-    ensure!(Some(&world.healthy()?) == runs.last(), "a guest on a cordoned host was touched");
+    ensure!(Some(&test_cluster.healthy()?) == runs.last(), "a guest on a cordoned host was touched");
     home.run_ok(&["blixard", "node", "uncordon", home.name()])?;
     hello.await_boot_after(1)
 }

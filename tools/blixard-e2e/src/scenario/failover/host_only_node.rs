@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{LIMIT, Trio, figure, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
-use crate::scenario::cluster::{Kind, await_voters, founder_config, join, leader};
+use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join, leader};
 use crate::scenario::guest::{Guest, field};
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
@@ -22,10 +22,10 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.world(5)?.hosts().to_vec();
+    let hosts = context.test_cluster(5)?.hosts().to_vec();
     let [builder, second, third, one, other] = hosts.as_slice() else { anyhow::bail!("not five hosts") };
     let servers = [builder.clone(), second.clone(), third.clone()];
-    builder.install_blixard_with(&binaries, &founder_config(builder, Kind::Builds))?;
+    builder.install_blixard_with(&binaries, &bootstrap_config(builder, Kind::Builds))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
     for server in [second, third] {
         join(server, &binaries, builder, Kind::Witness)?;

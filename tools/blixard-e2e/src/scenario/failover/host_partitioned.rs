@@ -20,7 +20,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let before = trio.vm_on(false, &VMS)?;
     let host = trio.host(&before.host)?;
     let cut = trio.watch.now();
-    context.last_world()?.cut(host)?;
+    context.last_cluster()?.cut(host)?;
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
     let ended = |span: &super::Span| span.vm == before.vm && span.host == before.host;
     let old = trio.watch.spans().into_iter().find(ended).and_then(|span| span.to);
@@ -31,7 +31,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     figure(SCENARIO.name, "between the two", old, after.from);
     await_healthy(trio.host(&after.host)?, &before.vm)?;
 
-    context.last_world()?.mend(host)?;
+    context.last_cluster()?.mend(host)?;
     await_back(trio.other_than(host)?)?;
     await_healthy(host, &before.vm)?;
     let here = trio.watch.spans().into_iter().filter(ended).count();

@@ -4,7 +4,7 @@ use anyhow::ensure;
 
 use super::{Trio, await_healthy, build_everywhere};
 use crate::fixture::{self, Fixture};
-use crate::scenario::cluster::{Kind, await_voters, founder_config, join};
+use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
 use crate::scenario::guest::Guest;
 use crate::scenario::{Context, Needs, Scenario};
 
@@ -17,7 +17,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let hosts = context.world(3)?.hosts().to_vec();
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, third] = hosts.as_slice() else { anyhow::bail!("not three hosts") };
     first.install_blixard(&binaries)?;
     let trio = Trio::watching(hosts.clone(), &[])?;
@@ -27,7 +27,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     hello.await_boot_after(0)?;
     let before = hello.healthy()?;
 
-    first.write("/etc/blixard/blixardd.toml", founder_config(first, Kind::Whole), 0o644)?;
+    first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::Whole), 0o644)?;
     first.run_ok(&["systemctl", "restart", "blixardd"])?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in [second, third] {

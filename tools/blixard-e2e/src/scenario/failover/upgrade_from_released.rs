@@ -7,7 +7,7 @@ use super::{GUESTS, LIMIT, Trio, await_healthy, await_renewed, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::release::Release;
-use crate::scenario::cluster::{Kind, await_equal_states, await_voters, config, founder_config, token};
+use crate::scenario::cluster::{Kind, await_equal_states, await_voters, bootstrap_config, config, token};
 use crate::scenario::guest::Guest;
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
@@ -81,9 +81,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 }
 
 fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<Vec<Host>> {
-    let hosts = context.world(3)?.hosts().to_vec();
+    let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    release.install(first, &founder_config(first, Kind::Whole))?;
+    release.install(first, &bootstrap_config(first, Kind::Whole))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;

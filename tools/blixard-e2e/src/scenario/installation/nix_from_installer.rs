@@ -4,7 +4,7 @@ use anyhow::ensure;
 
 use super::{PROFILE, deploy_with_profile, move_nix_to_profile};
 use crate::fixture::{self, Fixture};
-use crate::scenario::cluster::{Kind, config, founder_config, token};
+use crate::scenario::cluster::{Kind, bootstrap_config, config, token};
 use crate::scenario::guest::{Guest, field};
 use crate::scenario::{Context, Needs, Scenario};
 
@@ -17,11 +17,11 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, host] = context.world(2)?.hosts() else { anyhow::bail!("expected two hosts") };
+    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     move_nix_to_profile(builder)?;
     move_nix_to_profile(host)?;
     let nix = format!("[nix]\ncommand = \"{PROFILE}/nix\"\nstore_command = \"{PROFILE}/nix-store\"\n");
-    builder.install_blixard_with(&binaries, &(founder_config(builder, Kind::Builds) + &nix))?;
+    builder.install_blixard_with(&binaries, &(bootstrap_config(builder, Kind::Builds) + &nix))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
     host.write("/etc/blixard/join", token(builder, &[])?, 0o600)?;
     host.install_blixard_with(&binaries, &(config(host, Kind::Runs) + &nix))?;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use blixard_types::{DaemonId, Epoch, GenerationNumber, VmId};
 
 use super::Flaw;
-use super::cluster::{MACHINES, SECOND, Weather, World, node_id};
+use super::cluster::{MACHINES, Model, SECOND, Weather, node_id};
 use super::event::{Event, Message, Order, Outcome, Step};
 use super::machine::{Process, Watchdog};
 use crate::fencing::assignment::{AssignmentSet, Intent};
@@ -73,7 +73,7 @@ impl Agent {
     }
 }
 
-impl World {
+impl Model {
     pub(super) fn agent(&mut self, node: usize) -> &mut Agent {
         &mut self.machines[node].daemon.as_mut().unwrap().agent
     }

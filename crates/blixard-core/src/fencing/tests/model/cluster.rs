@@ -38,7 +38,7 @@ pub(super) enum Weather {
 }
 
 #[derive(Debug)]
-pub(super) struct World {
+pub(super) struct Model {
     pub(super) rng: Rng,
     pub(super) now: u64,
     queue: BTreeMap<(u64, u64), Event>,
@@ -68,7 +68,7 @@ pub(super) struct World {
     pub(super) trace: bool,
 }
 
-impl World {
+impl Model {
     /// One host with vms that have no deadline, to which the others come.
     pub(super) fn new(seed: u64, flaw: Option<Flaw>, weather: Weather) -> Self {
         let mut cluster = Cluster::with_hosts(&[(1, 10_000)]);
@@ -80,7 +80,7 @@ impl World {
         cluster.ok(deploy(vec![definition(KEPT, "a", kept)]));
         let state = cluster.state;
         let base = Base { lineage: 0, state: state.clone(), voters: (0..MACHINES - 1).collect() };
-        let mut world = Self {
+        let mut model = Self {
             rng: Rng::new(seed),
             now: 0,
             queue: BTreeMap::new(),
@@ -103,8 +103,8 @@ impl World {
             trace: false,
         };
         for _ in 0..MACHINES {
-            let (shows, rate) = (world.rng.below(1_000_000), world.rate());
-            world.machines.push(Machine {
+            let (shows, rate) = (model.rng.below(1_000_000), model.rate());
+            model.machines.push(Machine {
                 up: true,
                 boot: 0,
                 clock: MachineClock::new(0, shows, rate),
@@ -118,23 +118,23 @@ impl World {
             });
         }
         for node in 0..MACHINES {
-            world.start_daemon(node);
+            model.start_daemon(node);
         }
         for node in 1..MACHINES {
-            let at = world.rng.range(2, 12) * SECOND;
+            let at = model.rng.range(2, 12) * SECOND;
             let joins = register(node as u64 + 1, &[Role::Host]);
             for again in 0..10 {
-                world.propose_at(at + again * 3 * SECOND, 0, joins.clone());
+                model.propose_at(at + again * 3 * SECOND, 0, joins.clone());
             }
         }
-        world.faults = world.rng.next();
-        world.slow_task = [12, 80, 400][world.rng.pick(3)];
-        world.slow_net = [10, 40, 200][world.rng.pick(3)];
-        world.may_be_late(seed);
+        model.faults = model.rng.next();
+        model.slow_task = [12, 80, 400][model.rng.pick(3)];
+        model.slow_net = [10, 40, 200][model.rng.pick(3)];
+        model.may_be_late(seed);
         if weather == Weather::Storm {
-            world.at(20 * SECOND, Event::Fault);
+            model.at(20 * SECOND, Event::Fault);
         }
-        world
+        model
     }
 
     /// In some runs servers learn late what is appended and what is committed. Then hosts are cut off and daemons
@@ -383,7 +383,7 @@ impl World {
     }
 }
 
-impl World {
+impl Model {
     /// Where a vm executes.
     pub(super) fn host_of(&self, name: &str) -> Option<usize> {
         (0..MACHINES).find(|&node| self.machines[node].executes(&vm(name), self.now))

@@ -3,7 +3,7 @@
 use blixard_types::{Incarnation, NodeId};
 
 use super::Flaw;
-use super::cluster::{MACHINES, SECOND, VMS, Weather, World, next_position, node_id};
+use super::cluster::{MACHINES, Model, SECOND, VMS, Weather, next_position, node_id};
 use super::event::Event;
 use super::machine::MachineClock;
 use super::raft::{Base, Disk, Payload, Raft};
@@ -29,7 +29,7 @@ const CHANGE_TIMINGS: u64 = 13;
 pub(super) const PAUSES: u64 = 1 << 3 | 1 << 4;
 pub(super) const CUTS_ENDS_AND_ORDERS: u64 = 1 << 0 | 1 << 1 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 11;
 
-impl World {
+impl Model {
     pub(super) fn fault(&mut self) {
         if self.weather != Weather::Storm {
             return;

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use blixard_types::{Incarnation, NodeId, Revision};
 
 use super::Flaw;
-use super::cluster::{MACHINES, SECOND, Weather, World, hello, node_id, node_index, shown};
+use super::cluster::{MACHINES, Model, SECOND, Weather, hello, node_id, node_index, shown};
 use super::event::{Event, Message, Step};
 use super::raft::{Output, Payload, Raft, RaftMessage};
 use crate::fencing::assignment::{AssignmentSet, assignments_of};
@@ -27,7 +27,7 @@ pub(super) struct Leading {
     granted: BTreeMap<NodeId, ((Incarnation, Revision), AssignmentSet)>,
 }
 
-impl World {
+impl Model {
     pub(super) fn raft(&mut self, node: usize) -> &mut Raft {
         &mut self.machines[node].daemon.as_mut().unwrap().raft
     }

@@ -1,7 +1,7 @@
 //! Runs: storms that break nothing, flaws that are found, budgets that kill nothing.
 
 use super::Flaw;
-use super::cluster::{SECOND, VMS, Weather, World, node_index};
+use super::cluster::{Model, SECOND, VMS, Weather, node_index};
 
 /// How long things go wrong, and how long everything may take to be as it should afterwards.
 const STORM_ENDS: u64 = 100 * SECOND;
@@ -24,40 +24,40 @@ fn few() -> std::ops::Range<u64> {
     all.start..all.end.min(all.start + 20)
 }
 
-fn new(seed: u64, flaw: Option<Flaw>, weather: Weather) -> World {
-    let mut world = World::new(seed, flaw, weather);
-    world.trace = std::env::var_os("BLIXARD_LEASE_TRACE").is_some();
-    world
+fn new(seed: u64, flaw: Option<Flaw>, weather: Weather) -> Model {
+    let mut model = Model::new(seed, flaw, weather);
+    model.trace = std::env::var_os("BLIXARD_LEASE_TRACE").is_some();
+    model
 }
 
 /// What a storm with this seed has come to.
-fn storm(seed: u64, flaw: Option<Flaw>) -> (World, Result<(), String>) {
-    let mut world = new(seed, flaw, Weather::Storm);
-    world.run_until(STORM_ENDS);
-    world.heal();
+fn storm(seed: u64, flaw: Option<Flaw>) -> (Model, Result<(), String>) {
+    let mut model = new(seed, flaw, Weather::Storm);
+    model.run_until(STORM_ENDS);
+    model.heal();
     // What was on its way for long still comes.
-    world.run_until(STORM_ENDS + 100 * SECOND);
+    model.run_until(STORM_ENDS + 100 * SECOND);
     let mut outcome = Ok(());
-    while world.violation.is_none() && world.now < SETTLED_BY {
-        outcome = world.unsettled().map_or(Ok(()), Err);
+    while model.violation.is_none() && model.now < SETTLED_BY {
+        outcome = model.unsettled().map_or(Ok(()), Err);
         if outcome.is_ok() {
             break;
         }
-        world.run_until(world.now + 5 * SECOND);
+        model.run_until(model.now + 5 * SECOND);
     }
-    let outcome = world.violation.take().map_or(outcome, Err);
-    (world, outcome)
+    let outcome = model.violation.take().map_or(outcome, Err);
+    (model, outcome)
 }
 
 #[test]
 fn at_most_one_machine_executes_a_vm_and_in_the_end_each_runs_once() {
     let mut seen = std::collections::BTreeMap::new();
     for seed in seeds() {
-        let (world, outcome) = storm(seed, None);
+        let (model, outcome) = storm(seed, None);
         if let Err(problem) = outcome {
             panic!("BLIXARD_LEASE_SEED={seed}: {problem}");
         }
-        for (what, count) in world.seen {
+        for (what, count) in model.seen {
             *seen.entry(what).or_insert(0) += count;
         }
     }
@@ -74,11 +74,11 @@ fn at_most_one_machine_executes_a_vm_and_in_the_end_each_runs_once() {
 
 /// What the oracle finds, in the storm or of what comes late.
 fn violation(seed: u64, flaw: Flaw) -> Option<String> {
-    let mut world = new(seed, Some(flaw), Weather::Storm);
-    world.run_until(STORM_ENDS);
-    world.heal();
-    world.run_until(STORM_ENDS + 30 * SECOND);
-    world.violation
+    let mut model = new(seed, Some(flaw), Weather::Storm);
+    model.run_until(STORM_ENDS);
+    model.heal();
+    model.run_until(STORM_ENDS + 30 * SECOND);
+    model.violation
 }
 
 /// Storms in which the flaw breaks the invariant; the one with this seed is known to.
@@ -155,31 +155,31 @@ fn a_start_that_outlives_its_epoch_is_found() {
 #[test]
 fn what_the_times_allow_for_kills_no_vm() {
     for seed in few() {
-        let mut world = new(seed, None, Weather::Budget);
-        world.run_until(30 * SECOND);
+        let mut model = new(seed, None, Weather::Budget);
+        model.run_until(30 * SECOND);
         for _ in 0..10 {
-            let leader = world.leader().unwrap();
-            let pause = world.rng.range(100_000, SECOND);
-            world.restart_daemon(node_index(leader), pause);
-            let until = world.now + world.rng.range(8, 15) * SECOND;
-            world.run_until(until);
+            let leader = model.leader().unwrap();
+            let pause = model.rng.range(100_000, SECOND);
+            model.restart_daemon(node_index(leader), pause);
+            let until = model.now + model.rng.range(8, 15) * SECOND;
+            model.run_until(until);
         }
-        let killed = (world.seen.get("lapse"), world.seen.get("lost"));
-        assert_eq!(killed, (None, None), "seed {seed}: {:?}", world.seen);
-        assert_eq!(world.unsettled(), None, "seed {seed}");
+        let killed = (model.seen.get("lapse"), model.seen.get("lost"));
+        assert_eq!(killed, (None, None), "seed {seed}: {:?}", model.seen);
+        assert_eq!(model.unsettled(), None, "seed {seed}");
     }
 }
 
 #[test]
 fn a_leader_that_has_stalled_moves_nobody() {
     for seed in few() {
-        let mut world = new(seed, None, Weather::Calm);
-        world.run_until(40 * SECOND);
-        let before = VMS.map(|name| world.host_of(name));
-        world.stall_servers(20 * SECOND);
-        world.run_until(100 * SECOND);
-        assert_eq!(world.seen.get("lost"), None, "seed {seed}: {:?}", world.seen);
-        assert_eq!(world.unsettled(), None, "seed {seed}");
+        let mut model = new(seed, None, Weather::Calm);
+        model.run_until(40 * SECOND);
+        let before = VMS.map(|name| model.host_of(name));
+        model.stall_servers(20 * SECOND);
+        model.run_until(100 * SECOND);
+        assert_eq!(model.seen.get("lost"), None, "seed {seed}: {:?}", model.seen);
+        assert_eq!(model.unsettled(), None, "seed {seed}");
         assert!(before.iter().all(Option::is_some), "seed {seed}");
     }
 }

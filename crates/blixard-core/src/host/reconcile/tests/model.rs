@@ -112,7 +112,7 @@ struct Message {
     request: RequestId,
 }
 
-struct World {
+struct Model {
     cluster: Cluster,
     hosts: [Host; 2],
     wire: Vec<Message>,
@@ -122,7 +122,7 @@ struct World {
     now: u64,
 }
 
-impl World {
+impl Model {
     fn new() -> Self {
         let cluster = Cluster::with_hosts(&[(1, 10_000), (2, 10_000)]);
         Self { cluster, hosts: [Host::new(), Host::new()], wire: Vec::new(), sent: 0, reported: 0, now: 0 }
@@ -302,24 +302,24 @@ proptest! {
     fn a_vm_runs_only_where_it_is_placed_and_in_the_end_it_does(
         events in prop::collection::vec(events(), 1..250),
     ) {
-        let mut world = World::new();
+        let mut model = Model::new();
         for name in VMS {
-            world.cluster.deploy(name, "a", spec(100));
+            model.cluster.deploy(name, "a", spec(100));
         }
         for event in &events {
-            world.step(event);
-            world.check();
+            model.step(event);
+            model.check();
         }
-        world.heal();
-        world.check_converged();
+        model.heal();
+        model.check_converged();
     }
 }
 
 #[test]
 fn an_order_to_run_that_overtakes_a_late_stop_does_not_start_what_may_run_elsewhere() {
-    let mut world = World::new();
-    world.cluster.deploy("web", "a", spec(100));
-    let here = |world: &mut World| {
+    let mut model = Model::new();
+    model.cluster.deploy("web", "a", spec(100));
+    let here = |model: &mut Model| {
         for event in [
             Event::SendGrant { host: 0 },
             Event::TakeGrant { host: 0 },
@@ -330,29 +330,29 @@ fn an_order_to_run_that_overtakes_a_late_stop_does_not_start_what_may_run_elsewh
             Event::Plan { host: 0 },
             Event::Finish { host: 0, vm: 0, good: true },
         ] {
-            world.step(&event);
-            world.check();
+            model.step(&event);
+            model.check();
         }
     };
-    world.step(&Event::Place { vm: 0, host: 0 });
-    world.step(&Event::Desire { vm: 0, desired: Desired::Stopped });
-    here(&mut world);
+    model.step(&Event::Place { vm: 0, host: 0 });
+    model.step(&Event::Desire { vm: 0, desired: Desired::Stopped });
+    here(&mut model);
     let said =
         |message: &Message| matches!(message.command, Command::Report { report: VmReport::Stopped, .. });
-    assert_eq!(world.wire.iter().filter(|message| said(message)).count(), 1);
+    assert_eq!(model.wire.iter().filter(|message| said(message)).count(), 1);
     // The stream breaks with the report on its way; the same daemon comes back and is told to run it.
-    world.step(&Event::HangUp { host: 0 });
-    world.step(&Event::Desire { vm: 0, desired: Desired::Running });
-    here(&mut world);
+    model.step(&Event::HangUp { host: 0 });
+    model.step(&Event::Desire { vm: 0, desired: Desired::Running });
+    here(&mut model);
     // What it says now is heard at once, what it said before is heard at last.
-    while world.wire.len() > 1 {
-        world.deliver(1, true, false);
-        here(&mut world);
+    while model.wire.len() > 1 {
+        model.deliver(1, true, false);
+        here(&mut model);
     }
-    while !world.wire.is_empty() {
-        world.deliver(0, false, false);
+    while !model.wire.is_empty() {
+        model.deliver(0, false, false);
     }
-    world.step(&Event::Place { vm: 0, host: 1 });
-    world.check();
-    assert_eq!(world.cluster.vm("web").run.host(), Some(NodeId(2)));
+    model.step(&Event::Place { vm: 0, host: 1 });
+    model.check();
+    assert_eq!(model.cluster.vm("web").run.host(), Some(NodeId(2)));
 }
