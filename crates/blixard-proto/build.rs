@@ -5,10 +5,10 @@ use std::path::PathBuf;
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Of the run, not of the compilation: a target directory may be moved with its programs.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
-    let folder = root.join("blixard/v1");
-    println!("cargo::rerun-if-changed={}", folder.display());
+    let dir = root.join("blixard/v1");
+    println!("cargo::rerun-if-changed={}", dir.display());
     let mut files: Vec<_> =
-        std::fs::read_dir(&folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
+        std::fs::read_dir(&dir)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
     files.sort();
     let descriptors = protox::compile(&files, [&root])?;
     tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(descriptors)?;

@@ -105,7 +105,7 @@ pub(crate) enum Command {
     Man {
         /// The folder; it is made if it is not there.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        dir: PathBuf,
     },
 }
 

@@ -38,7 +38,7 @@ pub(crate) use deploy::Unlisted;
 pub(crate) use progress::Columns;
 
 /// How long the daemon may take for an answer, beside what a call waits for.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a command works with.
 struct Session<'a> {
@@ -53,7 +53,7 @@ struct Session<'a> {
 pub(crate) async fn run(cli: Cli, world: &mut World<'_>) -> Result<(), Failure> {
     match cli.command {
         Command::Completions { shell } => return packaging::completions(shell, world.out),
-        Command::Man { folder } => return packaging::manual(&folder),
+        Command::Man { dir } => return packaging::manual(&dir),
         _ => {}
     }
     // Before anything else that takes time: without a daemon nothing else is worth doing.
@@ -131,7 +131,7 @@ fn call<T>(message: T) -> tonic::Request<T> {
 /// A call that is answered within this time.
 fn waiting_call<T>(message: T, wait: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
-    request.set_timeout(wait.saturating_add(PATIENCE));
+    request.set_timeout(wait.saturating_add(TIMEOUT));
     request
 }
 

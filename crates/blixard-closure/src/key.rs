@@ -93,20 +93,20 @@ mod tests {
 
     #[test]
     fn a_key_is_made_once_for_root_alone_and_signs() {
-        let folder = tempfile::tempdir().unwrap();
-        let first = FileSigner::open(folder.path(), &Same).unwrap();
-        let again = FileSigner::open(folder.path(), &Same).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let first = FileSigner::open(dir.path(), &Same).unwrap();
+        let again = FileSigner::open(dir.path(), &Same).unwrap();
         assert_eq!(first.key(), again.key());
-        assert_eq!(fs::metadata(folder.path().join(FILE)).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(fs::metadata(dir.path().join(FILE)).unwrap().mode() & 0o777, 0o600);
         let signature = BuilderSignature { node: NodeId(1), signature: first.sign(b"statement") };
         assert!(verify(again.key(), b"statement", &signature) && !verify(again.key(), b"other", &signature));
     }
 
     #[test]
     fn a_file_that_is_no_key_is_refused_and_kept() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join(FILE), "short").unwrap();
-        assert!(matches!(FileSigner::open(folder.path(), &Same), Err(SignerError::NoKey(_))));
-        assert_eq!(fs::read(folder.path().join(FILE)).unwrap(), b"short");
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(FILE), "short").unwrap();
+        assert!(matches!(FileSigner::open(dir.path(), &Same), Err(SignerError::NoKey(_))));
+        assert_eq!(fs::read(dir.path().join(FILE)).unwrap(), b"short");
     }
 }

@@ -45,8 +45,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_next_daemon_finds_what_was_left_while_leases_have_an_end() {
-        let folder = tempfile::tempdir().unwrap();
-        let epochs_dir = folder.path().to_str().unwrap().to_owned();
+        let dir = tempfile::tempdir().unwrap();
+        let epochs_dir = dir.path().to_str().unwrap().to_owned();
         let layout = HostLayout { epochs_dir, ..HostLayout::default() };
         let files = Files { layout: &layout, offload: Offload::Threads };
         assert_eq!(left(files).await, None);
@@ -57,7 +57,7 @@ mod tests {
         }
         leave(files, None).await.unwrap();
         assert_eq!(left(files).await, None);
-        std::fs::write(folder.path().join(FILE), "7").unwrap();
+        std::fs::write(dir.path().join(FILE), "7").unwrap();
         assert_eq!(left(files).await, None, "half of it is nothing");
     }
 }

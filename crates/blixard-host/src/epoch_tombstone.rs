@@ -81,9 +81,9 @@ fn read(mark: &str) -> Result<Option<Epoch>> {
 /// Readable by the accounts of vms, whatever the daemon's umask: their programs look.
 fn write(path: &Path, text: &str) -> Result<()> {
     // systemd makes it for the daemon's unit.
-    if let Some(folder) = path.parent().filter(|folder| !folder.is_dir()) {
-        std::fs::create_dir_all(folder)?;
-        std::fs::set_permissions(folder, Permissions::from_mode(0o755))?;
+    if let Some(dir) = path.parent().filter(|dir| !dir.is_dir()) {
+        std::fs::create_dir_all(dir)?;
+        std::fs::set_permissions(dir, Permissions::from_mode(0o755))?;
     }
     let mut file = std::fs::File::create(path)?;
     file.set_permissions(Permissions::from_mode(0o644))?;
@@ -97,8 +97,8 @@ mod tests {
     use super::*;
     use crate::files::Offload;
 
-    fn layout(folder: &Path) -> HostLayout {
-        let epochs_dir = folder.join("epochs").to_str().unwrap().to_owned();
+    fn layout(dir: &Path) -> HostLayout {
+        let epochs_dir = dir.join("epochs").to_str().unwrap().to_owned();
         HostLayout { epochs_dir, ..HostLayout::default() }
     }
 
@@ -108,8 +108,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_epoch_that_is_over_stays_over_and_those_before_it_are() {
-        let folder = tempfile::tempdir().unwrap();
-        let (layout, vm): (_, VmId) = (layout(folder.path()), "a-b/web".parse().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, vm): (_, VmId) = (layout(dir.path()), "a-b/web".parse().unwrap());
         assert!(!is_over(files(&layout), &vm, Epoch(1)).await.unwrap());
         for epoch in [3, 2, 3] {
             end(files(&layout), &vm, Epoch(epoch)).await.unwrap();
@@ -124,8 +124,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_vm_whose_unit_has_the_longest_name_has_a_mark() {
-        let folder = tempfile::tempdir().unwrap();
-        let layout = layout(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let layout = layout(dir.path());
         let named = |dashes: usize| format!("t{}x/v", "-".repeat(dashes)).parse::<VmId>().ok();
         let longest = (0..70).rev().find_map(named).unwrap();
         end(files(&layout), &longest, Epoch(1)).await.unwrap();
@@ -134,8 +134,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_mark_that_cannot_be_read_is_an_error_and_no_epoch() {
-        let folder = tempfile::tempdir().unwrap();
-        let (layout, vm): (_, VmId) = (layout(folder.path()), "web".parse().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, vm): (_, VmId) = (layout(dir.path()), "web".parse().unwrap());
         end(files(&layout), &vm, Epoch(3)).await.unwrap();
         std::fs::write(layout.epoch_mark(&vm), "three").unwrap();
         assert!(is_over(files(&layout), &vm, Epoch(4)).await.is_err());
@@ -144,8 +144,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_first_lease_is_told_from_the_next_ones() {
-        let folder = tempfile::tempdir().unwrap();
-        let layout = layout(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let layout = layout(dir.path());
         not_leased(files(&layout)).await.unwrap();
         assert!(leased(files(&layout)).await.unwrap());
         assert!(!leased(files(&layout)).await.unwrap());

@@ -129,8 +129,8 @@ async fn end_epoch(host: &Host, vm: &VmId, epoch: Epoch) -> Result<(), String> {
     let marked = epoch_tombstone::end(host.files(), vm, epoch).await;
     end(host, vm).await?;
     marked.map_err(|error| {
-        let (folder, error) = (&host.layout.epochs_dir, chain(&error));
-        format!("cannot write that epoch {epoch} is over, below {folder}: {error}")
+        let (dir, error) = (&host.layout.epochs_dir, chain(&error));
+        format!("cannot write that epoch {epoch} is over, below {dir}: {error}")
     })
 }
 

@@ -126,9 +126,9 @@ mod tests {
     impl Node {
         /// Sends the parts, and starts the VM just before the first part for which `starts` holds.
         async fn import(&self, parts: Vec<Part>, starts: fn(&Part) -> bool) -> Result<String, Status> {
-            let folder = tempfile::tempdir().unwrap();
+            let dir = tempfile::tempdir().unwrap();
             let (volumes, units) = (Arc::new(self.volumes.clone()), Arc::new(self.units.clone()));
-            let host = Host { units, volumes, ..idle_host(folder.path()) };
+            let host = Host { units, volumes, ..idle_host(dir.path()) };
             let messages = futures_util::stream::iter(parts).map(|part| {
                 if starts(&part) {
                     self.units.adopt(running());

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 /// How long one check may take.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Enough of an answer to hold the status line, whatever comes after it.
 const STATUS_LINE_MAX: usize = 256;
@@ -26,9 +26,9 @@ impl HealthProbe for NetworkProbe {
                 Check::Http { address, path } => format!("http GET http://{address}{path}"),
             };
             let failed = |reason: String| CheckFailure { check: asked.clone(), reason };
-            match tokio::time::timeout(PATIENCE, ask(&check)).await {
+            match tokio::time::timeout(TIMEOUT, ask(&check)).await {
                 Ok(answer) => answer.map_err(failed),
-                Err(_) => Err(failed(format!("no answer within {} s", PATIENCE.as_secs()))),
+                Err(_) => Err(failed(format!("no answer within {} s", TIMEOUT.as_secs()))),
             }
         })
     }

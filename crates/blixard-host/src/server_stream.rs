@@ -249,9 +249,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn servers_are_asked_often_for_as_long_as_a_short_lease_lasts_and_less_often_then() {
-        let (folder, (asks, mut asked)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
-        let host =
-            Host { servers: Arc::new(Electing(asks)), ..crate::execute::tests::idle_host(folder.path()) };
+        let (dir, (asks, mut asked)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
+        let host = Host { servers: Arc::new(Electing(asks)), ..crate::execute::tests::idle_host(dir.path()) };
         let ((events, _heard), mut link) = (mpsc::channel(1), JoinSet::new());
         link.spawn(run(host, events, Arc::default()));
         let begun = tokio::time::Instant::now();

@@ -14,21 +14,21 @@ use crate::files::Files;
 
 /// The vms that have a directory. One that cannot be read has none: it is looked for again by the next daemon.
 pub(crate) async fn all(files: Files<'_>) -> BTreeSet<VmId> {
-    let folder = files.layout.vms_dir();
+    let dir = files.layout.vms_dir();
     let looked = files.blocking(move || {
-        let tenants = names(Path::new(&folder));
+        let tenants = names(Path::new(&dir));
         Ok(tenants.iter().flat_map(|tenant| names(tenant)).filter_map(|name| vm_of(&name)).collect())
     });
     looked.await.unwrap_or_default()
 }
 
-fn names(folder: &Path) -> Vec<PathBuf> {
-    match std::fs::read_dir(folder) {
+fn names(dir: &Path) -> Vec<PathBuf> {
+    match std::fs::read_dir(dir) {
         Ok(entries) => entries.map_while(Result::ok).map(|entry| entry.path()).collect(),
         // Before the first vm there is none; and what lies between the directories is not ours.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         Err(error) => {
-            tracing::warn!(folder = %folder.display(), error = chain(&error), "cannot look for vms");
+            tracing::warn!(dir = %dir.display(), error = chain(&error), "cannot look for vms");
             Vec::new()
         }
     }
@@ -43,15 +43,15 @@ fn vm_of(path: &Path) -> Option<VmId> {
 /// Removes the directory of a vm that is gone, if nothing is in it but sockets, at which nobody is.
 pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
     let state_dir = files.layout.vm_state_dir(vm);
-    let folder = state_dir.clone();
+    let dir = state_dir.clone();
     let remove = move || {
-        for entry in std::fs::read_dir(&folder)? {
+        for entry in std::fs::read_dir(&dir)? {
             let entry = entry?;
             if entry.file_type()?.is_socket() {
                 std::fs::remove_file(entry.path())?;
             }
         }
-        std::fs::remove_dir(folder)
+        std::fs::remove_dir(dir)
     };
     match files.blocking(remove).await {
         Ok(()) => tracing::info!(%vm, state_dir, "the directory of a vm that is gone is removed"),
@@ -66,8 +66,8 @@ pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
 /// Removes the directory of a vm with all that is in it.
 pub(crate) async fn remove(files: Files<'_>, vm: &VmId) -> std::io::Result<()> {
     let state_dir = files.layout.vm_state_dir(vm);
-    let folder = state_dir.clone();
-    match files.blocking(move || std::fs::remove_dir_all(folder)).await {
+    let dir = state_dir.clone();
+    match files.blocking(move || std::fs::remove_dir_all(dir)).await {
         Ok(()) => {
             tracing::info!(%vm, state_dir, "the files of a vm are removed, as was asked");
             Ok(())
@@ -92,43 +92,43 @@ mod tests {
         Files { layout, offload: Offload::Threads }
     }
 
-    fn layout(folder: &Path) -> HostLayout {
-        HostLayout { state_dir: folder.to_str().unwrap().to_owned(), ..HostLayout::default() }
+    fn layout(dir: &Path) -> HostLayout {
+        HostLayout { state_dir: dir.to_str().unwrap().to_owned(), ..HostLayout::default() }
     }
 
     #[tokio::test]
     async fn the_directories_tell_whose_they_are() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for path in ["vms/default/web", "vms/shop/db-1", "vms/shop/NO", "raft/1/2"] {
-            std::fs::create_dir_all(folder.path().join(path)).unwrap();
+            std::fs::create_dir_all(dir.path().join(path)).unwrap();
         }
-        std::fs::write(folder.path().join("vms/file"), "").unwrap();
-        let homes = all(files(&layout(folder.path()))).await;
+        std::fs::write(dir.path().join("vms/file"), "").unwrap();
+        let homes = all(files(&layout(dir.path()))).await;
         assert_eq!(homes, ["default/web", "shop/db-1"].map(|vm| vm.parse().unwrap()).into());
-        assert_eq!(all(files(&layout(&folder.path().join("gone")))).await, BTreeSet::new());
+        assert_eq!(all(files(&layout(&dir.path().join("gone")))).await, BTreeSet::new());
     }
 
     #[tokio::test]
     async fn files_go_where_that_is_asked_for_and_no_link_leads_out() {
-        let folder = tempfile::tempdir().unwrap();
-        let (layout, vm): (_, VmId) = (layout(folder.path()), "web".parse().unwrap());
-        let state_dir = folder.path().join("vms/default/web");
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, vm): (_, VmId) = (layout(dir.path()), "web".parse().unwrap());
+        let state_dir = dir.path().join("vms/default/web");
         std::fs::create_dir_all(state_dir.join("deep")).unwrap();
         std::fs::write(state_dir.join("deep/disk"), "precious").unwrap();
-        std::fs::create_dir(folder.path().join("other")).unwrap();
-        std::fs::write(folder.path().join("other/file"), "").unwrap();
-        std::os::unix::fs::symlink(folder.path().join("other"), state_dir.join("link")).unwrap();
+        std::fs::create_dir(dir.path().join("other")).unwrap();
+        std::fs::write(dir.path().join("other/file"), "").unwrap();
+        std::os::unix::fs::symlink(dir.path().join("other"), state_dir.join("link")).unwrap();
         remove(files(&layout), &vm).await.unwrap();
         assert!(!state_dir.exists());
-        assert!(folder.path().join("other/file").exists());
+        assert!(dir.path().join("other/file").exists());
         remove(files(&layout), &vm).await.unwrap();
     }
 
     #[tokio::test]
     async fn files_of_a_guest_are_kept_and_an_empty_directory_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let (layout, vm): (_, VmId) = (layout(folder.path()), "web".parse().unwrap());
-        let state_dir = folder.path().join("vms/default/web");
+        let dir = tempfile::tempdir().unwrap();
+        let (layout, vm): (_, VmId) = (layout(dir.path()), "web".parse().unwrap());
+        let state_dir = dir.path().join("vms/default/web");
         std::fs::create_dir_all(&state_dir).unwrap();
         std::fs::write(state_dir.join("disk"), "precious").unwrap();
         remove_empty(files(&layout), &vm).await;

@@ -30,21 +30,18 @@ mod tests {
 
     #[test]
     fn a_group_that_is_not_there_has_nothing_to_kill() {
-        let folder = tempfile::tempdir().unwrap();
-        kill_all(&folder.path().join("gone")).unwrap();
-        std::fs::write(folder.path().join("cgroup.kill"), "").unwrap();
-        kill_all(folder.path()).unwrap();
-        assert_eq!(std::fs::read_to_string(folder.path().join("cgroup.kill")).unwrap(), "1");
+        let dir = tempfile::tempdir().unwrap();
+        kill_all(&dir.path().join("gone")).unwrap();
+        std::fs::write(dir.path().join("cgroup.kill"), "").unwrap();
+        kill_all(dir.path()).unwrap();
+        assert_eq!(std::fs::read_to_string(dir.path().join("cgroup.kill")).unwrap(), "1");
     }
 
     #[test]
     fn a_group_that_cannot_be_killed_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        assert!(
-            kill_all(folder.path()).unwrap_err().to_string().starts_with("cannot kill /"),
-            "no such file"
-        );
-        std::fs::create_dir(folder.path().join("cgroup.kill")).unwrap();
-        assert!(kill_all(folder.path()).unwrap_err().to_string().starts_with("cannot kill /"));
+        let dir = tempfile::tempdir().unwrap();
+        assert!(kill_all(dir.path()).unwrap_err().to_string().starts_with("cannot kill /"), "no such file");
+        std::fs::create_dir(dir.path().join("cgroup.kill")).unwrap();
+        assert!(kill_all(dir.path()).unwrap_err().to_string().starts_with("cannot kill /"));
     }
 }

@@ -172,17 +172,17 @@ mod tests {
 
     #[test]
     fn a_program_is_not_executed_without_a_holder() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let under = StartUnder::Lease(LeaseName("7-1".to_owned()));
-        let start = Start { under, mark: &folder.path().join("web"), epoch: 1 };
+        let start = Start { under, mark: &dir.path().join("web"), epoch: 1 };
         let refused = run(Path::new("/nonexistent/status"), &start, "/bin/true", &[]).unwrap_err();
         assert!(matches!(refused, GuardError::NoStatus { .. }), "{refused}");
     }
 
     #[test]
     fn an_epoch_that_is_over_starts_nothing_whatever_it_is_under() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mark, status) = (folder.path().join("web"), folder.path().join("status"));
+        let dir = tempfile::tempdir().unwrap();
+        let (mark, status) = (dir.path().join("web"), dir.path().join("status"));
         std::fs::write(&status, "7-1 endless").unwrap();
         for under in [StartUnder::Lease(LeaseName("7-1".to_owned())), StartUnder::Kept, StartUnder::Alone] {
             let start = |epoch| Start { under: under.clone(), mark: &mark, epoch };
@@ -202,11 +202,11 @@ mod tests {
 
     #[test]
     fn what_was_to_start_on_a_machine_that_is_alone_does_not_once_a_lease_was_held() {
-        let folder = tempfile::tempdir().unwrap();
-        let start = Start { under: StartUnder::Alone, mark: &folder.path().join("web"), epoch: 1 };
+        let dir = tempfile::tempdir().unwrap();
+        let start = Start { under: StartUnder::Alone, mark: &dir.path().join("web"), epoch: 1 };
         let status = Path::new("/nonexistent/status");
         assert!(may_start(status, &start).is_ok());
-        std::fs::write(folder.path().join(EPOCHS_LEASED), "").unwrap();
+        std::fs::write(dir.path().join(EPOCHS_LEASED), "").unwrap();
         assert!(matches!(may_start(status, &start).unwrap_err(), GuardError::NotAlone));
     }
 }

@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn filters_refuse_setuid_and_setgid_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (folder.path().join("old"), folder.path().join("new"));
+        let dir = tempfile::tempdir().unwrap();
+        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
         let file = File::create(&old).unwrap();
         // The filters stay with the thread.
         let filtered = std::thread::spawn(move || {
@@ -194,14 +194,14 @@ mod tests {
 
     #[test]
     fn tracer_changes_only_directories() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("program");
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("program");
         File::create(&file).unwrap();
         let refused = chmod_directory(file.to_str().unwrap(), 0o755).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::NotADirectory);
         // Without the setgid bit, which the Nix build sandbox forbids.
-        chmod_directory(folder.path().to_str().unwrap(), 0o4750).unwrap();
-        assert_eq!(folder.path().metadata().unwrap().permissions().mode() & 0o7777, 0o750);
+        chmod_directory(dir.path().to_str().unwrap(), 0o4750).unwrap();
+        assert_eq!(dir.path().metadata().unwrap().permissions().mode() & 0o7777, 0o750);
     }
 
     #[test]

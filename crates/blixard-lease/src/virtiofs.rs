@@ -164,14 +164,14 @@ mod tests {
 
     #[test]
     fn a_socket_of_an_earlier_run_is_made_anew_and_no_other_file_is_touched() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("store.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("store.sock");
         drop(listen(&socket).unwrap());
         assert!(UnixStream::connect(&socket).is_err());
         let listening = listen(&socket).unwrap();
         assert!(UnixStream::connect(&socket).is_ok());
         drop(listening);
-        let image = folder.path().join("data.img");
+        let image = dir.path().join("data.img");
         fs::write(&image, "precious").unwrap();
         listen(&image).unwrap_err();
         assert_eq!(fs::read_to_string(&image).unwrap(), "precious");
@@ -179,17 +179,17 @@ mod tests {
 
     #[test]
     fn what_serves_is_begun_anew_when_it_ends_well_and_ends_all_when_it_does_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let (program, socket) = (folder.path().join("virtiofsd"), folder.path().join("a.sock"));
+        let dir = tempfile::tempdir().unwrap();
+        let (program, socket) = (dir.path().join("virtiofsd"), dir.path().join("a.sock"));
         // Ends well, as with its hypervisor, until the third time.
         let script = "#!/bin/sh\necho \"$*\" >> \"$5/calls\"; test $(wc -l < \"$5/calls\") -lt 3\n";
         fs::write(&program, script).unwrap();
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         let (program, socket) = (program.to_str().unwrap(), socket.to_str().unwrap());
-        let directory = folder.path().to_str().unwrap();
+        let directory = dir.path().to_str().unwrap();
         let failed = serve(program, &["read", socket, directory]).unwrap_err();
         assert!(matches!(failed, ServeError::Failed { .. }), "{failed}");
-        let calls = fs::read_to_string(folder.path().join("calls")).unwrap();
+        let calls = fs::read_to_string(dir.path().join("calls")).unwrap();
         assert_eq!(calls.lines().count(), 3, "{calls}");
         assert!(calls.lines().all(|call| call.contains("--readonly")), "{calls}");
         let nowhere = serve(program, &["read", socket, "/nowhere"]).unwrap_err();

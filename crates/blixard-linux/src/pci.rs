@@ -146,11 +146,11 @@ impl Tree {
     }
 
     fn group_of(&self, device: &str) -> Result<String, DeviceError> {
-        let (folder, device) = (self.folder(device), device.to_owned());
-        if !folder.exists() {
+        let (dir, device) = (self.dir(device), device.to_owned());
+        if !dir.exists() {
             return Err(DeviceError::NotThere { device });
         }
-        behind(&folder.join("iommu_group")).ok_or(DeviceError::NoIommu { device })
+        behind(&dir.join("iommu_group")).ok_or(DeviceError::NoIommu { device })
     }
 
     /// Whether a vm can have the group of a device, if it gets these.
@@ -174,16 +174,16 @@ impl Tree {
 
     /// Hands a device from its driver to vfio-pci, where it stays.
     fn bind(&self, device: &str) -> Result<(), DeviceError> {
-        let (folder, bus) = (self.folder(device), self.sys.join("bus/pci"));
-        let is_bound = || behind(&folder.join("driver")).is_some_and(|driver| driver.contains(HANDS_OVER));
+        let (dir, bus) = (self.dir(device), self.sys.join("bus/pci"));
+        let is_bound = || behind(&dir.join("driver")).is_some_and(|driver| driver.contains(HANDS_OVER));
         if is_bound() {
             return Ok(());
         }
         // No device loses its driver for one that is not there.
         if bus.join("drivers").join(DRIVER).exists() {
-            self.tell(&folder.join("driver_override"), DRIVER)?;
-            if folder.join("driver").exists() {
-                self.tell(&folder.join("driver/unbind"), device)?;
+            self.tell(&dir.join("driver_override"), DRIVER)?;
+            if dir.join("driver").exists() {
+                self.tell(&dir.join("driver/unbind"), device)?;
             }
             self.tell(&bus.join("drivers_probe"), device)?;
         }
@@ -213,7 +213,7 @@ impl Tree {
         fs::read_link(self.marks.join(group)).ok()?.to_str()?.parse().ok()
     }
 
-    fn folder(&self, device: &str) -> PathBuf {
+    fn dir(&self, device: &str) -> PathBuf {
         self.sys.join("bus/pci/devices").join(device)
     }
 

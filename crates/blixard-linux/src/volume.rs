@@ -53,8 +53,8 @@ impl DiskVolumes {
 
     /// File systems are made by the programs in this folder, and have to be within so long.
     #[must_use]
-    pub fn formatting_by(self, folder: impl Into<PathBuf>, limit: Duration) -> Self {
-        Self { formatter: Formatter::new(folder.into(), limit), ..self }
+    pub fn formatting_by(self, dir: impl Into<PathBuf>, limit: Duration) -> Self {
+        Self { formatter: Formatter::new(dir.into(), limit), ..self }
     }
 
     fn lock_of(&self, vm: &VmId) -> Arc<Mutex<()>> {

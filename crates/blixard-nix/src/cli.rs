@@ -22,7 +22,7 @@ use crate::command::{Cell, STDOUT_MAX};
 use crate::evaluate::{Evaluation, FlakeCall};
 use crate::inputs::Fetcher;
 use crate::query::StoreQueries;
-use crate::roots::RootsFolder;
+use crate::roots::RootsDir;
 use crate::upload_spool::{SpoolRoot, space};
 use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
 
@@ -143,7 +143,7 @@ impl Default for NixCliOptions {
 pub struct NixCli {
     nix: PathBuf,
     nix_store: PathBuf,
-    roots: RootsFolder,
+    roots: RootsDir,
     spool: Arc<SpoolRoot>,
     fetching: Cell,
     evaluation: Cell,
@@ -188,7 +188,7 @@ impl NixCli {
             spool: SpoolRoot::new(options.nix.clone(), options.uploads, options.sources.upload_max),
             nix: options.nix,
             nix_store: options.nix_store,
-            roots: RootsFolder::new(options.roots),
+            roots: RootsDir::new(options.roots),
             fetching: Cell { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
             evaluation: cell("evaluate", network, evaluation),
             evaluation_limits: options.evaluation,

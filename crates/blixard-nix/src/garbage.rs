@@ -55,13 +55,13 @@ pub(crate) async fn remove_unfinished(
 /// What would be dead if these roots of ours were gone.
 pub(crate) async fn dead(
     queries: StoreQueries<'_>,
-    folder: &Path,
+    dir: &Path,
     without: &[RootName],
 ) -> Result<Garbage, NixCommandError> {
     let mut dead: BTreeSet<StorePath> = queries.dead().await?.into_iter().collect();
     if !without.is_empty() {
         let links: BTreeSet<String> =
-            without.iter().map(|name| folder.join(&name.0).to_string_lossy().into_owned()).collect();
+            without.iter().map(|name| dir.join(&name.0).to_string_lossy().into_owned()).collect();
         let roots = queries.all_roots().await?;
         let (going, staying): (Vec<_>, Vec<_>) =
             roots.into_iter().partition(|(link, _)| links.contains(link));

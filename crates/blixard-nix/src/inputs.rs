@@ -108,9 +108,9 @@ fn read_within(tree: &Path, file: &Path) -> io::Result<Vec<u8>> {
 
 /// Opens one name after another, because `openat2`, which could do it at once, is refused to a service with
 /// `RestrictSUIDSGID=`.
-fn read_below(folder: &Path, file: &Path) -> io::Result<Vec<u8>> {
+fn read_below(dir: &Path, file: &Path) -> io::Result<Vec<u8>> {
     let reached = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut folder = openat(CWD, folder, reached, Mode::empty())?;
+    let mut dir = openat(CWD, dir, reached, Mode::empty())?;
     let mut names = file.components().peekable();
     while let Some(name) = names.next() {
         let name = match name {
@@ -119,10 +119,10 @@ fn read_below(folder: &Path, file: &Path) -> io::Result<Vec<u8>> {
             _ => return Err(io::ErrorKind::InvalidInput.into()),
         };
         if names.peek().is_some() {
-            folder = openat(&folder, name, reached, Mode::empty())?;
+            dir = openat(&dir, name, reached, Mode::empty())?;
             continue;
         }
-        let file = openat(&folder, name, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+        let file = openat(&dir, name, OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
         let mut bytes = Vec::new();
         File::from(file).take(LOCK_MAX).read_to_end(&mut bytes)?;
         return Ok(bytes);

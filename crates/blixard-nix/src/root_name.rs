@@ -15,16 +15,16 @@ pub(crate) const DEPTH_MAX: usize = 8;
 /// A root's file: the folders that lead to it, and its own name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RootFile {
-    pub(crate) folders: Vec<String>,
+    pub(crate) dirs: Vec<String>,
     pub(crate) file: String,
 }
 
 impl RootFile {
     pub(crate) fn parse(name: &RootName) -> io::Result<Self> {
-        let mut folders: Vec<String> = name.0.split('/').map(str::to_owned).collect();
-        let safe = folders.len() <= DEPTH_MAX && folders.iter().all(|part| is_component(part));
-        match folders.pop() {
-            Some(file) if safe => Ok(Self { folders, file }),
+        let mut dirs: Vec<String> = name.0.split('/').map(str::to_owned).collect();
+        let safe = dirs.len() <= DEPTH_MAX && dirs.iter().all(|part| is_component(part));
+        match dirs.pop() {
+            Some(file) if safe => Ok(Self { dirs, file }),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
                 format!("{:?} is not the name of a root", name.0),
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn names_are_relative_paths() {
         let file = RootFile::parse(&RootName("acme/web/12".to_owned())).unwrap();
-        assert_eq!(file.folders, ["acme", "web"]);
+        assert_eq!(file.dirs, ["acme", "web"]);
         assert_eq!(file.file, "12");
         assert!(RootFile::parse(&RootName("one".to_owned())).is_ok());
     }

@@ -21,28 +21,28 @@ use crate::root_name::{DEPTH_MAX, RootFile, is_component};
 /// The folder. Its changes are made one at a time: removing an empty sub-folder must not meet the
 /// making of a link in it.
 #[derive(Debug, Clone)]
-pub(crate) struct RootsFolder {
-    folder: PathBuf,
+pub(crate) struct RootsDir {
+    dir: PathBuf,
     changing: Arc<Mutex<()>>,
 }
 
 /// A sub-folder that should lead to a root.
 enum Reached {
-    Folder(PathBuf),
+    Dir(PathBuf),
     Absent,
 }
 
-impl RootsFolder {
-    pub(crate) fn new(folder: PathBuf) -> Self {
-        Self { folder, changing: Arc::default() }
+impl RootsDir {
+    pub(crate) fn new(dir: PathBuf) -> Self {
+        Self { dir, changing: Arc::default() }
     }
 
     /// Makes the links, or points them elsewhere; each folder is made durable once.
     pub(crate) async fn add(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
-        let Self { folder, changing } = self.clone();
+        let Self { dir, changing } = self.clone();
         let added = blocking(move || {
             let _one_at_a_time = changing.lock().unwrap_or_else(PoisonError::into_inner);
-            Ok(add_all(&folder, &roots))
+            Ok(add_all(&dir, &roots))
         });
         let added = added.await.unwrap_or_else(|cause| Err((String::new(), cause)));
         added.map_err(|(name, cause)| self.error("add", &name, cause))
@@ -56,7 +56,7 @@ impl RootsFolder {
         holder: RootName,
     ) -> Result<Sharing, RootError> {
         let holder = RootFile::parse(&holder).map_err(|cause| self.error("read", &holder.0, cause))?;
-        self.change("add", name, move |folder, root| share(folder, root, &path, &holder)).await
+        self.change("add", name, move |dir, root| share(dir, root, &path, &holder)).await
     }
 
     /// Removes the link, and the folders that are empty without it.
@@ -66,10 +66,10 @@ impl RootsFolder {
 
     /// All links, sorted by name.
     pub(crate) async fn list(&self) -> Result<Vec<(RootName, StorePath)>, RootError> {
-        let folder = self.folder.clone();
+        let dir = self.dir.clone();
         let listed = blocking(move || {
             let mut roots = Vec::new();
-            list(&folder, "", 0, &mut roots)?;
+            list(&dir, "", 0, &mut roots)?;
             roots.sort();
             Ok(roots)
         });
@@ -78,11 +78,11 @@ impl RootsFolder {
 
     /// The folder's path.
     pub(crate) fn path(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 
     pub(crate) fn error(&self, action: &'static str, name: &str, cause: io::Error) -> RootError {
-        let root = self.folder.join(name).to_string_lossy().into_owned();
+        let root = self.dir.join(name).to_string_lossy().into_owned();
         RootError { action, root, cause }
     }
 
@@ -92,11 +92,11 @@ impl RootsFolder {
         name: RootName,
         step: impl FnOnce(&Path, &RootFile) -> io::Result<T> + Send + 'static,
     ) -> Result<T, RootError> {
-        let Self { folder, changing } = self.clone();
+        let Self { dir, changing } = self.clone();
         let root = RootFile::parse(&name);
         let changed = blocking(move || {
             let _one_at_a_time = changing.lock().unwrap_or_else(PoisonError::into_inner);
-            step(&folder, &root?)
+            step(&dir, &root?)
         });
         changed.await.map_err(|cause| self.error(action, &name.0, cause))
     }
@@ -106,10 +106,10 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
-fn add_all(folder: &Path, roots: &[(RootName, StorePath)]) -> Result<(), (String, io::Error)> {
+fn add_all(dir: &Path, roots: &[(RootName, StorePath)]) -> Result<(), (String, io::Error)> {
     let mut changed = BTreeMap::new();
     for (name, path) in roots {
-        let added = RootFile::parse(name).and_then(|root| add(folder, &root, path));
+        let added = RootFile::parse(name).and_then(|root| add(dir, &root, path));
         changed.insert(added.map_err(|cause| (name.0.clone(), cause))?, name);
     }
     for (within, name) in changed {
@@ -118,20 +118,20 @@ fn add_all(folder: &Path, roots: &[(RootName, StorePath)]) -> Result<(), (String
     Ok(())
 }
 
-fn share(folder: &Path, root: &RootFile, path: &StorePath, holder: &RootFile) -> io::Result<Sharing> {
-    if !leads_to(folder, holder, path)? {
+fn share(dir: &Path, root: &RootFile, path: &StorePath, holder: &RootFile) -> io::Result<Sharing> {
+    if !leads_to(dir, holder, path)? {
         return Ok(Sharing::NotHeld);
     }
     if root == holder {
         // It was made durable when it was made. One that leads nowhere keeps nothing.
         return Ok(if path.as_path().try_exists()? { Sharing::Shared } else { Sharing::NotHeld });
     }
-    sync(&add(folder, root, path)?)?;
-    Ok(if leads_to(folder, holder, path)? { Sharing::Shared } else { Sharing::NotHeld })
+    sync(&add(dir, root, path)?)?;
+    Ok(if leads_to(dir, holder, path)? { Sharing::Shared } else { Sharing::NotHeld })
 }
 
-fn leads_to(folder: &Path, root: &RootFile, path: &StorePath) -> io::Result<bool> {
-    let Reached::Folder(within) = reach(folder, &root.folders)? else {
+fn leads_to(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<bool> {
+    let Reached::Dir(within) = reach(dir, &root.dirs)? else {
         return Ok(false);
     };
     let link = within.join(&root.file);
@@ -139,11 +139,11 @@ fn leads_to(folder: &Path, root: &RootFile, path: &StorePath) -> io::Result<bool
 }
 
 /// Makes the link; gives the folder it is in, which is not durable yet.
-fn add(folder: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
-    make_base(folder)?;
-    let mut within = folder.to_owned();
-    for part in &root.folders {
-        make_folder(&mut within, part)?;
+fn add(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
+    make_base(dir)?;
+    let mut within = dir.to_owned();
+    for part in &root.dirs {
+        make_dir(&mut within, part)?;
     }
     let unfinished = unfinished(&within, root);
     remove_file(&unfinished)?;
@@ -155,8 +155,8 @@ fn add(folder: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> 
     Ok(within)
 }
 
-fn remove(folder: &Path, root: &RootFile) -> io::Result<()> {
-    let Reached::Folder(within) = reach(folder, &root.folders)? else {
+fn remove(dir: &Path, root: &RootFile) -> io::Result<()> {
+    let Reached::Dir(within) = reach(dir, &root.dirs)? else {
         return Ok(());
     };
     remove_file(&unfinished(&within, root))?;
@@ -165,12 +165,12 @@ fn remove(folder: &Path, root: &RootFile) -> io::Result<()> {
         remove_file(&link)?;
         sync(&within)?;
     }
-    remove_empty(folder, within)
+    remove_empty(dir, within)
 }
 
-/// Removes the folders that are empty, from `within` up to but without `folder`.
-fn remove_empty(folder: &Path, mut within: PathBuf) -> io::Result<()> {
-    while within != folder {
+/// Removes the folders that are empty, from `within` up to but without `dir`.
+fn remove_empty(dir: &Path, mut within: PathBuf) -> io::Result<()> {
+    while within != dir {
         match fs::remove_dir(&within) {
             Ok(()) => (),
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => return Ok(()),
@@ -182,8 +182,8 @@ fn remove_empty(folder: &Path, mut within: PathBuf) -> io::Result<()> {
     Ok(())
 }
 
-fn list(folder: &Path, prefix: &str, depth: usize, roots: &mut Vec<(RootName, StorePath)>) -> io::Result<()> {
-    let entries = match fs::read_dir(folder) {
+fn list(dir: &Path, prefix: &str, depth: usize, roots: &mut Vec<(RootName, StorePath)>) -> io::Result<()> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
@@ -216,10 +216,10 @@ fn target(link: &Path) -> io::Result<Option<StorePath>> {
 }
 
 /// The folder itself is the operator's to place, so its parents may be links.
-fn make_base(folder: &Path) -> io::Result<()> {
-    if !folder.try_exists()? {
-        fs::create_dir_all(folder)?;
-        if let Some(parent) = folder.parent() {
+fn make_base(dir: &Path) -> io::Result<()> {
+    if !dir.try_exists()? {
+        fs::create_dir_all(dir)?;
+        if let Some(parent) = dir.parent() {
             sync(parent)?;
         }
     }
@@ -228,30 +228,30 @@ fn make_base(folder: &Path) -> io::Result<()> {
 
 /// Goes down into a sub-folder, and makes it if it is not there. Never through a link: a root is one,
 /// and leads into the store.
-fn make_folder(within: &mut PathBuf, part: &str) -> io::Result<()> {
+fn make_dir(within: &mut PathBuf, part: &str) -> io::Result<()> {
     let parent = within.clone();
     within.push(part);
     match fs::create_dir(&within) {
         Ok(()) => sync(&parent),
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => check_folder(within),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => check_dir(within),
         Err(error) => Err(error),
     }
 }
 
-fn reach(folder: &Path, parts: &[String]) -> io::Result<Reached> {
-    let mut within = folder.to_owned();
+fn reach(dir: &Path, parts: &[String]) -> io::Result<Reached> {
+    let mut within = dir.to_owned();
     for part in parts {
         within.push(part);
-        match check_folder(&within) {
+        match check_dir(&within) {
             Ok(()) => (),
             Err(error) if is_absence(&error) => return Ok(Reached::Absent),
             Err(error) => return Err(error),
         }
     }
-    Ok(Reached::Folder(within))
+    Ok(Reached::Dir(within))
 }
 
-fn check_folder(path: &Path) -> io::Result<()> {
+fn check_dir(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path)?.is_dir() { Ok(()) } else { Err(io::ErrorKind::NotADirectory.into()) }
 }
 
@@ -278,8 +278,8 @@ fn unfinished(within: &Path, root: &RootFile) -> PathBuf {
     within.join(format!(".new-{}", root.file))
 }
 
-fn sync(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+fn sync(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -32,7 +32,7 @@ pub(crate) type SpaceOf = fn(&Path) -> io::Result<Space>;
 #[derive(Debug)]
 pub(crate) struct SpoolRoot {
     nix: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     bytes_max: u64,
     /// How large the file system of a folder is.
     space: SpaceOf,
@@ -44,21 +44,21 @@ pub(crate) struct SpoolRoot {
 }
 
 impl SpoolRoot {
-    pub(crate) fn new(nix: PathBuf, folder: PathBuf, bytes_max: u64) -> Arc<Self> {
-        Arc::new(Self::bare(nix, folder, bytes_max))
+    pub(crate) fn new(nix: PathBuf, dir: PathBuf, bytes_max: u64) -> Arc<Self> {
+        Arc::new(Self::bare(nix, dir, bytes_max))
     }
 
-    fn bare(nix: PathBuf, folder: PathBuf, bytes_max: u64) -> Self {
+    fn bare(nix: PathBuf, dir: PathBuf, bytes_max: u64) -> Self {
         let (taken, coming, swept) = (AtomicU64::new(0), AtomicU64::new(0), OnceCell::new());
-        Self { nix, folder, bytes_max, space, taken, coming, swept }
+        Self { nix, dir, bytes_max, space, taken, coming, swept }
     }
 
     /// Removes what a daemon before this one has left, which may be gigabytes. Else the first upload does.
     pub(crate) fn sweep(&self) {
-        match remove(&self.folder) {
+        match remove(&self.dir) {
             Ok(()) => drop(self.swept.set(())),
             Err(error) => {
-                tracing::warn!(folder = %self.folder.display(), %error, "what is left of uploads stays");
+                tracing::warn!(dir = %self.dir.display(), %error, "what is left of uploads stays");
             }
         }
     }
@@ -68,18 +68,18 @@ impl SpoolRoot {
         source: ContentSource,
     ) -> Result<Box<dyn IncomingSource>, TakeError> {
         let failed = |cause| self.failed(&source, cause);
-        self.swept.get_or_try_init(|| async { remove(&self.folder) }).await.map_err(failed)?;
+        self.swept.get_or_try_init(|| async { remove(&self.dir) }).await.map_err(failed)?;
         let number = self.taken.fetch_add(1, Ordering::Relaxed);
         let spool = Spool::make(Arc::clone(self), number).map_err(failed)?;
-        let nar = spool.folder.join(NAR);
+        let nar = spool.dir.join(NAR);
         let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(nar);
         let file = tokio::fs::File::from_std(file.map_err(failed)?);
         Ok(Box::new(Incoming { source, spool, file, hasher: Sha256::new() }))
     }
 
     fn failed(&self, source: &ContentSource, cause: io::Error) -> TakeError {
-        let folder = self.folder.display().to_string();
-        TakeError::Spool { path: source.path().clone(), folder, cause }
+        let dir = self.dir.display().to_string();
+        TakeError::Spool { path: source.path().clone(), dir, cause }
     }
 
     /// Has Nix copy the path from its folder.
@@ -106,15 +106,15 @@ impl SpoolRoot {
 #[derive(Debug)]
 struct Spool {
     root: Arc<SpoolRoot>,
-    folder: PathBuf,
+    dir: PathBuf,
     bytes: u64,
 }
 
 impl Spool {
     fn make(root: Arc<SpoolRoot>, number: u64) -> io::Result<Self> {
-        let folder = root.folder.join(number.to_string());
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;
-        Ok(Self { root, folder, bytes: 0 })
+        let dir = root.dir.join(number.to_string());
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        Ok(Self { root, dir, bytes: 0 })
     }
 
     /// Counts what comes next. Gives what is coming in all.
@@ -127,21 +127,21 @@ impl Spool {
 impl Drop for Spool {
     fn drop(&mut self) {
         self.root.coming.fetch_sub(self.bytes, Ordering::Relaxed);
-        if let Err(error) = remove(&self.folder) {
-            tracing::warn!(folder = %self.folder.display(), %error, "what is left of an upload stays until the next start");
+        if let Err(error) = remove(&self.dir) {
+            tracing::warn!(dir = %self.dir.display(), %error, "what is left of an upload stays until the next start");
         }
     }
 }
 
 /// The file system of a folder.
-pub(crate) fn space(folder: &Path) -> io::Result<Space> {
-    let stat = rustix::fs::statvfs(folder)?;
+pub(crate) fn space(dir: &Path) -> io::Result<Space> {
+    let stat = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     Ok(Space { whole: bytes(stat.f_blocks), free: bytes(stat.f_bavail) })
 }
 
-fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+fn remove(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
@@ -158,17 +158,17 @@ impl Incoming {
     async fn add(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
         let length = bytes.len() as u64;
         let coming = self.spool.count(length);
-        let Spool { root, folder, bytes: so_far } = &self.spool;
+        let Spool { root, dir, bytes: so_far } = &self.spool;
         let failed = |cause| root.failed(&self.source, cause);
         if *so_far > root.bytes_max {
             let mib = root.bytes_max >> 20;
             return Err(TakeError::TooLarge { path: self.source.path().clone(), mib });
         }
         // Nix writes it once more, into the store, and those that come beside it.
-        let space = (root.space)(folder).map_err(failed)?;
+        let space = (root.space)(dir).map_err(failed)?;
         if !space.takes(coming.saturating_add(length)) {
-            let (folder, mib) = (root.folder.display().to_string(), space.reserve() >> 20);
-            return Err(TakeError::InsufficientCapacity { path: self.source.path().clone(), folder, mib });
+            let (dir, mib) = (root.dir.display().to_string(), space.reserve() >> 20);
+            return Err(TakeError::InsufficientCapacity { path: self.source.path().clone(), dir, mib });
         }
         self.hasher.update(bytes);
         self.file.write_all(bytes).await.map_err(failed)
@@ -176,7 +176,7 @@ impl Incoming {
 
     async fn complete(self) -> Result<(), TakeError> {
         let Self { source, spool, mut file, hasher } = self;
-        let Spool { root, folder, bytes } = &spool;
+        let Spool { root, dir, bytes } = &spool;
         let (wanted, found) = (source.nar_hash(), Sha256Hash(hasher.finalize().into()));
         if found != wanted {
             return Err(TakeError::WrongHash { path: source.path().clone(), wanted, found });
@@ -184,8 +184,8 @@ impl Incoming {
         let failed = |cause| root.failed(&source, cause);
         file.flush().await.map_err(failed)?;
         drop(file);
-        describe(folder, &source, *bytes).map_err(failed)?;
-        Ok(root.register(&source, folder).await?)
+        describe(dir, &source, *bytes).map_err(failed)?;
+        Ok(root.register(&source, dir).await?)
     }
 }
 
@@ -200,7 +200,7 @@ impl IncomingSource for Incoming {
 }
 
 /// Writes what makes the folder a binary cache. With `CA`, Nix needs no signature: it computes the path.
-fn describe(folder: &Path, source: &ContentSource, nar_size: u64) -> io::Result<()> {
+fn describe(dir: &Path, source: &ContentSource, nar_size: u64) -> io::Result<()> {
     let path = source.path();
     let digest = path.basename().split('-').next().unwrap_or_default();
     let hash = nix_derivation::nixbase32::encode(&source.nar_hash().0);
@@ -208,8 +208,8 @@ fn describe(folder: &Path, source: &ContentSource, nar_size: u64) -> io::Result<
         "StorePath: {path}\nURL: {NAR}\nCompression: none\nNarHash: sha256:{hash}\nNarSize: {nar_size}\n\
          References: \nCA: fixed:r:sha256:{hash}\n"
     );
-    fs::write(folder.join("nix-cache-info"), format!("StoreDir: {}\n", blixard_types::STORE_DIR))?;
-    fs::write(folder.join(format!("{digest}.narinfo")), narinfo)
+    fs::write(dir.join("nix-cache-info"), format!("StoreDir: {}\n", blixard_types::STORE_DIR))?;
+    fs::write(dir.join(format!("{digest}.narinfo")), narinfo)
 }
 
 #[cfg(test)]

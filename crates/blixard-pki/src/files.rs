@@ -73,7 +73,7 @@ impl KeyFiles {
 
     /// The folder.
     #[must_use]
-    pub fn folder(&self) -> &Path {
+    pub fn dir(&self) -> &Path {
         &self.0
     }
 
@@ -195,7 +195,7 @@ impl KeyFiles {
         let mut file = options.open(&new).map_err(step("write"))?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(step("write"))?;
         fs::rename(&new, &path).map_err(step("put in place"))?;
-        File::open(&self.0).and_then(|folder| folder.sync_all()).map_err(step("sync the folder of"))
+        File::open(&self.0).and_then(|dir| dir.sync_all()).map_err(step("sync the folder of"))
     }
 }
 

@@ -212,8 +212,8 @@ fn a_certificate_is_of_one_key() {
 
 #[test]
 fn files_are_for_root_alone_and_read_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let files = KeyFiles::below(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let files = KeyFiles::below(dir.path());
     assert!(files.root().unwrap().is_none() && files.authority().unwrap().is_none());
     assert!(files.credentials().unwrap().is_none());
     let authority = Authority::create(CLUSTER, now()).unwrap();
@@ -234,7 +234,7 @@ fn files_are_for_root_alone_and_read_back() {
     assert!(credentials(&authority, subject(1, CLUSTER), now()).identity().server);
     assert_ne!(files.next_key().unwrap().0.serialize_der(), key.0.serialize_der());
 
-    let pki = folder.path().join("pki");
+    let pki = dir.path().join("pki");
     let mode = |path: &std::path::Path| std::fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&pki), 0o700);
     for entry in std::fs::read_dir(&pki).unwrap() {

@@ -33,7 +33,7 @@ pub trait PeerChannels: Send + Sync + 'static {
 
 /// How long a call looks for a leader that a majority follows. An election takes a fraction of a second,
 /// so who finds none for this long is cut off, or too many servers are down.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Pause before asking again. Short beside an election.
 const PAUSE: Duration = Duration::from_millis(25);
@@ -77,7 +77,7 @@ impl Forwarding {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, attempts).await.unwrap_or(Err(ProposeError::NoQuorum))
+        tokio::time::timeout(TIMEOUT, attempts).await.unwrap_or(Err(ProposeError::NoQuorum))
     }
 
     /// An attempt at a leader, which is given up when another one is elected.
@@ -139,7 +139,7 @@ impl Forwarding {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, attempts).await.unwrap_or(Err(LinearizeError::NoQuorum))
+        tokio::time::timeout(TIMEOUT, attempts).await.unwrap_or(Err(LinearizeError::NoQuorum))
     }
 
     async fn read_here(&self, lease: Lease) -> Attempt<LogPosition, LinearizeError> {

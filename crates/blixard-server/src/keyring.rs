@@ -277,9 +277,9 @@ mod tests {
     const DAY_MS: u64 = 24 * 3600 * 1000;
 
     /// A node whose certificate was issued on this day, as the authority that it has beside it.
-    fn certified(folder: &tempfile::TempDir, day: u64) -> Keyring {
+    fn certified(dir: &tempfile::TempDir, day: u64) -> Keyring {
         let (cluster, issued) = (ClusterId([7; 16]), UnixMillis(day * DAY_MS));
-        let files = KeyFiles::below(folder.path());
+        let files = KeyFiles::below(dir.path());
         files.keep_authority(&Authority::create(cluster, issued).unwrap()).unwrap();
         let keyring = Keyring::open(files).unwrap();
         let files = keyring.files();
@@ -307,8 +307,8 @@ mod tests {
 
     #[test]
     fn a_certificate_is_renewed_in_its_last_third_and_before_its_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let keyring = certified(&folder, 1000);
+        let dir = tempfile::tempdir().unwrap();
+        let keyring = certified(&dir, 1000);
         for (day, stale) in [(999, true), (1000, false), (1200, false), (1250, true), (3000, true)] {
             assert_eq!(keyring.is_stale(UnixMillis(day * DAY_MS)), stale, "day {day}");
         }
@@ -334,8 +334,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_a_wrong_clock_has_issued_is_replaced_soon_after_it_was_put_right() {
-        let folder = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&folder, 3000), PutRight(Instant::now()));
+        let dir = tempfile::tempdir().unwrap();
+        let (keyring, clock) = (certified(&dir, 3000), PutRight(Instant::now()));
         let certify =
             |request: SigningRequest| std::future::ready(Ok(issue(&keyring, &request, clock.wall())));
         timeout(Duration::from_secs(90), keep_fresh_by(&keyring, &clock, certify)).await.unwrap_err();
@@ -344,8 +344,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_node_whose_clock_is_another_than_the_issuers_does_not_ask_all_the_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&folder, 3000), PutRight(Instant::now()));
+        let dir = tempfile::tempdir().unwrap();
+        let (keyring, clock) = (certified(&dir, 3000), PutRight(Instant::now()));
         let asked = AtomicUsize::new(0);
         let certify = |request: SigningRequest| {
             asked.fetch_add(1, Ordering::Relaxed);
@@ -357,8 +357,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_certificate_that_counts_for_nobody_is_replaced_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&folder, 3000), PutRight(Instant::now()));
+        let dir = tempfile::tempdir().unwrap();
+        let (keyring, clock) = (certified(&dir, 3000), PutRight(Instant::now()));
         tokio::time::advance(Duration::from_secs(10)).await;
         let asked = AtomicUsize::new(0);
         let certify = |request: SigningRequest| {

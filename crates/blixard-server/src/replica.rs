@@ -186,7 +186,7 @@ impl ReplicatedMachine for Replica {
             let mut state =
                 self.state.write().map_err(|_| refuse("an earlier command panicked".to_owned()))?;
             *state = file.state;
-            self.assigned.read_anew(&state);
+            self.assigned.rebuild(&state);
         }
         self.changes.tell();
         Ok(())

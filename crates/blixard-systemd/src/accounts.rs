@@ -206,13 +206,13 @@ fn owner(path: &Path) -> Result<Option<OwnNumber>, Error> {
 }
 
 /// What is in a folder; nothing if it is none.
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, AccountError> {
-    let listed = fs::read_dir(folder).and_then(|all| all.map(|one| Ok(one?.path())).collect());
+fn entries(dir: &Path) -> Result<Vec<PathBuf>, AccountError> {
+    let listed = fs::read_dir(dir).and_then(|all| all.map(|one| Ok(one?.path())).collect());
     match listed {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             Ok(Vec::new())
         }
-        listed => listed.map_err(refused("list", folder)),
+        listed => listed.map_err(refused("list", dir)),
     }
 }
 

@@ -79,8 +79,8 @@ pub(crate) fn settings(unit: &str, found: &[Found]) -> Vec<Setting> {
 mod tests {
     use super::*;
 
-    fn credential(folder: &std::path::Path) -> Credential {
-        Credential { name: "key".to_owned(), file: folder.join("web/key").display().to_string() }
+    fn credential(dir: &std::path::Path) -> Credential {
+        Credential { name: "key".to_owned(), file: dir.join("web/key").display().to_string() }
     }
 
     async fn said(credential: &Credential) -> String {
@@ -89,12 +89,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_secret_that_is_missing_or_unfit_is_named_with_its_file_and_the_cure() {
-        let folder = tempfile::tempdir().unwrap();
-        let (key, at) = (credential(folder.path()), folder.path().display().to_string());
+        let dir = tempfile::tempdir().unwrap();
+        let (key, at) = (credential(dir.path()), dir.path().display().to_string());
         let absent = said(&key).await;
-        std::fs::create_dir_all(folder.path().join("web/key")).unwrap();
+        std::fs::create_dir_all(dir.path().join("web/key")).unwrap();
         let directory = said(&key).await;
-        std::fs::remove_dir(folder.path().join("web/key")).unwrap();
+        std::fs::remove_dir(dir.path().join("web/key")).unwrap();
         std::fs::File::create(&key.file).unwrap().set_len(SIZE_MAX + 1).unwrap();
         let words = [absent, directory, said(&key).await].join("\n").replace(&at, "DIR");
         insta::assert_snapshot!(words, @"
@@ -106,14 +106,14 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_sealed_is_told_apart_by_its_file_and_counts_before_what_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let key = credential(folder.path());
-        std::fs::create_dir_all(folder.path().join("web")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let key = credential(dir.path());
+        std::fs::create_dir_all(dir.path().join("web")).unwrap();
         std::fs::write(&key.file, "plain").unwrap();
         let told = |found: &[Found]| {
             let all = settings("blixard-vm-a-web-run.service", found);
             let lines: Vec<String> = all.iter().map(|(name, value)| format!("{name} = {value}")).collect();
-            lines.join("\n").replace(&folder.path().display().to_string(), "DIR")
+            lines.join("\n").replace(&dir.path().display().to_string(), "DIR")
         };
         let plain = told(&find(std::slice::from_ref(&key)).await.unwrap());
         std::fs::write(format!("{}.cred", key.file), "sealed").unwrap();

@@ -145,8 +145,8 @@ mod tests {
 
     #[tokio::test]
     async fn an_order_that_no_holder_confirms_is_unheard() {
-        let folder = tempfile::tempdir().unwrap();
-        let status = folder.path().join("status");
+        let dir = tempfile::tempdir().unwrap();
+        let status = dir.path().join("status");
         std::fs::write(&status, "7-1 until 8").unwrap();
         let unheard = heard(&status, Until::At(9), LOOK_LONGEST).await.unwrap_err();
         assert!(matches!(unheard, WatchdogError::Unheard { until: Until::At(9) }), "{unheard}");
@@ -159,8 +159,8 @@ mod tests {
 
     #[test]
     fn a_socket_that_nobody_listens_on_is_told_from_one_whose_holder_is_stopped() {
-        let folder = tempfile::tempdir().unwrap();
-        let socket = folder.path().join("socket");
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("socket");
         assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Nobody)));
         let watchdog = UnixDatagram::bind(&socket).unwrap();
         assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Sent)));

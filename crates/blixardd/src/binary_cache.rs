@@ -152,15 +152,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_cache_whose_address_is_taken_or_whose_token_is_missing_is_served_once_that_is_mended() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let listen = taken.local_addr().unwrap();
-        let token_file = folder.path().join("token");
+        let token_file = dir.path().join("token");
         let mut config = Config::default();
-        config.storage.data_dir = folder.path().to_owned();
+        config.storage.data_dir = dir.path().to_owned();
         config.cache.listen = Some(listen);
         config.cache.token_file = Some(token_file.clone());
-        let signer = Arc::new(FileSigner::open(folder.path(), &KernelEntropy).unwrap());
+        let signer = Arc::new(FileSigner::open(dir.path(), &KernelEntropy).unwrap());
         let mut cache = BinaryCache::of(&config, "n1", Arc::new(FakeNix::default()), signer).unwrap();
         cache.try_again = Duration::from_millis(1);
         assert!(matches!(cache.open().await, Err(CacheError::Token { .. })));
@@ -177,7 +177,7 @@ mod tests {
             answered = mend => answered,
         };
         assert_eq!(answered, "HTTP/1.1 401 Unauthorized");
-        let key = fs::read_to_string(folder.path().join(PUBLIC_KEY)).unwrap();
+        let key = fs::read_to_string(dir.path().join(PUBLIC_KEY)).unwrap();
         assert!(key.starts_with("blixard-n1:"), "{key}");
     }
 }

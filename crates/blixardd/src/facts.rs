@@ -20,7 +20,7 @@ use crate::config::{Config, uses};
 
 const MIB_IN_KIB: u64 = 1024;
 /// Where the guests' files are below the state directory, and how deep a volume can be in it.
-const FOLDERS_DEEP: usize = 8;
+const DIRS_DEEP: usize = 8;
 /// Where NixOS has the programs that its configuration installs for all. The PATH of a unit is its own there.
 const SYSTEM_PROGRAMS: &str = "/run/current-system/sw/bin";
 /// `st_blocks` counts in this many bytes, whatever the file system's blocks are (stat(3)).
@@ -68,8 +68,8 @@ pub(crate) fn virtiofsd(config: &Config) -> Option<PathBuf> {
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
     let usual = ["/usr/libexec", "/usr/lib", "/usr/lib/qemu"].map(PathBuf::from);
-    let folders = std::env::split_paths(&path).filter(|folder| folder.is_absolute()).chain(usual);
-    folders.map(|folder| folder.join("virtiofsd")).find(|program| is_program(program))
+    let dirs = std::env::split_paths(&path).filter(|dir| dir.is_absolute()).chain(usual);
+    dirs.map(|dir| dir.join("virtiofsd")).find(|program| is_program(program))
 }
 
 /// What measures the disk from now on; nothing where its size is configured.
@@ -83,23 +83,23 @@ struct FileSystem(PathBuf);
 
 impl DiskGauge for FileSystem {
     fn disk_mib(&self) -> BoxFuture<'_, Option<u64>> {
-        let folder = self.0.clone();
-        Box::pin(async move { tokio::task::spawn_blocking(move || disk_mib(&folder)).await.ok().flatten() })
+        let dir = self.0.clone();
+        Box::pin(async move { tokio::task::spawn_blocking(move || disk_mib(&dir)).await.ok().flatten() })
     }
 }
 
 /// What volumes can have: what is free, and what they take already, but for a reserve.
 fn disk_mib(state_dir: &Path) -> Option<u64> {
-    let existing = state_dir.ancestors().find(|folder| folder.exists())?;
+    let existing = state_dir.ancestors().find(|dir| dir.exists())?;
     let fs = rustix::fs::statvfs(existing).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize);
     let space = Space { whole: bytes(fs.f_blocks), free: bytes(fs.f_bavail) };
-    let has = space.free.saturating_add(used(&state_dir.join("vms"), FOLDERS_DEEP));
+    let has = space.free.saturating_add(used(&state_dir.join("vms"), DIRS_DEEP));
     Some(has.saturating_sub(space.reserve_beside_volumes()) >> 20)
 }
 
-fn used(folder: &Path, deep: usize) -> u64 {
-    let Ok(entries) = fs::read_dir(folder) else { return 0 };
+fn used(dir: &Path, deep: usize) -> u64 {
+    let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.flatten().filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
         if metadata.is_dir() {
@@ -119,9 +119,7 @@ fn hypervisors(path: &str, machine: &str) -> BTreeSet<Hypervisor> {
     };
     let is_there = |hypervisor: &Hypervisor| {
         let program = program(*hypervisor);
-        path.split(':')
-            .filter(|folder| !folder.is_empty())
-            .any(|folder| is_program(&Path::new(folder).join(&program)))
+        path.split(':').filter(|dir| !dir.is_empty()).any(|dir| is_program(&Path::new(dir).join(&program)))
     };
     Hypervisor::ALL.into_iter().filter(|one| is_supported(*one)).filter(is_there).collect()
 }
@@ -176,16 +174,16 @@ mod tests {
 
     #[test]
     fn only_programs_count_as_hypervisors() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (name, mode) in
             [("qemu-system-x86_64", 0o755), ("lkvm", 0o644), ("alioth", 0o755), ("crosvm", 0o755)]
         {
-            let file = folder.path().join(name);
+            let file = dir.path().join(name);
             fs::write(&file, "").unwrap();
             fs::set_permissions(&file, fs::Permissions::from_mode(mode)).unwrap();
         }
-        fs::create_dir(folder.path().join("firecracker")).unwrap();
-        let path = format!("/nowhere::{}", folder.path().display());
+        fs::create_dir(dir.path().join("firecracker")).unwrap();
+        let path = format!("/nowhere::{}", dir.path().display());
         let found = hypervisors(&path, "x86_64");
         assert_eq!(found, [Hypervisor::Qemu, Hypervisor::Alioth].into());
         assert_eq!(hypervisors(&path, "aarch64"), [Hypervisor::Alioth].into());
@@ -193,8 +191,8 @@ mod tests {
 
     #[test]
     fn the_space_that_volumes_take_already_is_theirs() {
-        let folder = tempfile::tempdir().unwrap();
-        let state_dir = folder.path().join("vms/default/web/deep");
+        let dir = tempfile::tempdir().unwrap();
+        let state_dir = dir.path().join("vms/default/web/deep");
         fs::create_dir_all(&state_dir).unwrap();
         let image = state_dir.join("disk.img");
         fs::write(&image, vec![7; 3 << 20]).unwrap();
@@ -203,17 +201,17 @@ mod tests {
             return;
         }
         fs::File::create(state_dir.join("sparse.img")).unwrap().set_len(1 << 40).unwrap();
-        let used = used(&folder.path().join("vms"), FOLDERS_DEEP) >> 20;
+        let used = used(&dir.path().join("vms"), DIRS_DEEP) >> 20;
         assert!((3..=4).contains(&used), "{used} MiB");
-        assert_eq!(super::used(&folder.path().join("nothing"), FOLDERS_DEEP), 0);
+        assert_eq!(super::used(&dir.path().join("nothing"), DIRS_DEEP), 0);
     }
 
     #[test]
     fn a_part_of_the_file_system_is_no_room_for_volumes() {
-        let folder = tempfile::tempdir().unwrap();
-        let fs = rustix::fs::statvfs(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let fs = rustix::fs::statvfs(dir.path()).unwrap();
         let free = (fs.f_bavail * fs.f_frsize) >> 20;
-        let reserved = disk_mib(folder.path()).unwrap();
+        let reserved = disk_mib(dir.path()).unwrap();
         let kept = Space { whole: fs.f_blocks * fs.f_frsize, free: 0 }.reserve_beside_volumes() >> 20;
         // Others write meanwhile: a quarter of what is kept is room enough for them.
         assert!(reserved <= free.saturating_sub(kept / 4 * 3), "{reserved} of {free} MiB are promised");

@@ -261,17 +261,17 @@ mod tests {
 
     #[test]
     fn a_copy_without_its_node_file_is_not_taken_for_the_first_node() {
-        let (folder, cluster, now) = (tempfile::tempdir().unwrap(), ClusterId([7; 16]), UnixMillis(1 << 40));
-        is_certified(FIRST_NODE, folder.path()).unwrap();
-        let files = KeyFiles::below(folder.path());
+        let (dir, cluster, now) = (tempfile::tempdir().unwrap(), ClusterId([7; 16]), UnixMillis(1 << 40));
+        is_certified(FIRST_NODE, dir.path()).unwrap();
+        let files = KeyFiles::below(dir.path());
         let authority = Authority::create(cluster, now).unwrap();
         files.keep_authority(&authority).unwrap();
         let key = files.next_key().unwrap();
         let subject = Subject { node: NodeId(3), cluster, serial: CertificateSerial(1), server: true };
         let certificate = authority.issue(&key.signing_request().unwrap(), subject, now).unwrap();
         files.keep_credentials(&key, &certificate).unwrap();
-        is_certified(NodeId(3), folder.path()).unwrap();
-        let refused = is_certified(FIRST_NODE, folder.path()).unwrap_err();
+        is_certified(NodeId(3), dir.path()).unwrap();
+        let refused = is_certified(FIRST_NODE, dir.path()).unwrap_err();
         assert!(refused.is_final());
         assert!(refused.to_string().contains("is that of node 3, and this would be node 1"), "{refused}");
     }
@@ -287,17 +287,17 @@ mod tests {
 
     #[test]
     fn a_node_file_reads_back_and_a_later_version_is_not_guessed_at() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(NodeFile::read(folder.path()).unwrap(), None);
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(NodeFile::read(dir.path()).unwrap(), None);
         let file = NodeFile {
             version: NodeFile::VERSION,
             node: NodeId(3),
             cluster: ClusterId([7; 16]),
             servers: vec![(NodeId(1), "n1:7440".parse().unwrap())],
         };
-        file.write(folder.path()).unwrap();
-        assert_eq!(NodeFile::read(folder.path()).unwrap().as_ref(), Some(&file));
-        NodeFile { version: 2, ..file }.write(folder.path()).unwrap();
-        assert!(NodeFile::read(folder.path()).is_err());
+        file.write(dir.path()).unwrap();
+        assert_eq!(NodeFile::read(dir.path()).unwrap().as_ref(), Some(&file));
+        NodeFile { version: 2, ..file }.write(dir.path()).unwrap();
+        assert!(NodeFile::read(dir.path()).is_err());
     }
 }

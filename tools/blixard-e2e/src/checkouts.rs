@@ -12,12 +12,12 @@ use crate::host::Host;
 use crate::process;
 
 /// Where they are on the host.
-pub const FOLDER: &str = "/root/beside";
+pub const DIR: &str = "/root/beside";
 
 /// Modules of the kernel that the guests of the stand-in load.
 const MODULES: [&str; 4] = ["failover", "net_failover", "virtio_net", "virtio_blk"];
 
-/// Brings both repositories to the host: `nixpkgs` and `microvm.nix` in [`FOLDER`].
+/// Brings both repositories to the host: `nixpkgs` and `microvm.nix` in [`DIR`].
 ///
 /// # Errors
 /// When one cannot be read, or is not what it should be.
@@ -28,16 +28,16 @@ pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::R
     {
         anyhow::ensure!(file.exists(), "{} is not there: this is no checkout of {what}", file.display());
     }
-    host.run_ok(&["rm", "-rf", &format!("{FOLDER}/nixpkgs"), &format!("{FOLDER}/microvm.nix")])?;
-    host.run_ok(&["mkdir", "-p", FOLDER])?;
+    host.run_ok(&["rm", "-rf", &format!("{DIR}/nixpkgs"), &format!("{DIR}/microvm.nix")])?;
+    host.run_ok(&["mkdir", "-p", DIR])?;
     let standin = Workspace::here()?.root().join("checks/offline/nixpkgs");
-    copy_tree(host, &standin, &format!("{FOLDER}/nixpkgs"))?;
-    copy_tree(host, &lib, &format!("{FOLDER}/nixpkgs/lib"))?;
-    copy_tree(host, microvm_nix, &format!("{FOLDER}/microvm.nix"))?;
+    copy_tree(host, &standin, &format!("{DIR}/nixpkgs"))?;
+    copy_tree(host, &lib, &format!("{DIR}/nixpkgs/lib"))?;
+    copy_tree(host, microvm_nix, &format!("{DIR}/microvm.nix"))?;
     host.shell(&format!(
-        "mkdir -p {FOLDER}/nixpkgs/boot; cp /boot/vmlinuz-* {FOLDER}/nixpkgs/boot/vmlinuz; \
+        "mkdir -p {DIR}/nixpkgs/boot; cp /boot/vmlinuz-* {DIR}/nixpkgs/boot/vmlinuz; \
          for module in {}; do \
-           xz -dc $(find /lib/modules -name $module.ko.xz) > {FOLDER}/nixpkgs/boot/$module.ko; done",
+           xz -dc $(find /lib/modules -name $module.ko.xz) > {DIR}/nixpkgs/boot/$module.ko; done",
         MODULES.join(" ")
     ))?;
     Ok(())
@@ -64,23 +64,23 @@ const OURS: [&str; 17] = [
     "vm-profiles",
 ];
 
-/// Brings our own flake to the host: `blixard` in [`FOLDER`].
+/// Brings our own flake to the host: `blixard` in [`DIR`].
 ///
 /// # Errors
 /// When it cannot be read.
 pub fn prepare_ours(host: &Host) -> anyhow::Result<()> {
-    let (workspace, there) = (Workspace::here()?, format!("{FOLDER}/blixard"));
+    let (workspace, there) = (Workspace::here()?, format!("{DIR}/blixard"));
     host.run_ok(&["rm", "-rf", &there])?;
     host.run_ok(&["mkdir", "-p", &there])?;
     OURS.iter().try_for_each(|name| copy_tree(host, &workspace.root().join(name), &format!("{there}/{name}")))
 }
 
-/// Brings the flake of the cases: `cases` in [`FOLDER`].
+/// Brings the flake of the cases: `cases` in [`DIR`].
 ///
 /// # Errors
 /// When it cannot be read.
 pub fn prepare_cases(host: &Host) -> anyhow::Result<()> {
-    let there = format!("{FOLDER}/cases");
+    let there = format!("{DIR}/cases");
     host.run_ok(&["rm", "-rf", &there])?;
     copy_tree(host, &Workspace::here()?.root().join("checks/offline"), &there)?;
     // The stand-in lies beside it, with what belongs to it.
@@ -91,8 +91,8 @@ pub fn prepare_cases(host: &Host) -> anyhow::Result<()> {
 #[must_use]
 pub fn overridden() -> Vec<String> {
     let inputs = [("nixpkgs", "nixpkgs"), ("microvm", "microvm.nix")];
-    let words = |(input, folder): &(&str, &str)| {
-        ["--override-input".to_owned(), (*input).to_owned(), format!("path:{FOLDER}/{folder}")]
+    let words = |(input, dir): &(&str, &str)| {
+        ["--override-input".to_owned(), (*input).to_owned(), format!("path:{DIR}/{dir}")]
     };
     inputs.iter().flat_map(words).collect()
 }
@@ -103,9 +103,9 @@ pub fn overridden() -> Vec<String> {
 /// When it cannot be locked.
 pub fn settle_inputs(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!(
-        "cd {FOLDER}/blixard; \
-         sed -i -e 's,github:nixos/nixpkgs/nixos-unstable,path:{FOLDER}/nixpkgs,' \
-           -e 's,github:microvm-nix/microvm.nix,path:{FOLDER}/microvm.nix,' flake.nix; \
+        "cd {DIR}/blixard; \
+         sed -i -e 's,github:nixos/nixpkgs/nixos-unstable,path:{DIR}/nixpkgs,' \
+           -e 's,github:microvm-nix/microvm.nix,path:{DIR}/microvm.nix,' flake.nix; \
          rm flake.lock; nix flake lock path:$PWD"
     ))
     .map(drop)

@@ -50,7 +50,7 @@ pub enum Fixture {
 }
 
 impl Fixture {
-    const fn folder(self) -> &'static str {
+    const fn dir(self) -> &'static str {
         match self {
             Self::Guests => "guests",
             Self::ThreeGuests => "three-guests",
@@ -77,8 +77,8 @@ impl Fixture {
 /// # Errors
 /// When it cannot be read here or written there.
 pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
-    let here = Workspace::here()?.fixtures().join(fixture.folder());
-    let there = format!("/root/fixtures/{}", fixture.folder());
+    let here = Workspace::here()?.fixtures().join(fixture.dir());
+    let there = format!("/root/fixtures/{}", fixture.dir());
     host.run_ok(&["rm", "-rf", &there])?;
     copy(host, &here, &there)?;
     match fixture {
@@ -114,9 +114,9 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
 ///
 /// # Errors
 /// When it cannot be written there.
-pub fn write_guests(host: &Host, folder: &str, flake: &str) -> anyhow::Result<()> {
-    host.write(&format!("{folder}/flake.nix"), flake, 0o644)?;
-    guest_of_its_own(host, folder)
+pub fn write_guests(host: &Host, dir: &str, flake: &str) -> anyhow::Result<()> {
+    host.write(&format!("{dir}/flake.nix"), flake, 0o644)?;
+    guest_of_its_own(host, dir)
 }
 
 /// What a flake needs that makes its guests by `guest.nix`.

@@ -33,26 +33,14 @@ const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin
 pub struct Host {
     name: String,
     address: String,
-    folder: PathBuf,
+    dir: PathBuf,
     cgroup: Cgroup,
     orders: Arc<Orders>,
 }
 
 impl Host {
-    pub(crate) fn new(
-        name: &str,
-        address: &str,
-        folder: PathBuf,
-        cgroup: Cgroup,
-        orders: &Arc<Orders>,
-    ) -> Self {
-        Self {
-            name: name.to_owned(),
-            address: address.to_owned(),
-            folder,
-            cgroup,
-            orders: Arc::clone(orders),
-        }
+    pub(crate) fn new(name: &str, address: &str, dir: PathBuf, cgroup: Cgroup, orders: &Arc<Orders>) -> Self {
+        Self { name: name.to_owned(), address: address.to_owned(), dir, cgroup, orders: Arc::clone(orders) }
     }
 
     /// Its host name, which the other hosts of its world can resolve.
@@ -237,7 +225,7 @@ impl Host {
     }
 
     fn console_tail(&self) -> String {
-        let console = std::fs::read(self.folder.join("console.log")).unwrap_or_default();
+        let console = std::fs::read(self.dir.join("console.log")).unwrap_or_default();
         let console = String::from_utf8_lossy(&console);
         let lines: Vec<&str> = console.lines().collect();
         lines.get(lines.len().saturating_sub(20)..).unwrap_or_default().join("\n")

@@ -19,7 +19,7 @@ use crate::{Workspace, process, wait};
 /// A built image.
 #[derive(Debug, Clone)]
 pub struct Image {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Image {
@@ -35,24 +35,24 @@ impl Image {
         fs::create_dir_all(&testhost).with_context(|| format!("cannot make {}", testhost.display()))?;
         let lock = File::create(testhost.join("image.lock")).context("cannot make the image lock")?;
         rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("cannot lock the image")?;
-        let folder = testhost.join(format!("image-{}", recipe::digest()));
-        if !folder.exists() {
+        let dir = testhost.join(format!("image-{}", recipe::digest()));
+        if !dir.exists() {
             remove_others(&testhost)?;
-            build(&folder, say)?;
+            build(&dir, say)?;
         }
-        Ok(Self { folder })
+        Ok(Self { dir })
     }
 
     /// Where it lies.
     #[must_use]
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 }
 
-fn build(folder: &Path, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
-    let unfinished = folder.with_extension("unfinished");
-    let log = folder.with_extension("log");
+fn build(dir: &Path, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
+    let unfinished = dir.with_extension("unfinished");
+    let log = dir.with_extension("log");
     say(&format!("building the test host image (about a minute; log: {})", log.display()));
     let mirror = machine::debian_mirror()?;
     let expiry = machine::expiry_option()?;
@@ -72,7 +72,7 @@ fn build(folder: &Path, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
         recipe::finish(&unfinished)
     });
     built?;
-    fs::rename(&unfinished, folder).context("cannot put the finished image in its place")?;
+    fs::rename(&unfinished, dir).context("cannot put the finished image in its place")?;
     say(&format!("built the image in {:.0} s", elapsed.as_secs_f64()));
     Ok(())
 }

@@ -211,13 +211,13 @@ impl Context {
     /// # Errors
     /// [`Skipped`] when the variable is not set; another error when it names no folder.
     pub fn beside(&self, variable: &str, repository: &str) -> anyhow::Result<PathBuf> {
-        let Some(folder) = std::env::var_os(variable).filter(|value| !value.is_empty()) else {
+        let Some(dir) = std::env::var_os(variable).filter(|value| !value.is_empty()) else {
             let why = format!("needs a checkout of {repository}; {variable} says where it is");
             return Err(Skipped(why).into());
         };
-        let folder = PathBuf::from(folder);
-        anyhow::ensure!(folder.is_dir(), "{variable} is {}, which is no folder", folder.display());
-        Ok(folder)
+        let dir = PathBuf::from(dir);
+        anyhow::ensure!(dir.is_dir(), "{variable} is {}, which is no folder", dir.display());
+        Ok(dir)
     }
 
     /// The programs to install.
@@ -233,9 +233,9 @@ impl Context {
 
     /// The program with the tests of this name that was built last: `cargo test --no-run` leaves old ones.
     fn tests(&self, name: &str) -> anyhow::Result<PathBuf> {
-        let folder = self.workspace.target().join("debug/deps");
+        let dir = self.workspace.target().join("debug/deps");
         let mut newest: Option<(SystemTime, PathBuf)> = None;
-        for entry in std::fs::read_dir(&folder).with_context(|| format!("no folder {}", folder.display()))? {
+        for entry in std::fs::read_dir(&dir).with_context(|| format!("no folder {}", dir.display()))? {
             let path = entry?.path();
             let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if file.starts_with(&format!("{name}-")) && path.extension().is_none() {

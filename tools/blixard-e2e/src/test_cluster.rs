@@ -60,7 +60,7 @@ pub enum Lifetime {
 #[derive(Debug)]
 pub struct TestCluster {
     record: Record,
-    folder: PathBuf,
+    dir: PathBuf,
     hosts: Vec<Host>,
     orders: Arc<Orders>,
     /// The keeper, of an attached world.
@@ -109,13 +109,13 @@ impl TestCluster {
     /// # Errors
     /// When there is none, or its record cannot be read.
     pub fn detached(workspace: &Workspace) -> anyhow::Result<Self> {
-        let folder = workspace.worlds().join(DETACHED);
-        if !sweep::is_alive(&folder)? {
+        let dir = workspace.worlds().join(DETACHED);
+        if !sweep::is_alive(&dir)? {
             anyhow::bail!("there is no test host up; `cargo xtask testhost up` makes one");
         }
-        let record = Record::read(&folder)?;
-        let orders = Arc::new(Orders::fifo(&folder)?);
-        Ok(Self::assemble(folder, record, orders, None))
+        let record = Record::read(&dir)?;
+        let orders = Arc::new(Orders::fifo(&dir)?);
+        Ok(Self::assemble(dir, record, orders, None))
     }
 
     /// The hosts, in the order of their names.
@@ -186,37 +186,37 @@ impl TestCluster {
         lifetime: Lifetime,
     ) -> anyhow::Result<Self> {
         let name = name_for(lifetime);
-        let folder = worlds.join(&name);
-        if folder.exists() {
+        let dir = worlds.join(&name);
+        if dir.exists() {
             anyhow::bail!("there already is a test host up; `cargo xtask testhost down` ends it");
         }
         let hosts: Vec<HostRecord> = (1..=count).map(HostRecord::numbered).collect();
-        record::lay_out(&folder, &hosts)?;
+        record::lay_out(&dir, &hosts)?;
         let cgroup = base.child(&name);
         cgroup.create()?;
-        let (mut supervisor, orders) = start_supervisor(&folder, &cgroup, image, lifetime)?;
-        await_ready(&mut supervisor, &folder)?;
+        let (mut supervisor, orders) = start_supervisor(&dir, &cgroup, image, lifetime)?;
+        await_ready(&mut supervisor, &dir)?;
         let record = Record { name, supervisor: supervisor.id(), cgroup: cgroup.path().to_owned(), hosts };
-        record.write(&folder)?;
+        record.write(&dir)?;
         let supervisor = (lifetime == Lifetime::Attached).then_some(supervisor);
-        Ok(Self::assemble(folder, record, Arc::new(orders), supervisor))
+        Ok(Self::assemble(dir, record, Arc::new(orders), supervisor))
     }
 
-    fn assemble(folder: PathBuf, record: Record, orders: Arc<Orders>, supervisor: Option<Child>) -> Self {
+    fn assemble(dir: PathBuf, record: Record, orders: Arc<Orders>, supervisor: Option<Child>) -> Self {
         let cgroup = Cgroup::at(record.cgroup.clone());
         let host = |host: &HostRecord| {
-            Host::new(&host.name, &host.address, folder.join(&host.name), cgroup.child(&host.name), &orders)
+            Host::new(&host.name, &host.address, dir.join(&host.name), cgroup.child(&host.name), &orders)
         };
         let hosts = record.hosts.iter().map(host).collect();
-        Self { record, folder, hosts, orders, supervisor }
+        Self { record, dir, hosts, orders, supervisor }
     }
 
     fn finish(&mut self) -> anyhow::Result<()> {
         // A keeper that is gone already has nothing to be told.
         let told = self.orders.send("end");
         let gone = wait::until("the world to end", END_LIMIT, || {
-            Ok(if self.folder.exists() {
-                Seen::Instead(format!("{} is still there", self.folder.display()))
+            Ok(if self.dir.exists() {
+                Seen::Instead(format!("{} is still there", self.dir.display()))
             } else {
                 Seen::Done(())
             })
@@ -260,12 +260,12 @@ fn name_for(lifetime: Lifetime) -> String {
 
 /// Starts the keeper in new namespaces and a session of its own (Ctrl-C is not for it).
 fn start_supervisor(
-    folder: &Path,
+    dir: &Path,
     cgroup: &Cgroup,
     image: &Image,
     lifetime: Lifetime,
 ) -> anyhow::Result<(Child, Orders)> {
-    let script = folder.join("keeper.sh");
+    let script = dir.join("keeper.sh");
     fs::write(&script, include_str!("test_cluster/supervisor.sh"))
         .context("cannot write the keeper's script")?;
     let mut command = process::command(&[
@@ -282,11 +282,11 @@ fn start_supervisor(
     ])?;
     command
         .arg(script)
-        .env("WORLD", folder)
+        .env("WORLD", dir)
         .env("CGROUPS", cgroup.path())
-        .env("IMAGE", image.folder())
+        .env("IMAGE", image.dir())
         .stdout(Stdio::piped())
-        .stderr(File::create(folder.join("keeper.log")).context("cannot make the keeper's log")?);
+        .stderr(File::create(dir.join("keeper.log")).context("cannot make the keeper's log")?);
     match lifetime {
         Lifetime::Attached => {
             let mut child = command.stdin(Stdio::piped()).spawn().context("cannot start the keeper")?;
@@ -294,21 +294,21 @@ fn start_supervisor(
             Ok((child, Orders::pipe(stdin)))
         }
         Lifetime::Detached => {
-            let orders = Orders::fifo(folder)?;
+            let orders = Orders::fifo(dir)?;
             // Open for writing as well, so that it never ends.
-            let stdin = OpenOptions::new().read(true).write(true).open(commands::fifo_path(folder))?;
+            let stdin = OpenOptions::new().read(true).write(true).open(commands::fifo_path(dir))?;
             Ok((command.stdin(stdin).spawn().context("cannot start the keeper")?, orders))
         }
     }
 }
 
-fn await_ready(supervisor: &mut Child, folder: &Path) -> anyhow::Result<()> {
+fn await_ready(supervisor: &mut Child, dir: &Path) -> anyhow::Result<()> {
     let stdout = supervisor.stdout.take().context("a piped child has a standard output")?;
     let mut line = String::new();
     BufReader::new(stdout).read_line(&mut line).context("cannot hear the keeper")?;
     if line.trim_end() == "ready" {
         return Ok(());
     }
-    let log = fs::read_to_string(folder.join("keeper.log")).unwrap_or_default();
+    let log = fs::read_to_string(dir.join("keeper.log")).unwrap_or_default();
     anyhow::bail!("the keeper of the world did not start: {} {}", line.trim_end(), log.trim_end())
 }

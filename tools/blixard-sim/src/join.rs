@@ -15,16 +15,16 @@ use crate::shared::{Phase, Shared};
 /// What says that a machine is a member.
 const MEMBER: &str = "member";
 /// How long a server may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Joins, unless it has. With the same key each time, so that it is let in once.
 pub(crate) async fn join(shared: &Shared, id: NodeId) {
     let Some(machine) = shared.machine(id) else { return };
-    let member = machine.folder().join(MEMBER);
+    let member = machine.dir().join(MEMBER);
     if member.exists() {
         return;
     }
-    let (files, rng) = (KeyFiles::below(&machine.folder()), shared.rng.fork());
+    let (files, rng) = (KeyFiles::below(&machine.dir()), shared.rng.fork());
     let channels = Channels::new(shared.net.clone(), id);
     let done = loop {
         tokio::time::sleep(rng.millis(200, 2000)).await;
@@ -41,7 +41,7 @@ pub(crate) async fn join(shared: &Shared, id: NodeId) {
             Err(error) => break Err(error),
         };
         let mut client = JoinServiceClient::new(channels.make(server));
-        if let Ok(Ok(response)) = tokio::time::timeout(PATIENCE, client.join(request)).await {
+        if let Ok(Ok(response)) = tokio::time::timeout(TIMEOUT, client.join(request)).await {
             break keep(&token, &files, &key, &response.into_inner(), id);
         }
     };

@@ -110,7 +110,7 @@ struct Inner {
     nix: FakeNix,
     accounts: FakeAccounts,
     volumes: FakeVolumes,
-    folder: TempDir,
+    dir: TempDir,
     state: Mutex<State>,
 }
 
@@ -173,7 +173,7 @@ impl State {
 impl SimMachine {
     /// A machine that is up.
     pub(crate) fn new(now: Now, rng: SeededRng, broken: Option<BrokenRule>) -> std::io::Result<Self> {
-        let folder = tempfile::tempdir()?;
+        let dir = tempfile::tempdir()?;
         let clock = MachineClock {
             now: now.clone(),
             booted: now.get(),
@@ -182,7 +182,7 @@ impl SimMachine {
         };
         let state = Mutex::new(State::booted(1, clock, broken));
         let (nix, accounts, volumes) = (FakeNix::default(), FakeAccounts::default(), FakeVolumes::default());
-        Ok(Self(Arc::new(Inner { now, rng, nix, accounts, volumes, folder, state })))
+        Ok(Self(Arc::new(Inner { now, rng, nix, accounts, volumes, dir, state })))
     }
 
     /// The power goes, and comes back: nothing runs, and nobody knows what did.
@@ -253,18 +253,18 @@ impl SimMachine {
     }
 
     /// A folder that outlives a boot.
-    pub(crate) fn folder(&self) -> PathBuf {
-        self.0.folder.path().to_owned()
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.0.dir.path().to_owned()
     }
 
     fn epochs(&self) -> PathBuf {
-        self.0.folder.path().join("epochs")
+        self.0.dir.path().join("epochs")
     }
 
     /// Where its host agent keeps what belongs to vms.
     pub(crate) fn layout(&self) -> HostLayout {
         HostLayout {
-            state_dir: self.0.folder.path().join("state").display().to_string(),
+            state_dir: self.0.dir.path().join("state").display().to_string(),
             epochs_dir: self.epochs().display().to_string(),
             ..HostLayout::default()
         }

@@ -33,7 +33,7 @@ const WAL_SECTORS: u32 = 16;
 /// Entries between two comparisons of states: a thread computes their digests, whose time no seed decides.
 const NEVER: u64 = u64::MAX;
 /// After this a client no longer waits.
-const PATIENCE: Duration = Duration::from_millis(800);
+const TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Runs a node until its host crashes.
 pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
@@ -182,14 +182,14 @@ async fn client(shared: Shared, node: RaftNode, machine: Arc<Registers>) {
             0..=5 => write(&shared, &node, register).await,
             6..=7 => {
                 let begun = shared.history.now();
-                let point = tokio::time::timeout(PATIENCE, node.linearize()).await;
+                let point = tokio::time::timeout(TIMEOUT, node.linearize()).await;
                 if matches!(point, Ok(Ok(_))) {
                     shared.history.read(register, machine.get(register), begun);
                 }
             }
             _ => {
                 let begun = shared.history.now();
-                let point = tokio::time::timeout(PATIENCE, node.linearize_by_lease()).await;
+                let point = tokio::time::timeout(TIMEOUT, node.linearize_by_lease()).await;
                 if matches!(point, Ok(Ok(_))) {
                     shared.history.read(register, machine.get(register), begun);
                 }
@@ -202,7 +202,7 @@ async fn write(shared: &Shared, node: &RaftNode, register: u64) {
     let value = shared.fresh_value();
     let Ok(command) = serde_json::to_vec(&Set { register, value }) else { return };
     let begun = shared.history.begin(register, value);
-    if let Ok(Ok(_)) = tokio::time::timeout(PATIENCE, node.propose(command)).await {
+    if let Ok(Ok(_)) = tokio::time::timeout(TIMEOUT, node.propose(command)).await {
         shared.history.acknowledge(&begun);
     }
 }
@@ -214,12 +214,12 @@ async fn obey(shared: Shared, node: RaftNode, mut orders: mpsc::UnboundedReceive
             continue;
         }
         let done = match &order {
-            Order::HandOver(to) => tokio::time::timeout(PATIENCE, node.transfer_leadership(*to))
+            Order::HandOver(to) => tokio::time::timeout(TIMEOUT, node.transfer_leadership(*to))
                 .await
                 .is_ok_and(|done| done.is_ok()),
-            Order::Members(members) => tokio::time::timeout(4 * PATIENCE, change_members(&node, members))
-                .await
-                .is_ok_and(|done| done),
+            Order::Members(members) => {
+                tokio::time::timeout(4 * TIMEOUT, change_members(&node, members)).await.is_ok_and(|done| done)
+            }
         };
         shared.event(&format!("{order:?}: {}", if done { "done" } else { "not done" }));
     }

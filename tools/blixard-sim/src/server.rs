@@ -53,7 +53,7 @@ const STORM: u64 = EVENTS_KEPT as u64 + 100;
 /// How many of them are under way at once.
 const STORM_AT_ONCE: usize = 64;
 /// After this a client no longer waits.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a server is made of, here.
 pub(crate) fn compose(
@@ -96,7 +96,7 @@ pub(crate) fn compose(
 /// Nobody has keys where there are no machines.
 fn keys(machine: Option<&SimMachine>) -> KeyFiles {
     match machine {
-        Some(machine) => KeyFiles::below(&machine.folder()),
+        Some(machine) => KeyFiles::below(&machine.dir()),
         None => KeyFiles::below(Path::new("/nonexistent/blixard-sim")),
     }
 }
@@ -104,7 +104,7 @@ fn keys(machine: Option<&SimMachine>) -> KeyFiles {
 fn builder(machine: &SimMachine, outside: &Outside) -> Option<Builder> {
     let (spool, evaluator, store) =
         (Arc::new(machine.nix()), Arc::new(machine.nix()), Arc::new(machine.nix()));
-    let signer = Arc::new(FileSigner::open(&machine.folder(), outside).ok()?);
+    let signer = Arc::new(FileSigner::open(&machine.dir(), outside).ok()?);
     Some(Builder { spool, evaluator, store, signer })
 }
 
@@ -236,8 +236,8 @@ async fn client(shared: Shared, server: Server, (least, most): (u64, u64)) {
                 write(&shared, &server, register).await;
                 continue;
             }
-            6..=7 => tokio::time::timeout(PATIENCE, server.consensus.linearize()).await,
-            _ => tokio::time::timeout(PATIENCE, server.consensus.linearize_by_lease()).await,
+            6..=7 => tokio::time::timeout(TIMEOUT, server.consensus.linearize()).await,
+            _ => tokio::time::timeout(TIMEOUT, server.consensus.linearize_by_lease()).await,
         };
         if matches!(read, Ok(Ok(_))) {
             let found = server.replica.read(|state| register_of(state, register));
@@ -253,7 +253,7 @@ async fn write(shared: &Shared, server: &Server, register: u64) {
     let command = Command::RegisterNode { node, name, roles: [Role::Builder].into() };
     let begun = shared.history.begin(register, value);
     let proposer = server.proposer();
-    let proposed = tokio::time::timeout(PATIENCE, proposer.propose(proposer.fresh_request(), command));
+    let proposed = tokio::time::timeout(TIMEOUT, proposer.propose(proposer.fresh_request(), command));
     if let Ok(Ok(_)) = proposed.await {
         shared.history.acknowledge(&begun);
     }
@@ -276,7 +276,7 @@ async fn storm(server: &Server, shared: &Shared) {
         let command = Command::RegisterNode { node, name, roles: [Role::Builder].into() };
         let proposer = server.proposer();
         // What does not get through in time is missed by nobody.
-        drop(tokio::time::timeout(PATIENCE, proposer.propose(proposer.fresh_request(), command)).await);
+        drop(tokio::time::timeout(TIMEOUT, proposer.propose(proposer.fresh_request(), command)).await);
     };
     stream::iter(0..STORM).for_each_concurrent(STORM_AT_ONCE, write).await;
 }

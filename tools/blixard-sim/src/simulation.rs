@@ -243,8 +243,8 @@ impl Simulation {
 
     /// Steps until this holds; a violation if it does not within the limit.
     fn until(&mut self, waiting_for: &str, holds: impl Fn(&Shared) -> bool) -> bool {
-        let patience = if self.shared.profile.program.hosts() { LIMIT_OF_HOSTS } else { LIMIT };
-        let limit = self.sim.elapsed() + patience;
+        let wait_limit = if self.shared.profile.program.hosts() { LIMIT_OF_HOSTS } else { LIMIT };
+        let limit = self.sim.elapsed() + wait_limit;
         while self.sim.elapsed() < limit {
             self.step();
             if holds(&self.shared) {

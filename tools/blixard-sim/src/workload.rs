@@ -29,7 +29,7 @@ pub(crate) const WORKLOAD: NodeId = NodeId(201);
 /// How many vms there are.
 pub(crate) const VMS: u64 = 4;
 /// How long one server may take to answer.
-const PATIENCE: Duration = Duration::from_millis(2500);
+const TIMEOUT: Duration = Duration::from_millis(2500);
 /// Pause between two looks at what has come of it.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long a token is good for.
@@ -223,7 +223,7 @@ impl Workload {
         };
         loop {
             let Some(server) = self.rng.pick(&self.shared.remaining()) else { return Ok(()) };
-            let asked = tokio::time::timeout(PATIENCE, self.call(server, wish, &request, source.as_ref()));
+            let asked = tokio::time::timeout(TIMEOUT, self.call(server, wish, &request, source.as_ref()));
             match asked.await {
                 Ok(Ok(())) => {
                     self.shared.workload.0.granted.fetch_add(1, Ordering::Relaxed);

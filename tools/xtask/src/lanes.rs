@@ -76,9 +76,9 @@ fn side_by_side(workspace: &Workspace, scenarios: Vec<&Scenario>, lanes: usize) 
 
 fn run_apart(workspace: &Workspace, scenario: &Scenario) -> anyhow::Result<Verdict> {
     let program = std::env::current_exe().context("where is this program?")?;
-    let folder = workspace.target().join("e2e");
-    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
-    let path = folder.join(format!("{}.log", scenario.name));
+    let dir = workspace.target().join("e2e");
+    fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    let path = dir.join(format!("{}.log", scenario.name));
     let says = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
     step::say(&format!("{} begins; what it says is in {}", scenario.name, path.display()));
     let mut command = Command::new(program);

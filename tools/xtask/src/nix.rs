@@ -28,11 +28,10 @@ pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let mut e2e = Command::new(std::env::current_exe().context("where is this program?")?);
     e2e.arg("e2e").args(scenarios);
     let checkouts = [("BLIXARD_NIXPKGS_LIB", &arguments.lib), ("BLIXARD_MICROVM_NIX", &arguments.microvm)];
-    for (variable, folder) in checkouts {
-        if let Some(folder) = folder {
-            let folder =
-                folder.canonicalize().with_context(|| format!("{} is not there", folder.display()))?;
-            e2e.env(variable, folder);
+    for (variable, dir) in checkouts {
+        if let Some(dir) = dir {
+            let dir = dir.canonicalize().with_context(|| format!("{} is not there", dir.display()))?;
+            e2e.env(variable, dir);
         }
     }
     if arguments.update {

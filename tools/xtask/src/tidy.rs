@@ -93,7 +93,7 @@ fn collect(root: &Path, path: &Path, texts: &mut Vec<Text>) -> anyhow::Result<()
     Ok(())
 }
 
-fn list(folder: &Path) -> anyhow::Result<Vec<std::path::PathBuf>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("cannot list {}", folder.display()))?;
+fn list(dir: &Path) -> anyhow::Result<Vec<std::path::PathBuf>> {
+    let entries = fs::read_dir(dir).with_context(|| format!("cannot list {}", dir.display()))?;
     Ok(entries.collect::<Result<Vec<_>, _>>()?.iter().map(fs::DirEntry::path).collect())
 }

@@ -29,8 +29,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<
     let (gone, kept_on) = (answer.gone, json::some(answer.kept_on));
     let done = gone || args.change.no_wait;
     if let Some(node) = &kept_on {
-        let folder = format!("vms/{vm} of its state directory");
-        session.notes.line(format_args!("files of its guest, if there are any, stay on {node} in {folder}"));
+        let dir = format!("vms/{vm} of its state directory");
+        session.notes.line(format_args!("files of its guest, if there are any, stay on {node} in {dir}"));
     }
     let written = match session.format {
         Format::Json => json::write(session.out, &Deleted { vm: vm.clone(), gone, kept_on }),

@@ -10,7 +10,7 @@ use crate::output::table::Table;
 use crate::output::{Format, NOTHING, count, json, one_line, or_nothing};
 
 /// A collection of a large store reads all of it.
-const PATIENCE: std::time::Duration = std::time::Duration::from_mins(30);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(30);
 
 /// What went, or would go.
 #[derive(Debug, Serialize)]
@@ -53,7 +53,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &GcArgs) -> Result<(), 
         keep: args.keep,
         node: args.node.clone().unwrap_or_default(),
     };
-    let answer = session.stores().collect_garbage(waiting_call(request, PATIENCE)).await?.into_inner();
+    let answer = session.stores().collect_garbage(waiting_call(request, TIMEOUT)).await?.into_inner();
     let collected = collected(answer, args.dry_run);
     match session.format {
         Format::Json => json::write(session.out, &collected)?,

@@ -17,9 +17,9 @@ const PROGRAM: &str = "blixard";
 
 /// A page cannot be made.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write the manual to {}", folder.display())]
+#[error("cannot write the manual to {}", dir.display())]
 struct ManualError {
-    folder: PathBuf,
+    dir: PathBuf,
     source: io::Error,
 }
 
@@ -40,10 +40,10 @@ fn script(shell: &impl Generator, out: &mut dyn Write) -> Result<(), Failure> {
 }
 
 /// Writes a page for each command, `blixard-vm-list.1` and so on.
-pub(super) fn manual(folder: &Path) -> Result<(), Failure> {
-    let written = fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(Cli::command(), folder));
+pub(super) fn manual(dir: &Path) -> Result<(), Failure> {
+    let written = fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
     written.map_err(|source| {
-        Failure::new(ErrorKind::Internal, ManualError { folder: folder.to_owned(), source })
+        Failure::new(ErrorKind::Internal, ManualError { dir: dir.to_owned(), source })
             .hint("is the folder yours to write to, and is there room?")
     })
 }

@@ -34,7 +34,7 @@ const FEATURES: [&str; 2] = ["--extra-experimental-features", "nix-command flake
 #[derive(Debug, Clone)]
 pub(crate) struct Nix {
     /// Where they are; in PATH if not said.
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
     /// The root of another store than the machine's.
     store: Option<PathBuf>,
     /// Whether this is Determinate Nix with `lazy-trees`, which neither copies nor hashes a fetched tree.
@@ -201,13 +201,13 @@ fn says_barred(stderr: &str) -> bool {
 impl Nix {
     /// The programs in PATH.
     pub(crate) const fn in_path() -> Self {
-        Self { folder: None, store: None, has_lazy_trees: false }
+        Self { dir: None, store: None, has_lazy_trees: false }
     }
 
     /// The programs in a folder.
     #[cfg(test)]
-    pub(crate) const fn in_folder(folder: PathBuf) -> Self {
-        Self { folder: Some(folder), store: None, has_lazy_trees: false }
+    pub(crate) const fn in_dir(dir: PathBuf) -> Self {
+        Self { dir: Some(dir), store: None, has_lazy_trees: false }
     }
 
     /// Locks a flake with the machine's store; with one of the user's own where the machine's is
@@ -338,7 +338,7 @@ impl Nix {
 
     #[expect(clippy::disallowed_methods, reason = "the one place where this program starts others")]
     fn command(&self, program: &'static str, args: &[&str]) -> std::process::Command {
-        let path = self.folder.as_ref().map(|folder| folder.join(program).into_os_string());
+        let path = self.dir.as_ref().map(|dir| dir.join(program).into_os_string());
         let mut command = std::process::Command::new(path.as_deref().unwrap_or(OsStr::new(program)));
         command.args(args).stdin(Stdio::null());
         if let Some(store) = &self.store {
@@ -392,8 +392,8 @@ impl Dump {
 
 /// A store of the user's own.
 fn own_store() -> Option<PathBuf> {
-    let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
-    let cache = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")))?;
+    let dir = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let cache = dir("XDG_CACHE_HOME").or_else(|| Some(dir("HOME")?.join(".cache")))?;
     Some(cache.join("blixard/store"))
 }
 

@@ -31,9 +31,9 @@ pub(super) fn tree_of(reference: &str) -> Option<PathBuf> {
     if !path.starts_with(['/', '.', '~']) {
         return None;
     }
-    let folder = Path::new(path.strip_prefix("//").unwrap_or(path)).canonicalize().ok()?;
-    let has = |name: &'static str| move |folder: &&Path| folder.join(name).exists();
-    let tree = folder.ancestors().find(has(".git")).or_else(|| folder.ancestors().find(has("flake.nix")));
+    let dir = Path::new(path.strip_prefix("//").unwrap_or(path)).canonicalize().ok()?;
+    let has = |name: &'static str| move |dir: &&Path| dir.join(name).exists();
+    let tree = dir.ancestors().find(has(".git")).or_else(|| dir.ancestors().find(has("flake.nix")));
     tree.map(Path::to_owned)
 }
 
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn only_a_local_source_has_a_folder() {
-        for (id, folder) in [
+        for (id, dir) in [
             ("path:/root/infra", Some("/root/infra")),
             ("path:///root/infra", Some("/root/infra")),
             ("git+file:///home/me/infra?dir=sub/vm", Some("/home/me/infra")),
@@ -92,14 +92,14 @@ mod tests {
             ("git+https://example.org/infra", None),
             ("github:owner/infra", None),
         ] {
-            assert_eq!(local_tree(id), folder.map(PathBuf::from), "{id}");
+            assert_eq!(local_tree(id), dir.map(PathBuf::from), "{id}");
         }
     }
 
     #[test]
     fn positions_in_the_copy_of_a_tree_become_positions_in_the_tree() {
-        let folder = tempfile::tempdir().unwrap();
-        let tree = folder.path().canonicalize().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let tree = dir.path().canonicalize().unwrap();
         std::fs::create_dir_all(tree.join("vms/web")).unwrap();
         std::fs::write(tree.join("flake.nix"), "").unwrap();
         std::fs::write(tree.join("vms/web/ü.nix"), "").unwrap();

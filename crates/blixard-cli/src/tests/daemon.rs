@@ -67,7 +67,7 @@ pub(super) struct Script {
 
 /// A running daemon.
 pub(super) struct Daemon {
-    folder: TempDir,
+    dir: TempDir,
     asked: Arc<Mutex<Vec<String>>>,
     _server: JoinSet<Result<(), tonic::transport::Error>>,
 }
@@ -75,10 +75,10 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts a daemon with a script.
     pub(super) fn start(script: Script) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let asked = Arc::default();
         let services = Services { script: Arc::new(script), asked: Arc::clone(&asked) };
-        let socket = UnixListener::bind(folder.path().join("socket")).unwrap();
+        let socket = UnixListener::bind(dir.path().join("socket")).unwrap();
         let router = tonic::transport::Server::builder()
             .add_service(VmServiceServer::new(services.clone()))
             .add_service(VolumeServiceServer::new(services.clone()))
@@ -88,11 +88,11 @@ impl Daemon {
             .add_service(DeployServiceServer::new(services));
         let mut server = JoinSet::new();
         server.spawn(router.serve_with_incoming(UnixListenerStream::new(socket)));
-        Self { folder, asked, _server: server }
+        Self { dir, asked, _server: server }
     }
 
     pub(super) fn socket(&self) -> PathBuf {
-        self.folder.path().join("socket")
+        self.dir.path().join("socket")
     }
 
     /// Every call so far, a line each.

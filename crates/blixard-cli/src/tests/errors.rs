@@ -15,8 +15,8 @@ async fn list(socket: &Path) -> Ran {
 
 #[tokio::test]
 async fn no_socket_means_no_daemon() {
-    let folder = tempfile::tempdir().unwrap();
-    insta::assert_snapshot!(list(&folder.path().join("blixardd.sock")).await, @"
+    let dir = tempfile::tempdir().unwrap();
+    insta::assert_snapshot!(list(&dir.path().join("blixardd.sock")).await, @"
     --- stderr
     error: cannot connect to blixardd at /run/blixard/blixardd.sock
     caused by: No such file or directory (os error 2)
@@ -27,8 +27,8 @@ async fn no_socket_means_no_daemon() {
 
 #[tokio::test]
 async fn a_socket_that_nobody_listens_at_means_no_daemon() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("blixardd.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("blixardd.sock");
     drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
     insta::assert_snapshot!(list(&socket).await, @"
     --- stderr
@@ -41,8 +41,8 @@ async fn a_socket_that_nobody_listens_at_means_no_daemon() {
 
 #[tokio::test]
 async fn a_daemon_that_hangs_up_is_lost_and_not_called_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("blixardd.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("blixardd.sock");
     let listener = tokio::net::UnixListener::bind(&socket).unwrap();
     let hang_up = async {
         let (mut stream, _) = listener.accept().await.unwrap();

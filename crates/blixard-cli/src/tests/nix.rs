@@ -19,13 +19,13 @@ const HASH: &str = "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=";
 
 /// A folder with the programs.
 pub(super) struct FakeNix {
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl FakeNix {
     /// Programs that lock a flake.
     pub(super) fn new() -> Self {
-        let nix = Self { folder: tempfile::tempdir().unwrap() };
+        let nix = Self { dir: tempfile::tempdir().unwrap() };
         nix.says("metadata", METADATA);
         nix.says("hash", HASH);
         nix.says("print-invalid", "");
@@ -37,7 +37,7 @@ impl FakeNix {
 
     /// No program at all.
     pub(super) fn missing() -> Self {
-        Self { folder: tempfile::tempdir().unwrap() }
+        Self { dir: tempfile::tempdir().unwrap() }
     }
 
     /// What `metadata`, `prefetch`, `dump-path`, `--json` (of `nix eval`), `print-invalid` or `hash` prints.
@@ -65,18 +65,18 @@ impl FakeNix {
     }
 
     fn program(&self, name: &str, script: &str) {
-        let here = self.folder.path().display();
+        let here = self.dir.path().display();
         write(self.path(name), format!("#!/bin/sh\nhere={here}\n{script}\n")).unwrap();
         std::fs::set_permissions(self.path(name), Permissions::from_mode(0o755)).unwrap();
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        let folder: &Path = self.folder.path();
-        folder.join(name)
+        let dir: &Path = self.dir.path();
+        dir.join(name)
     }
 
     pub(super) fn nix(&self) -> Nix {
-        Nix::in_folder(self.folder.path().to_owned())
+        Nix::in_dir(self.dir.path().to_owned())
     }
 
     /// Every call so far, a line each.

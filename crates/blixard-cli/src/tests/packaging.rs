@@ -24,8 +24,8 @@ async fn every_shell_gets_a_script_that_knows_the_commands() {
 
 #[tokio::test]
 async fn every_command_has_a_page_of_the_manual() {
-    let folder = tempfile::tempdir().unwrap();
-    let pages = folder.path().join("share/man1");
+    let dir = tempfile::tempdir().unwrap();
+    let pages = dir.path().join("share/man1");
     let made = ran(&format!("man {}", pages.display())).await;
     assert_eq!((made.code, made.out.as_str(), made.err.as_str()), (0, "", ""), "{made}");
     let names =

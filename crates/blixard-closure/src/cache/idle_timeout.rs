@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 /// How long a reader may take nothing.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) struct Patient<S> {
     stream: S,
@@ -46,9 +46,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Patient<S> {
             self.stalled = None;
             return Poll::Ready(written);
         }
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(PATIENCE)));
+        let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(TIMEOUT)));
         ready!(stalled.as_mut().poll(context));
-        let words = format!("its reader has taken nothing for {} s", PATIENCE.as_secs());
+        let words = format!("its reader has taken nothing for {} s", TIMEOUT.as_secs());
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, words)))
     }
 
@@ -72,9 +72,9 @@ mod tests {
     async fn a_reader_that_stands_still_is_given_up() {
         let (stream, _reader) = tokio::io::duplex(16);
         let begun = Instant::now();
-        let written = timeout(10 * PATIENCE, Patient::new(stream).write_all(&[0; 100])).await;
+        let written = timeout(10 * TIMEOUT, Patient::new(stream).write_all(&[0; 100])).await;
         assert_eq!(written.expect("it waits for ever").unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert!(begun.elapsed() >= PATIENCE);
+        assert!(begun.elapsed() >= TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]
@@ -83,7 +83,7 @@ mod tests {
         let reading = async {
             let mut taken = 0;
             while taken < 100 {
-                tokio::time::advance(PATIENCE * 9 / 10).await;
+                tokio::time::advance(TIMEOUT * 9 / 10).await;
                 taken += reader.read(&mut [0; 10]).await.unwrap();
             }
         };

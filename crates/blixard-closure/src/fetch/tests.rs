@@ -70,8 +70,8 @@ async fn until(what: &str, mut there: impl FnMut() -> bool) {
 }
 
 /// Says what is missing, reads nothing, and ends when this folder does.
-fn deaf(paths: u32, folder: &std::path::Path) -> String {
-    let waits = format!("while [ -d {} ]; do sleep 0.05; done", folder.display());
+fn deaf(paths: u32, dir: &std::path::Path) -> String {
+    let waits = format!("while [ -d {} ]; do sleep 0.05; done", dir.display());
     format!("echo missing 99999999999 99999999999 {}; {waits}", places(paths))
 }
 
@@ -84,8 +84,8 @@ async fn what_peers_have_sent_and_nobody_takes_fits_into_the_memory() {
     let manifest = closure(2, 48 * MIB);
     let limits = FetchLimits { peers: 2, memory: 6 * MIB, bytes_per_s: None };
     let peers = Peers::of(&manifest, 2, limits.window());
-    let folder = tempfile::tempdir().unwrap();
-    let fetcher = fetcher(&peers, &deaf(2, folder.path()), limits);
+    let dir = tempfile::tempdir().unwrap();
+    let fetcher = fetcher(&peers, &deaf(2, dir.path()), limits);
     let mut fetching = std::pin::pin!(fetch(&fetcher, &manifest, 2));
     let watch = async {
         let held = 2 * u64::from(limits.window());
@@ -137,8 +137,8 @@ async fn a_fetch_that_is_given_up_ends_its_importer_and_the_next_begins_anew() {
     let manifest = closure(2, 48 * MIB);
     let limits = FetchLimits::default();
     let peers = Peers::of(&manifest, 1, limits.window());
-    let folder = tempfile::tempdir().unwrap();
-    let ended = folder.path().join("ended");
+    let dir = tempfile::tempdir().unwrap();
+    let ended = dir.path().join("ended");
     // It ends when its pipe does, which every lane and the fetch itself hold.
     let importer =
         format!("echo missing 99999999999 99999999999 0 1; cat > /dev/null; touch {}", ended.display());

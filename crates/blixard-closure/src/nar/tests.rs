@@ -21,7 +21,7 @@ use super::*;
 enum Tree {
     File { contents: Vec<u8>, executable: bool },
     Link(Vec<u8>),
-    Folder(BTreeMap<Vec<u8>, Tree>),
+    Dir(BTreeMap<Vec<u8>, Tree>),
 }
 
 /// The NAR of a tree, from the format's definition (Dolstra's thesis, figure 5.2) and nothing else.
@@ -49,7 +49,7 @@ fn reference(tree: &Tree) -> Vec<u8> {
                 text(out, b"target");
                 text(out, target);
             }
-            Tree::Folder(children) => {
+            Tree::Dir(children) => {
                 text(out, b"directory");
                 for (name, child) in children {
                     text(out, b"entry");
@@ -77,7 +77,7 @@ fn make(tree: &Tree, at: &Path) {
             fs::set_permissions(at, Permissions::from_mode(if *executable { 0o755 } else { 0o644 })).unwrap();
         }
         Tree::Link(target) => symlink(std::ffi::OsStr::from_bytes(target), at).unwrap(),
-        Tree::Folder(children) => {
+        Tree::Dir(children) => {
             fs::create_dir(at).unwrap();
             for (name, child) in children {
                 make(child, &at.join(std::ffi::OsStr::from_bytes(name)));
@@ -94,7 +94,7 @@ fn trees() -> impl Strategy<Value = Tree> {
         proptest::collection::vec(1..=255_u8, 1..80).prop_map(Tree::Link),
     ];
     leaf.prop_recursive(4, 40, 6, move |inner| {
-        proptest::collection::btree_map(name.clone(), inner, 0..6).prop_map(Tree::Folder)
+        proptest::collection::btree_map(name.clone(), inner, 0..6).prop_map(Tree::Dir)
     })
 }
 
@@ -126,13 +126,13 @@ fn stream(nar: &[u8], chunk: usize, ends: bool) -> NarStream {
     stream
 }
 
-fn open(folder: &Path) -> OwnedFd {
+fn open(dir: &Path) -> OwnedFd {
     rustix::process::umask(rustix::fs::Mode::empty());
-    File::open(folder).unwrap().into()
+    File::open(dir).unwrap().into()
 }
 
-fn unpacker(folder: &Path, nar: &[u8], chunk: usize) -> Result<(Sha256Hash, u64), String> {
-    let store = open(folder);
+fn unpacker(dir: &Path, nar: &[u8], chunk: usize) -> Result<(Sha256Hash, u64), String> {
+    let store = open(dir);
     let mut unpacker = Unpacker::new(&store, "tree", nar.len() as u64);
     let mut refused = None;
     let read = read_pieces(&mut stream(nar, chunk, true), |piece| {
@@ -170,18 +170,18 @@ proptest! {
         tree in trees(),
         chunk in 1..5000_usize,
     ) {
-        let folder = tempfile::tempdir().unwrap();
-        if fs::write(folder.path().join(OsStr::from_bytes(b"\xff")), "").is_err() {
+        let dir = tempfile::tempdir().unwrap();
+        if fs::write(dir.path().join(OsStr::from_bytes(b"\xff")), "").is_err() {
             // This file system takes only names in UTF-8.
             return Ok(());
         }
-        make(&tree, &folder.path().join("before"));
-        let nar = packed(&folder.path().join("before"));
+        make(&tree, &dir.path().join("before"));
+        let nar = packed(&dir.path().join("before"));
         prop_assert_eq!(&nar, &reference(&tree));
-        let (hash, size) = unpacker(folder.path(), &nar, chunk).unwrap();
+        let (hash, size) = unpacker(dir.path(), &nar, chunk).unwrap();
         prop_assert_eq!(hash, Sha256Hash(Sha256::digest(&nar).into()));
         prop_assert_eq!(size, nar.len() as u64);
-        let after = folder.path().join("tree");
+        let after = dir.path().join("tree");
         prop_assert_eq!(packed(&after), nar);
         check_stored(&after);
     }
@@ -196,24 +196,24 @@ proptest! {
         let good = Sha256Hash(Sha256::digest(&nar).into());
         let mut changed = nar.clone();
         changed[at.index(nar.len())] ^= flip;
-        let folder = tempfile::tempdir().unwrap();
-        prop_assert_ne!(unpacker(folder.path(), &changed, 999).ok().map(|(hash, _)| hash), Some(good));
-        let folder = tempfile::tempdir().unwrap();
-        prop_assert!(unpacker(folder.path(), &nar[..at.index(nar.len())], 999).is_err());
+        let dir = tempfile::tempdir().unwrap();
+        prop_assert_ne!(unpacker(dir.path(), &changed, 999).ok().map(|(hash, _)| hash), Some(good));
+        let dir = tempfile::tempdir().unwrap();
+        prop_assert!(unpacker(dir.path(), &nar[..at.index(nar.len())], 999).is_err());
         let only_below: Vec<_> =
-            fs::read_dir(folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+            fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
         prop_assert!(only_below.is_empty() || only_below == ["tree"]);
     }
 }
 
 #[test]
 fn a_file_larger_than_a_chunk_streams_through() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let contents: Vec<u8> = (0..251).cycle().take(3 * CHUNK + 5).collect();
-    fs::write(folder.path().join("before"), contents).unwrap();
-    let nar = packed(&folder.path().join("before"));
-    let expected = hash_path(&folder.path().join("before"), CaseHack::Disabled).unwrap();
-    let (hash, size) = unpacker(folder.path(), &nar, 100_000).unwrap();
+    fs::write(dir.path().join("before"), contents).unwrap();
+    let nar = packed(&dir.path().join("before"));
+    let expected = hash_path(&dir.path().join("before"), CaseHack::Disabled).unwrap();
+    let (hash, size) = unpacker(dir.path(), &nar, 100_000).unwrap();
     assert_eq!((hash.0, size), (expected.sha256, expected.size));
 }
 
@@ -267,8 +267,8 @@ fn pieces_that_are_no_tree_are_refused_by_what_makes_it() {
         (&[link(b"", b"")], "leads to"),
     ];
     for (pieces, reason) in cases {
-        let folder = tempfile::tempdir().unwrap();
-        let store = open(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
         let mut unpacker = Unpacker::new(&store, "tree", 10_000);
         let taken = pieces.iter().try_for_each(|piece| unpacker.take(*piece));
         let Err(UnpackError::Bad(said)) = taken else { panic!("{pieces:?}: {taken:?}") };
@@ -278,8 +278,8 @@ fn pieces_that_are_no_tree_are_refused_by_what_makes_it() {
 
 #[test]
 fn a_tree_may_not_be_larger_than_its_record_says_nor_end_in_the_middle_nor_be_bottomless() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
     let mut large = Unpacker::new(&store, "large", 600);
     let fill = (0..100_u8).try_for_each(|at| match at {
         0 => large.take(Piece::Directory { name: b"" }),
@@ -300,10 +300,10 @@ fn a_tree_may_not_be_larger_than_its_record_says_nor_end_in_the_middle_nor_be_bo
 
 #[test]
 fn nothing_is_written_through_a_link_or_over_what_is_there() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let outside = tempfile::tempdir().unwrap();
-    symlink(outside.path(), folder.path().join("tree")).unwrap();
-    let store = open(folder.path());
+    symlink(outside.path(), dir.path().join("tree")).unwrap();
+    let store = open(dir.path());
     for piece in [
         Piece::Directory { name: b"" },
         Piece::File { name: b"", executable: true, size: 0 },

@@ -38,13 +38,13 @@ pub(crate) struct Unpacker<'a> {
     hasher: NarHasher,
     /// NAR bytes that there may be.
     size_max: u64,
-    folders: Vec<Folder>,
+    dirs: Vec<Dir>,
     file: Option<OpenFile>,
     complete: bool,
 }
 
 #[derive(Debug)]
-struct Folder {
+struct Dir {
     fd: OwnedFd,
     /// The name that was made last: the next must come after it.
     last: Vec<u8>,
@@ -65,7 +65,7 @@ impl<'a> Unpacker<'a> {
             root: root.as_bytes().to_vec(),
             hasher: NarHasher::new(),
             size_max,
-            folders: Vec::new(),
+            dirs: Vec::new(),
             file: None,
             complete: false,
         }
@@ -103,7 +103,7 @@ impl<'a> Unpacker<'a> {
 
     fn directory(&mut self, name: &[u8]) -> Result<(), UnpackError> {
         self.admit(name)?;
-        if self.folders.len() + 1 >= DEPTH_MAX {
+        if self.dirs.len() + 1 >= DEPTH_MAX {
             return Err(bad(&format!("it is more than {DEPTH_MAX} folders deep")));
         }
         let (parent, own) = self.place(name);
@@ -111,17 +111,17 @@ impl<'a> Unpacker<'a> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(parent, own, flags, Mode::empty()).map_err(write)?;
         self.hasher.start_directory(some(name));
-        self.folders.push(Folder { fd, last: Vec::new() });
+        self.dirs.push(Dir { fd, last: Vec::new() });
         Ok(())
     }
 
     fn up(&mut self) -> Result<(), UnpackError> {
         self.ensure_no_file()?;
-        let folder = self.folders.pop().ok_or_else(|| bad("a folder ends that never began"))?;
-        rustix::fs::fchmod(&folder.fd, Mode::from_raw_mode(0o555)).map_err(write)?;
-        rustix::fs::futimens(&folder.fd, &stored_times()).map_err(write)?;
+        let dir = self.dirs.pop().ok_or_else(|| bad("a folder ends that never began"))?;
+        rustix::fs::fchmod(&dir.fd, Mode::from_raw_mode(0o555)).map_err(write)?;
+        rustix::fs::futimens(&dir.fd, &stored_times()).map_err(write)?;
         self.hasher.end();
-        self.complete = self.folders.is_empty();
+        self.complete = self.dirs.is_empty();
         Ok(())
     }
 
@@ -153,7 +153,7 @@ impl<'a> Unpacker<'a> {
         let Some(open) = self.file.take_if(|open| open.left == 0) else { return Ok(()) };
         rustix::fs::futimens(&open.file, &stored_times()).map_err(write)?;
         self.hasher.end_file(open.size);
-        self.complete = self.folders.is_empty();
+        self.complete = self.dirs.is_empty();
         Ok(())
     }
 
@@ -166,7 +166,7 @@ impl<'a> Unpacker<'a> {
         rustix::fs::symlinkat(target, parent, own).map_err(write)?;
         rustix::fs::utimensat(parent, own, &stored_times(), AtFlags::SYMLINK_NOFOLLOW).map_err(write)?;
         self.hasher.symlink(some(name), target);
-        self.complete = self.folders.is_empty();
+        self.complete = self.dirs.is_empty();
         Ok(())
     }
 
@@ -176,18 +176,18 @@ impl<'a> Unpacker<'a> {
         if self.complete {
             return Err(bad("it has two roots"));
         }
-        let Some(folder) = self.folders.last_mut() else {
+        let Some(dir) = self.dirs.last_mut() else {
             return if name.is_empty() { Ok(()) } else { Err(bad("its root has a name")) };
         };
         if !is_name(name) {
             return Err(bad(&format!("{:?} is no name of a file", shown(name))));
         }
-        if *name <= *folder.last {
-            let before = shown(&folder.last);
+        if *name <= *dir.last {
+            let before = shown(&dir.last);
             return Err(bad(&format!("{:?} comes after {before:?}: names must be sorted", shown(name))));
         }
-        folder.last.clear();
-        folder.last.extend_from_slice(name);
+        dir.last.clear();
+        dir.last.extend_from_slice(name);
         Ok(())
     }
 
@@ -197,8 +197,8 @@ impl<'a> Unpacker<'a> {
 
     /// The folder and the name under which a node is made.
     fn place<'b>(&'b self, name: &'b [u8]) -> (rustix::fd::BorrowedFd<'b>, &'b [u8]) {
-        match self.folders.last() {
-            Some(folder) => (folder.fd.as_fd(), name),
+        match self.dirs.last() {
+            Some(dir) => (dir.fd.as_fd(), name),
             None => (self.store.as_fd(), &self.root),
         }
     }

@@ -206,7 +206,7 @@ impl LeaseTimings {
 /// that is off, which nobody tells. Two more heartbeats may be sent, as far as that leaves time for a new stream within the
 /// lease, which runs from the heartbeat before.
 #[must_use]
-pub fn patience_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
+pub fn timeout_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
     let left = lease_ms.unwrap_or(u64::MAX).saturating_sub(heartbeat_ms).saturating_sub(RECONNECT_MS);
     heartbeat_ms.saturating_mul(2).saturating_add(ANSWER_MS).min(left.max(heartbeat_ms))
 }
@@ -227,11 +227,11 @@ mod tests {
         for heartbeat_ms in [100, 300, 500, 5000] {
             let timings = LeaseTimings { heartbeat_ms, ..Profile::Fast.timings() };
             let lease_ms = timings.least_lease_ms();
-            let patience = patience_ms(heartbeat_ms, Some(lease_ms));
-            assert!(heartbeat_ms + patience + RECONNECT_MS <= lease_ms, "{heartbeat_ms}: {patience}");
-            assert!(patience >= timings.election_ms, "{heartbeat_ms}: {patience}");
+            let wait_limit = timeout_ms(heartbeat_ms, Some(lease_ms));
+            assert!(heartbeat_ms + wait_limit + RECONNECT_MS <= lease_ms, "{heartbeat_ms}: {wait_limit}");
+            assert!(wait_limit >= timings.election_ms, "{heartbeat_ms}: {wait_limit}");
         }
-        assert_eq!([Some(6000), None].map(|lease_ms| patience_ms(1000, lease_ms)), [2300, 2300]);
+        assert_eq!([Some(6000), None].map(|lease_ms| timeout_ms(1000, lease_ms)), [2300, 2300]);
     }
 
     #[test]

@@ -64,13 +64,13 @@ pub enum TakeError {
     },
     /// It would take what is kept free.
     #[error(
-        "the source {path} does not fit: {mib} MiB of the disk with {folder} stay free, and it is kept there and in the store"
+        "the source {path} does not fit: {mib} MiB of the disk with {dir} stay free, and it is kept there and in the store"
     )]
     InsufficientCapacity {
         /// The source.
         path: StorePath,
         /// Where it is kept.
-        folder: String,
+        dir: String,
         /// What stays free.
         mib: u64,
     },
@@ -85,12 +85,12 @@ pub enum TakeError {
         found: Sha256Hash,
     },
     /// It could not be kept until it was whole.
-    #[error("cannot keep the source {path} in {folder}")]
+    #[error("cannot keep the source {path} in {dir}")]
     Spool {
         /// The source.
         path: StorePath,
         /// Where.
-        folder: String,
+        dir: String,
         /// Why.
         #[source]
         cause: std::io::Error,

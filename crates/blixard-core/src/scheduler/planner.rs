@@ -84,7 +84,7 @@ impl Planner {
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut planner = Self::default();
-        planner.read_anew(state);
+        planner.rebuild(state);
         planner
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use blixard_core::fencing::clock::{ClockWatch, Trust, may_renew};
 use blixard_core::fencing::grant::{Grant, Pace};
 use blixard_core::fencing::host::order;
-use blixard_core::fencing::timings::patience_ms;
+use blixard_core::fencing::timings::timeout_ms;
 use blixard_core::fencing::{HostLease, LeaseStatus};
 use blixard_core::host::unit::UnitLease;
 use blixard_core::ports::BootMillis;
@@ -53,9 +53,9 @@ enum FeedError {
     #[error(transparent)]
     Watchdog(#[from] WatchdogError),
     /// What was to start without a lease could start yet.
-    #[error("cannot write below {folder} that a lease is held")]
+    #[error("cannot write below {dir} that a lease is held")]
     Mark {
-        folder: String,
+        dir: String,
         #[source]
         cause: std::io::Error,
     },
@@ -63,7 +63,7 @@ enum FeedError {
 
 /// Gives the holder an order. Before the first one that has an end, starts without a lease come to nothing.
 async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
-    let failed = |cause| FeedError::Mark { folder: host.layout.epochs_dir.clone(), cause };
+    let failed = |cause| FeedError::Mark { dir: host.layout.epochs_dir.clone(), cause };
     let first = match until {
         Until::At(_) => epoch_tombstone::leased(host.files()).await,
         Until::Endless => Ok(false),
@@ -94,8 +94,8 @@ impl Lease {
     }
 
     /// How long a heartbeat may go without an answer.
-    pub(super) fn patience(&self) -> Duration {
-        Duration::from_millis(patience_ms(self.pace.heartbeat_ms, self.lasts_ms))
+    pub(super) fn wait_limit(&self) -> Duration {
+        Duration::from_millis(timeout_ms(self.pace.heartbeat_ms, self.lasts_ms))
     }
 
     pub(super) fn heartbeat_every(&self) -> Duration {

@@ -74,7 +74,7 @@ impl Agent {
         if self.server.is_none() || !self.clock_is_steady() {
             return;
         }
-        let cancel_at = *self.unanswered.get_or_insert(now) + self.lease.patience();
+        let cancel_at = *self.unanswered.get_or_insert(now) + self.lease.wait_limit();
         if now >= cancel_at {
             tracing::warn!("the server does not answer; another stream is opened");
             return self.lost.notify_one();
@@ -133,8 +133,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_second_heartbeat_of_a_daemon_has_the_pace_of_its_first_grant() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut agent = Agent::new(idle_host(folder.path()), [].into(), Arc::default());
+        let dir = tempfile::tempdir().unwrap();
+        let mut agent = Agent::new(idle_host(dir.path()), [].into(), Arc::default());
         let (server, _heard) = tokio::sync::mpsc::channel(8);
         agent.on_link(LinkEvent::Up(server));
 

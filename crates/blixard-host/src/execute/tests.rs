@@ -90,15 +90,15 @@ pub(crate) fn hello() -> Hello {
 }
 
 /// One that is given nothing to run.
-pub(crate) fn idle_host(folder: &Path) -> Host {
-    host(folder, &FakeVolumes::default(), &FakeUnits::new())
+pub(crate) fn idle_host(dir: &Path) -> Host {
+    host(dir, &FakeVolumes::default(), &FakeUnits::new())
 }
 
 /// A host whose store has the runner of [`order`].
-fn host(folder: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
+fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
     let nix = FakeNix::new();
     nix.add_path(&fake_store_path("runner"), &[], &[]);
-    let below = |name: &str| folder.join(name).display().to_string();
+    let below = |name: &str| dir.join(name).display().to_string();
     Host {
         hello: hello(),
         name: "n1".to_owned(),
@@ -151,9 +151,9 @@ fn no_credential() -> UnitError {
 
 #[tokio::test]
 async fn a_vm_that_its_host_cannot_start_leaves_no_disk_there_however_often_it_is_tried() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
-    let (host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
+    let (host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
     for epoch in 1..=3 {
         units.fail_next(Operation::Start, no_credential());
         let done = start(host.clone(), vm.clone(), order(epoch, epoch)).await;
@@ -179,9 +179,9 @@ async fn a_new_disk_that_may_be_asked_for_again_or_was_written_to_stays() {
         (job("dependency"), 1, Exit::HostFailed),
         (job("dependency"), 2, Exit::Failed),
     ] {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
-        let (host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
+        let (host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
         units.fail_next(Operation::Start, error);
         let done = start(host, vm.clone(), order(2, instance)).await;
         let Done::Ended { ended, .. } = done else { panic!("{done:?}") };
@@ -192,9 +192,9 @@ async fn a_new_disk_that_may_be_asked_for_again_or_was_written_to_stays() {
 
 #[tokio::test]
 async fn a_new_disk_that_an_earlier_start_has_left_is_not_forgotten() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
-    let (host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
+    let (host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
     let cancelled = StartOrder { wanted: watch::channel(Wanted::NoMore).1, ..order(1, 1) };
     let done = start(host.clone(), vm.clone(), cancelled).await;
     assert!(matches!(done, Done::Stopped { .. }), "{done:?}");
@@ -206,9 +206,9 @@ async fn a_new_disk_that_an_earlier_start_has_left_is_not_forgotten() {
 
 #[tokio::test]
 async fn a_fetch_in_vain_has_ended_nothing_when_it_is_given_up() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
-    let (host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
+    let (host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
     let done = crate::fetch::fetch(host.clone(), vm.clone(), Epoch(1), order(1, 1).run).await;
     assert!(matches!(&done, Done::NotFetched { ended, .. } if ended.exit == Exit::HostFailed), "{done:?}");
     assert_eq!(units.calls(), []);
@@ -217,9 +217,9 @@ async fn a_fetch_in_vain_has_ended_nothing_when_it_is_given_up() {
 
 #[tokio::test]
 async fn a_vm_may_open_the_devices_that_its_host_gives_to_vms_and_no_others() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
-    let (mut host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
+    let (mut host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
     let with_disk = |epoch| {
         let mut order = order(epoch, epoch);
         order.run.spec.devices = vec![DISK.to_owned()];
@@ -237,9 +237,9 @@ async fn a_vm_may_open_the_devices_that_its_host_gives_to_vms_and_no_others() {
 
 #[tokio::test]
 async fn a_root_that_cannot_be_removed_is_left_to_the_next_look_around_and_holds_nobody_up() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
-    let (mut host, vm): (_, VmId) = (host(folder.path(), &volumes, &units), "db".parse().unwrap());
+    let (mut host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
     let nix = FakeNix::new();
     nix.keep_roots();
     host.store = Arc::new(nix);

@@ -3,14 +3,14 @@
 use super::*;
 
 struct Place {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     /// Who listens as systemd does.
     systemd: Option<UnixDatagram>,
 }
 
 impl Place {
     fn new() -> Self {
-        Self { folder: tempfile::tempdir().unwrap(), systemd: None }
+        Self { dir: tempfile::tempdir().unwrap(), systemd: None }
     }
 
     /// With a systemd that hangs: it takes nothing more.
@@ -23,7 +23,7 @@ impl Place {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Holds with these orders already on their way.

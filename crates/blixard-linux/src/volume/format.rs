@@ -25,19 +25,19 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone)]
 pub(crate) struct Formatter {
     /// Where the programs are; in `PATH` without.
-    folder: Option<PathBuf>,
+    dir: Option<PathBuf>,
     limit: Duration,
 }
 
 impl Default for Formatter {
     fn default() -> Self {
-        Self { folder: None, limit: LIMIT }
+        Self { dir: None, limit: LIMIT }
     }
 }
 
 impl Formatter {
-    pub(crate) fn new(folder: PathBuf, limit: Duration) -> Self {
-        Self { folder: Some(folder), limit }
+    pub(crate) fn new(dir: PathBuf, limit: Duration) -> Self {
+        Self { dir: Some(dir), limit }
     }
 
     /// Makes the file system that is wanted, if one is. The program gets the open file, not a name that somebody
@@ -48,8 +48,8 @@ impl Formatter {
         let program = format!("mkfs.{}", fs_type.name());
         let failed = |reason: String| VolumeError::Format { volume: wanted.name.clone(), reason };
         let file = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-        let mut command = match &self.folder {
-            Some(folder) => Command::new(folder.join(&program)),
+        let mut command = match &self.dir {
+            Some(dir) => Command::new(dir.join(&program)),
             None => Command::new(&program),
         };
         command.args(arguments(fs_type, wanted.label.as_deref())).arg(file);

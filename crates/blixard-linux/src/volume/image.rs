@@ -34,15 +34,15 @@ pub(crate) struct Owner {
 /// The directory of a vm.
 #[derive(Debug)]
 pub(crate) struct VmDir {
-    folder: OwnedFd,
+    dir: OwnedFd,
     path: String,
     formatter: Formatter,
 }
 
-const FOLDER: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
+const DIR: OFlags = OFlags::DIRECTORY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 const IMAGE: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 const LENT: OFlags = OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
-const PRIVATE_FOLDER: Mode = Mode::RWXU;
+const PRIVATE_DIR: Mode = Mode::RWXU;
 const PRIVATE_FILE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 impl VmDir {
@@ -52,19 +52,19 @@ impl VmDir {
         let shown = path.display().to_string();
         let refused = |cause: Error| VolumeError::Disk { action: "make", path: shown.clone(), cause };
         let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.is_dir()).collect();
-        for folder in missing.into_iter().rev() {
-            match DirBuilder::new().mode(0o700).create(folder) {
+        for dir in missing.into_iter().rev() {
+            match DirBuilder::new().mode(0o700).create(dir) {
                 // Another vm of the tenant is prepared at the same time.
-                Err(error) if error.kind() == ErrorKind::AlreadyExists && folder.is_dir() => {}
+                Err(error) if error.kind() == ErrorKind::AlreadyExists && dir.is_dir() => {}
                 made => made.map_err(&refused)?,
             }
             // Of the directories above: who may not list them may still pass through.
-            let mode = if folder == path { 0o700 } else { 0o711 };
-            let folder = openat(CWD, folder, FOLDER, Mode::empty()).map_err(|error| refused(error.into()))?;
-            fchmod(&folder, Mode::from_raw_mode(mode)).map_err(|error| refused(error.into()))?;
+            let mode = if dir == path { 0o700 } else { 0o711 };
+            let dir = openat(CWD, dir, DIR, Mode::empty()).map_err(|error| refused(error.into()))?;
+            fchmod(&dir, Mode::from_raw_mode(mode)).map_err(|error| refused(error.into()))?;
         }
-        let folder = openat(CWD, &path, FOLDER, Mode::empty()).map_err(|error| refused(error.into()))?;
-        Ok(Self { folder, path: shown, formatter })
+        let dir = openat(CWD, &path, DIR, Mode::empty()).map_err(|error| refused(error.into()))?;
+        Ok(Self { dir, path: shown, formatter })
     }
 
     fn refused(&self, action: &'static str, image: &str) -> impl Fn(Errno) -> VolumeError {
@@ -77,20 +77,20 @@ impl VmDir {
 
     /// The folder that an image is in, and its name there; no folder if there is none.
     fn place<'a>(&self, image: &'a str) -> Result<(Option<OwnedFd>, &'a str), VolumeError> {
-        let (folders, name) = image.rsplit_once('/').unwrap_or(("", image));
+        let (dirs, name) = image.rsplit_once('/').unwrap_or(("", image));
         let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
-        if !plain(name) || folders.split('/').any(|part| !folders.is_empty() && !plain(part)) {
+        if !plain(name) || dirs.split('/').any(|part| !dirs.is_empty() && !plain(part)) {
             return Err(VolumeError::NotPlain { image: image.to_owned() });
         }
         let refused = self.refused("open", image);
-        let mut at = self.folder.try_clone().map_err(|cause| VolumeError::Disk {
+        let mut at = self.dir.try_clone().map_err(|cause| VolumeError::Disk {
             action: "open",
             path: self.path.clone(),
             cause,
         })?;
-        for part in folders.split('/').filter(|part| !part.is_empty()) {
-            at = match openat(&at, part, FOLDER, Mode::empty()) {
-                Ok(folder) => folder,
+        for part in dirs.split('/').filter(|part| !part.is_empty()) {
+            at = match openat(&at, part, DIR, Mode::empty()) {
+                Ok(dir) => dir,
                 Err(Errno::NOENT) => return Ok((None, name)),
                 Err(error) => return Err(refused(error)),
             };
@@ -104,20 +104,20 @@ impl VmDir {
         image: &'a str,
         owner: Option<Owner>,
     ) -> Result<(OwnedFd, &'a str), VolumeError> {
-        if let (Some(folder), name) = self.place(image)? {
-            return Ok((folder, name));
+        if let (Some(dir), name) = self.place(image)? {
+            return Ok((dir, name));
         }
         let refused = self.refused("make", image);
-        let (folders, _) = image.rsplit_once('/').unwrap_or_default();
+        let (dirs, _) = image.rsplit_once('/').unwrap_or_default();
         let mut end = 0;
-        for part in folders.split('/') {
+        for part in dirs.split('/') {
             end += part.len() + usize::from(end > 0);
             let inner = image.get(..end).unwrap_or_default();
             let (Some(above), name) = self.place(inner)? else { continue };
-            match mkdirat(&above, name, PRIVATE_FOLDER) {
+            match mkdirat(&above, name, PRIVATE_DIR) {
                 Ok(()) => {
-                    let folder = openat(&above, name, FOLDER, Mode::empty()).map_err(&refused)?;
-                    give(&folder, owner).map_err(&refused)?;
+                    let dir = openat(&above, name, DIR, Mode::empty()).map_err(&refused)?;
+                    give(&dir, owner).map_err(&refused)?;
                     fsync(&above).map_err(&refused)?;
                 }
                 Err(Errno::EXIST) => {}
@@ -125,7 +125,7 @@ impl VmDir {
             }
         }
         match self.place(image)? {
-            (Some(folder), name) => Ok((folder, name)),
+            (Some(dir), name) => Ok((dir, name)),
             (None, _) => Err(refused(Errno::NOENT)),
         }
     }
@@ -137,8 +137,8 @@ impl VmDir {
 
     /// How large the plain file at an image's place is, in bytes; none if there is nothing.
     pub(crate) fn size_of(&self, image: &str) -> Result<Option<u64>, VolumeError> {
-        let (Some(folder), name) = self.place(image)? else { return Ok(None) };
-        match statat(&folder, name, AtFlags::SYMLINK_NOFOLLOW) {
+        let (Some(dir), name) = self.place(image)? else { return Ok(None) };
+        match statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(found) if FileType::from_raw_mode(found.st_mode) == FileType::RegularFile => {
                 Ok(Some(u64::try_from(found.st_size).unwrap_or_default()))
             }
@@ -152,8 +152,8 @@ impl VmDir {
     pub(crate) fn adopt(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let not_plain = || VolumeError::NotPlain { image: format!("{}/{image}", self.path) };
-        let (Some(folder), name) = self.place(image)? else { return Err(not_plain()) };
-        let file = openat(&folder, name, IMAGE, Mode::empty()).map_err(self.refused("open", image))?;
+        let (Some(dir), name) = self.place(image)? else { return Err(not_plain()) };
+        let file = openat(&dir, name, IMAGE, Mode::empty()).map_err(self.refused("open", image))?;
         let found = fstat(&file).map_err(self.refused("look at", image))?;
         if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile || found.st_nlink != 1 {
             return Err(not_plain());
@@ -171,48 +171,48 @@ impl VmDir {
     pub(crate) fn create(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let refused = self.refused("make", image);
-        let (folder, name) = self.make_place(image, owner)?;
+        let (dir, name) = self.make_place(image, owner)?;
         let new = format!(".{}.new", wanted.name);
-        unlink(&folder, &new).map_err(&refused)?;
-        let file = openat(&folder, new.as_str(), IMAGE | OFlags::CREATE | OFlags::EXCL, PRIVATE_FILE);
+        unlink(&dir, &new).map_err(&refused)?;
+        let file = openat(&dir, new.as_str(), IMAGE | OFlags::CREATE | OFlags::EXCL, PRIVATE_FILE);
         let file = file.map_err(&refused)?;
         without_copies(&file);
         ftruncate(&file, wanted.size_mib << 20).map_err(&refused)?;
         self.formatter.format(wanted, &file).inspect_err(|_| {
             // It goes with the next attempt, if not now.
-            let _ = unlink(&folder, &new);
+            let _ = unlink(&dir, &new);
         })?;
         give(&file, owner).map_err(&refused)?;
         fsync(&file).map_err(&refused)?;
-        renameat_with(&folder, new.as_str(), &folder, name, RenameFlags::NOREPLACE).map_err(&refused)?;
-        fsync(&folder).map_err(&refused)?;
-        fsync(&self.folder).map_err(&refused)?;
+        renameat_with(&dir, new.as_str(), &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
+        fsync(&dir).map_err(&refused)?;
+        fsync(&self.dir).map_err(&refused)?;
         tracing::info!(image = format!("{}/{image}", self.path), size_mib = wanted.size_mib, "made");
         Ok(())
     }
 
     /// Removes an image; none there is no error. A name that leads elsewhere goes, and what it leads to stays.
     pub(crate) fn remove(&self, image: &str) -> Result<(), VolumeError> {
-        let (Some(folder), name) = self.place(image)? else { return Ok(()) };
-        unlink(&folder, name).and_then(|()| fsync(&folder)).map_err(self.refused("remove", image))
+        let (Some(dir), name) = self.place(image)? else { return Ok(()) };
+        unlink(&dir, name).and_then(|()| fsync(&dir)).map_err(self.refused("remove", image))
     }
 
     /// Removes what is at an image's place if it is a link. What it leads to stays.
     pub(crate) fn remove_link(&self, image: &str) -> Result<(), VolumeError> {
-        let (Some(folder), name) = self.place(image)? else { return Ok(()) };
-        let Ok(target) = readlinkat(&folder, name, Vec::new()) else { return Ok(()) };
+        let (Some(dir), name) = self.place(image)? else { return Ok(()) };
+        let Ok(target) = readlinkat(&dir, name, Vec::new()) else { return Ok(()) };
         tracing::warn!(image, ?target, "a link gives way to a local volume; what it led to stays");
-        unlink(&folder, name).map_err(self.refused("remove", image))
+        unlink(&dir, name).map_err(self.refused("remove", image))
     }
 
     /// Keeps an image of another life under another name, directly in the vm's directory.
     pub(crate) fn set_aside(&self, image: &str, aside: &str) -> Result<(), VolumeError> {
-        let (Some(folder), name) = self.place(image)? else { return Ok(()) };
-        match renameat_with(&folder, name, &self.folder, aside, RenameFlags::NOREPLACE) {
+        let (Some(dir), name) = self.place(image)? else { return Ok(()) };
+        match renameat_with(&dir, name, &self.dir, aside, RenameFlags::NOREPLACE) {
             Ok(()) => {
                 let kept = format!("{}/{aside}", self.path);
                 tracing::warn!(kept, "an image of a volume that was given up is kept under another name");
-                let written = fsync(&self.folder).and_then(|()| fsync(&folder));
+                let written = fsync(&self.dir).and_then(|()| fsync(&dir));
                 written.map_err(self.refused("set aside", image))
             }
             Err(Errno::NOENT) => Ok(()),
@@ -227,7 +227,7 @@ impl VmDir {
 
     /// The names directly in this directory.
     pub(crate) fn names(&self) -> Result<Vec<String>, VolumeError> {
-        let entries = Dir::read_from(&self.folder).map_err(self.refused("list", ""))?;
+        let entries = Dir::read_from(&self.dir).map_err(self.refused("list", ""))?;
         let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
         names.collect::<Result<_, Errno>>().map_err(self.refused("list", ""))
     }
@@ -236,7 +236,7 @@ impl VmDir {
     pub(crate) fn create_unnamed(&self, size: u64) -> Result<File, VolumeError> {
         let refused = self.refused("create a file in", "");
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
-        let file = openat(&self.folder, ".", flags, PRIVATE_FILE).map_err(&refused)?;
+        let file = openat(&self.dir, ".", flags, PRIVATE_FILE).map_err(&refused)?;
         without_copies(&file);
         ftruncate(&file, size).map_err(&refused)?;
         Ok(file.into())
@@ -245,8 +245,8 @@ impl VmDir {
     /// Gives a name directly in this directory to a file from [`Self::create_unnamed`]. Fails if the name is taken.
     pub(crate) fn give_name(&self, file: &File, name: &str) -> Result<(), VolumeError> {
         let source = format!("/proc/self/fd/{}", file.as_raw_fd());
-        let linked = linkat(CWD, source, &self.folder, name, AtFlags::SYMLINK_FOLLOW);
-        linked.and_then(|()| fsync(&self.folder)).map_err(self.refused("create", name))?;
+        let linked = linkat(CWD, source, &self.dir, name, AtFlags::SYMLINK_FOLLOW);
+        linked.and_then(|()| fsync(&self.dir)).map_err(self.refused("create", name))?;
         // The directory itself may be new, and so may those of its tenant and of all VMs.
         for above in Path::new(&self.path).ancestors().skip(1).take(3) {
             let synced =
@@ -259,10 +259,10 @@ impl VmDir {
     /// Renames a file, and creates the directories of its new name. Fails if that name is taken.
     pub(crate) fn rename(&self, from: &str, to: &str, owner: Option<Owner>) -> Result<(), VolumeError> {
         let refused = self.refused("rename", from);
-        let (Some(old_folder), old_name) = self.place(from)? else { return Err(refused(Errno::NOENT)) };
-        let (folder, name) = self.make_place(to, owner)?;
-        renameat_with(&old_folder, old_name, &folder, name, RenameFlags::NOREPLACE).map_err(&refused)?;
-        fsync(&folder).and_then(|()| fsync(&old_folder)).map_err(&refused)
+        let (Some(old_dir), old_name) = self.place(from)? else { return Err(refused(Errno::NOENT)) };
+        let (dir, name) = self.make_place(to, owner)?;
+        renameat_with(&old_dir, old_name, &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
+        fsync(&dir).and_then(|()| fsync(&old_dir)).map_err(&refused)
     }
 
     /// Has an image's name lead to what whoever runs the host has put elsewhere.
@@ -285,22 +285,22 @@ impl VmDir {
             return Ok(());
         }
         let image = wanted.image.as_str();
-        let (folder, name) = self.make_place(image, owner)?;
-        match readlinkat(&folder, name, Vec::new()) {
+        let (dir, name) = self.make_place(image, owner)?;
+        match readlinkat(&dir, name, Vec::new()) {
             Ok(target) if target.to_bytes() == path.as_bytes() => return Ok(()),
-            Ok(_) => unlink(&folder, name).map_err(self.refused("remove", image))?,
+            Ok(_) => unlink(&dir, name).map_err(self.refused("remove", image))?,
             Err(Errno::NOENT) => {}
             Err(_) => {
                 let (volume, image) = (wanted.name.clone(), image.to_owned());
                 return Err(VolumeError::Foreign { volume, image });
             }
         }
-        symlinkat(path, &folder, name).map_err(self.refused("link", image))
+        symlinkat(path, &dir, name).map_err(self.refused("link", image))
     }
 }
 
-fn unlink(folder: &OwnedFd, name: &str) -> Result<(), Errno> {
-    match unlinkat(folder, name, AtFlags::empty()) {
+fn unlink(dir: &OwnedFd, name: &str) -> Result<(), Errno> {
+    match unlinkat(dir, name, AtFlags::empty()) {
         Err(Errno::NOENT) => Ok(()),
         other => other,
     }
@@ -378,8 +378,8 @@ mod tests {
 
     #[test]
     fn a_shared_file_stays_with_a_vm_that_runs_and_no_link_is_given_away() {
-        let folder = tempfile::tempdir().unwrap();
-        let [file, link] = ["media.img", "link.img"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        let [file, link] = ["media.img", "link.img"].map(|name| dir.path().join(name));
         write(&file, "films").unwrap();
         let uid = || file.metadata().unwrap().uid();
         if uid() != 0 {

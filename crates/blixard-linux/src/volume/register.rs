@@ -66,7 +66,7 @@ impl Entry {
 /// The entries of a vm.
 #[derive(Debug)]
 pub(crate) struct Register {
-    folder: PathBuf,
+    dir: PathBuf,
     entries: BTreeMap<VolumeName, Entry>,
 }
 
@@ -79,15 +79,15 @@ impl Register {
     /// What is known of a vm's images. An entry that cannot be read is an error: its image would be taken for
     /// somebody else's.
     pub(crate) fn read(state_dir: &Path, vm: &VmId) -> Result<Self, VolumeError> {
-        let folder = state_dir.join("volumes").join(vm.tenant().as_str()).join(vm.name().as_str());
+        let dir = state_dir.join("volumes").join(vm.tenant().as_str()).join(vm.name().as_str());
         let mut entries = BTreeMap::new();
-        let files = match fs::read_dir(&folder) {
+        let files = match fs::read_dir(&dir) {
             Ok(files) => files,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self { folder, entries }),
-            Err(error) => return Err(refused("read", &folder)(error)),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Self { dir, entries }),
+            Err(error) => return Err(refused("read", &dir)(error)),
         };
         for file in files {
-            let path = file.map_err(refused("read", &folder))?.path();
+            let path = file.map_err(refused("read", &dir))?.path();
             let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".json")?.parse().ok());
             // A file that was being written when the power went.
             let Some(name) = name else { continue };
@@ -95,7 +95,7 @@ impl Register {
             let entry = Entry::parse(&text).map_err(refused("read", &path))?;
             entries.insert(name, entry);
         }
-        Ok(Self { folder, entries })
+        Ok(Self { dir, entries })
     }
 
     pub(crate) fn get(&self, name: &VolumeName) -> Option<&Entry> {
@@ -116,9 +116,9 @@ impl Register {
         DirBuilder::new()
             .recursive(true)
             .mode(0o700)
-            .create(&self.folder)
-            .map_err(refused("make", &self.folder))?;
-        let (path, new) = (self.file(name), self.folder.join(format!(".{name}.new")));
+            .create(&self.dir)
+            .map_err(refused("make", &self.dir))?;
+        let (path, new) = (self.file(name), self.dir.join(format!(".{name}.new")));
         let text = serde_json::to_vec(&entry).map_err(Error::other).map_err(refused("write", &path))?;
         let written = File::create(&new).and_then(|mut file| {
             file.write_all(&text)?;
@@ -138,24 +138,24 @@ impl Register {
         self.entries.remove(name);
         if self.entries.is_empty() {
             // What is left of it is somebody else's, and no harm.
-            let _ = fs::remove_dir(&self.folder);
+            let _ = fs::remove_dir(&self.dir);
         }
         Ok(())
     }
 
     /// Removes all of it.
     pub(crate) fn remove(self) -> Result<(), VolumeError> {
-        gone(fs::remove_dir_all(&self.folder)).map_err(refused("remove", &self.folder))
+        gone(fs::remove_dir_all(&self.dir)).map_err(refused("remove", &self.dir))
     }
 
     fn file(&self, name: &VolumeName) -> PathBuf {
-        self.folder.join(format!("{name}.json"))
+        self.dir.join(format!("{name}.json"))
     }
 
     /// The names in a folder are on the disk once the folder is; so are those of the folders above.
     fn sync(&self) -> Result<(), VolumeError> {
-        for folder in self.folder.ancestors().take(4) {
-            File::open(folder).and_then(|folder| folder.sync_all()).map_err(refused("write", folder))?;
+        for dir in self.dir.ancestors().take(4) {
+            File::open(dir).and_then(|dir| dir.sync_all()).map_err(refused("write", dir))?;
         }
         Ok(())
     }

@@ -16,7 +16,7 @@ mod like_sysfs {
     /// Does what the kernel does when one of these files is written to.
     fn kernel(file: &Path, text: &str) -> io::Result<()> {
         fs::write(file, text)?;
-        let sys = file.ancestors().find(|folder| folder.ends_with("sys")).unwrap();
+        let sys = file.ancestors().find(|dir| dir.ends_with("sys")).unwrap();
         let device = sys.join("bus/pci/devices").join(text);
         if file.ends_with("unbind") {
             return fs::remove_file(device.join("driver"));
@@ -34,22 +34,22 @@ mod like_sysfs {
     fn machine(root: &Path) -> VfioDevices {
         let (sys, vfio) = (root.join("sys"), root.join("dev/vfio"));
         let bus = sys.join("bus/pci");
-        for folder in [&vfio, &bus.join("devices"), &bus.join("drivers/vfio-pci")] {
-            fs::create_dir_all(folder).unwrap();
+        for dir in [&vfio, &bus.join("devices"), &bus.join("drivers/vfio-pci")] {
+            fs::create_dir_all(dir).unwrap();
         }
         fs::write(vfio.join("vfio"), "").unwrap();
         for device in FIXTURE {
             let (address, place) = (device.address, format!("devices/pci0000:00/{}", device.address));
-            let folder = sys.join(&place);
-            fs::create_dir_all(&folder).unwrap();
+            let dir = sys.join(&place);
+            fs::create_dir_all(&dir).unwrap();
             fs::create_dir_all(bus.join("drivers").join(device.driver)).unwrap();
             symlink(format!("../../../{place}"), bus.join("devices").join(address)).unwrap();
-            symlink(format!("../../../bus/pci/drivers/{}", device.driver), folder.join("driver")).unwrap();
+            symlink(format!("../../../bus/pci/drivers/{}", device.driver), dir.join("driver")).unwrap();
             let Some(group) = device.group else { continue };
             let members = sys.join(format!("kernel/iommu_groups/{group}/devices"));
             fs::create_dir_all(&members).unwrap();
             symlink(format!("../../../../{place}"), members.join(address)).unwrap();
-            symlink(format!("../../../kernel/iommu_groups/{group}"), folder.join("iommu_group")).unwrap();
+            symlink(format!("../../../kernel/iommu_groups/{group}"), dir.join("iommu_group")).unwrap();
         }
         daemon(root)
     }
@@ -78,10 +78,10 @@ mod like_sysfs {
         if !is_root() {
             return;
         }
-        let folder = tempfile::tempdir().unwrap();
-        contract::keeps(&machine(folder.path())).await.unwrap();
-        assert!(driver_of(folder.path(), DISK).ends_with("vfio-pci"));
-        assert_eq!(fs::read_dir(folder.path().join("run/devices")).unwrap().count(), 0, "marks are left");
+        let dir = tempfile::tempdir().unwrap();
+        contract::keeps(&machine(dir.path())).await.unwrap();
+        assert!(driver_of(dir.path(), DISK).ends_with("vfio-pci"));
+        assert_eq!(fs::read_dir(dir.path().join("run/devices")).unwrap().count(), 0, "marks are left");
     }
 
     #[tokio::test]
@@ -89,23 +89,23 @@ mod like_sysfs {
         if !is_root() {
             return;
         }
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let (vm, own): (VmId, _) = ("web".parse().unwrap(), OwnNumber::after(6));
-        let devices = machine(folder.path());
+        let devices = machine(dir.path());
         devices.prepare(vm.clone(), Some(own.account()), vec![DISK.to_owned()]).await.unwrap();
-        let owner = || fs::metadata(folder.path().join("dev/vfio/7")).unwrap().uid();
+        let owner = || fs::metadata(dir.path().join("dev/vfio/7")).unwrap().uid();
         assert_eq!(owner(), own.uid());
-        daemon(folder.path()).release(vm).await.unwrap();
+        daemon(dir.path()).release(vm).await.unwrap();
         assert_eq!(owner(), 0);
     }
 
     #[tokio::test]
     async fn a_host_without_vfio_pci_keeps_its_device() {
-        let folder = tempfile::tempdir().unwrap();
-        let devices = machine(folder.path());
-        fs::remove_dir(folder.path().join("sys/bus/pci/drivers/vfio-pci")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let devices = machine(dir.path());
+        fs::remove_dir(dir.path().join("sys/bus/pci/drivers/vfio-pci")).unwrap();
         let refused = devices.prepare("web".parse().unwrap(), None, vec![DISK.to_owned()]).await;
         assert!(matches!(refused, Err(DeviceError::NotBound { .. })), "{refused:?}");
-        assert!(driver_of(folder.path(), DISK).ends_with("nvme"));
+        assert!(driver_of(dir.path(), DISK).ends_with("nvme"));
     }
 }

@@ -53,17 +53,17 @@ mod real_disk {
     }
 
     struct Scene {
-        folder: tempfile::TempDir,
+        dir: tempfile::TempDir,
         volumes: DiskVolumes,
         disk: Disk,
         vm: VmId,
     }
 
     fn scene() -> Scene {
-        let folder = tempfile::tempdir().unwrap();
-        let state = folder.path().join("state");
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
         let (volumes, disk) = (DiskVolumes::new(&state), Disk(state));
-        Scene { folder, volumes, disk, vm: "db".parse().unwrap() }
+        Scene { dir, volumes, disk, vm: "db".parse().unwrap() }
     }
 
     impl Scene {
@@ -96,8 +96,8 @@ mod real_disk {
     }
 
     /// A folder with a `mkfs.ext4` that does this.
-    fn mkfs(folder: &Path, script: &str) -> PathBuf {
-        let programs = folder.join("programs");
+    fn mkfs(dir: &Path, script: &str) -> PathBuf {
+        let programs = dir.join("programs");
         fs::create_dir_all(&programs).unwrap();
         let program = programs.join("mkfs.ext4");
         fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -113,7 +113,7 @@ mod real_disk {
     async fn a_file_system_that_is_not_made_in_time_is_an_error_and_made_again() {
         let scene = scene();
         let limit = Duration::from_millis(50);
-        let hangs = mkfs(scene.folder.path(), "exec sleep 1000");
+        let hangs = mkfs(scene.dir.path(), "exec sleep 1000");
         let volumes = scene.volumes.clone().formatting_by(&hangs, limit);
         let refused = volumes.prepare(scene.vm.clone(), None, vec![with_file_system()]).await.unwrap_err();
         assert_eq!(
@@ -121,7 +121,7 @@ mod real_disk {
             "cannot make a file system on volume data: mkfs.ext4 has not ended within 50 ms"
         );
         assert!(!scene.disk.path(&scene.vm, "data.img").exists());
-        let works = mkfs(scene.folder.path(), "exit 0");
+        let works = mkfs(scene.dir.path(), "exit 0");
         let volumes = scene.volumes.clone().formatting_by(&works, Duration::from_mins(1));
         volumes.prepare(scene.vm.clone(), None, vec![with_file_system()]).await.unwrap();
         assert!(scene.disk.path(&scene.vm, "data.img").exists());
@@ -130,9 +130,9 @@ mod real_disk {
     #[tokio::test]
     async fn a_file_system_that_takes_its_time_holds_up_no_other_vm() {
         let scene = scene();
-        let gate = scene.folder.path().join("gate");
+        let gate = scene.dir.path().join("gate");
         rustix::fs::mknodat(CWD, &gate, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
-        let waits = mkfs(scene.folder.path(), &format!("read word < {}", gate.display()));
+        let waits = mkfs(scene.dir.path(), &format!("read word < {}", gate.display()));
         let volumes = scene.volumes.clone().formatting_by(&waits, Duration::from_mins(5));
         let (slow, vm) = (volumes.clone(), scene.vm.clone());
         let mut first = JoinSet::new();
@@ -164,7 +164,7 @@ mod real_disk {
     #[tokio::test]
     async fn no_link_of_a_guest_leads_out_of_its_directory() {
         let scene = scene();
-        let outside = scene.folder.path().join("outside");
+        let outside = scene.dir.path().join("outside");
         fs::create_dir(&outside).unwrap();
         fs::write(outside.join("data.img"), "secret").unwrap();
         let untouched = |path: &Path| {
@@ -221,7 +221,7 @@ mod real_disk {
     #[tokio::test]
     async fn a_shared_volume_is_led_to_and_never_made() {
         let scene = scene();
-        let media = scene.folder.path().join("media.img");
+        let media = scene.dir.path().join("media.img");
         let path = media.to_str().unwrap().to_owned();
         let wanted = VolumeImage {
             origin: ImageOrigin::Shared { path: path.clone() },
@@ -250,7 +250,7 @@ mod real_disk {
         if fs::metadata("/proc/self").unwrap().uid() != 0 {
             return;
         }
-        let media = scene.folder.path().join("media.img");
+        let media = scene.dir.path().join("media.img");
         fs::write(&media, "films").unwrap();
         fs::set_permissions(&media, fs::Permissions::from_mode(0o600)).unwrap();
         let origin = ImageOrigin::Shared { path: media.to_str().unwrap().to_owned() };
@@ -281,7 +281,7 @@ mod real_disk {
         if !Path::new("/usr/sbin/mkfs.xfs").exists() {
             let refused = scene.prepare(wanted(FileSystem::Xfs)).await;
             assert!(matches!(refused, Err(VolumeError::Format { .. })), "{refused:?}");
-            let files = |folder: &Path| fs::read_dir(folder).map_or(0, Iterator::count);
+            let files = |dir: &Path| fs::read_dir(dir).map_or(0, Iterator::count);
             let register = scene.disk.0.join("volumes/default/db");
             assert_eq!((files(image.parent().unwrap()), files(&register)), (0, 0));
         }
@@ -310,7 +310,7 @@ mod real_disk {
     #[tokio::test]
     async fn a_volume_that_was_shared_and_is_local_now_does_not_lead_to_the_shared_one() {
         let scene = scene();
-        let elsewhere = scene.folder.path().join("shared.img");
+        let elsewhere = scene.dir.path().join("shared.img");
         fs::write(&elsewhere, "everybody's").unwrap();
         let path = elsewhere.to_str().unwrap().to_owned();
         let local = local("data.img", Creation::Reserved);

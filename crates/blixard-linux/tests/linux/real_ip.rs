@@ -25,7 +25,7 @@ mod real_ip {
     #[allow(clippy::disallowed_methods, reason = "the test makes the ground that the adapter stands on")]
     impl Namespace {
         /// `None` where this machine cannot have one, with the reason printed.
-        fn new(folder: &Path) -> Option<Self> {
+        fn new(dir: &Path) -> Option<Self> {
             let skip = |why: &str| {
                 eprintln!("skipped: {why}");
                 None
@@ -44,7 +44,7 @@ mod real_ip {
             if said != Some(1) {
                 return skip("there is no network namespace to be had");
             }
-            let ip = folder.join("ip");
+            let ip = dir.join("ip");
             let script = format!("#!/bin/sh\nexec nsenter --target {} --net ip \"$@\"\n", holder.id());
             std::fs::write(&ip, script).unwrap();
             std::fs::set_permissions(&ip, std::fs::Permissions::from_mode(0o755)).unwrap();
@@ -60,8 +60,8 @@ mod real_ip {
 
     #[tokio::test]
     async fn real_taps_are_made_marked_and_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(folder.path()) else { return };
+        let dir = tempfile::tempdir().unwrap();
+        let Some(namespace) = Namespace::new(dir.path()) else { return };
         namespace.ip("link add br-test type bridge");
         namespace.ip("tuntap add dev other mode tap");
         // What a daemon leaves that died between making a tap and marking it.
@@ -77,8 +77,8 @@ mod real_ip {
     #[allow(clippy::disallowed_methods, reason = "the test stands for the unit that runs the command")]
     async fn the_removal_of_a_tap_spares_another_interface_of_its_name() {
         use blixard_core::ports::networks::{Networks as _, Tap};
-        let folder = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(folder.path()) else { return };
+        let dir = tempfile::tempdir().unwrap();
+        let Some(namespace) = Namespace::new(dir.path()) else { return };
         let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None };
         let networks = IpNetworks::new(&namespace.ip);
         let removal = networks.removal(&tap);
@@ -95,8 +95,8 @@ mod real_ip {
     async fn a_tap_is_what_its_runner_expects() {
         use blixard_core::ports::networks::{Networks as _, Tap};
         use blixard_types::spec::Account;
-        let folder = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(folder.path()) else { return };
+        let dir = tempfile::tempdir().unwrap();
+        let Some(namespace) = Namespace::new(dir.path()) else { return };
         namespace.ip("link add br-test type bridge");
         let account = Account { user: "nobody".to_owned(), group: "nogroup".to_owned() };
         let tap = Tap {
@@ -123,8 +123,8 @@ mod real_ip {
     #[tokio::test]
     async fn what_others_have_made_since_the_last_look_goes_too() {
         use blixard_core::ports::networks::Networks as _;
-        let folder = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(folder.path()) else { return };
+        let dir = tempfile::tempdir().unwrap();
+        let Some(namespace) = Namespace::new(dir.path()) else { return };
         let vm: blixard_types::VmId = "web".parse().unwrap();
         let networks = IpNetworks::new(&namespace.ip);
         assert!(networks.vms().await.unwrap().is_empty());

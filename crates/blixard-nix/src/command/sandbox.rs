@@ -18,7 +18,7 @@ use blixard_core::ports::sandbox::{
 use super::{Finished, Line, LineSplitter, NixCommand};
 
 /// Where nix-daemon listens.
-const DAEMON_SOCKET_FOLDER: &str = "/nix/var/nix/daemon-socket";
+const DAEMON_SOCKET_DIR: &str = "/nix/var/nix/daemon-socket";
 
 /// Variables of the daemon that say how others are reached: what Nix, and git for it, look at.
 const REACHING: [&str; 11] = [
@@ -91,7 +91,7 @@ impl NixCommand {
             argv,
             environment: environment(cell.network, &cell.limits, |name| std::env::var(name).ok()),
             files: cell.conf.iter().map(|file| ("NIX_USER_CONF_FILES".to_owned(), file.clone())).collect(),
-            groups: daemon_group(Path::new(DAEMON_SOCKET_FOLDER)).into_iter().collect(),
+            groups: daemon_group(Path::new(DAEMON_SOCKET_DIR)).into_iter().collect(),
             network: cell.network,
             limits: cell.limits,
         })
@@ -138,8 +138,8 @@ fn environment(
 }
 
 /// The group that one must be in to reach nix-daemon, where not everybody may (as on Debian).
-fn daemon_group(folder: &Path) -> Option<u32> {
-    let metadata = std::fs::metadata(folder).ok()?;
+fn daemon_group(dir: &Path) -> Option<u32> {
+    let metadata = std::fs::metadata(dir).ok()?;
     let for_others = metadata.mode() & 0o001 != 0;
     let for_group = metadata.mode() & 0o010 != 0;
     (!for_others && for_group && metadata.gid() != 0).then_some(metadata.gid())
@@ -161,7 +161,7 @@ fn absolute(program: &Path) -> Option<PathBuf> {
         return std::path::absolute(program).ok();
     }
     let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|file| file.is_file())
+    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
 #[cfg(test)]
@@ -182,14 +182,14 @@ mod tests {
 
     #[test]
     fn the_group_of_the_daemons_socket_is_needed_only_where_others_may_not_enter() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let group = |mode: u32| {
-            std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(mode)).unwrap();
-            daemon_group(folder.path())
+            std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(mode)).unwrap();
+            daemon_group(dir.path())
         };
         assert_eq!(group(0o755), None);
         assert_eq!(group(0o700), None);
-        let own = folder.path().metadata().unwrap().gid();
+        let own = dir.path().metadata().unwrap().gid();
         assert_eq!(group(0o770), Some(own).filter(|&group| group != 0));
         assert_eq!(daemon_group(Path::new("/nowhere")), None);
     }

@@ -87,9 +87,9 @@ fn restriction(fault: &Fault) -> Option<Restriction> {
 /// The innermost position in the user's tree, or else the innermost of all: an error within nixpkgs is
 /// caused by what its caller gave it.
 fn position_in(fault: &Fault, source: &LockedSource) -> Option<SourcePosition> {
-    let folder = format!("{}/", source.path);
+    let dir = format!("{}/", source.path);
     let own = fault.positions.iter().rev().find_map(|position| {
-        let file = position.file.strip_prefix(&folder)?.to_owned();
+        let file = position.file.strip_prefix(&dir)?.to_owned();
         Some(SourcePosition { file, ..position.clone() })
     });
     own.or_else(|| fault.positions.last().cloned())

@@ -197,8 +197,8 @@ fn each_limit_is_told_with_its_number() {
 }
 
 /// This shell script, as the program `nix`.
-fn program(folder: &tempfile::TempDir, script: &str) -> PathBuf {
-    let nix = folder.path().join("nix");
+fn program(dir: &tempfile::TempDir, script: &str) -> PathBuf {
+    let nix = dir.path().join("nix");
     std::fs::write(&nix, format!("#!/bin/sh\n{script}\n")).unwrap();
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(&nix, mode).unwrap();
@@ -210,8 +210,8 @@ const FULL: &str = "echo 'GC Warning: Out of Memory! Heap size: 9 MiB. Returning
 
 /// Evaluates with this shell script for Nix.
 async fn with_nix(script: &str, cell: &Cell) -> EvaluateError {
-    let folder = tempfile::tempdir().unwrap();
-    let (nix, source) = (program(&folder, script), source());
+    let dir = tempfile::tempdir().unwrap();
+    let (nix, source) = (program(&dir, script), source());
     Evaluation::new(&nix, cell, &source).run(Selection::All, &silent()).await.unwrap_err()
 }
 
@@ -227,8 +227,8 @@ async fn a_heap_that_the_names_alone_fill_is_a_limit_and_nobody_is_blamed() {
 /// Evaluates `a` to `e` with a Nix that has memory for two of them, and none for what this pattern of a shell
 /// matches. Gives the names of those that came, or why none did, and who was asked for in each process.
 async fn with_little_memory(never: &str) -> (String, String) {
-    let folder = tempfile::tempdir().unwrap();
-    let calls = folder.path().join("calls");
+    let dir = tempfile::tempdir().unwrap();
+    let calls = dir.path().join("calls");
     let names = ["a", "b", "c", "d", "e"].map(|name| format!(r#"{{"output":"microvms","name":"{name}"}}"#));
     let vm = format!(
         r#"{{"output":"microvms","name":"&","system":"x","spec":null,"drv":"{DRV}","out":"{OUT}"}},"#
@@ -245,7 +245,7 @@ async fn with_little_memory(never: &str) -> (String, String) {
         names = names.join(","),
         calls = calls.display(),
     );
-    let (nix, cell, source) = (program(&folder, &script), cell(), source());
+    let (nix, cell, source) = (program(&dir, &script), cell(), source());
     let came = match Evaluation::new(&nix, &cell, &source).together(None, &silent()).await {
         Ok(vms) => vms.into_iter().map(|vm| vm.attribute).collect(),
         Err(Stopped::Because(error)) => error.to_string(),
@@ -269,8 +269,8 @@ async fn a_vm_that_needs_too_much_memory_by_itself_is_named() {
 
 #[tokio::test]
 async fn what_nix_has_said_of_all_is_told_when_each_by_itself_takes_too_long() {
-    let folder = tempfile::tempdir().unwrap();
-    let (nix, source) = (program(&folder, "exec sleep 1000"), source());
+    let dir = tempfile::tempdir().unwrap();
+    let (nix, source) = (program(&dir, "exec sleep 1000"), source());
     let mut short = cell();
     short.limits.time_ms = 100;
     let said = said(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
@@ -309,7 +309,7 @@ async fn an_error_too_long_with_its_frames_is_told_without_them() {
 
 #[tokio::test]
 async fn vms_are_asked_for_by_name_only_where_the_configurations_cannot_be_listed() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let line = r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"cannot build during evaluation"}"#;
     for (listing, names) in [
         (format!("echo '{line}' >&2; exit 1"), Some(vec!["web".to_owned()])),
@@ -322,7 +322,7 @@ async fn vms_are_asked_for_by_name_only_where_the_configurations_cannot_be_liste
               *) {listing} ;;
             esac"#
         );
-        let (nix, cell, source) = (program(&folder, &script), cell(), source());
+        let (nix, cell, source) = (program(&dir, &script), cell(), source());
         assert_eq!(Evaluation::new(&nix, &cell, &source).without_configurations().await, names);
     }
 }

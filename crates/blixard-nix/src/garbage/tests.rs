@@ -31,8 +31,8 @@ case "$*" in
 esac
 "#;
 
-fn install(folder: &Path, script: &str) -> std::path::PathBuf {
-    let nix_store = folder.join("nix-store");
+fn install(dir: &Path, script: &str) -> std::path::PathBuf {
+    let nix_store = dir.join("nix-store");
     fs::write(&nix_store, script).unwrap();
     fs::set_permissions(&nix_store, fs::Permissions::from_mode(0o755)).unwrap();
     nix_store
@@ -43,8 +43,8 @@ async fn dropped_root_is_recognized_with_and_without_quotes() {
     for (roots, printed) in
         [("/roots", "/roots/web/1"), ("/roots", r#""/roots/web/1""#), (r#"/a"b\c"#, r#""/a\"b\\c/web/1""#)]
     {
-        let folder = tempfile::tempdir().unwrap();
-        let nix_store = install(folder.path(), &NIX_STORE_WITH_ROOT.replace("LINK", printed));
+        let dir = tempfile::tempdir().unwrap();
+        let nix_store = install(dir.path(), &NIX_STORE_WITH_ROOT.replace("LINK", printed));
         let dropped = [RootName("web/1".to_owned())];
         let garbage = dead(StoreQueries::new(&nix_store), Path::new(roots), &dropped).await.unwrap();
         assert_eq!(garbage, Garbage { paths: 1, bytes: 7 }, "{printed}");
@@ -53,8 +53,8 @@ async fn dropped_root_is_recognized_with_and_without_quotes() {
 
 #[tokio::test]
 async fn only_what_is_dead_is_asked_for_its_size() {
-    let folder = tempfile::tempdir().unwrap();
-    let nix_store = install(folder.path(), NIX_STORE);
-    let garbage = dead(StoreQueries::new(&nix_store), folder.path(), &[]).await.unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let nix_store = install(dir.path(), NIX_STORE);
+    let garbage = dead(StoreQueries::new(&nix_store), dir.path(), &[]).await.unwrap();
     assert_eq!(garbage, Garbage { paths: 2, bytes: 42 });
 }

@@ -53,14 +53,14 @@ fn a_lock_file_is_read_from_the_flakes_folder_and_never_from_outside_the_tree() 
 
 #[test]
 fn settings_that_cannot_be_read_are_named_before_anything_is_fetched() {
-    let folder = tempfile::tempdir().unwrap();
-    let conf = folder.path().join("nix.conf");
+    let dir = tempfile::tempdir().unwrap();
+    let conf = dir.path().join("nix.conf");
     let said = |conf: &Path| {
         let error = check_readable(conf).unwrap_err().to_string();
-        error.replace(&folder.path().display().to_string(), "DIR")
+        error.replace(&dir.path().display().to_string(), "DIR")
     };
     let absent = said(&conf);
-    insta::assert_snapshot!([absent, said(folder.path())].join("\n"), @"
+    insta::assert_snapshot!([absent, said(dir.path())].join("\n"), @"
     the flake's inputs could not be fetched: the builder cannot read DIR/nix.conf: No such file or directory (os error 2)
     the flake's inputs could not be fetched: the builder cannot read DIR: it is no file
     ");

@@ -4,24 +4,24 @@ use std::os::unix::fs::symlink;
 use blixard_core::ports::nix::RootName;
 use blixard_types::StorePath;
 
-use super::RootsFolder;
+use super::RootsDir;
 
 const ONE: &str = "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one";
 const TWO: &str = "/nix/store/s50cxk2llpib3wlxn8i5c7y85k9zbr4x-two";
 
 struct Trial {
     temporary: tempfile::TempDir,
-    roots: RootsFolder,
+    roots: RootsDir,
 }
 
 impl Trial {
     fn new() -> Self {
         let temporary = tempfile::tempdir().unwrap();
-        let roots = RootsFolder::new(temporary.path().join("gcroots/blixard"));
+        let roots = RootsDir::new(temporary.path().join("gcroots/blixard"));
         Self { temporary, roots }
     }
 
-    fn folder(&self) -> std::path::PathBuf {
+    fn dir(&self) -> std::path::PathBuf {
         self.temporary.path().join("gcroots/blixard")
     }
 
@@ -50,7 +50,7 @@ async fn the_folder_is_made_with_the_first_root_and_kept_without_any() {
     trial.add("acme/web/1", ONE).await.unwrap();
     assert_eq!(trial.list().await, ["acme/web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
     trial.remove("acme/web/1").await.unwrap();
-    assert!(fs::read_dir(trial.folder()).unwrap().next().is_none());
+    assert!(fs::read_dir(trial.dir()).unwrap().next().is_none());
 }
 
 #[tokio::test]
@@ -61,20 +61,20 @@ async fn a_folder_goes_with_its_last_root_and_not_before() {
     trial.remove("acme/web/1").await.unwrap();
     assert_eq!(trial.list().await, ["acme/web/2 s50cxk2llpib3wlxn8i5c7y85k9zbr4x-two"]);
     trial.remove("acme/web/2").await.unwrap();
-    assert!(!trial.folder().join("acme").exists());
+    assert!(!trial.dir().join("acme").exists());
 }
 
 #[tokio::test]
 async fn what_a_crash_left_is_not_listed_and_goes_with_its_root() {
     let trial = Trial::new();
     trial.add("web/1", ONE).await.unwrap();
-    symlink(TWO, trial.folder().join("web/.new-1")).unwrap();
+    symlink(TWO, trial.dir().join("web/.new-1")).unwrap();
     assert_eq!(trial.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
     trial.add("web/1", TWO).await.unwrap();
-    assert!(!trial.folder().join("web/.new-1").is_symlink());
-    symlink(ONE, trial.folder().join("web/.new-1")).unwrap();
+    assert!(!trial.dir().join("web/.new-1").is_symlink());
+    symlink(ONE, trial.dir().join("web/.new-1")).unwrap();
     trial.remove("web/1").await.unwrap();
-    assert!(!trial.folder().join("web").exists());
+    assert!(!trial.dir().join("web").exists());
 }
 
 #[tokio::test]
@@ -82,8 +82,8 @@ async fn a_root_is_never_taken_for_a_folder() {
     let trial = Trial::new();
     let elsewhere = trial.temporary.path().join("elsewhere");
     fs::create_dir(&elsewhere).unwrap();
-    fs::create_dir_all(trial.folder()).unwrap();
-    symlink(&elsewhere, trial.folder().join("web")).unwrap();
+    fs::create_dir_all(trial.dir()).unwrap();
+    symlink(&elsewhere, trial.dir().join("web")).unwrap();
     assert_eq!(trial.add("web/1", ONE).await.unwrap_err(), "not a directory");
     symlink(ONE, elsewhere.join("1")).unwrap();
     trial.remove("web/1").await.unwrap();
@@ -95,7 +95,7 @@ async fn a_folder_of_roots_is_no_root() {
     let trial = Trial::new();
     trial.add("web/1", ONE).await.unwrap();
     trial.add("web", TWO).await.unwrap_err();
-    assert!(!trial.folder().join(".new-web").is_symlink());
+    assert!(!trial.dir().join(".new-web").is_symlink());
     trial.remove("web").await.unwrap();
     assert_eq!(trial.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
 }
@@ -104,9 +104,9 @@ async fn a_folder_of_roots_is_no_root() {
 async fn files_of_others_are_neither_listed_nor_touched() {
     let trial = Trial::new();
     trial.add("web/1", ONE).await.unwrap();
-    let strange = trial.folder().join("web/strange");
+    let strange = trial.dir().join("web/strange");
     symlink("/etc/hostname", &strange).unwrap();
-    fs::write(trial.folder().join("note"), "x").unwrap();
+    fs::write(trial.dir().join("note"), "x").unwrap();
     assert_eq!(trial.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
     trial.remove("web/1").await.unwrap();
     assert!(strange.is_symlink());

@@ -9,7 +9,7 @@ use super::*;
 const NAR_BYTES: &[u8] = b"what a source consists of; the inbox does not look into it";
 
 struct Fixture {
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     spool: Arc<SpoolRoot>,
     source: ContentSource,
 }
@@ -19,18 +19,18 @@ fn fixture(bytes_max: u64) -> Fixture {
 }
 
 fn fixture_on(bytes_max: u64, space: SpaceOf) -> Fixture {
-    let folder = tempfile::tempdir().unwrap();
-    let nix = folder.path().join("nix");
-    let calls = folder.path().join("calls");
+    let dir = tempfile::tempdir().unwrap();
+    let nix = dir.path().join("nix");
+    let calls = dir.path().join("calls");
     let script =
         format!("#!/bin/sh\necho \"$@\" >> {0}\ncat \"${{3#file://}}\"/*.narinfo >> {0}\n", calls.display());
     fs::write(&nix, script).unwrap();
     fs::set_permissions(&nix, fs::Permissions::from_mode(0o755)).unwrap();
-    let uploads = folder.path().join("uploads");
+    let uploads = dir.path().join("uploads");
     let spool = Arc::new(SpoolRoot { space, ..SpoolRoot::bare(nix, uploads, bytes_max) });
     let nar_hash = Sha256Hash::of(NAR_BYTES);
     let source = ContentSource::new(StorePath::of_source(nar_hash).unwrap(), nar_hash).unwrap();
-    Fixture { folder, spool, source }
+    Fixture { dir, spool, source }
 }
 
 impl Fixture {
@@ -44,11 +44,11 @@ impl Fixture {
 
     /// How Nix was called, and what it was given.
     fn calls(&self) -> String {
-        fs::read_to_string(self.folder.path().join("calls")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("calls")).unwrap_or_default()
     }
 
     fn is_empty(&self) -> bool {
-        fs::read_dir(self.folder.path().join("uploads")).unwrap().next().is_none()
+        fs::read_dir(self.dir.path().join("uploads")).unwrap().next().is_none()
     }
 }
 
@@ -112,7 +112,7 @@ async fn sources_that_come_together_leave_it_too() {
 #[tokio::test]
 async fn what_a_daemon_that_was_killed_has_left_goes_at_the_next_start() {
     let fixture = fixture(1 << 20);
-    let left = fixture.folder.path().join("uploads/0");
+    let left = fixture.dir.path().join("uploads/0");
     fs::create_dir_all(&left).unwrap();
     fs::write(left.join(NAR), "half").unwrap();
     fixture.spool.sweep();

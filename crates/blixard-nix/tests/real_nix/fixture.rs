@@ -29,30 +29,30 @@ const PRELUDE: &str = r#"
 /// A Nix with a folder of roots of its own.
 pub(crate) struct Trial {
     pub(crate) nix: NixCli,
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) dir: tempfile::TempDir,
     salt: String,
 }
 
 impl Trial {
     /// `None`, and a word about it, where there is no Nix.
     pub(crate) fn new() -> Option<Self> {
-        let folder = tempfile::tempdir().unwrap();
-        let roots = folder.path().join("roots");
-        Self::with_roots(folder, roots)
+        let dir = tempfile::tempdir().unwrap();
+        let roots = dir.path().join("roots");
+        Self::with_roots(dir, roots)
     }
 
-    pub(crate) fn with_roots(folder: tempfile::TempDir, roots: std::path::PathBuf) -> Option<Self> {
-        Self::with_options(folder, NixCliOptions { roots, ..NixCliOptions::default() })
+    pub(crate) fn with_roots(dir: tempfile::TempDir, roots: std::path::PathBuf) -> Option<Self> {
+        Self::with_options(dir, NixCliOptions { roots, ..NixCliOptions::default() })
     }
 
-    pub(crate) fn with_options(folder: tempfile::TempDir, options: NixCliOptions) -> Option<Self> {
+    pub(crate) fn with_options(dir: tempfile::TempDir, options: NixCliOptions) -> Option<Self> {
         if !is_there("nix") || !is_there("nix-store") {
             eprintln!("SKIPPED: nix and nix-store are not in PATH");
             return None;
         }
-        let salt = folder.path().display().to_string();
+        let salt = dir.path().display().to_string();
         let sandbox: Arc<dyn Sandbox> = Arc::new(ChildProcesses);
-        Some(Self { nix: NixCli::new(options, &sandbox), folder, salt })
+        Some(Self { nix: NixCli::new(options, &sandbox), dir, salt })
     }
 
     /// A flake with these `microvms`, an expression that can use `make`, `runner` and `self`.
@@ -67,13 +67,13 @@ impl Trial {
 
     /// A flake in a sub-folder of a source of this name.
     pub(crate) fn source(&self, name: &str, subdir: &str, outputs: &str) -> LockedSource {
-        let tree = tempfile::tempdir_in(self.folder.path()).unwrap();
-        let folder = tree.path().join(subdir);
-        std::fs::create_dir_all(folder.join("sub")).unwrap();
+        let tree = tempfile::tempdir_in(self.dir.path()).unwrap();
+        let dir = tree.path().join(subdir);
+        std::fs::create_dir_all(dir.join("sub")).unwrap();
         let prelude = PRELUDE.replace("@salt@", &self.salt);
         let flake = format!("{{ outputs = {{ self }}: let {prelude} in\n{outputs}; }}");
-        std::fs::write(folder.join("flake.nix"), flake).unwrap();
-        std::fs::write(folder.join("sub/bad.nix"), "make:\n  throw \"memory must be positive\"\n").unwrap();
+        std::fs::write(dir.join("flake.nix"), flake).unwrap();
+        std::fs::write(dir.join("sub/bad.nix"), "make:\n  throw \"memory must be positive\"\n").unwrap();
         add_to_store(name, tree.path(), subdir)
     }
 

@@ -14,9 +14,9 @@ use super::fixture::{Trial, command, silent};
 fn collected() -> Option<Trial> {
     let gcroots = PathBuf::from("/nix/var/nix/gcroots");
     match tempfile::tempdir_in(&gcroots) {
-        Ok(folder) => {
-            let roots = folder.path().join("blixard");
-            Trial::with_roots(folder, roots)
+        Ok(dir) => {
+            let roots = dir.path().join("blixard");
+            Trial::with_roots(dir, roots)
         }
         Err(error) => {
             eprintln!("SKIPPED: {} is not ours to write: {error}", gcroots.display());

@@ -15,8 +15,8 @@ const BYTES_MAX: usize = 1 << 20;
 
 fn nix(trial: &Trial) -> NixCli {
     let options = NixCliOptions {
-        roots: trial.folder.path().join("roots"),
-        uploads: trial.folder.path().join("uploads"),
+        roots: trial.dir.path().join("roots"),
+        uploads: trial.dir.path().join("uploads"),
         sources: SourceLimits { upload_max: BYTES_MAX as u64, fetch_s: 60 },
         ..NixCliOptions::default()
     };
@@ -27,16 +27,16 @@ fn nix(trial: &Trial) -> NixCli {
 #[tokio::test]
 async fn the_real_inbox_keeps_the_contract_and_leaves_no_file() {
     let Some(trial) = Trial::new() else { return };
-    let salt = trial.folder.path().display().to_string();
+    let salt = trial.dir.path().display().to_string();
     upload_spool_contract(&nix(&trial), &salt, BYTES_MAX).await.unwrap();
-    let left = std::fs::read_dir(trial.folder.path().join("uploads")).unwrap().count();
+    let left = std::fs::read_dir(trial.dir.path().join("uploads")).unwrap().count();
     assert_eq!(left, 0);
 }
 
 #[tokio::test]
 async fn what_an_earlier_daemon_has_left_goes_with_the_first_upload() {
     let Some(trial) = Trial::new() else { return };
-    let left = trial.folder.path().join("uploads/7/source.nar");
+    let left = trial.dir.path().join("uploads/7/source.nar");
     std::fs::create_dir_all(left.parent().unwrap()).unwrap();
     std::fs::write(&left, "left").unwrap();
     let source = source_of(&nar_of_file(b"unfinished")).unwrap();

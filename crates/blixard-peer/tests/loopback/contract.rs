@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use blixard_core::ports::peer::{PeerCall, PeerError, PeerTransport as _};
-use blixard_fakes::peers::contract::{self, Echo, PATIENCE};
+use blixard_fakes::peers::contract::{self, Echo, TIMEOUT};
 use blixard_peer::{Channels, GrpcPeers, PlainDialer};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -35,7 +35,7 @@ async fn a_peer_that_falls_silent_is_noticed_and_talked_to_again_when_it_is_back
     proxy.fall_silent();
     messages.0.send(Bytes::from_static(b"two")).unwrap();
 
-    let broken = tokio::time::timeout(PATIENCE, answers.next()).await.unwrap().unwrap();
+    let broken = tokio::time::timeout(TIMEOUT, answers.next()).await.unwrap().unwrap();
     assert!(matches!(broken, Err(PeerError::Broken { .. })), "{broken:?}");
 
     proxy.speak();
@@ -44,5 +44,5 @@ async fn a_peer_that_falls_silent_is_noticed_and_talked_to_again_when_it_is_back
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, again).await.unwrap();
+    tokio::time::timeout(TIMEOUT, again).await.unwrap();
 }

@@ -19,10 +19,10 @@ use crate::Server;
 
 /// How long a vm may wait for a host before the deployment is reported as failed. It stays in the
 /// state and is placed when there is room; the caller only stops waiting.
-const PLACEMENT_PATIENCE_MS: u64 = 10_000;
+const PLACEMENT_TIMEOUT_MS: u64 = 10_000;
 /// The same while other vms stop, which makes room: one has 30 s to shut down, if its spec does not say otherwise. That a
 /// host is dead ends this, too.
-const ROOM_PATIENCE_MS: u64 = 120_000;
+const ROOM_TIMEOUT_MS: u64 = 120_000;
 
 /// How often patience is looked at when nothing changes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -93,11 +93,11 @@ fn current(
             vm.run.host().is_some() && (is_replaced || !vm.wanted_there())
         };
         let makes_room = some_wait && state.vms.values().any(goes);
-        let patience = if makes_room { ROOM_PATIENCE_MS } else { PLACEMENT_PATIENCE_MS };
+        let wait_limit = if makes_room { ROOM_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
         let stages = stages(state, vms, &waiting);
         let mut told = Vec::with_capacity(stages.len());
         for (vm, stage) in stages {
-            let stage = patient(&vm, stage, (now, patience), &mut since.unplaced);
+            let stage = patient(&vm, stage, (now, wait_limit), &mut since.unplaced);
             let stage = hosts.patient(state, (&vm, stage), now, &mut since.still);
             let event = blixard_proto::stage_reached(state, &vm, &stage);
             told.push((vm, stage, event));
@@ -110,7 +110,7 @@ fn current(
 fn patient(
     vm: &VmId,
     stage: Stage,
-    (now, patience): (BootMillis, u64),
+    (now, wait_limit): (BootMillis, u64),
     unplaced_since: &mut BTreeMap<VmId, BootMillis>,
 ) -> Stage {
     let Stage::Placing(waiting) = stage else {
@@ -119,7 +119,7 @@ fn patient(
     };
     let since = *unplaced_since.entry(vm.clone()).or_insert(now);
     match waiting {
-        Some(waiting) if now.since(since) >= patience => Stage::Failed(waiting.to_string()),
+        Some(waiting) if now.since(since) >= wait_limit => Stage::Failed(waiting.to_string()),
         waiting => Stage::Placing(waiting),
     }
 }

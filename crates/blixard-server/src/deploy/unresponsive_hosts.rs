@@ -24,7 +24,7 @@ use crate::{Server, status};
 
 /// How long a vm may stay as it is on a silent host before the deployment is reported as failed. A machine restarts in
 /// that time, mostly.
-const HOST_PATIENCE_MS: u64 = 120_000;
+const HOST_TIMEOUT_MS: u64 = 120_000;
 /// How long a host may be silent before that is told.
 const TOLD_AFTER_MS: u64 = 30_000;
 /// Pause between two questions.
@@ -92,14 +92,14 @@ impl UnresponsiveHosts {
             (*before, *since) = (stage.clone(), now);
         }
         let silent = self.since().get(&host).copied();
-        if silent.is_none_or(|silent| now.since(silent.max(*since)) < HOST_PATIENCE_MS) {
+        if silent.is_none_or(|silent| now.since(silent.max(*since)) < HOST_TIMEOUT_MS) {
             return stage;
         }
         Stage::Failed(format!(
             "its host {name} has not answered for {seconds} s: it waits until {name} is back; if that machine is off, \
              `blixard node lost {name} --confirm` lets it run elsewhere",
             name = state.name_of(host),
-            seconds = HOST_PATIENCE_MS / 1000
+            seconds = HOST_TIMEOUT_MS / 1000
         ))
     }
 }

@@ -63,7 +63,7 @@ impl Assigned {
     }
 
     /// The state is another one.
-    pub(super) fn read_anew(&self, state: &ClusterState) {
+    pub(super) fn rebuild(&self, state: &ClusterState) {
         let mut known = self.known();
         (known.index, known.sets) = (Index::of(state), BTreeMap::new());
         known.tell(state.applied.revision(), &Touched::All);
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(woken(), [false, true]);
         apply(&mut state, &assigned, Command::ForgetGenerations { keep: 1 });
         assert_eq!(woken(), [true, true], "what is kept is told by no event");
-        assigned.read_anew(&state);
+        assigned.rebuild(&state);
         assert_eq!(woken(), [true, true]);
     }
 
@@ -217,7 +217,7 @@ mod tests {
         let before = state.clone();
         apply(&mut state, &assigned, place());
         assert_eq!(assigned.of(&state, HOST).assignments.len(), 1);
-        assigned.read_anew(&before);
+        assigned.rebuild(&before);
         assert_eq!(*assigned.of(&before, HOST), AssignmentSet::default());
     }
 

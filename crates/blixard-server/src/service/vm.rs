@@ -176,8 +176,8 @@ impl VmService for VmApi {
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for((id, by), command).await?;
         // The run that was there ends with its epoch; what counts is the one that comes after it.
-        let runs_anew = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
-        let arrived = |vm: &VmState| !vm.wanted() || runs_anew(vm) && settled(vm, Desired::Running);
+        let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
+        let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
         let kill_reason = self.server.replica.read(|state| kill_since(state, &vm, requested));
         Ok(Response::new(Vm { kill_reason, ..self.view(&vm)? }))

@@ -12,8 +12,8 @@ fn knows(name: &str) -> Result<Option<u32>, Error> {
     Ok(OwnNumber::of(&account).map(OwnNumber::uid))
 }
 
-fn records(folder: &TempDir) -> UserRecords {
-    let (vms_dir, records) = (folder.path().join("vms"), folder.path().join("userdb"));
+fn records(dir: &TempDir) -> UserRecords {
+    let (vms_dir, records) = (dir.path().join("vms"), dir.path().join("userdb"));
     UserRecords { vms_dir, records, look_up: knows, alone: Arc::default() }
 }
 
@@ -22,45 +22,45 @@ fn is_root() -> bool {
     fs::metadata("/proc/self").unwrap().uid() == 0
 }
 
-fn recorded(folder: &TempDir) -> BTreeSet<String> {
-    let listed = entries(&folder.path().join("userdb")).unwrap();
+fn recorded(dir: &TempDir) -> BTreeSet<String> {
+    let listed = entries(&dir.path().join("userdb")).unwrap();
     listed.iter().map(|path| path.file_name().unwrap().to_str().unwrap().to_owned()).collect()
 }
 
 #[tokio::test]
 async fn the_user_database_keeps_the_contract_of_accounts() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     if is_root() {
-        contract::keeps(&records(&folder)).await.unwrap();
+        contract::keeps(&records(&dir)).await.unwrap();
     }
 }
 
 #[tokio::test]
 async fn a_record_tells_of_the_account_and_goes_when_it_is_closed() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     if !is_root() {
         return;
     }
-    let (accounts, vm): (_, VmId) = (records(&folder), "shop/web".parse().unwrap());
+    let (accounts, vm): (_, VmId) = (records(&dir), "shop/web".parse().unwrap());
     let account = accounts.open(vm.clone()).await.unwrap();
     let uid = OwnNumber::of(&account).unwrap().uid();
     let names = ["user", "group"].map(|kind| [format!("{}.{kind}", account.user), format!("{uid}.{kind}")]);
-    assert_eq!(recorded(&folder), names.into_iter().flatten().collect());
-    let record = fs::read_to_string(folder.path().join(format!("userdb/{uid}.user"))).unwrap();
+    assert_eq!(recorded(&dir), names.into_iter().flatten().collect());
+    let record = fs::read_to_string(dir.path().join(format!("userdb/{uid}.user"))).unwrap();
     let told: serde_json::Value = serde_json::from_str(&record).unwrap();
     assert_eq!((&told["uid"], &told["gid"], &told["locked"]), (&json!(uid), &json!(uid), &json!(true)));
     accounts.close(vm.clone()).await.unwrap();
-    assert_eq!(recorded(&folder), BTreeSet::new());
+    assert_eq!(recorded(&dir), BTreeSet::new());
     assert_eq!(accounts.open(vm).await.unwrap(), account, "its directory is still there");
 }
 
 #[tokio::test]
 async fn what_root_has_left_becomes_the_accounts_and_no_vm_gets_the_number_of_anothers_files() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     if !is_root() {
         return;
     }
-    let (accounts, vm): (_, VmId) = (records(&folder), "web".parse().unwrap());
+    let (accounts, vm): (_, VmId) = (records(&dir), "web".parse().unwrap());
     let state_dir = accounts.state_dir(&vm);
     fs::create_dir_all(state_dir.join("disks")).unwrap();
     fs::write(state_dir.join("disks/data.img"), "").unwrap();
@@ -78,9 +78,9 @@ async fn what_root_has_left_becomes_the_accounts_and_no_vm_gets_the_number_of_an
 
 #[tokio::test]
 async fn a_host_that_does_not_find_such_accounts_says_what_it_lacks() {
-    let folder = tempfile::tempdir().unwrap();
-    let accounts = UserRecords { look_up: |_| Ok(None), ..records(&folder) };
-    let text = accounts.check().unwrap_err().to_string().replace(&folder.path().display().to_string(), "DIR");
+    let dir = tempfile::tempdir().unwrap();
+    let accounts = UserRecords { look_up: |_| Ok(None), ..records(&dir) };
+    let text = accounts.check().unwrap_err().to_string().replace(&dir.path().display().to_string(), "DIR");
     insta::assert_snapshot!(text, @"this host does not find the accounts that vms get (blixard-vms is in DIR/userdb and not known): install libnss-systemd, and have `passwd:` and `group:` in /etc/nsswitch.conf name `systemd`");
     if is_root() {
         let refused = accounts.open("web".parse().unwrap()).await;

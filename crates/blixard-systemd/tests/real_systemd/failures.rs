@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use blixard_core::ports::units::{
     ObservedUnit, Readiness, TransientUnit, UnitChange, UnitError, UnitManager, UnitState,
 };
-use blixard_fakes::units::contract::{PATIENCE, seen, until};
+use blixard_fakes::units::contract::{TIMEOUT, seen, until};
 use blixard_types::VmId;
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt;
@@ -116,7 +116,7 @@ async fn every_start_has_an_answer_when_systemd_is_re_executed_meanwhile() -> Re
     };
     let vms: Vec<VmId> = (0..40).map(|number| vm(&format!("reexec-{number}"))).collect::<Result<_>>()?;
     let starts = vms.iter().map(|vm| machine.systemd.start(machine.unit(vm)));
-    let starting = timeout(PATIENCE * 2, futures_util::future::join_all(starts));
+    let starting = timeout(TIMEOUT * 2, futures_util::future::join_all(starts));
     let (results, reexec) = join(starting, run(&["systemctl", "daemon-reexec"])).await;
     let results = results.context("a start has no answer")?;
     reexec?;
@@ -185,5 +185,5 @@ async fn any(changes: &mut (impl futures_util::Stream<Item = UnitChange> + Unpin
         }
         bail!("the stream of changes has ended")
     };
-    timeout(PATIENCE, waiting).await.context("no such change")?
+    timeout(TIMEOUT, waiting).await.context("no such change")?
 }

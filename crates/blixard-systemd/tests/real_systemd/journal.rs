@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::journal::{Journal, LogLines, LogQuery};
 use blixard_core::ports::units::UnitManager;
-use blixard_fakes::units::contract::PATIENCE;
+use blixard_fakes::units::contract::TIMEOUT;
 use blixard_systemd::Journalctl;
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt;
@@ -63,7 +63,7 @@ async fn until_line(lines: &mut LogLines, last: &str) -> Result<Vec<String>> {
         }
         anyhow::Ok(())
     };
-    let result = timeout(PATIENCE, reading).await;
+    let result = timeout(TIMEOUT, reading).await;
     result.with_context(|| format!("only {texts:?}"))??;
     Ok(texts)
 }

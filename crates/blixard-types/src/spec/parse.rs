@@ -272,8 +272,8 @@ fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
 
 /// Whether two paths are one, or one is a folder of the other.
 fn below(one: &str, other: &str) -> bool {
-    let within = |folder: &str, path: &str| {
-        path.strip_prefix(folder).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    let within = |dir: &str, path: &str| {
+        path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     };
     within(one, other) || within(other, one)
 }

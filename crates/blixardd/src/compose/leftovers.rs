@@ -44,8 +44,7 @@ async fn no_guests(data_dir: &Path) -> Result<(), RunError> {
 
 /// Closures that are kept for vms, or were built for them, before there is a cluster are another's, whose log is not there.
 fn no_roots(roots: &Path, data_dir: &Path) -> Result<(), IdentityError> {
-    let kept =
-        ["vms", "builds"].map(|folder| roots.join(folder)).into_iter().find(|folder| has_files(folder));
+    let kept = ["vms", "builds"].map(|dir| roots.join(dir)).into_iter().find(|dir| has_files(dir));
     match kept {
         Some(roots) => Err(IdentityError::Roots { roots, data_dir: data_dir.to_owned() }),
         None => Ok(()),
@@ -67,12 +66,12 @@ pub(super) fn no_keys(data_dir: &Path) -> Result<(), IdentityError> {
     if !keys.are_there() {
         return Ok(());
     }
-    Err(IdentityError::Keys { keys: keys.folder().to_owned(), data_dir: data_dir.to_owned() })
+    Err(IdentityError::Keys { keys: keys.dir().to_owned(), data_dir: data_dir.to_owned() })
 }
 
 /// Whether there is anything but folders below it.
-fn has_files(folder: &Path) -> bool {
-    let below = fs::read_dir(folder).into_iter().flatten().flatten();
+fn has_files(dir: &Path) -> bool {
+    let below = fs::read_dir(dir).into_iter().flatten().flatten();
     below.into_iter().any(|entry| match entry.file_type() {
         Ok(kind) if kind.is_dir() => has_files(&entry.path()),
         _ => true,

@@ -156,8 +156,8 @@ mod tests {
 
     #[test]
     fn a_server_does_not_go_on_without_the_log_that_it_has_begun() {
-        let (folder, aside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let data_dir = folder.path();
+        let (dir, aside) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let data_dir = dir.path();
         // It has joined, and never opened one.
         is_not_lost(data_dir, None).unwrap();
         fs::write(data_dir.join(LOG), "entries").unwrap();

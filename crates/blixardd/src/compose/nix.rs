@@ -32,13 +32,11 @@ fn options(config: &Config) -> NixCliOptions {
 
 /// Where flakes are evaluated: out of reach of everything that is the daemon's or the vms'.
 fn sandbox(config: &Config, systemd: &Systemd) -> SystemdSandbox {
-    let socket_folder = config.api.socket.parent().map(ToOwned::to_owned);
+    let socket_dir = config.api.socket.parent().map(ToOwned::to_owned);
     let mut hidden =
         vec![config.storage.data_dir.clone(), config.host.state_dir.clone(), config.host.runtime_dir.clone()];
     hidden.push(config.host.credentials_dir.clone());
     // A socket right below /run is hidden by itself.
-    hidden.push(
-        socket_folder.filter(|folder| folder != Path::new("/run")).unwrap_or(config.api.socket.clone()),
-    );
+    hidden.push(socket_dir.filter(|dir| dir != Path::new("/run")).unwrap_or(config.api.socket.clone()));
     SystemdSandbox::new(systemd, SandboxOptions { user: config.evaluation.user.clone(), hidden })
 }

@@ -317,9 +317,9 @@ fn a_file_that_is_not_there_is_named() {
 /// What `modules/blixard` makes; `cargo xtask nix` says whether it still does.
 #[test]
 fn every_configuration_that_the_module_makes_is_read() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../checks/offline/snapshots");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../checks/offline/snapshots");
     let mut read = 0;
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let file = entry.unwrap().path();
         if file.extension().is_some_and(|extension| extension == "toml") {
             Config::load(&file).unwrap_or_else(|error| panic!("{error}"));

@@ -131,15 +131,15 @@ mod tests {
     use super::*;
 
     fn listener() -> (tempfile::TempDir, UnixListener, std::path::PathBuf) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
         let listener = UnixListener::bind(&path).unwrap();
-        (folder, listener, path)
+        (dir, listener, path)
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_never_speaks_or_stops_in_its_preface_is_closed() {
-        let (_folder, listener, path) = listener();
+        let (_dir, listener, path) = listener();
         let mut incoming = Box::pin(incoming(listener));
         for said in [&b""[..], b"PRI * HTTP/2.0"] {
             let mut client = UnixStream::connect(&path).await.unwrap();
@@ -153,7 +153,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_that_has_begun_may_be_silent() {
-        let (_folder, listener, path) = listener();
+        let (_dir, listener, path) = listener();
         let mut incoming = Box::pin(incoming(listener));
         let mut client = UnixStream::connect(&path).await.unwrap();
         let mut server = incoming.next().await.unwrap().unwrap();
@@ -165,7 +165,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_too_many_is_closed_and_a_later_one_is_taken() {
-        let (_folder, listener, path) = listener();
+        let (_dir, listener, path) = listener();
         let room = Arc::new(Semaphore::new(1));
         let one = UnixStream::connect(&path).await.unwrap();
         let first = next(&listener, &room, |_| false).await;

@@ -23,7 +23,7 @@ use tonic::{Code, Response, Status};
 use crate::identity::{IdentityError, NodeFile};
 
 /// How long one server may take to answer.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(20);
+const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
 /// Why this machine has not joined.
 #[derive(Debug, thiserror::Error)]
@@ -154,8 +154,8 @@ async fn ask(
         let joined = JoinServiceClient::new(channel).join(request).await;
         joined.map(Response::into_inner).map_err(Failure::from)
     };
-    let late = || Failure::Elsewhere(format!("no answer within {} s", PATIENCE.as_secs()));
-    tokio::time::timeout(PATIENCE, asked).await.unwrap_or_else(|_| Err(late()))
+    let late = || Failure::Elsewhere(format!("no answer within {} s", TIMEOUT.as_secs()));
+    tokio::time::timeout(TIMEOUT, asked).await.unwrap_or_else(|_| Err(late()))
 }
 
 fn handshake(error: &JoiningError) -> String {

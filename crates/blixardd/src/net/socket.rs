@@ -45,8 +45,8 @@ pub(crate) struct SocketAccess {
 /// Listens on the socket, for root and the members of a group.
 pub(crate) fn listen(path: &Path, group: &str) -> Result<(UnixListener, SocketAccess), SocketError> {
     let step = |step| move |cause| SocketError::Step { step, path: path.to_owned(), cause };
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder).map_err(step("make the directory of"))?;
+    if let Some(dir) = path.parent() {
+        fs::create_dir_all(dir).map_err(step("make the directory of"))?;
     }
     if UnixStream::connect(path).is_ok() {
         return Err(SocketError::InUse(path.to_owned()));
@@ -146,8 +146,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_second_daemon_does_not_take_the_socket_and_a_stale_one_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("run/blixardd.sock");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("run/blixardd.sock");
         let (listener, access) = listen(&path, "no-such-group").unwrap();
         assert_eq!(access, SocketAccess { group: None });
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);

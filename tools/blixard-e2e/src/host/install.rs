@@ -51,13 +51,13 @@ impl Binaries {
             );
             Ok(path)
         };
-        let folder = workspace.target().join(profile);
+        let dir = workspace.target().join(profile);
         Ok(Self {
             blixardd: built("blixardd")?,
             blixard: built("blixard")?,
             lease: built("blixard-lease")?,
-            writers: folder.join("blixard-bench"),
-            closure_lab: folder.join("blixard-closure-lab"),
+            writers: dir.join("blixard-bench"),
+            closure_lab: dir.join("blixard-closure-lab"),
         })
     }
 }
@@ -69,8 +69,8 @@ const UNIT: &str = include_str!("../../../../checks/offline/snapshots/blixardd.s
 /// Text of the module with the programs where this host has them.
 pub(crate) fn with_programs_of_debian(text: &str) -> String {
     let mut here = text.replace("/run/current-system/sw/", "/usr/local/");
-    for (package, folder) in [("blixard", "/usr/local"), ("iproute2", "/usr"), ("nix", "/usr")] {
-        here = here.replace(&format!("/nix/store/…-{package}/"), &format!("{folder}/"));
+    for (package, dir) in [("blixard", "/usr/local"), ("iproute2", "/usr"), ("nix", "/usr")] {
+        here = here.replace(&format!("/nix/store/…-{package}/"), &format!("{dir}/"));
     }
     here
 }

@@ -95,7 +95,7 @@ fn first_mirror(uris: &str) -> Option<String> {
 fn is_installed(program: &str) -> bool {
     ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"]
         .iter()
-        .any(|folder| Path::new(folder).join(program).exists())
+        .any(|dir| Path::new(dir).join(program).exists())
 }
 
 #[cfg(test)]

@@ -142,8 +142,8 @@ pub(super) fn finish(root: &Path) -> anyhow::Result<()> {
     }
     for (path, target) in LINKS {
         let path = root.join(path);
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)?;
+        if let Some(dir) = path.parent() {
+            fs::create_dir_all(dir)?;
         }
         match fs::remove_file(&path) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),

@@ -5,7 +5,7 @@ use anyhow::ensure;
 use super::guest::Guest;
 use super::{Context, Needs, Scenario};
 use crate::Workspace;
-use crate::checkouts::{self, FOLDER};
+use crate::checkouts::{self, DIR};
 use crate::host::install::with_programs_of_debian;
 use crate::host::{Binaries, Host};
 
@@ -28,14 +28,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     checkouts::prepare_ours(host)?;
     checkouts::settle_inputs(host)?;
 
-    host.shell(&format!("cd {FOLDER}/blixard && nix run .#deploy -- --dry-run"))?;
-    host.shell(&format!("cd {FOLDER}/blixard && nix run .#deploy"))?;
+    host.shell(&format!("cd {DIR}/blixard && nix run .#deploy -- --dry-run"))?;
+    host.shell(&format!("cd {DIR}/blixard && nix run .#deploy"))?;
     let hello = Guest { host, name: "hello" };
     hello.await_boot_after(0)?;
     hello.healthy()?;
     let user = hello.property("User")?;
     ensure!(user.starts_with("blixard-vm-"), "the guest runs as {user}");
-    host.shell(&format!("cd {FOLDER}/blixard && nix run .#deploy"))?;
+    host.shell(&format!("cd {DIR}/blixard && nix run .#deploy"))?;
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
     ensure!(hello.shutdowns()? == 1, "the guest was not asked to shut down: {}", hello.console()?);
     host.run_ok(&["blixard", "vm", "delete", "hello"])?;
@@ -48,7 +48,7 @@ fn arguments_are_passed_unchanged(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["rm", "/usr/local/bin/blixard"])?;
     host.write("/usr/local/bin/blixard", "#!/bin/sh\nprintf '%s\\n' \"$@\"\n", 0o755)?;
     let flags = ["--override-input", "data", "path:/srv/two words?dir=*", "--show-trace"];
-    let app = format!("{FOLDER}/blixard#deploy");
+    let app = format!("{DIR}/blixard#deploy");
     let printed = host.run_ok(&[&["nix", "run", &app, "--"], &flags[..]].concat())?;
     ensure!(printed.lines().eq(["deploy"].into_iter().chain(flags)), "blixard received: {printed}");
     Ok(())
@@ -56,11 +56,11 @@ fn arguments_are_passed_unchanged(host: &Host) -> anyhow::Result<()> {
 
 fn deploys_its_own_flake_from_anywhere(host: &Host) -> anyhow::Result<()> {
     host.write("/root/other/flake.nix", "throw \"another flake is deployed\"\n", 0o644)?;
-    for folder in ["/root/other", "/"] {
-        let plan = host.shell(&format!("cd {folder} && nix run {FOLDER}/blixard#deploy -- --dry-run"))?;
-        ensure!(plan.contains("default/hello"), "in {folder}: {plan}");
+    for dir in ["/root/other", "/"] {
+        let plan = host.shell(&format!("cd {dir} && nix run {DIR}/blixard#deploy -- --dry-run"))?;
+        ensure!(plan.contains("default/hello"), "in {dir}: {plan}");
     }
-    let below = format!("cd {FOLDER}/blixard/docs && nix run ..#deploy -- --dry-run 2>&1");
+    let below = format!("cd {DIR}/blixard/docs && nix run ..#deploy -- --dry-run 2>&1");
     let said = host.shell(&below)?;
     ensure!(said.contains("locking .\n"), "its own folder is not deployed: {said}");
     Ok(())

@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::{Context, Needs, Scenario, Skipped};
-use crate::checkouts::{self, FOLDER};
+use crate::checkouts::{self, DIR};
 use crate::host::Host;
 use crate::{Output, Workspace};
 
@@ -43,11 +43,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     checkouts::prepare(host, &lib, &microvm)?;
     checkouts::prepare_cases(host)?;
 
-    compare(host, "snapshots", &snapshots_folder()?)?;
+    compare(host, "snapshots", &snapshots_dir()?)?;
     compare(host, "pages", &Workspace::here()?.root().join("docs/guide"))?;
     what_is_wrong_is_refused(host)?;
     evaluate(host, "path:/root/beside/cases#evaluated", "x: x").context("what must evaluate")?;
-    let failures = evaluate(host, &format!("path:{FOLDER}/cases#failures"), "x: x")?;
+    let failures = evaluate(host, &format!("path:{DIR}/cases#failures"), "x: x")?;
     ensure!(failures.as_array().is_some_and(Vec::is_empty), "tests of expected.nix failed: {failures:#}");
     checks_build(host)?;
     invalid_settings_fail_the_build(host)?;
@@ -56,7 +56,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 /// Builds the derivations of `built.nix`, each of which is a test.
 fn checks_build(host: &Host) -> anyhow::Result<()> {
-    let cases = format!("path:{FOLDER}/cases#built");
+    let cases = format!("path:{DIR}/cases#built");
     let names: Vec<String> = serde_json::from_value(evaluate(host, &cases, "builtins.attrNames")?)?;
     ensure!(!names.is_empty(), "{cases} is empty");
     names.iter().try_for_each(|name| build(host, &format!("{cases}.{name}"))?.ok().map(drop))
@@ -64,7 +64,7 @@ fn checks_build(host: &Host) -> anyhow::Result<()> {
 
 /// Each case of `unbuildable.nix` evaluates, and the real `blixardd --check-config` then fails its build.
 fn invalid_settings_fail_the_build(host: &Host) -> anyhow::Result<()> {
-    let cases = format!("path:{FOLDER}/cases#unbuildable");
+    let cases = format!("path:{DIR}/cases#unbuildable");
     let expected =
         evaluate(host, &cases, "builtins.mapAttrs (_: case: builtins.seq case.value.drvPath case.says)")?;
     let expected: BTreeMap<String, String> = serde_json::from_value(expected)?;
@@ -82,13 +82,13 @@ fn build(host: &Host, reference: &str) -> anyhow::Result<Output> {
     host.run(&["nix", "build", "--no-link", "--no-write-lock-file", "--print-build-logs", reference])
 }
 
-fn snapshots_folder() -> anyhow::Result<PathBuf> {
+fn snapshots_dir() -> anyhow::Result<PathBuf> {
     Ok(Workspace::here()?.root().join("checks/offline/snapshots"))
 }
 
 /// The number of files.
 fn everything_parses(host: &Host) -> anyhow::Result<usize> {
-    let files = host.run_ok(&["find", &format!("{FOLDER}/blixard"), "-name", "*.nix"])?;
+    let files = host.run_ok(&["find", &format!("{DIR}/blixard"), "-name", "*.nix"])?;
     let files: Vec<&str> = files.lines().collect();
     ensure!(files.len() > 30, "only {} files of Nix were found", files.len());
     host.run_ok(&[&["nix-instantiate", "--parse"], files.as_slice()].concat()).map(drop)?;
@@ -97,12 +97,12 @@ fn everything_parses(host: &Host) -> anyhow::Result<usize> {
 
 /// What the module has made is what the real daemon reads; the number of files.
 fn the_daemon_takes_its_configurations(host: &Host) -> anyhow::Result<usize> {
-    let folder = format!("{FOLDER}/blixard/checks/offline/snapshots");
-    let listed = host.run_ok(&["find", &folder, "-name", "*.toml"])?;
+    let dir = format!("{DIR}/blixard/checks/offline/snapshots");
+    let listed = host.run_ok(&["find", &dir, "-name", "*.toml"])?;
     for file in listed.lines() {
         host.run_ok(&["blixardd", "--config", file, "--check-config"])?;
     }
-    ensure!(listed.lines().count() > 1, "there are no snapshots of blixardd.toml in {folder}");
+    ensure!(listed.lines().count() > 1, "there are no snapshots of blixardd.toml in {dir}");
     Ok(listed.lines().count())
 }
 
@@ -113,16 +113,16 @@ fn evaluate(host: &Host, reference: &str, apply: &str) -> anyhow::Result<Value> 
 }
 
 /// Compares the texts of an output of the cases with the files of a folder.
-fn compare(host: &Host, output: &str, folder: &std::path::Path) -> anyhow::Result<()> {
-    let texts = evaluate(host, &format!("path:{FOLDER}/cases#{output}"), "x: x")?;
+fn compare(host: &Host, output: &str, dir: &std::path::Path) -> anyhow::Result<()> {
+    let texts = evaluate(host, &format!("path:{DIR}/cases#{output}"), "x: x")?;
     let texts: BTreeMap<String, String> = serde_json::from_value(texts)?;
     let mut other = Vec::new();
     for (name, text) in texts {
-        let file = folder.join(&name);
+        let file = dir.join(&name);
         let is_json = file.extension().is_some_and(|extension| extension == "json");
         let text = if is_json { pretty(&text)? } else { text };
         if std::env::var_os(UPDATE).is_some() {
-            fs::create_dir_all(folder)?;
+            fs::create_dir_all(dir)?;
             fs::write(&file, &text)?;
         } else if fs::read_to_string(&file).unwrap_or_default() != text {
             other.push(format!("{} should be:\n{text}", file.display()));
@@ -143,7 +143,7 @@ fn pretty(json: &str) -> anyhow::Result<String> {
 
 /// Every wrong setting fails with its words.
 fn what_is_wrong_is_refused(host: &Host) -> anyhow::Result<()> {
-    let cases = format!("path:{FOLDER}/cases#refused");
+    let cases = format!("path:{DIR}/cases#refused");
     let says = evaluate(host, &cases, "builtins.mapAttrs (_: case: case.says)")?;
     let says: BTreeMap<String, String> = serde_json::from_value(says)?;
     ensure!(says.len() > 20, "there are only {} cases", says.len());
@@ -174,7 +174,7 @@ fn plain(text: &str) -> String {
 
 /// `nix flake show` and `nix flake check`, as a user would, on stand-in inputs.
 fn the_flake_is_whole(host: &Host) -> anyhow::Result<()> {
-    let flake = format!("path:{FOLDER}/blixard");
+    let flake = format!("path:{DIR}/blixard");
     let inputs = checkouts::overridden();
     let inputs: Vec<&str> = inputs.iter().map(String::as_str).collect();
     let common = ["--no-write-lock-file", &flake];

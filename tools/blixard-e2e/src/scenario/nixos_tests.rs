@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{Context, Needs, Scenario, Skipped};
 use crate::Workspace;
-use crate::checkouts::{self, FOLDER};
+use crate::checkouts::{self, DIR};
 use crate::host::install::with_programs_of_debian;
 use crate::host::{Binaries, Host};
 use crate::process;
@@ -75,7 +75,7 @@ fn name_machines(host: &Host, machine: &str, test: &Test, hosts: &[Host]) -> any
 
 /// Does what NixOS would do with the machine's configuration. Its guests do with busybox what NixOS would, and wait less.
 fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> anyhow::Result<()> {
-    let ours = format!("{FOLDER}/blixard");
+    let ours = format!("{DIR}/blixard");
     // Only `upgrade` waits until this is over.
     let deadline = if test.name == "upgrade" { "60000" } else { "600000" };
     host.shell(&format!(

@@ -189,8 +189,12 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
         Ok(if roots.is_empty() { Seen::Done(()) } else { Seen::Instead(roots) })
     })?;
     host.run_ok(&["nix-collect-garbage"])?;
-    let anew = deploy(host, flake)?;
-    ensure!(anew.asked("nix eval") == 1, "derivations are there only after an evaluation: {:#?}", anew.calls);
+    let again = deploy(host, flake)?;
+    ensure!(
+        again.asked("nix eval") == 1,
+        "derivations are there only after an evaluation: {:#?}",
+        again.calls
+    );
     ensure!(running(host)?.len() == VMS as usize, "all vms run again");
     Ok(())
 }

@@ -51,9 +51,9 @@ pub(super) fn lay_out(test_cluster: &Path, hosts: &[HostRecord]) -> anyhow::Resu
     let names: String =
         std::iter::once("127.0.0.1 localhost\n::1 localhost\n".to_owned()).chain(lines).collect();
     for host in hosts {
-        let folder = test_cluster.join(&host.name);
-        let etc = folder.join("upper/etc");
-        for made in [&etc, &folder.join("work"), &folder.join("root")] {
+        let dir = test_cluster.join(&host.name);
+        let etc = dir.join("upper/etc");
+        for made in [&etc, &dir.join("work"), &dir.join("root")] {
             fs::create_dir_all(made).with_context(|| format!("cannot make {}", made.display()))?;
         }
         fs::write(etc.join("hosts"), &names)?;

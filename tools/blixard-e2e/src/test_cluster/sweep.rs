@@ -13,8 +13,8 @@ use rustix::fs::FlockOperation;
 use super::Cgroup;
 
 /// Whether the keeper of the world in this folder lives.
-pub(super) fn is_alive(folder: &Path) -> anyhow::Result<bool> {
-    let lock = match File::open(folder.join("lock")) {
+pub(super) fn is_alive(dir: &Path) -> anyhow::Result<bool> {
+    let lock = match File::open(dir.join("lock")) {
         Ok(lock) => lock,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
         Err(error) => return Err(error).context("cannot open the lock of a world"),
@@ -25,20 +25,20 @@ pub(super) fn is_alive(folder: &Path) -> anyhow::Result<bool> {
 /// Removes the folders and cgroups of dead worlds.
 pub(super) fn sweep(worlds: &Path, base: &Cgroup) -> anyhow::Result<()> {
     for entry in fs::read_dir(worlds).context("cannot list the worlds")?.flatten() {
-        let folder = entry.path();
-        if folder.is_dir() && !is_alive(&folder)? {
+        let dir = entry.path();
+        if dir.is_dir() && !is_alive(&dir)? {
             // Killed with its keeper; this is for one that could not die at once.
             base.child(&entry.file_name().to_string_lossy()).kill()?;
-            match fs::remove_dir_all(&folder) {
+            match fs::remove_dir_all(&dir) {
                 // Its own process was at it, too.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                removed => removed.with_context(|| format!("cannot remove {}", folder.display()))?,
+                removed => removed.with_context(|| format!("cannot remove {}", dir.display()))?,
             }
         }
     }
     for cgroup in base.children()? {
-        let folder = cgroup.path().file_name().map(|name| worlds.join(name));
-        if folder.is_some_and(|folder| !folder.exists()) && !cgroup.is_populated() {
+        let dir = cgroup.path().file_name().map(|name| worlds.join(name));
+        if dir.is_some_and(|dir| !dir.exists()) && !cgroup.is_populated() {
             cgroup.remove()?;
         }
     }

@@ -1,7 +1,7 @@
 //! What every [`PeerTransport`](blixard_core::ports::peer::PeerTransport) must do, whoever carries the
 //! bytes: each check makes an endpoint, has it made reachable, and talks to it.
 //!
-//! A check waits for what must come and never sleeps; [`PATIENCE`] only bounds a failure.
+//! A check waits for what must come and never sleeps; [`TIMEOUT`] only bounds a failure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -19,7 +19,7 @@ use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
 /// How long an answer may take.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The size of a piece of a snapshot in these checks.
 const PIECE_BYTES: usize = 256 * 1024;
@@ -51,7 +51,7 @@ pub async fn check(fixture: &impl Fixture) -> Result<()> {
 }
 
 async fn bounded(what: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
-    let done = tokio::time::timeout(PATIENCE, check).await;
+    let done = tokio::time::timeout(TIMEOUT, check).await;
     done.with_context(|| format!("{what}: nothing came"))?.with_context(|| what.to_owned())
 }
 

@@ -1,7 +1,7 @@
 //! What every [`UnitManager`] must do, as one sequence that the fake and the real one both pass.
 //!
 //! Owns: the promises of the port. Refuses to know: whose they are; programs and directories come
-//! as parameters. A check waits for changes and never sleeps; [`PATIENCE`] only bounds a failure.
+//! as parameters. A check waits for changes and never sleeps; [`TIMEOUT`] only bounds a failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::StreamExt;
 
 /// How long a change may take to come.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where the contract's units live and what they execute.
 #[derive(Debug, Clone)]
@@ -127,7 +127,7 @@ impl Contract<'_> {
 
     async fn a_start_that_is_stopped_ends_at_once(&self) -> Result<()> {
         let vm = vm("boots")?;
-        let start_timeout_ms = 2 * u64::try_from(PATIENCE.as_millis())?;
+        let start_timeout_ms = 2 * u64::try_from(TIMEOUT.as_millis())?;
         let unit = self.fixture.unit(&vm, &self.fixture.never_ready);
         let unit = TransientUnit { readiness: Readiness::Notified, start_timeout_ms, ..unit };
         let mut changes = self.manager.changes();
@@ -137,7 +137,7 @@ impl Contract<'_> {
             ensure!(seen.is_some_and(|unit| unit.state == UnitState::Activating), "it does not boot");
             self.stop(&vm).await
         };
-        let starting = tokio::time::timeout(PATIENCE, self.manager.start(unit));
+        let starting = tokio::time::timeout(TIMEOUT, self.manager.start(unit));
         let (started, stopped) = tokio::join!(starting, stopping);
         stopped?;
         let started = started.context("the start goes on")?;
@@ -303,7 +303,7 @@ pub async fn until(
         }
         anyhow::bail!("the stream of changes has ended")
     };
-    match tokio::time::timeout(PATIENCE, waiting).await {
+    match tokio::time::timeout(TIMEOUT, waiting).await {
         Ok(result) => result.map(|()| last),
         Err(_) => anyhow::bail!("no change brought it about; last seen: {last:?}"),
     }

@@ -143,12 +143,12 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
         let Some(server) = rng.pick(&others) else { continue };
         last = Some(server);
         let follows = follow(&shared, me, &channels, server);
-        let for_a_while = patience(&rng, lazy);
+        let for_a_while = wait_limit(&rng, lazy);
         drop(tokio::time::timeout(for_a_while, follows).await);
     }
 }
 
-fn patience(rng: &SeededRng, lazy: bool) -> std::time::Duration {
+fn wait_limit(rng: &SeededRng, lazy: bool) -> std::time::Duration {
     if lazy { rng.millis(50, 300) } else { rng.millis(100, 2500) }
 }
 

@@ -218,7 +218,7 @@ struct WebServer(Child);
 
 impl WebServer {
     fn start(source: &Host, address: &str) -> anyhow::Result<Self> {
-        let folder = source.see("/scratch/cache")?;
+        let dir = source.see("/scratch/cache")?;
         let leader = far::leader(source)?;
         // Keeps connections open, and serves many at once, as nginx would.
         let program = "import sys, functools as f, http.server as h\n\
@@ -228,7 +228,7 @@ impl WebServer {
             .args(["--net", "--target"])
             .arg(leader)
             .args(["--", "python3", "-c", program, address, &THEIRS.to_string()])
-            .arg(folder)
+            .arg(dir)
             .stdin(Stdio::null())
             .spawn()
             .context("cannot start python3 as the web server")?;

@@ -86,18 +86,18 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::cargo(workspace, &["build", "--release", "--bin", "blixard-bench"], &[])?;
     let tool = Tool::built(workspace);
     let etcd = etcd::program(workspace)?;
-    let folder = workspace.target().join("bench/raft-vs-etcd");
-    if folder.exists() {
-        std::fs::remove_dir_all(&folder).context("cannot remove the last run")?;
+    let dir = workspace.target().join("bench/raft-vs-etcd");
+    if dir.exists() {
+        std::fs::remove_dir_all(&dir).context("cannot remove the last run")?;
     }
-    let outcome = measure(&tool, &etcd, &folder)?;
-    std::fs::remove_dir_all(&folder).context("cannot remove the data of the run")?;
+    let outcome = measure(&tool, &etcd, &dir)?;
+    std::fs::remove_dir_all(&dir).context("cannot remove the data of the run")?;
     Ok(outcome)
 }
 
-fn measure(tool: &Tool, etcd: &Path, folder: &Path) -> anyhow::Result<Outcome> {
-    let mut ours = ours::start(tool, &folder.join("ours"))?;
-    let mut peer = etcd::start(tool, etcd, &folder.join("etcd"))?;
+fn measure(tool: &Tool, etcd: &Path, dir: &Path) -> anyhow::Result<Outcome> {
+    let mut ours = ours::start(tool, &dir.join("ours"))?;
+    let mut peer = etcd::start(tool, etcd, &dir.join("etcd"))?;
     let plan = Plan::chosen();
     let mut outcome = Outcome::new(BENCH.name, plan.rounds);
     for callers in CALLERS {

@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn only_the_very_tree_is_taken_over() {
-        let folder = tempfile::tempdir().unwrap();
-        let tree = folder.path().join("tree");
+        let dir = tempfile::tempdir().unwrap();
+        let tree = dir.path().join("tree");
         fs::create_dir(&tree).unwrap();
         fs::write(tree.join("file"), "text").unwrap();
         let hashed = hash_path(&tree, CaseHack::Disabled).unwrap();

@@ -14,7 +14,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// How long others may keep locks that an import wants, all together. Whoever builds a path has its lock for as long,
 /// which may be hours, and every other fetch of this host waits for this one.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Locks, given back when they are dropped.
@@ -30,7 +30,7 @@ impl Locks {
         let wait = || {
             std::thread::sleep(PAUSE);
             waited += PAUSE;
-            waited < PATIENCE
+            waited < TIMEOUT
         };
         Self::take_all(paths.iter().map(|path| path.as_path()), wait)
     }
@@ -51,8 +51,8 @@ impl Locks {
 }
 
 fn busy(path: &Path) -> io::Error {
-    let (path, patience) = (path.display(), PATIENCE.as_secs());
-    let words = format!("{path} is locked, by a build of it perhaps, and was not free within {patience} s");
+    let (path, wait_limit) = (path.display(), TIMEOUT.as_secs());
+    let words = format!("{path} is locked, by a build of it perhaps, and was not free within {wait_limit} s");
     io::Error::new(io::ErrorKind::TimedOut, words)
 }
 
@@ -92,8 +92,8 @@ mod tests {
 
     #[test]
     fn a_path_that_is_being_built_is_waited_for_and_then_named_and_the_others_are_free_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let paths = ["a", "b", "c"].map(|name| folder.path().join(name));
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["a", "b", "c"].map(|name| dir.path().join(name));
         let paths = || paths.iter().map(PathBuf::as_path);
         let built = Locks::take_all(paths().skip(1).take(1), || false).unwrap();
         let mut tries = 3;
@@ -102,9 +102,9 @@ mod tests {
             tries > 0
         };
         let error = Locks::take_all(paths(), wait).unwrap_err();
-        assert!(error.to_string().contains(&format!("{}/b is locked", folder.path().display())), "{error}");
+        assert!(error.to_string().contains(&format!("{}/b is locked", dir.path().display())), "{error}");
         assert_eq!(tries, 0);
-        assert!(!folder.path().join("a.lock").exists(), "it keeps what it has taken");
+        assert!(!dir.path().join("a.lock").exists(), "it keeps what it has taken");
         let mut built = Some(built);
         let wait = || {
             drop(built.take());

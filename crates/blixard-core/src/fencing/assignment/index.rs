@@ -43,7 +43,7 @@ impl Index {
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut index = Self::default();
-        index.read_anew(state);
+        index.rebuild(state);
         index
     }
 
@@ -52,7 +52,7 @@ impl Index {
         let revision = state.applied.revision();
         let events = state.events_after(self.seen).ok().filter(|_| revision >= self.seen);
         let Some(events) = events else {
-            self.read_anew(state);
+            self.rebuild(state);
             return Touched::All;
         };
         let mut touched = BTreeSet::new();
@@ -61,7 +61,7 @@ impl Index {
                 Subject::Vm(id) => self.look_at(state, id, &mut touched),
                 Subject::Node(node) => drop(touched.insert(node)),
                 Subject::Everything => {
-                    self.read_anew(state);
+                    self.rebuild(state);
                     return Touched::All;
                 }
                 Subject::Nothing => {}
@@ -81,7 +81,7 @@ impl Index {
         self.closures.get(&closure.closure_digest).into_iter().flatten()
     }
 
-    fn read_anew(&mut self, state: &ClusterState) {
+    fn rebuild(&mut self, state: &ClusterState) {
         *self = Self { seen: state.applied.revision(), ..Self::default() };
         for id in state.vms.keys().chain(state.volumes.keys()).chain(state.abandoned.keys()) {
             self.look_at(state, id, &mut BTreeSet::new());

@@ -20,15 +20,15 @@ impl Planner {
         if revision == self.seen {
             return;
         }
-        let Ok(events) = state.events_after(self.seen).map_err(drop) else { return self.read_anew(state) };
+        let Ok(events) = state.events_after(self.seen).map_err(drop) else { return self.rebuild(state) };
         if revision < self.seen {
-            return self.read_anew(state);
+            return self.rebuild(state);
         }
         for event in events {
             match event.kind.subject() {
                 Subject::Vm(id) => self.look_at_vm(state, id),
                 Subject::Node(id) => self.look_at_node(state, id),
-                Subject::Everything => return self.read_anew(state),
+                Subject::Everything => return self.rebuild(state),
                 Subject::Nothing => {}
             }
         }
@@ -40,7 +40,7 @@ impl Planner {
         }
     }
 
-    pub(super) fn read_anew(&mut self, state: &ClusterState) {
+    pub(super) fn rebuild(&mut self, state: &ClusterState) {
         *self = Self { seen: state.applied.revision(), ..Self::default() };
         for &id in state.nodes.keys() {
             self.look_at_node(state, id);

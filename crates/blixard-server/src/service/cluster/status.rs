@@ -13,7 +13,7 @@ use super::{ClusterApi, shown_role};
 use crate::{Server, status};
 
 /// How long a member, or a majority, may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterApi {
     pub(super) async fn status_of(&self, request: StatusRequest) -> StatusResponse {
@@ -28,13 +28,13 @@ impl ClusterApi {
 
     /// Why things may be otherwise than this server knows.
     async fn may_be_behind(&self) -> Option<String> {
-        match tokio::time::timeout(PATIENCE, self.server.linearize()).await {
+        match tokio::time::timeout(TIMEOUT, self.server.linearize()).await {
             Ok(Ok(())) => None,
             Ok(Err(status)) => Some(status::first_line(&status)),
             // It may only be catching up with that leader.
             Err(_) if self.server.log.raft_status().leader.is_some() => Some(format!(
                 "it could not make sure within {} s that it knows everything",
-                PATIENCE.as_secs()
+                TIMEOUT.as_secs()
             )),
             Err(_) => Some("it finds no leader that a majority of the servers follows".to_owned()),
         }
@@ -138,9 +138,9 @@ impl ClusterApi {
 pub(super) async fn in_time<T>(
     asked: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(PATIENCE, asked).await {
+    match tokio::time::timeout(TIMEOUT, asked).await {
         Ok(answer) => answer.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {} s", PATIENCE.as_secs()))),
+        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {} s", TIMEOUT.as_secs()))),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::service::cluster::find;
 use crate::status;
 
 /// A collection of a large store reads all of it. A node that is gone is noticed by its connection.
-const PATIENCE: Duration = Duration::from_mins(25);
+const TIMEOUT: Duration = Duration::from_mins(25);
 
 impl StoreApi {
     /// The nodes that are meant: one by its name or number, or all.
@@ -34,7 +34,7 @@ impl StoreApi {
         request: &CollectStoreRequest,
     ) -> Vec<StoreGarbage> {
         let on_each = nodes.into_iter().map(|(node, name)| async move {
-            let asked = tokio::time::timeout(PATIENCE, self.collect_at(node, request.clone())).await;
+            let asked = tokio::time::timeout(TIMEOUT, self.collect_at(node, request.clone())).await;
             row(name, asked.unwrap_or_else(|_| Err(late())))
         });
         join_all(on_each).await
@@ -50,7 +50,7 @@ impl StoreApi {
         }
         let mut client = StoreServiceClient::new(self.server.peers.channel(node).await?);
         let mut request = Request::new(request);
-        request.set_timeout(PATIENCE);
+        request.set_timeout(TIMEOUT);
         client.collect_store(request).await.map(tonic::Response::into_inner)
     }
 }
@@ -69,7 +69,7 @@ fn row(node: String, collected: Result<CollectStoreResponse, Status>) -> StoreGa
 }
 
 fn late() -> Status {
-    Status::deadline_exceeded(format!("no answer within {} min", PATIENCE.as_secs() / 60))
+    Status::deadline_exceeded(format!("no answer within {} min", TIMEOUT.as_secs() / 60))
 }
 
 #[cfg(test)]

@@ -85,7 +85,7 @@ impl VmApi {
             self.server.replica.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
         self.say(outgoing, format!("-- {name} does not answer; waiting for it, or for {vm} elsewhere --"))
             .await?;
-        let patience = Duration::from_millis(heartbeat_timeout_ms) + PLACED_WITHIN;
+        let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACED_WITHIN;
         let goes_on = async {
             loop {
                 let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), follow: false };
@@ -101,7 +101,7 @@ impl VmApi {
                 }
             }
         };
-        timeout(patience, goes_on).await.unwrap_or(Err(lost))
+        timeout(wait_limit, goes_on).await.unwrap_or(Err(lost))
     }
 
     /// Waits until the vm is placed on another host than this.

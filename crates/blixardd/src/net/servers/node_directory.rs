@@ -218,14 +218,14 @@ mod tests {
 
     #[test]
     fn the_servers_of_the_newest_list_are_asked_and_found_again_after_a_restart() {
-        let folder = tempfile::tempdir().unwrap();
-        let node_directory = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let node_directory = NodeDirectoryCache::open(dir.path(), &member()).unwrap();
         assert_eq!(node_directory.servers(), member().servers);
-        assert!(node_directory.digest().is_empty() && !NodeDirectoryCache::is_below(folder.path()));
+        assert!(node_directory.digest().is_empty() && !NodeDirectoryCache::is_below(dir.path()));
 
         node_directory.keep(directory(), directory_to(&directory()).1.0.to_vec()).unwrap();
 
-        let again = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
+        let again = NodeDirectoryCache::open(dir.path(), &member()).unwrap();
         for node_directory in [node_directory, again] {
             assert_eq!(node_directory.servers(), [(NodeId(2), "b:7440".parse().unwrap())]);
             assert_eq!(node_directory.address(NodeId(3), &[].into()), Some("c:7440".parse().unwrap()));
@@ -239,13 +239,13 @@ mod tests {
                     && !node_directory.is_server(NodeId(9))
             );
         }
-        assert!(NodeDirectoryCache::is_below(folder.path()));
+        assert!(NodeDirectoryCache::is_below(dir.path()));
     }
 
     #[test]
     fn who_was_removed_is_refused_and_who_is_newer_than_the_list_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let node_directory = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let node_directory = NodeDirectoryCache::open(dir.path(), &member()).unwrap();
         node_directory.keep(directory(), Vec::new()).unwrap();
         node_directory.admits(&peer(2, 2)).unwrap();
         assert!(matches!(node_directory.admits(&peer(1, 1)), Err(PeerRefusal::Removed(NodeId(1)))));
@@ -257,9 +257,9 @@ mod tests {
 
     #[test]
     fn a_list_that_cannot_be_written_counts_and_is_asked_for_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let node_directory = NodeDirectoryCache::open(folder.path(), &member()).unwrap();
-        fs::create_dir(folder.path().join(FILE)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let node_directory = NodeDirectoryCache::open(dir.path(), &member()).unwrap();
+        fs::create_dir(dir.path().join(FILE)).unwrap();
         assert!(node_directory.keep(directory(), vec![7; 32]).is_err());
         assert!(node_directory.is_server(NodeId(2)) && node_directory.digest().is_empty());
         assert!(node_directory.admits(&peer(1, 1)).is_err());
@@ -267,11 +267,11 @@ mod tests {
 
     #[test]
     fn a_list_of_a_later_program_or_a_torn_one_is_not_guessed_at() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join(FILE);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(FILE);
         file::write(&path, &OnDisk { version: 2, directory: directory() }).unwrap();
-        assert!(NodeDirectoryCache::open(folder.path(), &member()).is_err());
+        assert!(NodeDirectoryCache::open(dir.path(), &member()).is_err());
         fs::write(&path, "{").unwrap();
-        assert!(NodeDirectoryCache::open(folder.path(), &member()).is_err());
+        assert!(NodeDirectoryCache::open(dir.path(), &member()).is_err());
     }
 }

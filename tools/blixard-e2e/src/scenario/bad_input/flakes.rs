@@ -239,8 +239,8 @@ pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) 
 }
 
 fn deployed(host: &Host, name: &str, outputs: &str, expected: &Expected<'_>) -> anyhow::Result<()> {
-    let folder = format!("/root/flakes/{}", name.replace(' ', "-"));
+    let dir = format!("/root/flakes/{}", name.replace(' ', "-"));
     let flake = format!("{{ outputs = {{ self }}: {HEAD}{outputs}; }}\n");
-    host.write(&format!("{folder}/flake.nix"), flake, 0o644).context("cannot write the flake")?;
-    refused(host, &["deploy", &folder], expected)
+    host.write(&format!("{dir}/flake.nix"), flake, 0o644).context("cannot write the flake")?;
+    refused(host, &["deploy", &dir], expected)
 }

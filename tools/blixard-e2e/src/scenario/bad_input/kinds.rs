@@ -41,11 +41,11 @@ fn flake(host: &Host, name: &str, memory: &str, build: &str) -> anyhow::Result<S
 }
 
 fn flake_with(host: &Host, name: &str, memory: &str, build: &str, more: &str) -> anyhow::Result<String> {
-    let folder = format!("/root/kinds/{name}");
+    let dir = format!("/root/kinds/{name}");
     let text = FLAKE.replace("NAME", name).replace("MEMORY", memory).replace("BUILD", build);
     let text = text.replace("MORE", more);
-    host.write(&format!("{folder}/flake.nix"), text, 0o644)?;
-    Ok(folder)
+    host.write(&format!("{dir}/flake.nix"), text, 0o644)?;
+    Ok(dir)
 }
 
 fn a_vm_of_another_flake(host: &Host) -> anyhow::Result<()> {

@@ -14,7 +14,7 @@ use crate::host::{Binaries, Host};
 use crate::wait::{self, Seen};
 
 const PROGRAM: &str = "/usr/local/bin/blixard-bench";
-const FOLDER: &str = "/run/writers";
+const DIR: &str = "/run/writers";
 
 /// What is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,8 +50,7 @@ fn names(count: u32) -> Vec<String> {
 /// Starts a writer for each of these vms on a host. Vms of writers on other hosts are others.
 pub(super) fn start(host: &Host, binaries: &Binaries, wishes: Wishes, vms: &[String]) -> anyhow::Result<()> {
     host.copy_in(&binaries.writers, PROGRAM, 0o755)?;
-    let start =
-        ["systemd-run", "--quiet", "--collect", "--unit=writers", PROGRAM, "writers", "--folder", FOLDER];
+    let start = ["systemd-run", "--quiet", "--collect", "--unit=writers", PROGRAM, "writers", "--dir", DIR];
     let how: &[&str] = if wishes == Wishes::Toggle { &["--toggle"] } else { &[] };
     let vms: Vec<&str> = vms.iter().map(String::as_str).collect();
     host.run_ok(&[start.as_slice(), how, &vms].concat()).map(drop)
@@ -59,7 +58,7 @@ pub(super) fn start(host: &Host, binaries: &Binaries, wishes: Wishes, vms: &[Str
 
 /// How many writes were acknowledged so far.
 pub(super) fn acknowledged(host: &Host) -> anyhow::Result<usize> {
-    let count = host.shell(&format!("cat {FOLDER}/acknowledged 2>/dev/null || echo 0"))?;
+    let count = host.shell(&format!("cat {DIR}/acknowledged 2>/dev/null || echo 0"))?;
     Ok(count.trim().parse()?)
 }
 
@@ -74,16 +73,16 @@ pub(super) fn await_writes(host: &Host, more: usize) -> anyhow::Result<()> {
 
 /// Lets the writers finish what they have begun, and begin nothing; waits for it.
 pub(super) fn pause(host: &Host) -> anyhow::Result<()> {
-    host.shell(&format!("rm -f {FOLDER}/idle; touch {FOLDER}/pause"))?;
+    host.shell(&format!("rm -f {DIR}/idle; touch {DIR}/pause"))?;
     wait::until("the writers to pause", super::LIMIT, || {
-        let idle = host.run(&["test", "-e", &format!("{FOLDER}/idle")])?.status.success();
+        let idle = host.run(&["test", "-e", &format!("{DIR}/idle")])?.status.success();
         Ok(if idle { Seen::Done(()) } else { Seen::Instead("some still write".to_owned()) })
     })
 }
 
 /// Lets them go on.
 pub(super) fn resume(host: &Host) -> anyhow::Result<()> {
-    host.shell(&format!("rm {FOLDER}/pause")).map(drop)
+    host.shell(&format!("rm {DIR}/pause")).map(drop)
 }
 
 /// What a vm must look like.
@@ -95,9 +94,9 @@ pub(super) struct Due {
 
 /// Ends the writers, once all that they have begun is acknowledged; what must be there now, by vm.
 pub(super) fn stop(host: &Host) -> anyhow::Result<BTreeMap<String, Due>> {
-    host.run_ok(&["touch", &format!("{FOLDER}/end")])?;
+    host.run_ok(&["touch", &format!("{DIR}/end")])?;
     let result = wait::until("the writers to end", super::LIMIT, || {
-        let result = host.run(&["cat", &format!("{FOLDER}/result")])?;
+        let result = host.run(&["cat", &format!("{DIR}/result")])?;
         Ok(if result.status.success() { Seen::Done(result.stdout) } else { Seen::Instead(result.stderr) })
     })?;
     let due = |line: &str| {

@@ -17,7 +17,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 };
 
 const VM: &str = "holder";
-const FOLDER: &str = "/etc/blixard/credentials/default/holder";
+const DIR: &str = "/etc/blixard/credentials/default/holder";
 /// Each is found by itself, wherever it is written.
 const KEY: &str = "9c1f-secret-plain-54b7";
 const NEXT_KEY: &str = "1d0e-secret-rotated-77aa";
@@ -52,7 +52,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     guest.await_boot_after(1)?;
     guest_has(guest, NEXT_KEY, healthy_at(guest)?)?;
 
-    supervisor.run_ok(&["rm", "-r", FOLDER])?;
+    supervisor.run_ok(&["rm", "-r", DIR])?;
     let refused = asked.run(&["blixard", "vm", "restart", VM])?.refused()?;
     tells_the_cure(&refused)?;
     let explained = asked.run_ok(&["blixard", "vm", "show", VM])?;
@@ -63,7 +63,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 fn tells_the_cure(said: &str) -> anyhow::Result<()> {
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
     let cure = format!(
-        "this host has no credential key: put it into {FOLDER}/key, or sealed into {FOLDER}/key.cred by \
+        "this host has no credential key: put it into {DIR}/key, or sealed into {DIR}/key.cred by \
          `systemd-creds encrypt --name=key`"
     );
     ensure!(said.contains(&cure), "no cure in {said}");
@@ -89,10 +89,10 @@ fn host_of<'a>(guest: Guest<'_>, hosts: &'a [Host]) -> anyhow::Result<&'a Host> 
 /// Gives a host the secrets, readable for root alone.
 fn provide(host: &Host, key: &str) -> anyhow::Result<()> {
     host.run_ok(&["install", "-d", "-m", "700", "/etc/blixard/credentials"])?;
-    host.run_ok(&["install", "-d", "-m", "700", FOLDER])?;
-    host.write(&format!("{FOLDER}/key"), key, 0o600)?;
+    host.run_ok(&["install", "-d", "-m", "700", DIR])?;
+    host.write(&format!("{DIR}/key"), key, 0o600)?;
     let seal = ["systemd-creds", "encrypt", "--with-key=host", "--name=sealed", "-"];
-    let sealed = format!("{FOLDER}/sealed.cred");
+    let sealed = format!("{DIR}/sealed.cred");
     let argv = [&seal[..], &[&sealed]].concat();
     host.run_within(LIMIT, &argv, SEALED.as_bytes())?.ok().map(drop)
 }

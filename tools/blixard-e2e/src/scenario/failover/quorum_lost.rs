@@ -58,9 +58,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     })?;
     await_voters(left, 1)?;
     // One after the other: both together are the majority of the cluster that was.
-    join_anew(left, one)?;
+    join_again(left, one)?;
     two.boot()?;
-    join_anew(left, two)?;
+    join_again(left, two)?;
     await_voters(left, 3)?;
     for vm in VMS {
         await_healthy(left, vm)?;
@@ -85,7 +85,7 @@ fn recover(trio: &Trio, left: &Host) -> anyhow::Result<Duration> {
 }
 
 /// A machine that was cut off gives up what it knew, and is a new one.
-fn join_anew(left: &Host, lost: &Host) -> anyhow::Result<()> {
+fn join_again(left: &Host, lost: &Host) -> anyhow::Result<()> {
     let name = lost.name();
     left.run_ok(&["blixard", "node", "remove", name]).context("a node that is cut off can be removed")?;
     let status = cluster_status(left, &[])?;

@@ -9,7 +9,7 @@ use crate::wait::{self, Seen};
 pub(super) const CASES: &[Case] = &[
     ("a clean git tree with a revision", a_clean_tree),
     ("a dirty git tree", a_dirty_tree),
-    ("a folder without git", a_plain_folder),
+    ("a folder without git", a_plain_dir),
     ("a tree that is locked without being copied", a_lazy_tree),
     ("200 MiB", a_large_tree),
 ];
@@ -59,7 +59,7 @@ fn a_dirty_tree(host: &Host) -> anyhow::Result<()> {
     is_as_evaluated_locally(host, &flake, "site")
 }
 
-fn a_plain_folder(host: &Host) -> anyhow::Result<()> {
+fn a_plain_dir(host: &Host) -> anyhow::Result<()> {
     let flake = format!(
         "{{ outputs = {{ self }}: {{ microvms.plain = {}; }}; }}",
         runner("plain", "test -s '${self}/ü b'; test -d ${self}/empty", "\"${self}\"")

@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
 /// A daemon that answers nothing for so long is asked again.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause after a refusal, and between looks at the folder.
 const AGAIN: Duration = Duration::from_millis(20);
 const SHOW_EVERY: Duration = Duration::from_millis(40);
@@ -39,7 +39,7 @@ pub(crate) struct Arguments {
     socket: PathBuf,
     /// Where to say what was acknowledged
     #[arg(long)]
-    folder: PathBuf,
+    dir: PathBuf,
     /// Start and stop by turns, instead of stopping what is stopped
     #[arg(long)]
     toggle: bool,
@@ -55,8 +55,8 @@ struct Seen {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    let Arguments { socket, folder, toggle, vms } = arguments;
-    fs::create_dir_all(&folder)?;
+    let Arguments { socket, dir, toggle, vms } = arguments;
+    fs::create_dir_all(&dir)?;
     let seen = Arc::new(Seen::default());
     let channel = Endpoint::from_shared(format!("unix://{}", socket.display()))?.connect_lazy();
     let mut writers = JoinSet::new();
@@ -65,7 +65,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
             client: VmServiceClient::new(channel.clone()),
             vm,
             toggle,
-            folder: folder.clone(),
+            dir: dir.clone(),
             seen: Arc::clone(&seen),
         };
         writers.spawn(writer.run());
@@ -77,19 +77,19 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
                 Some(line) => lines.push(line??),
                 None => break,
             },
-            () = sleep(SHOW_EVERY) => show(&folder, &seen)?,
+            () = sleep(SHOW_EVERY) => show(&dir, &seen)?,
         }
     }
-    show(&folder, &seen)?;
-    replace(&folder.join("result"), &lines.concat())
+    show(&dir, &seen)?;
+    replace(&dir.join("result"), &lines.concat())
 }
 
-fn show(folder: &Path, seen: &Seen) -> anyhow::Result<()> {
-    let pausing = folder.join("pause").exists();
+fn show(dir: &Path, seen: &Seen) -> anyhow::Result<()> {
+    let pausing = dir.join("pause").exists();
     let idle = pausing && seen.busy.load(Ordering::SeqCst) == 0;
-    replace(&folder.join("acknowledged"), &seen.acknowledged.load(Ordering::SeqCst).to_string())?;
+    replace(&dir.join("acknowledged"), &seen.acknowledged.load(Ordering::SeqCst).to_string())?;
     if idle {
-        replace(&folder.join("idle"), "")?;
+        replace(&dir.join("idle"), "")?;
     }
     Ok(())
 }
@@ -105,7 +105,7 @@ struct Writer {
     client: VmServiceClient<Channel>,
     vm: String,
     toggle: bool,
-    folder: PathBuf,
+    dir: PathBuf,
     seen: Arc<Seen>,
 }
 
@@ -114,12 +114,12 @@ impl Writer {
         let mut wishes = self.known().await;
         let mut wish = Desired::Unspecified;
         loop {
-            if self.folder.join("end").exists() {
+            if self.dir.join("end").exists() {
                 return Ok(format!("{} {wishes} {}\n", self.vm, wish.as_str_name()));
             }
             // Counted first: who then sees no pause is seen by whoever waits for one.
             self.seen.busy.fetch_add(1, Ordering::SeqCst);
-            if self.folder.join("pause").exists() {
+            if self.dir.join("pause").exists() {
                 self.seen.busy.fetch_sub(1, Ordering::SeqCst);
                 sleep(AGAIN).await;
                 continue;
@@ -137,7 +137,7 @@ impl Writer {
     async fn known(&mut self) -> u64 {
         loop {
             let vm = GetVmRequest { vm: self.vm.clone(), stale: false };
-            if let Ok(Ok(vm)) = timeout(PATIENCE, self.client.get(vm)).await {
+            if let Ok(Ok(vm)) = timeout(TIMEOUT, self.client.get(vm)).await {
                 return vm.into_inner().wishes;
             }
             sleep(AGAIN).await;
@@ -155,7 +155,7 @@ impl Writer {
             wait_ms: 0,
         };
         loop {
-            if let Ok(Ok(_)) = timeout(PATIENCE, self.client.set_desired(request.clone())).await {
+            if let Ok(Ok(_)) = timeout(TIMEOUT, self.client.set_desired(request.clone())).await {
                 return Ok(());
             }
             sleep(AGAIN).await;

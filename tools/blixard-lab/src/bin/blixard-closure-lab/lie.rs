@@ -128,11 +128,11 @@ impl Telling {
             }
             Lie::OtherPath if begins => whole(nar(&[&["regular", "contents", "another"]])),
             Lie::Unasked if begins => vec![NarPart { path: path.wrapping_add(1_000_000), ..part }],
-            Lie::ThroughLink if begins => whole(folder(&[
+            Lie::ThroughLink if begins => whole(dir(&[
                 ("a", &[Token::Text("symlink"), Token::Text("target"), Token::Text("/etc")]),
                 ("a", &[Token::Text("directory")]),
             ])),
-            Lie::HugeLength if begins => whole(folder(&[(
+            Lie::HugeLength if begins => whole(dir(&[(
                 "a",
                 &[Token::Text("regular"), Token::Text("contents"), Token::Length(u64::MAX - 7)],
             )])),
@@ -159,7 +159,7 @@ enum Token {
 }
 
 fn file_called(name: &'static str) -> Vec<u8> {
-    folder(&[(name, &[Token::Text("regular"), Token::Text("contents"), Token::Text("x")])])
+    dir(&[(name, &[Token::Text("regular"), Token::Text("contents"), Token::Text("x")])])
 }
 
 fn start() -> Vec<u8> {
@@ -175,7 +175,7 @@ fn nar(nodes: &[&[&str]]) -> Vec<u8> {
     out
 }
 
-fn folder(entries: &[(&str, &[Token])]) -> Vec<u8> {
+fn dir(entries: &[(&str, &[Token])]) -> Vec<u8> {
     let mut out = start();
     out.extend(texts(&["directory"]));
     for (name, node) in entries {

@@ -115,13 +115,13 @@ fn make(path: &Path, arguments: &MakeArguments, size: u64) -> anyhow::Result<()>
         return Ok(());
     }
     let mut noise = Noise::of(&path.display().to_string());
-    let folder = path.join("lib/näme with spaces");
-    fs::create_dir_all(&folder)?;
+    let dir = path.join("lib/näme with spaces");
+    fs::create_dir_all(&dir)?;
     fs::create_dir(path.join("empty"))?;
     symlink("lib/näme with spaces/0", path.join("link"))?;
     symlink("/nowhere", path.join("lib/dangling"))?;
     for file in 0..arguments.files {
-        let at = folder.join(file.to_string());
+        let at = dir.join(file.to_string());
         fs::write(&at, noise.bytes(size / u64::from(arguments.files.max(1))))?;
         let mode = if file % 4 == 1 { 0o555 } else { 0o444 };
         fs::set_permissions(&at, Permissions::from_mode(mode))?;

@@ -22,19 +22,19 @@ const CLIENT_PORT: usize = 23_480;
 
 /// The program, fetched by apt from this machine's mirror if it is not there yet.
 pub(super) fn program(workspace: &Workspace) -> anyhow::Result<PathBuf> {
-    let folder = workspace.target().join("bench/etcd");
-    let program = folder.join("root/usr/bin/etcd");
+    let dir = workspace.target().join("bench/etcd");
+    let program = dir.join("root/usr/bin/etcd");
     if !program.exists() {
-        step::step("fetching etcd", || fetch(&folder))?;
+        step::step("fetching etcd", || fetch(&dir))?;
     }
     let version = output(Command::new(&program).arg("--version"))?;
     step::say(version.lines().next().unwrap_or_default());
     Ok(program)
 }
 
-fn fetch(folder: &Path) -> anyhow::Result<()> {
+fn fetch(dir: &Path) -> anyhow::Result<()> {
     for part in ["state/lists/partial", "cache/archives/partial"] {
-        fs::create_dir_all(folder.join(part))?;
+        fs::create_dir_all(dir.join(part))?;
     }
     let mirrors = output(Command::new("apt-get").args([
         "indextargets",
@@ -44,24 +44,24 @@ fn fetch(folder: &Path) -> anyhow::Result<()> {
         "Origin: Debian",
     ]))?;
     let mirror = mirrors.lines().next().context("apt knows no mirror of Debian; run `apt-get update`")?;
-    let sources = folder.join("sources.list");
+    let sources = dir.join("sources.list");
     fs::write(&sources, format!("deb [signed-by={KEYRING}] {mirror} {RELEASE} main\n"))?;
     let options = [
         format!("Dir::Etc::SourceList={}", sources.display()),
-        format!("Dir::Etc::SourceParts={}", folder.join("none").display()),
-        format!("Dir::State={}", folder.join("state").display()),
-        format!("Dir::Cache={}", folder.join("cache").display()),
+        format!("Dir::Etc::SourceParts={}", dir.join("none").display()),
+        format!("Dir::State={}", dir.join("state").display()),
+        format!("Dir::Cache={}", dir.join("cache").display()),
     ];
     let apt = |arguments: &[&str]| {
         let options = options.iter().flat_map(|option| ["-o", option]);
-        output(Command::new("apt-get").args(options).args(arguments).current_dir(folder))
+        output(Command::new("apt-get").args(options).args(arguments).current_dir(dir))
     };
     apt(&["update"])?;
     apt(&["download", PACKAGE])?;
-    let mut files = fs::read_dir(folder)?.filter_map(|found| Some(found.ok()?.path()));
+    let mut files = fs::read_dir(dir)?.filter_map(|found| Some(found.ok()?.path()));
     let package = files.find(|path| path.extension().is_some_and(|extension| extension == "deb"));
     let package = package.context("apt has downloaded nothing")?;
-    output(Command::new("dpkg-deb").arg("-x").arg(package).arg(folder.join("root"))).map(drop)
+    output(Command::new("dpkg-deb").arg("-x").arg(package).arg(dir.join("root"))).map(drop)
 }
 
 fn output(command: &mut Command) -> anyhow::Result<String> {
@@ -71,14 +71,14 @@ fn output(command: &mut Command) -> anyhow::Result<String> {
 }
 
 /// Three nodes that are one cluster, with etcd's own settings.
-pub(super) fn start(tool: &Tool, program: &Path, folder: &Path) -> anyhow::Result<Group> {
-    fs::create_dir_all(folder)?;
+pub(super) fn start(tool: &Tool, program: &Path, dir: &Path) -> anyhow::Result<Group> {
+    fs::create_dir_all(dir)?;
     let peer = |number: usize| format!("http://127.0.0.1:{}", PEER_PORT + number);
     let endpoint = |number: usize| format!("http://127.0.0.1:{}", CLIENT_PORT + number);
     let all: Vec<String> = (0..NODES).map(|number| format!("n{number}={}", peer(number))).collect();
     let mut processes = Vec::new();
     for number in 0..NODES {
-        let directory = folder.join(number.to_string()).display().to_string();
+        let directory = dir.join(number.to_string()).display().to_string();
         let flags = [
             ("name", format!("n{number}")),
             ("data-dir", directory),

@@ -24,9 +24,9 @@ fn endpoint(number: usize) -> String {
     format!("http://127.0.0.1:{}", CLIENT_PORT + number)
 }
 
-fn node(tool: &Tool, folder: &Path, number: usize) -> anyhow::Result<Process> {
+fn node(tool: &Tool, dir: &Path, number: usize) -> anyhow::Result<Process> {
     let program = tool.path().display().to_string();
-    let directory = folder.join(number.to_string()).display().to_string();
+    let directory = dir.join(number.to_string()).display().to_string();
     let clients = format!("127.0.0.1:{}", CLIENT_PORT + number);
     let argv =
         ["node", "--id", &(number + 1).to_string(), "--dir", &directory, "--peers", &peer_address(number)];
@@ -40,11 +40,11 @@ fn node(tool: &Tool, folder: &Path, number: usize) -> anyhow::Result<Process> {
 }
 
 /// Three nodes that are one cluster.
-pub(super) fn start(tool: &Tool, folder: &Path) -> anyhow::Result<Group> {
-    std::fs::create_dir_all(folder)?;
+pub(super) fn start(tool: &Tool, dir: &Path) -> anyhow::Result<Group> {
+    std::fs::create_dir_all(dir)?;
     let mut processes = Vec::new();
     for number in 0..NODES {
-        processes.push(node(tool, folder, number)?);
+        processes.push(node(tool, dir, number)?);
     }
     let endpoints: Vec<String> = (0..NODES).map(endpoint).collect();
     let first = endpoint(0);
@@ -81,13 +81,13 @@ fn syncs(tool: &Tool, endpoint: &str) -> anyhow::Result<f64> {
 
 /// Starts a fourth node under load; how many seconds until it has caught up, and what the load saw.
 pub(super) fn add_fourth(group: &mut Group, leader: usize) -> anyhow::Result<(f64, Load)> {
-    let folder = group
+    let dir = group
         .processes
         .first()
         .and_then(|process| process.argv.iter().skip_while(|argument| *argument != "--dir").nth(1))
         .context("a node has a directory")?;
-    let folder = Path::new(folder).parent().context("which is in one")?.to_owned();
-    let fourth = node(&group.tool, &folder, NODES)?;
+    let dir = Path::new(dir).parent().context("which is in one")?.to_owned();
+    let fourth = node(&group.tool, &dir, NODES)?;
     let endpoint = group.endpoint(leader)?.to_owned();
     let measured = std::thread::scope(|scope| {
         let beside = scope.spawn(|| group.load(leader, 16, 0, BESIDE_MS));
