@@ -13,6 +13,7 @@ mod name;
 mod nix;
 pub mod spec;
 mod store_path;
+pub mod text;
 pub mod unit;
 
 pub use address::{AddressError, NodeAddress};
