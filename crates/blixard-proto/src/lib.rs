@@ -5,6 +5,8 @@
 //! what to whom, and when. Whatever comes from outside is checked here once; past this crate there are
 //! only valid names, paths and specs.
 
+#![warn(missing_docs)]
+
 mod convert;
 pub mod hint;
 pub mod missing_input;

@@ -3,6 +3,8 @@
 //! Owns: plain data, its validation, and its one textual form. Refuses to know: I/O, async, time,
 //! randomness, and what anybody does with the data.
 
+#![warn(missing_docs)]
+
 mod address;
 mod chain;
 mod closure;
