@@ -32,11 +32,11 @@ runCommand "blixard-docs" { } ''
   chmod -R u+w $out/share/doc/blixard
   cp ${
     page [ "services" "blixard" ] [ ../modules/blixard/options.nix ]
-  } $out/share/doc/blixard/guide/options-host.md
+  } $out/share/doc/blixard/reference/options-host.md
   cp ${
     page [ "blixard" "vm" ] [ ../modules/guest/options.nix ]
-  } $out/share/doc/blixard/guide/options-guest.md
+  } $out/share/doc/blixard/reference/options-guest.md
   cp ${
     page [ "blixard" "profiles" ] (lib.attrValues self.vmProfiles)
-  } $out/share/doc/blixard/guide/options-profiles.md
+  } $out/share/doc/blixard/reference/options-profiles.md
 ''

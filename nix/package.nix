@@ -18,8 +18,8 @@ let
       ../Cargo.lock
       ../Cargo.toml
       (lib.fileset.fileFilter (file: !file.hasExt "snap") ../crates)
-      ../docs/blixardd.toml
-      ../docs/spec-v1.schema.json
+      ../docs/reference/blixardd.toml
+      ../docs/reference/spec-v1.schema.json
       ../proto
       # Cargo reads the manifest of every workspace member.
       ../tools
@@ -58,7 +58,7 @@ rustPlatform.buildRustPackage {
       --bash <($out/bin/blixard completions bash) \
       --fish <($out/bin/blixard completions fish) \
       --zsh <($out/bin/blixard completions zsh)
-    install -Dm644 docs/blixardd.toml docs/spec-v1.schema.json -t $out/share/doc/blixard
+    install -Dm644 docs/reference/blixardd.toml docs/reference/spec-v1.schema.json -t $out/share/doc/blixard
   '';
 
   meta = {

@@ -67,7 +67,7 @@ in
       }
     ]).config.blixard.vm.runner.drvPath;
   # Where the guide has its reader put a token, the template reads it.
-  token = says "docs/guide/README.md" beta.join.tokenFile;
+  token = says "docs/manual/README.md" beta.join.tokenFile;
   overlay = (blixard.overlays.default pkgs pkgs).blixard.drvPath;
   templates = lib.mapAttrs (name: _: template name) blixard.templates;
   profiles = lib.mapAttrs (

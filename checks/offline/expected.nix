@@ -71,7 +71,7 @@ lib.runTests {
 
   testBlixarddIsTheSameDerivation = is packages.blixard.drvPath packages.blixardd.drvPath;
   testBlixarddRunsTheDaemon = is "blixardd" packages.blixardd.meta.mainProgram;
-  testPagesAndSnapshotsDoNotRebuildThePackage = is [ "docs/blixardd.toml" "docs/spec-v1.schema.json" ] (
+  testPagesAndSnapshotsDoNotRebuildThePackage = is [ "docs/reference/blixardd.toml" "docs/reference/spec-v1.schema.json" ] (
     let
       root = packages.blixard.src.outPath;
       relative = file: builtins.unsafeDiscardStringContext (lib.removePrefix "${root}/" (toString file));

@@ -15,7 +15,7 @@
   outputs = inputs: {
     # Each becomes a file of `snapshots/`.
     snapshots = import ./snapshots.nix inputs;
-    # Each becomes a file of docs/guide/.
+    # Each becomes a file of docs/manual/.
     pages = import ./pages.nix inputs;
     # Each has a `value`, whose evaluation must fail, and the words that it `says`.
     refused = import ./refused.nix inputs;

@@ -21,7 +21,7 @@ let
     "relaxed"
   ];
   # Those that a spec can name.
-  hypervisor = types.enum (lib.importJSON ../../docs/spec-v1.schema.json)."$defs".Hypervisor.enum;
+  hypervisor = types.enum (lib.importJSON ../../docs/reference/spec-v1.schema.json)."$defs".Hypervisor.enum;
 
   # As in /sys/bus/pci/devices.
   pciAddress = types.strMatching "[0-9a-f]{4}:[0-9a-f]{2}:[0-9a-f]{2}[.][0-9a-f]";
@@ -31,7 +31,7 @@ let
     options:
     mkOption {
       default = { };
-      description = "A table of blixardd.toml; docs/blixardd.toml describes every key.";
+      description = "A table of blixardd.toml; docs/reference/blixardd.toml describes every key.";
       type = types.submodule {
         freeformType = toml.type;
         inherit options;
@@ -101,7 +101,7 @@ in
         };
         evaluation.memory_max_mib = 8192;
       };
-      description = "blixardd.toml. Unset keys have the defaults that docs/blixardd.toml shows. An unknown key or an invalid value fails the build of the system, unless it is cross-compiled.";
+      description = "blixardd.toml. Unset keys have the defaults that docs/reference/blixardd.toml shows. An unknown key or an invalid value fails the build of the system, unless it is cross-compiled.";
       type = types.submodule {
         freeformType = toml.type;
         options = {

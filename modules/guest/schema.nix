@@ -3,7 +3,7 @@
 { lib }:
 let
   inherit (lib) mkOption types;
-  root = lib.importJSON ../../docs/spec-v1.schema.json;
+  root = lib.importJSON ../../docs/reference/spec-v1.schema.json;
   definition = ref: root."$defs".${lib.removePrefix "#/$defs/" ref};
 
   # What a reference leads to, with what is said beside it.

@@ -287,7 +287,7 @@ impl Spec {
     }
 }
 
-/// The JSON schema of [`Spec`], as committed in `docs/spec-v1.schema.json`.
+/// The JSON schema of [`Spec`], as committed in `docs/reference/spec-v1.schema.json`.
 #[must_use]
 pub fn json_schema() -> serde_json::Value {
     schemars::schema_for!(Spec).to_value()

@@ -28,7 +28,7 @@ use crate::config::Config;
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// The configuration; docs/blixardd.toml describes every key.
+    /// The configuration; docs/reference/blixardd.toml describes every key.
     #[arg(long, value_name = "FILE", default_value = "/etc/blixard/blixardd.toml")]
     config: PathBuf,
     /// Join the cluster that has made this token, unless this node is in it already.

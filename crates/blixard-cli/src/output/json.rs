@@ -86,7 +86,7 @@ pub(crate) struct Vm {
     pub(crate) closure_alone: Option<String>,
     /// The generations that are kept, oldest first.
     pub(crate) generations: Vec<Generation>,
-    /// What the flake says of it (docs/spec-v1.schema.json).
+    /// What the flake says of it (docs/reference/spec-v1.schema.json).
     pub(crate) spec: Value,
 }
 

@@ -54,9 +54,9 @@ impl ValidationError {
     pub const fn hint(&self) -> &'static str {
         match self.problem {
             ValidationProblem::MicrovmOption(_) => {
-                "docs/guide/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
+                "docs/manual/plain-microvm-nix.md explains how to migrate a microvm.nix guest"
             }
-            _ => "docs/spec-v1.schema.json describes every key of `blixard`",
+            _ => "docs/reference/spec-v1.schema.json describes every key of `blixard`",
         }
     }
 

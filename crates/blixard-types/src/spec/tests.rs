@@ -308,7 +308,7 @@ fn what_is_no_spec_at_all_is_called_that() {
 #[test]
 fn the_committed_json_schema_is_the_one_of_the_types() {
     let schema = serde_json::to_string_pretty(&json_schema()).unwrap() + "\n";
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/spec-v1.schema.json");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/spec-v1.schema.json");
     if std::env::var_os("BLIXARD_UPDATE_SCHEMA").is_some() {
         std::fs::write(path, &schema).unwrap();
     }

@@ -15,7 +15,7 @@ fn an_empty_file_is_a_cluster_of_one_with_every_role() {
 
 #[test]
 fn the_documented_file_shows_every_key_with_its_default() {
-    let documented = include_str!("../../../../docs/blixardd.toml");
+    let documented = include_str!("../../../../docs/reference/blixardd.toml");
     // With the comment marks of its keys taken away, it is a configuration; its values are the defaults.
     let uncomment = |line: &str| {
         let key =

@@ -44,7 +44,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     checkouts::prepare_cases(host)?;
 
     compare(host, "snapshots", &snapshots_dir()?)?;
-    compare(host, "pages", &Workspace::here()?.root().join("docs/guide"))?;
+    compare(host, "pages", &Workspace::here()?.root().join("docs/reference"))?;
     what_is_wrong_is_refused(host)?;
     evaluate(host, "path:/root/beside/cases#evaluated", "x: x").context("what must evaluate")?;
     let failures = evaluate(host, &format!("path:{DIR}/cases#failures"), "x: x")?;
