@@ -1,13 +1,11 @@
-//! A binary cache in Nix's own HTTP protocol: `nix copy --from`, `nix path-info --store` and substituters
-//! of a stock Nix work with it.
+//! A binary cache that speaks Nix's HTTP protocol, for `nix copy --from`, `nix path-info --store` and substituters.
 //!
 //! ```text
-//! GET /nix-cache-info     what kind of store this is
-//! GET /<hash>.narinfo     a path's record, signed with the node's key
-//! GET /nar/<hash>-<nar hash>.nar   its NAR, made as it is sent; ranges; HEAD alike
+//! GET /nix-cache-info              the kind of store
+//! GET /<hash>.narinfo              the path's metadata, signed with the node's key
+//! GET /nar/<hash>-<nar hash>.nar   the path's NAR, packed while it is sent; supports ranges and HEAD
 //! ```
-//! Owns: the protocol, and who is let in. Serves what the roots of this node keep, and nothing else: to
-//! everybody else there is nothing here. Refuses to know: what is worth keeping.
+//! The cache serves only the paths that this node's GC roots keep. All other paths get a 404.
 
 mod access;
 mod body;
@@ -42,25 +40,24 @@ use self::access::Token;
 use self::idle_timeout::Patient;
 use self::index::PathIndex;
 use self::range::Part;
-use self::route::Ask;
+use self::route::Route;
 
-/// Connections at once; more wait to be accepted.
+/// Maximum number of concurrent connections. Further ones wait in the accept queue.
 const CONNECTIONS_MAX: usize = 256;
-/// NARs that are made at once: each takes a thread that waits for its reader.
+/// Maximum number of NARs being packed at once. Each occupies a thread that blocks on its reader.
 const NARS_MAX: usize = 32;
-/// How long a caller may take for the head of a request.
-const HEAD_LIMIT: Duration = Duration::from_secs(30);
-/// Where clients ask first: before cache.nixos.org, which says 40.
+/// Timeout for receiving the headers of a request.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Substituter priority. Lower wins, and the public NixOS cache has 40.
 const PRIORITY: u32 = 30;
 
 type Answer = Response<BoxBody<Bytes, std::io::Error>>;
 
-/// What a cache is made of.
 #[derive(Clone)]
 pub struct CacheOptions {
-    /// The name of its key, as clients know it.
+    /// Name of the signing key in clients' `trusted-public-keys`.
     pub key_name: String,
-    /// What callers must show; nothing if absent.
+    /// Token that clients must present. Without one, the cache is open.
     pub token: Option<String>,
 }
 
@@ -77,7 +74,6 @@ struct Inner {
 }
 
 impl Cache {
-    /// A cache of what the roots in this store keep.
     #[must_use]
     pub fn new(store: Arc<dyn NixStore>, signer: Arc<dyn Signer>, options: CacheOptions) -> Self {
         let token = options.token.clone().map(Token::new);
@@ -85,26 +81,26 @@ impl Cache {
         Self(Arc::new(Inner { index: PathIndex::new(store), signer, options, token, nars }))
     }
 
-    /// Its public key, as `trusted-public-keys` takes it.
+    /// The public key, in the format of `trusted-public-keys`.
     #[must_use]
     pub fn public_key(&self) -> String {
         narinfo::public_key(&self.0.options.key_name, self.0.signer.as_ref())
     }
 
-    /// Serves until it is dropped.
+    /// Serves requests until the future is dropped.
     pub async fn serve(self, listener: TcpListener) {
-        let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut connections = JoinSet::new();
         loop {
-            let permit = Arc::clone(&room).acquire_owned().await;
+            let permit = Arc::clone(&slots).acquire_owned().await;
             while connections.try_join_next().is_some() {}
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     let cache = self.clone();
                     connections.spawn(async move {
-                        let _room = permit;
+                        let _slot = permit;
                         if let Err(error) = cache.converse(stream).await {
-                            tracing::debug!(%peer, %error, "a connection to the binary cache has ended");
+                            tracing::debug!(%peer, %error, "binary cache connection closed with an error");
                         }
                     });
                 }
@@ -123,7 +119,7 @@ impl Cache {
         });
         hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_LIMIT)
+            .header_read_timeout(HEADER_TIMEOUT)
             .serve_connection(TokioIo::new(Patient::new(stream)), serve)
             .await
     }
@@ -133,19 +129,19 @@ impl Cache {
         let shown = head.get(AUTHORIZATION).map(HeaderValue::as_bytes);
         if self.0.token.as_ref().is_some_and(|token| !token.admits(shown)) {
             let challenge = HeaderValue::from_static("Basic realm=\"blixard\"");
-            return with(plain(StatusCode::UNAUTHORIZED, "a token is needed"), WWW_AUTHENTICATE, challenge);
+            return with(plain(StatusCode::UNAUTHORIZED, "a token is required"), WWW_AUTHENTICATE, challenge);
         }
         if request.method() != Method::GET && request.method() != Method::HEAD {
-            return plain(StatusCode::METHOD_NOT_ALLOWED, "this cache is only read");
+            return plain(StatusCode::METHOD_NOT_ALLOWED, "this cache is read-only");
         }
         let range = head.get(RANGE).and_then(|range| range.to_str().ok()).map(str::to_owned);
-        let answer = match Ask::of(request.uri().path()) {
-            Ask::CacheInfo => text("text/x-nix-cache-info", cache_info()),
-            Ask::NarInfo(hash) => self.narinfo(&hash).await,
-            Ask::Nar { hash, nar_hash } => {
+        let answer = match Route::of(request.uri().path()) {
+            Route::CacheInfo => text("text/x-nix-cache-info", cache_info()),
+            Route::NarInfo(hash) => self.narinfo(&hash).await,
+            Route::Nar { hash, nar_hash } => {
                 self.nar(&hash, &nar_hash, range.as_deref(), request.method() == Method::HEAD).await
             }
-            Ask::Other => not_found(),
+            Route::Other => not_found(),
         };
         if request.method() == Method::HEAD { without_body(answer) } else { answer }
     }
@@ -169,10 +165,10 @@ impl Cache {
         };
         let size = record.nar_size;
         let (part, status) = match range.map(|range| range::parse(range, size)) {
-            None | Some(range::Wanted::Whole) => (Part { from: 0, length: size }, StatusCode::OK),
-            Some(range::Wanted::Part(part)) => (part, StatusCode::PARTIAL_CONTENT),
-            Some(range::Wanted::Nothing) => {
-                let none = plain(StatusCode::RANGE_NOT_SATISFIABLE, "no such range");
+            None | Some(range::RangeRequest::Whole) => (Part { from: 0, length: size }, StatusCode::OK),
+            Some(range::RangeRequest::Part(part)) => (part, StatusCode::PARTIAL_CONTENT),
+            Some(range::RangeRequest::Nothing) => {
+                let none = plain(StatusCode::RANGE_NOT_SATISFIABLE, "range not satisfiable");
                 return with(none, CONTENT_RANGE, value(&format!("bytes */{size}")));
             }
         };
@@ -197,12 +193,12 @@ impl Cache {
     }
 }
 
-/// Reads a request's path and a range as they come.
+/// Parses arbitrary text as a request path and as a range.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn fuzz(text: &str) {
-    let _ = Ask::of(text);
+    let _ = Route::of(text);
     let size = text.len() as u64 + 1;
-    if let range::Wanted::Part(part) = range::parse(text, size) {
+    if let range::RangeRequest::Part(part) = range::parse(text, size) {
         assert!(part.length > 0 && part.from + part.length <= size, "{text:?} of {size}");
     }
 }
@@ -223,14 +219,14 @@ fn plain(status: StatusCode, words: &str) -> Answer {
     answer
 }
 
-/// What Nix takes for "this cache does not have it".
+/// The response that tells Nix that this cache lacks the path.
 fn not_found() -> Answer {
     plain(StatusCode::NOT_FOUND, "404")
 }
 
 fn failed(reason: &str) -> Answer {
-    tracing::warn!(reason, "the binary cache cannot answer");
-    plain(StatusCode::SERVICE_UNAVAILABLE, "the store cannot be asked now")
+    tracing::warn!(reason, "binary cache request failed");
+    plain(StatusCode::SERVICE_UNAVAILABLE, "the Nix store is unavailable")
 }
 
 fn with(mut answer: Answer, name: hyper::header::HeaderName, value: HeaderValue) -> Answer {

@@ -1,12 +1,12 @@
 //! Fetches closures from peers into the local store.
 //!
 //! ```text
-//! manifest (any peer, checked) ─▶ importer: what is missing ─▶ does it fit?
-//!   ─▶ peers, all at once, from one queue ─▶ importer: checked, in place ─▶ registered ─▶ held
+//! manifest (any peer, verified) ─▶ importer lists missing paths ─▶ check free space
+//!   ─▶ all peers in parallel, from one queue ─▶ importer verifies and unpacks ─▶ register ─▶ hold
 //! ```
-//! Owns: the streams to peers and what they cost: a window of bytes for each peer, a few chunks on the
-//! way to the importer, and back-pressure from there to the sender's disk. Refuses to know: which path is
-//! asked of whom, and who is dropped; core decides that.
+//! Memory is bounded: each peer has a window of bytes, a few chunks wait for the importer, and back-pressure reaches
+//! the sender's disk. Out of scope: `blixard_core::store::transfer` decides which peer is asked for which path, and
+//! when a peer is dropped.
 
 mod manifest;
 mod peer;
@@ -25,23 +25,22 @@ use tonic::transport::Channel;
 use crate::import::client::ImporterCommand;
 use crate::limits::FetchLimits;
 
-/// The way to the other nodes. The window of a channel's streams, and of its connection, is to be
-/// [`FetchLimits::window`]: that is what a peer can make this node hold.
+/// Connects to other nodes. The HTTP/2 stream and connection windows must be [`FetchLimits::window`], which bounds the
+/// memory that one peer can occupy.
 pub trait PeerAccess: Send + Sync + 'static {
-    /// A channel to a node's closure service.
+    /// Returns a channel to the node's closure service.
     fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>>;
 }
 
-/// How long a node may take to be connected to.
-const CONNECT_LIMIT: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 async fn connect(access: &dyn PeerAccess, node: NodeId) -> Result<Channel, PeerFault> {
-    let late = |_| PeerFault::Broken(format!("no connection within {} s", CONNECT_LIMIT.as_secs()));
-    let connected = tokio::time::timeout(CONNECT_LIMIT, access.channel(node)).await.map_err(late)?;
+    let late = |_| PeerFault::Broken(format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()));
+    let connected = tokio::time::timeout(CONNECT_TIMEOUT, access.channel(node)).await.map_err(late)?;
     connected.map_err(PeerFault::Broken)
 }
 
-/// Fetches closures, one after another.
+/// Fetches one closure at a time.
 #[derive(Clone)]
 pub struct Fetcher {
     peers: Arc<dyn PeerAccess>,
@@ -49,12 +48,11 @@ pub struct Fetcher {
     clock: Arc<dyn Clock>,
     limits: FetchLimits,
     pace: Option<Arc<Mutex<Pace>>>,
-    /// Two imports at once would both make the paths they share.
+    /// Serializes imports, because two of them would both create the paths that they share.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Fetcher {
-    /// Reaches peers this way, and puts what they send into the store by that importer.
     #[must_use]
     pub fn new(
         peers: Arc<dyn PeerAccess>,

@@ -1,4 +1,4 @@
-//! What `cargo fuzz` runs: everything that reads bytes of others. Each panics where a promise is broken.
+//! Entry points for `cargo fuzz`, covering every parser of untrusted input. Each panics when an invariant is violated.
 
 use blixard_core::state_machine::signature::NodeKey;
 use blixard_proto::ManifestReader;
@@ -12,7 +12,7 @@ use crate::nar::hasher::NarHasher;
 use crate::nar::parse::{Chunk, NarStream, Piece, read_pieces};
 use crate::{cache, import};
 
-/// Messages of peers, frames and lines between daemon and importer.
+/// Fuzzes peer messages and the protocol between the daemon and the importer.
 pub fn wire(data: &[u8]) {
     let zero = Sha256Hash([0; 32]);
     if let Ok(part) = ManifestPart::decode(data)
@@ -21,7 +21,7 @@ pub fn wire(data: &[u8]) {
         let closure = ClosureRef { root, nar_hash: zero, closure_digest: zero, path_count: 64, nar_size: 0 };
         let mut reader = ManifestReader::new(&closure);
         if reader.push(part).is_ok() {
-            assert!(reader.finish().is_err(), "nothing has the digest 0");
+            assert!(reader.finish().is_err(), "a manifest matched the all-zero digest");
         }
     }
     let (mut input, mut buffer) = (data, Vec::new());
@@ -34,7 +34,7 @@ pub fn wire(data: &[u8]) {
     }
 }
 
-/// Words of the format, so that chance gets beyond its beginning.
+/// NAR keywords, so that random input gets past the header.
 const WORDS: [&[u8]; 16] = [
     b"nix-archive-1",
     b"(",
@@ -54,8 +54,8 @@ const WORDS: [&[u8]; 16] = [
     b"a/b",
 ];
 
-/// Speaks the format: a byte is a word, a short text, or bytes as they come.
-fn spoken(data: &[u8]) -> Vec<u8> {
+/// Turns random bytes into NAR-like input: each byte selects a keyword, a short string or raw bytes.
+fn nar_like(data: &[u8]) -> Vec<u8> {
     let (mut out, mut rest) = (Vec::new(), data);
     let text = |out: &mut Vec<u8>, bytes: &[u8]| {
         out.extend((bytes.len() as u64).to_le_bytes());
@@ -83,18 +83,18 @@ fn spoken(data: &[u8]) -> Vec<u8> {
     out
 }
 
-/// A NAR: whatever is accepted has the hash of its own bytes.
+/// Fuzzes the NAR parser. An accepted NAR must hash to the hash of its input.
 pub fn nar(data: &[u8]) {
     match data.split_first() {
         Some((0, rest)) => read_nar(&Bytes::copy_from_slice(rest)),
-        _ => read_nar(&spoken(data).into()),
+        _ => read_nar(&nar_like(data).into()),
     }
 }
 
 fn read_nar(data: &Bytes) {
     let (sender, chunks) = mpsc::channel(2);
     let sent = sender.try_send(Chunk { path: 0, data: data.clone(), last: true });
-    assert!(sent.is_ok(), "there is room");
+    assert!(sent.is_ok(), "the channel is full");
     let mut stream = NarStream::new(chunks);
     let _ = stream.next_nar();
     let (mut hasher, mut open, mut depth) = (NarHasher::new(), None, 0_u32);
@@ -126,7 +126,7 @@ fn read_nar(data: &Bytes) {
         Ok(())
     });
     if read.is_ok() {
-        assert_eq!(hasher.finish(), Sha256Hash::of(data), "what was read is not what was sent");
+        assert_eq!(hasher.finish(), Sha256Hash::of(data), "the parsed NAR differs from the input");
     }
 }
 
@@ -142,7 +142,7 @@ impl blixard_core::ports::signer::Signer for Unsigned {
     }
 }
 
-/// Requests to the binary cache, and the records it writes.
+/// Fuzzes binary cache requests and the narinfo writer.
 pub fn narinfo(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     cache::fuzz(text);

@@ -1,13 +1,13 @@
-//! Putting paths into the store: a small process that may, and the daemon's end of the pipe to it.
+//! Imports paths into the Nix store, through a small privileged process and a pipe.
 //!
 //! ```text
 //!  peers ──▶ daemon: gRPC, NAR parser ── frames ──▶ importer: names, hashes, /nix/store, nix-store
 //!                      ▲                               │
 //!                      └────────── lines ──────────────┘
 //! ```
-//! The importer runs as root, without a network, in a mount namespace of its own. It believes nothing
-//! that it is told: it checks the records against the closure's digest, every name, every hash.
-//! [`frame`] is all that it parses.
+//! The importer runs as root, without a network, in its own mount namespace. It does not trust the daemon: it checks
+//! the records against the closure digest, and verifies every name and hash. It parses only the format of [`frame`]. A
+//! lane is the number of one peer stream on the pipe.
 
 pub(crate) mod client;
 pub(crate) mod frame;
@@ -20,18 +20,17 @@ use blixard_core::store::disk_reserve::Space;
 
 use crate::nar::parse::Piece;
 
-/// What the importer answers, a line each.
+/// A response of the importer, sent as one line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// What the store lacks, and how large it is.
+    /// The paths that the store lacks, and the store's disk space.
     Missing { store: Space, paths: Vec<u32> },
-    /// A path is in place, as its record says.
+    /// A path was unpacked and matches its record.
     Landed { lane: u8, path: u32 },
-    /// What came was not the path.
+    /// The data does not match the path's record.
     Refused { lane: u8, path: u32, reason: String },
-    /// Everything is registered.
+    /// All paths are registered in the Nix database.
     Registered,
-    /// The import has failed.
     Failed { reason: String },
 }
 
@@ -50,13 +49,12 @@ impl fmt::Display for Answer {
     }
 }
 
-/// A text as one line.
+/// Replaces control characters, so that the text fits on one line.
 fn line(text: &str) -> String {
     text.chars().map(|char| if char.is_control() { ' ' } else { char }).collect()
 }
 
 impl Answer {
-    /// Reads a line.
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word {
@@ -83,24 +81,24 @@ impl Answer {
     }
 }
 
-/// What the daemon tells the importer.
+/// A command from the daemon to the importer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Order<'a> {
-    /// Which closure: the root's path and the digest, as text.
+    /// The closure's root path and digest, as text.
     Closure(&'a [u8]),
-    /// A record of it, as text.
+    /// One path record of the closure, as text.
     Record(&'a [u8]),
-    /// That were all: say what is missing.
+    /// All records were sent. Requests the list of missing paths.
     Check,
-    /// On this lane the path at this place begins.
+    /// Starts the path with this manifest index on the lane.
     Begin(u32),
-    /// A piece of it.
+    /// A piece of the current path's NAR.
     Piece(Piece<'a>),
-    /// It ends.
+    /// Completes the current path.
     End,
-    /// It will not come to an end.
+    /// Discards the current path.
     Abort,
-    /// Register what has landed, which must be all.
+    /// Registers the paths. All of them must have been imported.
     Register,
 }
 

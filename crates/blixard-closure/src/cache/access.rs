@@ -1,8 +1,7 @@
-//! Who is let in: whoever shows the token, as a bearer or as the password that netrc holds.
+//! Authentication for the binary cache: the token is accepted as a bearer token or as a netrc password.
 
 use data_encoding::BASE64;
 
-/// What callers must show.
 pub(super) struct Token(String);
 
 impl Token {
@@ -10,7 +9,7 @@ impl Token {
         Self(token)
     }
 
-    /// Whether this `Authorization` shows it.
+    /// Whether the `Authorization` header carries the token.
     pub(super) fn admits(&self, shown: Option<&[u8]>) -> bool {
         let Some((scheme, rest)) = shown.and_then(split) else { return false };
         match scheme.to_ascii_lowercase().as_slice() {
@@ -23,7 +22,7 @@ impl Token {
         }
     }
 
-    /// Takes as long whichever byte is the first that differs.
+    /// Compares in constant time.
     fn is(&self, shown: &[u8]) -> bool {
         let token = self.0.as_bytes();
         let differing = token.iter().zip(shown).fold(0, |differing, (a, b)| differing | (a ^ b));
@@ -42,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_token_admits_as_bearer_and_as_password_and_nothing_else_does() {
+    fn only_bearer_token_or_password_is_accepted() {
         let token = Token::new("secret".to_owned());
         let basic = |pair: &str| format!("Basic {}", BASE64.encode(pair.as_bytes()));
         for good in

@@ -1,4 +1,4 @@
-//! Bodies of answers.
+//! Response bodies of the binary cache.
 
 use std::io;
 
@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::range::Part;
 use crate::nar;
 
-/// Chunks that may wait for the network, 1 MiB.
+/// Number of chunks that may wait for the network (1 MiB in total).
 const CHUNKS_QUEUED: usize = 4;
 
 pub(super) type Body = BoxBody<Bytes, io::Error>;
@@ -27,7 +27,7 @@ pub(super) fn full(bytes: Vec<u8>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-/// A part of a path's NAR, packed as it is read. The thread that does it ends with the body.
+/// Streams a byte range of a path's NAR. The packing thread ends when the body is dropped.
 pub(super) fn packed(record: PathRecord, part: Part, permit: OwnedSemaphorePermit) -> Body {
     let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED);
     drop(tokio::task::spawn_blocking(move || {
@@ -41,21 +41,21 @@ pub(super) fn packed(record: PathRecord, part: Part, permit: OwnedSemaphorePermi
         if let Err(error) = packed
             && window.left > 0
         {
-            // The caller sees a body that breaks off.
+            // The client sees a truncated body.
             let _ = sender.blocking_send(Err(error));
         }
     }));
     StreamBody::new(ReceiverStream::new(chunks).map(|chunk| chunk.map(Frame::data))).boxed()
 }
 
-/// What of a stream is wanted.
+/// The byte range of a stream that remains to be sent.
 struct Window {
     skip: u64,
     left: u64,
 }
 
 impl Window {
-    /// What of the next chunk is; `None` if nothing.
+    /// Returns the part of the next chunk that is within the range, if any.
     fn cut(&mut self, mut chunk: Bytes) -> Option<Bytes> {
         let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(chunk.len());
         chunk.advance(skipped);
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_is_cut_out_of_chunks() {
+    fn window_spans_chunks() {
         let mut window = Window { skip: 3, left: 4 };
         let chunks = ["ab", "cdef", "ghij", "k"].map(|chunk| Bytes::from_static(chunk.as_bytes()));
         let cut: Vec<u8> = chunks.into_iter().filter_map(|chunk| window.cut(chunk)).flatten().collect();

@@ -1,7 +1,7 @@
-//! A connection that is given up when its reader takes nothing for too long.
+//! Closes a connection whose client has stopped reading.
 //!
-//! A path's NAR is made while it is sent, by a thread of few; without an end, some readers that stand still would
-//! keep all of them.
+//! NARs are packed by a small number of threads while they are sent. Without this timeout, a few stalled clients could
+//! occupy all of them.
 
 use std::io;
 use std::pin::Pin;
@@ -11,22 +11,22 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
-/// How long a reader may take nothing.
+/// How long a write may make no progress.
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-pub(super) struct Patient<S> {
+pub(super) struct IdleTimeout<S> {
     stream: S,
-    /// Runs while what is written is not taken.
+    /// Timer that runs while a write is blocked.
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S> Patient<S> {
+impl<S> IdleTimeout<S> {
     pub(super) fn new(stream: S) -> Self {
         Self { stream, stalled: None }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Patient<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for IdleTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -36,7 +36,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Patient<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Patient<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -48,7 +48,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Patient<S> {
         }
         let stalled = self.stalled.get_or_insert_with(|| Box::pin(tokio::time::sleep(TIMEOUT)));
         ready!(stalled.as_mut().poll(context));
-        let words = format!("its reader has taken nothing for {} s", TIMEOUT.as_secs());
+        let words = format!("the client has read nothing for {} s", TIMEOUT.as_secs());
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, words)))
     }
 
@@ -69,16 +69,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_reader_that_stands_still_is_given_up() {
+    async fn stalled_reader_times_out() {
         let (stream, _reader) = tokio::io::duplex(16);
         let begun = Instant::now();
-        let written = timeout(10 * TIMEOUT, Patient::new(stream).write_all(&[0; 100])).await;
-        assert_eq!(written.expect("it waits for ever").unwrap_err().kind(), io::ErrorKind::TimedOut);
+        let written = timeout(10 * TIMEOUT, IdleTimeout::new(stream).write_all(&[0; 100])).await;
+        assert_eq!(written.expect("the write did not time out").unwrap_err().kind(), io::ErrorKind::TimedOut);
         assert!(begun.elapsed() >= TIMEOUT);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_reader_is_served_to_the_end() {
+    async fn slow_reader_is_served_completely() {
         let (stream, mut reader) = tokio::io::duplex(16);
         let reading = async {
             let mut taken = 0;
@@ -87,7 +87,7 @@ mod tests {
                 taken += reader.read(&mut [0; 10]).await.unwrap();
             }
         };
-        let mut stream = Patient::new(stream);
+        let mut stream = IdleTimeout::new(stream);
         let (written, ()) = tokio::join!(stream.write_all(&[0; 100]), reading);
         written.unwrap();
     }

@@ -1,4 +1,4 @@
-//! The paths that may be served, by their hashes.
+//! Index of the store paths that the binary cache may serve, by hash.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,10 +7,10 @@ use blixard_core::ports::nix::{NixStore, RootName};
 use blixard_types::{PathRecord, StorePath};
 use tokio::sync::Mutex;
 
-/// Digits of a path's hash.
+/// Length of the hash in a store path.
 const HASH_DIGITS: usize = 32;
 
-/// Everything that this node's roots keep, listed anew when the roots are others.
+/// The closures of this node's GC roots. Rebuilt when the set of roots changes.
 pub(super) struct PathIndex {
     store: Arc<dyn NixStore>,
     listed: Mutex<Listed>,
@@ -27,9 +27,9 @@ impl PathIndex {
         Self { store, listed: Mutex::default() }
     }
 
-    /// The path with this hash, if it may be served; an error when the store cannot be asked.
+    /// Returns the path with this hash if it may be served, or an error if the store query fails.
     pub(super) async fn find(&self, hash: &str) -> Result<Option<PathRecord>, String> {
-        // One at a time, so that a burst of questions after a change lists once.
+        // The lock makes a burst of requests after a change rebuild the index only once.
         let mut listed = self.listed.lock().await;
         let roots = self.store.roots().await.map_err(|error| blixard_types::chain(&error))?;
         if roots != listed.roots {
@@ -39,7 +39,7 @@ impl PathIndex {
     }
 
     async fn list(&self, roots: Vec<(RootName, StorePath)>) -> Result<Listed, String> {
-        // A root may be on its way in or out, and its path not in the store.
+        // A root that is being added or removed may point to a path that is not in the store.
         let mut targets: Vec<StorePath> = roots.iter().map(|(_, path)| path.clone()).collect();
         targets.sort();
         targets.dedup();

@@ -1,4 +1,4 @@
-//! A path's record as Nix reads it, signed.
+//! Writes signed narinfo files.
 
 use blixard_core::ports::signer::Signer;
 use blixard_types::{PathRecord, StorePath};
@@ -10,13 +10,13 @@ pub(crate) fn public_key(name: &str, signer: &dyn Signer) -> String {
     format!("{name}:{}", BASE64.encode(&signer.key().0))
 }
 
-/// The NAR's hash in base 32, as it is in the NAR's address.
+/// The NAR hash in base 32, as it appears in the NAR's URL.
 pub(crate) fn nar_hash_text(record: &PathRecord) -> String {
     let text = NixHash::Sha256(record.nar_hash.0).to_nix_nixbase32_string();
     text.strip_prefix("sha256:").unwrap_or(&text).to_owned()
 }
 
-/// The record, with a signature of its fingerprint.
+/// Returns the narinfo of a path, with a signature of its fingerprint.
 pub(crate) fn write(record: &PathRecord, key_name: &str, signer: &dyn Signer) -> Result<Vec<u8>, String> {
     let unsigned = build(record, None)?;
     let fingerprint = unsigned.fingerprint(&StoreDir::default());
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_reads_back_and_only_its_own_key_has_signed_it() {
+    fn narinfo_verifies_only_with_its_own_key() {
         let path: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-a".parse().unwrap();
         let record = PathRecord {
             path: path.clone(),

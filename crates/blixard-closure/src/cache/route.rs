@@ -1,26 +1,25 @@
-//! What a request's path asks for.
+//! Maps the path of a request to a route.
 
-/// Digits of a path's hash, and of a NAR's, in Nix's base 32.
+/// Lengths of a store path hash and of a NAR hash in Nix's base 32.
 const HASH_DIGITS: usize = 32;
 const NAR_HASH_DIGITS: usize = 52;
 const BASE32: &[u8] = b"0123456789abcdfghijklmnpqrsvwxyz";
 
-/// What is asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(super) enum Route {
     CacheInfo,
-    /// The record of the path with this hash.
+    /// The narinfo of the store path with this hash.
     NarInfo(String),
-    /// Its NAR, as the record named it.
+    /// A NAR, at the URL that its narinfo gives.
     Nar {
         hash: String,
         nar_hash: String,
     },
-    /// Nothing that is here.
+    /// An unknown path.
     Other,
 }
 
-impl Ask {
+impl Route {
     pub(super) fn of(path: &str) -> Self {
         let parsed = match path.strip_prefix('/') {
             Some("nix-cache-info") => Some(Self::CacheInfo),
@@ -31,15 +30,15 @@ impl Ask {
     }
 }
 
-fn narinfo(name: &str) -> Option<Ask> {
+fn narinfo(name: &str) -> Option<Route> {
     let hash = name.strip_suffix(".narinfo")?;
-    is_base32(hash, HASH_DIGITS).then(|| Ask::NarInfo(hash.to_owned()))
+    is_base32(hash, HASH_DIGITS).then(|| Route::NarInfo(hash.to_owned()))
 }
 
-fn nar(name: &str) -> Option<Ask> {
+fn nar(name: &str) -> Option<Route> {
     let (hash, nar_hash) = name.strip_prefix("nar/")?.strip_suffix(".nar")?.split_once('-')?;
     let good = is_base32(hash, HASH_DIGITS) && is_base32(nar_hash, NAR_HASH_DIGITS);
-    good.then(|| Ask::Nar { hash: hash.to_owned(), nar_hash: nar_hash.to_owned() })
+    good.then(|| Route::Nar { hash: hash.to_owned(), nar_hash: nar_hash.to_owned() })
 }
 
 fn is_base32(text: &str, digits: usize) -> bool {
@@ -51,13 +50,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_three_forms_are_something() {
+    fn only_three_routes_exist() {
         let hash = "7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm".to_owned();
         let nar_hash = "0mdqa9w1p6cmli6976v4wi0sw9r4p5prkj7lzfd1877wk11c9c73".to_owned();
-        assert_eq!(Ask::of("/nix-cache-info"), Ask::CacheInfo);
-        assert_eq!(Ask::of(&format!("/{hash}.narinfo")), Ask::NarInfo(hash.clone()));
-        let nar = Ask::Nar { hash: hash.clone(), nar_hash: nar_hash.clone() };
-        assert_eq!(Ask::of(&format!("/nar/{hash}-{nar_hash}.nar")), nar);
+        assert_eq!(Route::of("/nix-cache-info"), Route::CacheInfo);
+        assert_eq!(Route::of(&format!("/{hash}.narinfo")), Route::NarInfo(hash.clone()));
+        let nar = Route::Nar { hash: hash.clone(), nar_hash: nar_hash.clone() };
+        assert_eq!(Route::of(&format!("/nar/{hash}-{nar_hash}.nar")), nar);
         for other in [
             "",
             "/",
@@ -70,7 +69,7 @@ mod tests {
             &format!("/nar/{hash}.nar"),
             &format!("/nar/{nar_hash}-{hash}.nar"),
         ] {
-            assert_eq!(Ask::of(other), Ask::Other, "{other}");
+            assert_eq!(Route::of(other), Route::Other, "{other}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The manifest, from the first peer that gives the right one.
+//! Fetches a closure's manifest from the first peer that sends one with the right digest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use tonic::Status;
 
 use super::PeerAccess;
 
-/// How often all peers are asked, and the pause between.
+/// Number of attempts per peer, and the delay between them.
 const ROUNDS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
-/// A manifest is some hundred kilobytes; who needs longer is as good as gone.
+/// A manifest has a few hundred kilobytes, so a peer that takes longer counts as failed.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// The manifest, and the peers that were not caught, those first that have answered.
+/// Returns the manifest and the peers that sent no invalid data. Peers that failed to respond come last.
 pub(super) async fn fetch(
     access: &dyn PeerAccess,
     closure: &ClosureRef,
@@ -41,7 +41,7 @@ pub(super) async fn fetch(
                     return Ok((Arc::new(manifest), order(peers, &faults)));
                 }
                 Err(fault) => {
-                    tracing::warn!(node = %peer, %fault, root = %closure.root, "no manifest from this node");
+                    tracing::warn!(node = %peer, %fault, root = %closure.root, "cannot fetch the manifest from a peer");
                     faults.insert(peer, fault);
                 }
             }
@@ -64,12 +64,12 @@ async fn of_peer(access: &dyn PeerAccess, closure: &ClosureRef, peer: NodeId) ->
         let parts = client.manifest(manifest_request(closure)).await;
         let mut parts = parts.map_err(broken)?.into_inner();
         let mut reader = ManifestReader::new(closure);
-        let lied = |error: blixard_proto::ConvertError| PeerFault::Lied(format!("a manifest: {error}"));
+        let lied = |error: blixard_proto::ConvertError| PeerFault::Lied(format!("invalid manifest: {error}"));
         while let Some(part) = parts.next().await {
             reader.push(part.map_err(broken)?).map_err(lied)?;
         }
         reader.finish().map_err(lied)
     };
-    let late = |_| PeerFault::Broken(format!("no manifest within {} s", LIMIT.as_secs()));
+    let late = |_| PeerFault::Broken(format!("the manifest request timed out after {} s", LIMIT.as_secs()));
     tokio::time::timeout(LIMIT, read).await.map_err(late)?
 }

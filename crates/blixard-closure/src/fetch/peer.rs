@@ -1,4 +1,5 @@
-//! One peer of a fetch: asked ahead of what it sends, tried again when it breaks, dropped when caught.
+//! Fetches paths from one peer. Requests are pipelined, a broken stream is retried, and a peer that sends invalid data
+//! is dropped.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
@@ -14,11 +15,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::session::Session;
-use super::stream::{self, LaneEnd};
+use super::stream::{self, StreamEnd};
 use crate::limits::{ANSWER_MAX, STALLED_AFTER};
 use crate::nar::parse::Chunk;
 
-/// Asks this peer until all is there or it is dropped.
+/// Fetches from the peer until the closure is complete or the peer is dropped.
 pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
     loop {
         let Err(fault) = stream(&session, index, node).await else { return };
@@ -27,32 +28,32 @@ pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
         match parting {
             PeerRetry::Dropped => {
                 let root = &session.closure.root;
-                tracing::warn!(%node, %fault, %root, "this node is not asked any more");
+                tracing::warn!(%node, %fault, %root, "dropping a peer from the closure fetch");
                 return;
             }
             PeerRetry::Again { after_ms } => {
-                tracing::info!(%node, %fault, "a stream has failed, trying again");
+                tracing::info!(%node, %fault, "closure stream failed; retrying");
                 tokio::time::sleep(Duration::from_millis(after_ms)).await;
             }
         }
     }
 }
 
-/// What is asked and has not come, and how much of the first of it has.
+/// The requested paths that have not arrived, and the bytes received of the first one.
 #[derive(Default)]
 struct Expected {
     paths: VecDeque<u32>,
     received: u64,
 }
 
-/// Whether there is more to ask.
+/// Whether more paths may have to be requested.
 #[derive(PartialEq, Eq)]
 enum More {
     Perhaps,
     Never,
 }
 
-/// One stream, until all has landed.
+/// Runs one stream until all paths are imported.
 async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Result<(), PeerFault> {
     let mut changes = session.changes();
     wait_for_work(session, &mut changes).await;
@@ -60,11 +61,10 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     let (wants, requests) = mpsc::channel(WINDOW_PATHS + 1);
     let _ = wants.try_send(fetch_closure(&session.closure));
     let mut client = ClosureServiceClient::new(channel);
-    // No path is asked for before the peer has answered: what is asked of one is kept from the others, and it
-    // answers only when it has a turn for us. Two hosts that each had a turn where the other waited for one
-    // would wait for ever.
+    // Request no path before the peer has responded. A requested path is reserved for this peer, and the peer responds
+    // only when it has a free slot. Two hosts could otherwise deadlock, each holding the slot that the other waits for.
     let answer = tokio::time::timeout(ANSWER_MAX, client.fetch(ReceiverStream::new(requests))).await;
-    let late = |_| PeerFault::Broken(format!("it has not begun to serve within {} s", ANSWER_MAX.as_secs()));
+    let late = |_| PeerFault::Broken(format!("the peer did not start serving within {} s", ANSWER_MAX.as_secs()));
     let parts = answer.map_err(late)?.map_err(|status| broken(&status))?.into_inner();
 
     let (chunks, lane) = mpsc::channel(session.limits.chunks());
@@ -73,14 +73,14 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     let worker = tokio::task::spawn_blocking(move || stream::run(pipe, number, lane));
     let streamed = receive(session, index, parts, (wants, chunks)).await;
     match worker.await {
-        Ok(LaneEnd::Malformed { path, reason }) => Err(lied(session, path, &reason)),
-        Ok(LaneEnd::Drained) => streamed,
-        // The importer says why; the fetch ends with that.
-        Ok(LaneEnd::NoImporter) | Err(_) => std::future::pending().await,
+        Ok(StreamEnd::Malformed { path, reason }) => Err(lied(session, path, &reason)),
+        Ok(StreamEnd::Drained) => streamed,
+        // The importer reports the cause, and the fetch ends with that error.
+        Ok(StreamEnd::NoImporter) | Err(_) => std::future::pending().await,
     }
 }
 
-/// A peer that has nothing to do holds no stream open.
+/// Avoids opening a stream while there is nothing to request.
 async fn wait_for_work(session: &Session, changes: &mut watch::Receiver<u64>) {
     while !session.transfer().has_work() {
         if changes.changed().await.is_err() {
@@ -108,10 +108,10 @@ async fn receive(
         tokio::select! {
             part = tokio::time::timeout(STALLED_AFTER, parts.message()), if !expected.paths.is_empty() => {
                 let part = part.map_err(|_| {
-                    PeerFault::Broken(format!("it has sent nothing for {} s", STALLED_AFTER.as_secs()))
+                    PeerFault::Broken(format!("the peer has sent nothing for {} s", STALLED_AFTER.as_secs()))
                 })?;
                 let part = part.map_err(|status| broken(&status))?;
-                let part = part.ok_or_else(|| PeerFault::Broken("it has ended the stream".to_owned()))?;
+                let part = part.ok_or_else(|| PeerFault::Broken("the peer closed the stream".to_owned()))?;
                 let chunk = expected.take(session, part)?;
                 keep_pace(session, chunk.data.len()).await;
                 if chunks.send(chunk).await.is_err() {
@@ -119,29 +119,29 @@ async fn receive(
                 }
             }
             _ = changes.changed() => {}
-            // What came was no NAR: without this a peer of whom nothing more is expected would never be
-            // found out, and its share never be asked of another.
+            // The parser rejected the data. Without this branch, a peer with no outstanding requests would never be
+            // dropped, and its paths would not be requested from another.
             () = chunks.closed() => return Ok(()),
         }
     }
 }
 
 impl Expected {
-    /// Takes a part, if it is what must come next.
+    /// Accepts a part if it belongs to the next expected path.
     fn take(&mut self, session: &Session, part: NarPart) -> Result<Chunk, PeerFault> {
         let NarPart { path, data, last } = part;
         match self.paths.front() {
             Some(&next) if next == path => {}
-            _ => return Err(PeerFault::Lied(format!("a part of path {path}, which was not to come next"))),
+            _ => return Err(PeerFault::Lied(format!("received a part of path {path} out of order"))),
         }
         if data.is_empty() && !last {
-            // Parts without bytes could go on for ever.
-            return Err(lied(session, path, "a part of it is empty"));
+            // A peer could send empty parts indefinitely.
+            return Err(lied(session, path, "a part is empty"));
         }
         self.received += data.len() as u64;
         let size = session.record(path).map(|record| record.nar_size).unwrap_or_default();
         if self.received > size {
-            return Err(lied(session, path, &format!("it has more than its {size} bytes")));
+            return Err(lied(session, path, &format!("the NAR exceeds its declared {size} bytes")));
         }
         if last {
             self.paths.pop_front();
@@ -151,7 +151,7 @@ impl Expected {
     }
 }
 
-/// Asks for as much as core lets this peer have on the way.
+/// Requests paths until the peer's window is full.
 fn ask(
     session: &Session,
     index: PeerIndex,
@@ -162,7 +162,7 @@ fn ask(
         match session.transfer().ask(index) {
             Ask::Path(path) => {
                 expected.paths.push_back(path);
-                // There is room for a whole window; a stream that has ended says so itself.
+                // The channel holds a whole window. If the stream has closed, the receiving side reports that.
                 let request = Some(fetch_request::Request::Want(path));
                 let _ = wants.try_send(FetchRequest { request });
             }

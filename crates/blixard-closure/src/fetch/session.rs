@@ -1,4 +1,4 @@
-//! One fetch: the importer's answers, and a task for each peer.
+//! One closure fetch: starts a task for each peer, and handles the importer's responses.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,7 +15,7 @@ use crate::import::client::{Import, LaneWriter, Pipe};
 use crate::import::{Answer, Order};
 use crate::limits::FetchLimits;
 
-/// What the tasks of a fetch share.
+/// State shared by the tasks of a fetch.
 pub(super) struct Session {
     pub(super) closure: ClosureRef,
     pub(super) manifest: Arc<Manifest>,
@@ -25,9 +25,9 @@ pub(super) struct Session {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) pace: Option<Arc<Mutex<Pace>>>,
     transfer: Mutex<Transfer>,
-    /// What the importer has refused of each peer and the peer's task has not heard yet.
+    /// The importer's rejections that each peer's task has yet to handle.
     refusals: Mutex<BTreeMap<PeerIndex, String>>,
-    /// Changes with either of them.
+    /// Notified when `transfer` or `refusals` changes.
     changes: watch::Sender<u64>,
 }
 
@@ -88,7 +88,7 @@ pub(super) async fn run(
     Ok(HeldClosure(Box::new(import)))
 }
 
-/// What the store lacks, if it fits.
+/// Returns the paths that the store lacks, or an error if they do not fit.
 async fn missing(import: &mut Import, manifest: &Manifest) -> Result<Vec<(u32, u64)>, FetchError> {
     let (store, paths) = match import.answers.recv().await {
         Some(Answer::Missing { store, paths }) => (store, paths),
@@ -104,7 +104,7 @@ async fn missing(import: &mut Import, manifest: &Manifest) -> Result<Vec<(u32, u
     Ok(missing)
 }
 
-/// Until everything is in place, or cannot be.
+/// Runs until all paths are imported or all peers have failed.
 async fn receive(
     session: &Arc<Session>,
     import: &mut Import,
@@ -130,7 +130,7 @@ async fn receive(
             },
             Some(_) = peers.join_next() => {
                 if peers.is_empty() && session.transfer().all_peers_failed().is_none() {
-                    return Err(FetchError::Import { reason: "every stream has ended early".to_owned() });
+                    return Err(FetchError::Import { reason: "all peer streams ended early".to_owned() });
                 }
                 if let Some(faults) = session.transfer().all_peers_failed() {
                     let named = |(index, fault)| {
@@ -142,8 +142,8 @@ async fn receive(
             }
         }
     }
-    // What is on its way is a second copy; one who is tried again need not answer any more. A lane that
-    // ends here tells the importer to drop what it has begun.
+    // Data still in flight is a duplicate, and pending retries are no longer needed. An aborted stream makes the
+    // importer discard its partial path.
     peers.abort_all();
     Ok(())
 }
@@ -155,7 +155,7 @@ async fn register(import: &mut Import) -> Result<(), FetchError> {
     loop {
         match import.answers.recv().await {
             Some(Answer::Registered) => return Ok(()),
-            // A second copy that was on its way.
+            // A duplicate that was still in flight.
             Some(Answer::Landed { .. } | Answer::Refused { .. }) => {}
             other => {
                 return Err(told.map_or_else(|_| unexpected(other.clone()), |()| unexpected(other.clone())));
@@ -167,8 +167,8 @@ async fn register(import: &mut Import) -> Result<(), FetchError> {
 fn unexpected(answer: Option<Answer>) -> FetchError {
     let reason = match answer {
         Some(Answer::Failed { reason }) => reason,
-        Some(answer) => format!("the importer says {answer} out of turn"),
-        None => "the importer has ended".to_owned(),
+        Some(answer) => format!("unexpected response from the importer: {answer}"),
+        None => "the importer exited".to_owned(),
     };
     FetchError::Import { reason }
 }

@@ -1,4 +1,4 @@
-//! What one stream brings: parsed on a thread that may block, and handed to the importer.
+//! Parses the NARs of one peer stream on a blocking thread, and passes them to the importer.
 
 use std::io;
 
@@ -8,24 +8,24 @@ use crate::import::Order;
 use crate::import::client::{LaneWriter, Pipe};
 use crate::nar::parse::{Chunk, NarStream, PiecesError, read_pieces};
 
-/// How a lane has ended.
+/// Why a stream ended.
 #[derive(Debug)]
-pub(super) enum LaneEnd {
-    /// Nothing more came.
+pub(super) enum StreamEnd {
+    /// The input ended.
     Drained,
-    /// What came is no NAR.
+    /// The data is not a valid NAR.
     Malformed { path: u32, reason: String },
-    /// The importer takes nothing any more.
+    /// The importer closed its pipe.
     NoImporter,
 }
 
-pub(super) fn run(pipe: Pipe, lane: u8, chunks: mpsc::Receiver<Chunk>) -> LaneEnd {
+pub(super) fn run(pipe: Pipe, lane: u8, chunks: mpsc::Receiver<Chunk>) -> StreamEnd {
     let mut stream = NarStream::new(chunks);
     let mut writer = LaneWriter::new(pipe, lane);
-    pump(&mut stream, &mut writer).unwrap_or(LaneEnd::NoImporter)
+    pump(&mut stream, &mut writer).unwrap_or(StreamEnd::NoImporter)
 }
 
-fn pump(stream: &mut NarStream, writer: &mut LaneWriter) -> io::Result<LaneEnd> {
+fn pump(stream: &mut NarStream, writer: &mut LaneWriter) -> io::Result<StreamEnd> {
     while let Some(path) = stream.next_nar() {
         writer.put(Order::Begin(path))?;
         match read_pieces(stream, |piece| writer.put(Order::Piece(piece))) {
@@ -34,19 +34,19 @@ fn pump(stream: &mut NarStream, writer: &mut LaneWriter) -> io::Result<LaneEnd> 
             Err(PiecesError::Interrupted) => {
                 writer.put(Order::Abort)?;
                 writer.flush()?;
-                return Ok(LaneEnd::Drained);
+                return Ok(StreamEnd::Drained);
             }
             Err(PiecesError::Malformed(error)) => {
                 writer.put(Order::Abort)?;
                 writer.flush()?;
-                return Ok(LaneEnd::Malformed { path, reason: error.to_string() });
+                return Ok(StreamEnd::Malformed { path, reason: error.to_string() });
             }
         }
-        // Many small paths go in together; nothing waits here while nothing comes.
+        // Batch small paths, but flush as soon as the input is idle.
         if stream.is_idle() {
             writer.flush()?;
         }
     }
     writer.flush()?;
-    Ok(LaneEnd::Drained)
+    Ok(StreamEnd::Drained)
 }

@@ -1,4 +1,4 @@
-//! Peers in memory, and an importer that is a line of shell: what it says, and how much it reads.
+//! Tests with in-memory peers. A shell command plays the importer.
 
 mod peers;
 
@@ -12,9 +12,9 @@ use super::*;
 use peers::{Peers, nar_size};
 
 const MIB: u64 = 1 << 20;
-/// What Linux lets the pipe to the importer hold.
+/// Capacity of the pipe to the importer.
 const PIPE: u64 = MIB;
-/// What a peer has taken from itself and not sent: its own buffers, and the connection in memory.
+/// Bytes that a peer has produced but not sent: its buffers and the in-memory connection.
 const UNSENT: u64 = MIB;
 
 struct Monotonic;
@@ -34,7 +34,7 @@ impl Clock for Monotonic {
     }
 }
 
-/// A closure of so many paths, each a file of so many zeros.
+/// A closure whose paths are files of `bytes` zeros.
 fn closure(paths: u32, bytes: u64) -> Manifest {
     let record = |number: u32| PathRecord {
         path: format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-{number:04}").parse().unwrap(),
@@ -66,11 +66,11 @@ async fn until(what: &str, mut there: impl FnMut() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(30), wait).await.unwrap_or_else(|_| panic!("not {what}"));
+    tokio::time::timeout(Duration::from_secs(30), wait).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
 }
 
-/// Says what is missing, reads nothing, and ends when this folder does.
-fn deaf(paths: u32, dir: &std::path::Path) -> String {
+/// An importer that lists the missing paths, reads nothing, and exits when `dir` is removed.
+fn stalled_importer(paths: u32, dir: &std::path::Path) -> String {
     let waits = format!("while [ -d {} ]; do sleep 0.05; done", dir.display());
     format!("echo missing 99999999999 99999999999 {}; {waits}", places(paths))
 }
@@ -80,12 +80,12 @@ fn places(paths: u32) -> String {
 }
 
 #[tokio::test]
-async fn what_peers_have_sent_and_nobody_takes_fits_into_the_memory() {
+async fn stalled_importer_keeps_memory_within_limit() {
     let manifest = closure(2, 48 * MIB);
     let limits = FetchLimits { peers: 2, memory: 6 * MIB, bytes_per_s: None };
     let peers = Peers::of(&manifest, 2, limits.window());
     let dir = tempfile::tempdir().unwrap();
-    let fetcher = fetcher(&peers, &deaf(2, dir.path()), limits);
+    let fetcher = fetcher(&peers, &stalled_importer(2, dir.path()), limits);
     let mut fetching = std::pin::pin!(fetch(&fetcher, &manifest, 2));
     let watch = async {
         let held = 2 * u64::from(limits.window());
@@ -98,11 +98,11 @@ async fn what_peers_have_sent_and_nobody_takes_fits_into_the_memory() {
         sent = watch => sent,
     };
     let most = limits.memory + PIPE + 2 * UNSENT;
-    assert!(sent <= most, "{sent} bytes were taken, {most} are allowed");
+    assert!(sent <= most, "peers sent {sent} bytes, the limit is {most}");
 }
 
 #[tokio::test]
-async fn no_more_peers_are_asked_than_allowed() {
+async fn peer_limit_is_respected() {
     let manifest = closure(8, 1000);
     let limits = FetchLimits { peers: 2, ..FetchLimits::default() };
     let peers = Peers::of(&manifest, 3, limits.window());
@@ -111,14 +111,14 @@ async fn no_more_peers_are_asked_than_allowed() {
     let mut fetching = std::pin::pin!(fetch(&fetcher, &manifest, 3));
     tokio::select! {
         ended = &mut fetching => panic!("{ended:?}"),
-        () = until("asked of two", || peers.streams(NodeId(1)) > 0 && peers.streams(NodeId(2)) > 0) => {}
+        () = until("two peers have streams", || peers.streams(NodeId(1)) > 0 && peers.streams(NodeId(2)) > 0) => {}
     }
     assert_eq!(peers.streams(NodeId(3)), 0);
     assert_eq!(peers.connections(NodeId(3)), 0);
 }
 
 #[tokio::test]
-async fn a_fetch_is_not_faster_than_allowed() {
+async fn rate_limit_is_respected() {
     let manifest = closure(1, MIB);
     let limits = FetchLimits { bytes_per_s: Some(MIB), ..FetchLimits::default() };
     let peers = Peers::of(&manifest, 1, limits.window());
@@ -127,27 +127,27 @@ async fn a_fetch_is_not_faster_than_allowed() {
     let fetcher = fetcher(&peers, importer, limits);
     let begun = Monotonic.boot();
     fetch(&fetcher, &manifest, 1).await.unwrap();
-    // The fourth quarter of a megabyte is taken when three quarters of a second are over.
+    // At 1 MiB/s, the last quarter of the file is read after 750 ms.
     let took = Monotonic.boot().0 - begun.0;
     assert!(took >= 700, "it took {took} ms");
 }
 
 #[tokio::test]
-async fn a_fetch_that_is_given_up_ends_its_importer_and_the_next_begins_anew() {
+async fn cancelled_fetch_stops_importer_and_can_be_repeated() {
     let manifest = closure(2, 48 * MIB);
     let limits = FetchLimits::default();
     let peers = Peers::of(&manifest, 1, limits.window());
     let dir = tempfile::tempdir().unwrap();
     let ended = dir.path().join("ended");
-    // It ends when its pipe does, which every lane and the fetch itself hold.
+    // The importer exits when its pipe closes. Every stream and the fetch itself hold the pipe.
     let importer =
         format!("echo missing 99999999999 99999999999 0 1; cat > /dev/null; touch {}", ended.display());
-    let given_up = fetcher(&peers, &importer, limits);
+    let cancelled = fetcher(&peers, &importer, limits);
     for _ in 0..20 {
         let _ = std::fs::remove_file(&ended);
         let before = peers.sent();
         tokio::select! {
-            ended = fetch(&given_up, &manifest, 1) => panic!("{ended:?}"),
+            ended = fetch(&cancelled, &manifest, 1) => panic!("{ended:?}"),
             () = until("begun", || peers.sent() > before + MIB) => {}
         }
         until("ended", || ended.exists()).await;
@@ -157,7 +157,7 @@ async fn a_fetch_that_is_given_up_ends_its_importer_and_the_next_begins_anew() {
     fetch(
         &Fetcher {
             importer: ImporterCommand(["sh", "-c", importer].map(OsString::from).to_vec()),
-            ..given_up
+            ..cancelled
         },
         &manifest,
         1,
@@ -167,7 +167,7 @@ async fn a_fetch_that_is_given_up_ends_its_importer_and_the_next_begins_anew() {
 }
 
 #[tokio::test]
-async fn a_peer_that_sends_parts_without_bytes_is_caught() {
+async fn peer_sending_empty_parts_is_dropped() {
     let manifest = closure(1, 1000);
     let limits = FetchLimits::default();
     let peers = Peers::that_send_nothing(&manifest, limits.window());
@@ -177,24 +177,24 @@ async fn a_peer_that_sends_parts_without_bytes_is_caught() {
 }
 
 #[tokio::test]
-async fn what_a_peer_has_not_begun_to_serve_comes_from_the_others() {
+async fn other_peers_replace_unresponsive_peer() {
     let manifest = closure(2, 2 * MIB);
     let limits = FetchLimits::default();
     let peers = Peers::silent_from(NodeId(2), &manifest, 2, limits.window());
-    // The second path lands only when more than one path's bytes have come.
+    // The second path is confirmed only after more than one path's bytes have arrived.
     let importer = "echo missing 99999999999 99999999999 0 1; head -c 2000000 > /dev/null; echo landed 0 0; \
         head -c 2000000 > /dev/null; echo landed 0 1; echo registered; exec cat > /dev/null";
     let fetcher = fetcher(&peers, importer, limits);
     let fetched = tokio::time::timeout(Duration::from_secs(30), fetch(&fetcher, &manifest, 2)).await;
-    fetched.expect("it waits for the one that is silent").unwrap();
+    fetched.expect("the fetch waited for the unresponsive peer").unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_never_begins_to_serve_is_given_up() {
+async fn unresponsive_peer_times_out() {
     let manifest = closure(1, 1000);
     let limits = FetchLimits::default();
     let peers = Peers::silent_from(NodeId(1), &manifest, 1, limits.window());
     let fetcher = fetcher(&peers, "echo missing 99999999999 99999999999 0; exec cat > /dev/null", limits);
     let error = fetch(&fetcher, &manifest, 1).await.unwrap_err().to_string();
-    assert!(error.contains("has not begun to serve within 300 s"), "{error}");
+    assert!(error.contains("did not start serving within 300 s"), "{error}");
 }

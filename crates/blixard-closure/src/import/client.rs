@@ -1,7 +1,6 @@
-//! The daemon's end of the pipe to the importer.
+//! The daemon's end of the pipe to the importer: starts the process, writes frames and reads response lines.
 //!
-//! Owns: the process, the frames that go in and the lines that come out. Refuses to know: what is asked of
-//! which peer. The importer ends when its pipe is closed, which dropping [`Import`] does.
+//! Dropping [`Import`] closes the pipe, which ends the importer.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead as _, BufReader, Write as _};
@@ -14,29 +13,29 @@ use tokio::sync::mpsc;
 use super::root::closure_line;
 use super::{Answer, Order, frame, record};
 
-/// What the pipe holds: as much as Linux lets any process have.
+/// Pipe capacity: the default maximum for unprivileged processes.
 const PIPE_BYTES: usize = 1 << 20;
-/// Frames are written in runs of about this many bytes.
+/// Frames are written in batches of about this many bytes.
 const RUN: usize = 256 << 10;
-/// Answers that may wait; the importer waits beyond that.
+/// Number of queued responses before the importer blocks.
 const ANSWERS_QUEUED: usize = 64;
 
-/// How the importer is started: program and arguments.
+/// The importer's program and arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImporterCommand(pub Vec<OsString>);
 
-/// An importer that runs.
+/// A running importer.
 #[derive(Debug)]
 pub(crate) struct Import {
     pub(crate) pipe: Pipe,
     pub(crate) answers: mpsc::Receiver<Answer>,
 }
 
-/// The way in, shared by all lanes.
+/// The importer's standard input, shared by all lanes.
 #[derive(Debug, Clone)]
 pub(crate) struct Pipe(Arc<Mutex<ChildStdin>>);
 
-/// One lane's frames, which go in whole and in their order.
+/// Buffers one lane's frames, and writes them whole and in order.
 #[derive(Debug)]
 pub(crate) struct LaneWriter {
     pipe: Pipe,
@@ -45,7 +44,7 @@ pub(crate) struct LaneWriter {
 }
 
 impl Import {
-    /// Starts an importer and tells it which closure; its first answer is what is missing.
+    /// Starts an importer and sends it the manifest. Its first response lists the missing paths.
     pub(crate) async fn begin(
         command: &ImporterCommand,
         closure: ClosureRef,
@@ -53,7 +52,7 @@ impl Import {
     ) -> io::Result<Self> {
         let (stdin, stdout, child) = start(command)?;
         let (sender, answers) = mpsc::channel(ANSWERS_QUEUED);
-        // Ends with the importer, which ends with the pipe.
+        // The thread ends when the importer exits.
         drop(
             std::thread::Builder::new()
                 .name("importer".to_owned())
@@ -65,7 +64,7 @@ impl Import {
         let mut import = Self { pipe, answers };
         match told.map_err(io::Error::other)? {
             Ok(()) => Ok(import),
-            // It has hung up; it may have said why.
+            // The importer closed the pipe, and may have reported the cause.
             Err(error) => Err(match import.answers.recv().await {
                 Some(Answer::Failed { reason }) => io::Error::other(reason),
                 _ => error,
@@ -74,13 +73,13 @@ impl Import {
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "the adapter around this process")]
+#[allow(clippy::disallowed_methods, reason = "this module is the importer's adapter")]
 fn start(command: &ImporterCommand) -> io::Result<(ChildStdin, ChildStdout, Child)> {
     let (program, arguments) = command.0.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut child =
         Command::new(program).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let (stdin, stdout) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-    // A smaller pipe only makes it slower.
+    // A smaller pipe is only slower.
     let _ = rustix::pipe::fcntl_setpipe_size(&stdin, PIPE_BYTES);
     Ok((stdin, stdout, child))
 }
@@ -89,12 +88,12 @@ fn read(stdout: ChildStdout, mut child: Child, answers: &mpsc::Sender<Answer>) {
     for line in BufReader::new(stdout).lines() {
         let Ok(line) = line else { break };
         let answer = Answer::parse(&line)
-            .unwrap_or_else(|| Answer::Failed { reason: format!("the importer says {line:?}") });
-        // With nobody left to hear it, the importer is about to end, too.
+            .unwrap_or_else(|| Answer::Failed { reason: format!("invalid response from the importer: {line:?}") });
+        // If the receiver is gone, the importer is about to exit too.
         let _ = answers.blocking_send(answer);
     }
     let status = child.wait();
-    tracing::debug!(?status, "an importer has ended");
+    tracing::debug!(?status, "importer exited");
 }
 
 fn tell_manifest(pipe: &Pipe, closure: &ClosureRef, manifest: &Manifest) -> io::Result<()> {
@@ -112,7 +111,7 @@ impl LaneWriter {
         Self { pipe, lane, waiting: Vec::with_capacity(RUN) }
     }
 
-    /// Takes an order; it goes in with the next run. Waits for the importer where it is behind.
+    /// Buffers a command, and writes the buffer when it is full. Blocks if the importer is behind.
     pub(crate) fn put(&mut self, order: Order<'_>) -> io::Result<()> {
         frame::put(&mut self.waiting, self.lane, order);
         if self.waiting.len() >= RUN { self.flush() } else { Ok(()) }

@@ -1,14 +1,13 @@
-//! The frames between the daemon and the importer: a kind, a lane, a length, and so many bytes.
+//! The frame format from the daemon to the importer: kind, lane, length and payload. Numbers are little-endian.
 //!
-//! Owns: this format, written and read. Numbers are little-endian. Refuses to know: in which order
-//! frames make sense.
+//! Out of scope: the order of frames.
 
 use std::io::{self, Read};
 
 use super::Order;
 use crate::nar::parse::Piece;
 
-/// Most bytes of a frame: a record with 60,000 references.
+/// Maximum payload size, enough for a record with 60,000 references.
 const FRAME_MAX: usize = 4 << 20;
 const HEADER: usize = 6;
 
@@ -44,10 +43,7 @@ fn frame(out: &mut Vec<u8>, kind: u8, lane: u8, parts: &[&[u8]]) {
     }
 }
 
-/// Reads a frame into the buffer; its lane and what it says. `None` at the end of the input.
-///
-/// # Errors
-/// When the input ends within a frame, or when it is not one.
+/// Reads a frame into the buffer, and returns its lane and command, or `None` at the end of the input.
 pub(crate) fn read<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<Option<(u8, Order<'a>)>> {
     let mut header = [0; HEADER];
     let first = from.read(&mut header)?;
@@ -98,5 +94,5 @@ fn parse(kind: u8, payload: &[u8]) -> Option<Order<'_>> {
 }
 
 fn invalid() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "not a frame of an import")
+    io::Error::new(io::ErrorKind::InvalidData, "invalid import frame")
 }

@@ -1,4 +1,4 @@
-//! A record of a closure as one line: basename, NAR hash, NAR size, and the basenames it refers to.
+//! A path record as one line: basename, NAR hash, NAR size, and the basenames of its references.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ pub(crate) fn to_line(record: &PathRecord) -> String {
     line
 }
 
-/// Reads a line; the path must be one of the store.
+/// Parses a line. Returns `None` unless all names are valid store paths.
 pub(crate) fn from_line(line: &str) -> Option<PathRecord> {
     let mut words = line.split(' ');
     let path = path(words.next()?)?;
@@ -25,7 +25,6 @@ pub(crate) fn from_line(line: &str) -> Option<PathRecord> {
     Some(PathRecord { path, nar_hash, nar_size, references })
 }
 
-/// The store path of this basename.
 pub(crate) fn path(basename: &str) -> Option<StorePath> {
     format!("{STORE}{basename}").parse().ok()
 }
@@ -37,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_reads_back_and_no_other_line_is_one() {
+    fn record_round_trips_and_invalid_lines_fail() {
         let base = "7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-a";
         let record = PathRecord {
             path: path(base).unwrap(),

@@ -1,4 +1,4 @@
-//! Peers whose paths are files of zeros, made as they are sent, over connections in memory.
+//! In-memory peers whose paths are files of zeros, generated on demand.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -21,13 +21,13 @@ use tonic::{Request, Response, Status, Streaming};
 use super::super::PeerAccess;
 use crate::nar::CHUNK;
 
-/// What a connection in memory holds.
+/// Buffer size of an in-memory connection.
 const CONNECTION: usize = 64 << 10;
 
-/// Peers from which nothing was taken for so long are held up.
+/// Peers that have sent nothing for this long count as blocked.
 const REST: Duration = Duration::from_millis(300);
 
-/// A NAR's beginning and end around one file of so many bytes.
+/// The NAR header and trailer around a file of this size.
 fn around(bytes: u64) -> (Vec<u8>, Vec<u8>) {
     let text = |out: &mut Vec<u8>, word: &str| {
         out.extend((word.len() as u64).to_le_bytes());
@@ -49,23 +49,22 @@ pub(super) fn nar_size(bytes: u64) -> u64 {
     head.len() as u64 + bytes + tail.len() as u64
 }
 
-/// What a peer has done.
 #[derive(Debug, Default)]
 struct Counts {
     connections: AtomicU64,
     streams: AtomicU64,
-    /// Bytes that were taken from it to be sent.
+    /// Bytes that the peer has handed to its connection.
     sent: AtomicU64,
 }
 
-/// How a peer answers who fetches.
+/// How a peer responds to a fetch.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Manner {
-    /// It sends what is asked for.
+enum Behaviour {
+    /// Sends the requested paths.
     Honest,
-    /// It sends parts without bytes.
+    /// Sends empty parts.
     Empty,
-    /// It does not answer, as one that has no turn for the caller.
+    /// Never responds, like a peer without a free slot.
     Silent,
 }
 
@@ -73,39 +72,39 @@ enum Manner {
 struct Peer {
     manifest: Arc<Manifest>,
     counts: Arc<Counts>,
-    manner: Manner,
+    behaviour: Behaviour,
     changes: watch::Sender<()>,
 }
 
 pub(super) struct Peers {
     by_node: BTreeMap<NodeId, Peer>,
     window: u32,
-    /// Changes with every part that is taken from a peer.
+    /// Notified for every part that a peer sends.
     changes: watch::Sender<()>,
     serving: Mutex<JoinSet<Result<(), tonic::transport::Error>>>,
 }
 
 impl Peers {
     pub(super) fn of(manifest: &Manifest, count: u64, window: u32) -> Arc<Self> {
-        Self::new(manifest, count, window, |_| Manner::Honest)
+        Self::new(manifest, count, window, |_| Behaviour::Honest)
     }
 
     pub(super) fn that_send_nothing(manifest: &Manifest, window: u32) -> Arc<Self> {
-        Self::new(manifest, 1, window, |_| Manner::Empty)
+        Self::new(manifest, 1, window, |_| Behaviour::Empty)
     }
 
-    /// Peers that give the manifest; from this node on they never begin to serve.
+    /// All peers send the manifest. Those from `first` on never start serving paths.
     pub(super) fn silent_from(first: NodeId, manifest: &Manifest, count: u64, window: u32) -> Arc<Self> {
-        let manner = |node: NodeId| if node < first { Manner::Honest } else { Manner::Silent };
-        Self::new(manifest, count, window, manner)
+        let behaviour = |node: NodeId| if node < first { Behaviour::Honest } else { Behaviour::Silent };
+        Self::new(manifest, count, window, behaviour)
     }
 
-    fn new(manifest: &Manifest, count: u64, window: u32, manner: impl Fn(NodeId) -> Manner) -> Arc<Self> {
+    fn new(manifest: &Manifest, count: u64, window: u32, behaviour: impl Fn(NodeId) -> Behaviour) -> Arc<Self> {
         let manifest = Arc::new(manifest.clone());
         let changes = watch::Sender::default();
         let peer = |node| {
             let (manifest, changes) = (Arc::clone(&manifest), changes.clone());
-            Peer { manifest, counts: Arc::default(), manner: manner(node), changes }
+            Peer { manifest, counts: Arc::default(), behaviour: behaviour(node), changes }
         };
         let by_node = (1..=count).map(NodeId).map(|node| (node, peer(node))).collect();
         Arc::new(Self { by_node, window, changes, serving: Mutex::default() })
@@ -119,7 +118,7 @@ impl Peers {
         self.count(|counts| &counts.sent)
     }
 
-    /// Nothing more is taken from any peer.
+    /// Waits until all peers are blocked.
     pub(super) async fn at_rest(&self) {
         let mut changes = self.changes.subscribe();
         while tokio::time::timeout(REST, changes.changed()).await.is_ok() {}
@@ -140,7 +139,7 @@ impl PeerAccess for Peers {
         peer.counts.connections.fetch_add(1, Ordering::SeqCst);
         let (ours, theirs) = tokio::io::duplex(CONNECTION);
         let incoming = stream::once(std::future::ready(Ok::<_, std::io::Error>(theirs)));
-        // The connection goes on when nothing more comes in.
+        // Keep the server running after its only connection is accepted.
         let incoming = incoming.chain(stream::pending());
         let server = Server::builder().add_service(ClosureServiceServer::new(peer));
         self.serving.lock().unwrap().spawn(server.serve_with_incoming(incoming));
@@ -173,11 +172,11 @@ impl ClosureService for Peer {
         request: Request<Streaming<FetchRequest>>,
     ) -> Result<Response<Self::FetchStream>, Status> {
         self.counts.streams.fetch_add(1, Ordering::SeqCst);
-        if self.manner == Manner::Silent {
+        if self.behaviour == Behaviour::Silent {
             return std::future::pending().await;
         }
         let (manifest, counts) = (Arc::clone(&self.manifest), Arc::clone(&self.counts));
-        let empty = self.manner == Manner::Empty;
+        let empty = self.behaviour == Behaviour::Empty;
         let changes = self.changes.clone();
         let parts = request.into_inner().flat_map(move |request| {
             let (counts, changes) = (Arc::clone(&counts), changes.clone());
@@ -206,7 +205,7 @@ fn nothing(path: u32) -> impl Stream<Item = NarPart> {
 
 /// The NAR of a file of zeros, a chunk at a time.
 fn nar(path: u32, nar_size: u64) -> impl Iterator<Item = NarPart> {
-    // With and without padding the frame around the file is of two sizes.
+    // Padding makes the size of the NAR framing vary.
     let bytes = (0..=16).map(|less| nar_size - nar_size_of_frame() - less);
     let bytes = bytes.into_iter().find(|bytes| self::nar_size(*bytes) == nar_size).unwrap();
     let (head, tail) = around(bytes);
