@@ -1,4 +1,4 @@
-//! What a node says of itself: the founder in a cluster of one, and every server of a larger one.
+//! Registers this node in the replicated state: bootstraps a new cluster, and keeps a server's record up to date.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use blixard_types::{ClusterId, NodeAddress, NodeId, NodeName};
 use crate::proposer::Proposer;
 use crate::{ProposeFailure, Server};
 
-/// Gives the cluster an identity if it has none, and makes this node a member with this name and
-/// these roles. Does nothing where all is so already.
+/// Initialises the cluster if it has no identity yet, and registers this node with the given name and roles.
+/// Idempotent.
 ///
 /// # Errors
-/// When the log does not take the commands, or when another node has the name.
+/// Fails if a proposal fails or another node has the name.
 pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> Result<(), ProposeFailure> {
     let proposer = server.proposer();
     if server.replica.read(|state| state.identity.is_none()) {
@@ -27,14 +27,14 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
             )
             .await
         {
-            Ok(_) => tracing::info!(%cluster, "a new cluster"),
+            Ok(_) => tracing::info!(%cluster, "initialised a new cluster"),
             Err(ProposeFailure::Rejected(Rejection::AlreadyInitialised)) => {}
             Err(failure) => return Err(failure),
         }
     }
     let (node, name, roles) = (server.node, name.clone(), roles.clone());
     if server.replica.read(|state| state.nodes.contains_key(&node)) {
-        // What stands against the name is said by `announce`, and no reason not to serve.
+        // A name conflict does not prevent serving. `announce` logs it.
         introduce(server, &proposer, &Introduction { node, name, roles, address: None }).await?;
     } else {
         proposer.propose(proposer.fresh_request(), Command::RegisterNode { node, name, roles }).await?;
@@ -42,17 +42,17 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
     Ok(())
 }
 
-/// How a node is configured.
+/// A node's configured name, roles and address.
 pub(crate) struct Introduction {
     pub(crate) node: NodeId,
     pub(crate) name: NodeName,
     pub(crate) roles: Roles,
-    /// Unless nobody has to know.
+    /// `None` if no other node needs the address.
     pub(crate) address: Option<NodeAddress>,
 }
 
-/// Says what of it the cluster knows otherwise. A name that another node has is not proposed, and holds nothing else up: the
-/// node keeps the one before, and gives why.
+/// Proposes the settings that differ from the node's record. If another node has the wanted name, this node keeps its
+/// current name, the other settings are still proposed, and the conflict is returned.
 pub(crate) async fn introduce(
     server: &Server,
     proposer: &Proposer,
@@ -63,7 +63,7 @@ pub(crate) async fn introduce(
         let called_so = state.node_by_name(&wanted.name).map(|(other, _)| other);
         (state.nodes.get(&node).cloned(), called_so.filter(|&other| other != node))
     });
-    // A node that was removed has nothing to say.
+    // A removed node must not register itself again.
     let Some(known) = known else { return Ok(None) };
     let name = if other.is_some() { &known.name } else { &wanted.name };
     if known.name != *name || known.roles != wanted.roles {
@@ -77,10 +77,7 @@ pub(crate) async fn introduce(
     Ok(other.map(|other| Rejection::NameTaken { name: wanted.name.clone(), other }))
 }
 
-/// Makes known by which key this node signs what it builds. Without that nothing of it is accepted.
-///
-/// # Errors
-/// When the log does not take the command.
+/// Publishes the public key with which this node signs its builds. Its deployments are rejected until then.
 pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
     let Some(builder) = &server.builder else { return Ok(()) };
     let (node, key) = (server.node, builder.signer.key());
@@ -93,7 +90,8 @@ pub async fn announce_key(server: &Server) -> Result<(), ProposeFailure> {
     Ok(())
 }
 
-/// Says which rules this program knows: the cluster goes by newer ones once every server has.
+/// Announces the newest state machine version that this binary supports. The cluster upgrades once every server has
+/// announced it.
 async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
     let (node, newest) = (server.node, SUPPORTED_VERSIONS.newest);
     if server.replica.read(|state| state.has_announced(node, newest)) {
@@ -103,44 +101,44 @@ async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
     proposer.propose(proposer.fresh_request(), Command::AnnounceVersion { node, newest }).await?;
     let active = server.replica.read(|state| state.machine_version);
     if active < newest {
-        tracing::info!(%active, %newest, "newer rules are known here, and wait until every server knows them");
+        tracing::info!(%active, %newest, "state machine upgrade is waiting for the other servers");
     }
     Ok(())
 }
 
-/// Pause before it is said again.
-const AGAIN: Duration = Duration::from_secs(2);
-/// Pause before it is looked again whether a name is free.
-const NAME_AGAIN: Duration = Duration::from_secs(30);
+/// Delay before retrying a failed announcement.
+const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Delay before checking again whether a name has become free.
+const NAME_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Says once what is configured here now, if the cluster knows it otherwise: name, roles, address. Goes on while another
-/// node has the name.
+/// Updates this node's record to the configured name, roles and address. Retries while another node has the name.
 pub async fn announce(server: Server, name: NodeName, roles: Roles) {
-    let mut told = None;
+    let mut last_logged = None;
     loop {
         let pause = match attempt(&server, &name, &roles).await {
             Ok(None) => return,
             Ok(Some(taken)) | Err(ProposeFailure::Rejected(taken @ Rejection::NameTaken { .. })) => {
-                if told.as_ref() != Some(&taken) {
-                    tracing::error!(reason = %taken, "this node keeps its name of before; change `node.name` here or there");
-                    told = Some(taken);
+                if last_logged.as_ref() != Some(&taken) {
+                    tracing::error!(reason = %taken, "cannot rename this node: the name is in use; change `node.name` on one of the two \
+                         nodes");
+                    last_logged = Some(taken);
                 }
-                NAME_AGAIN
+                NAME_RETRY_DELAY
             }
             Err(ProposeFailure::Rejected(rejection)) => {
-                tracing::error!(%rejection, "the cluster refuses what is configured here");
+                tracing::error!(%rejection, "the cluster rejected this node's configuration");
                 return;
             }
             Err(failure) => {
-                tracing::debug!(%failure, "the cluster cannot be told of this node yet");
-                AGAIN
+                tracing::debug!(%failure, "cannot announce this node yet; retrying");
+                ANNOUNCE_RETRY_DELAY
             }
         };
         tokio::time::sleep(pause).await;
     }
 }
 
-/// Gives why the name is not as it is configured.
+/// Makes one announcement. Returns the name conflict, if there is one.
 async fn attempt(
     server: &Server,
     name: &NodeName,
@@ -153,7 +151,7 @@ async fn attempt(
     if server.replica.read(|state| !state.nodes.contains_key(&node)) {
         return Ok(None);
     }
-    // Without an authority nobody comes, and `cluster init` says where this node is.
+    // No node can join before there is a CA, and `cluster init` records the address.
     let authority = server.replica.read(|state| state.registry.authority.is_some());
     let address = server.address.clone().filter(|_| authority);
     let (name, roles) = (name.clone(), roles.clone());
@@ -177,7 +175,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_name_that_is_taken_holds_up_nothing_but_the_name() {
+    async fn name_conflict_does_not_block_other_announcements() {
         let bench = Bench::elected(None);
         let (cluster, host) = (ClusterId([1; 16]), NodeId(HOST));
         let fingerprint = Sha256Hash([7; 32]);
@@ -198,7 +196,7 @@ mod tests {
         let renamed = register(HERE, "n3", Role::Server);
         assert!(!said.contains(&renamed), "{said:?}");
         bench.log.append(register(host, "another", Role::Host));
-        tokio::time::advance(NAME_AGAIN).await;
+        tokio::time::advance(NAME_RETRY_DELAY).await;
         bench.elsewhere.end_round(Ok(())).await;
         assert!(bench.elsewhere.commands().contains(&renamed), "the name is free now");
     }

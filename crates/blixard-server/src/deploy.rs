@@ -1,12 +1,12 @@
-//! One run of `deploy`: from a locked flake to vms that are healthy.
+//! Runs one deployment, from a locked flake to healthy VMs.
 //!
 //! ```text
-//! prepare: recall, or check source → evaluate; admit → build → root → list closures
-//! propose: one command with references and specs
-//! follow:  placing → starting → checking → healthy, told until each vm is final
+//! prepare: cache hit, or check source → evaluate; validate → build → add GC roots → list closures
+//! propose: one command with closure references and specs
+//! follow:  placing → starting → checking → healthy, reported until every VM reaches a final stage
 //! ```
-//! Up to `propose` nothing has changed and the caller's going away ends it; from there on the
-//! deployment is in the state and goes on by itself.
+//! Nothing changes before `propose`, and a disconnecting caller cancels the deployment. After that, the deployment is
+//! in the replicated state and continues without the caller.
 
 mod define;
 mod dry_run;
@@ -38,7 +38,7 @@ use crate::Server;
 use crate::roots::{BuildGuard, BuildsInFlight};
 use crate::status;
 
-/// What a caller asks for, checked.
+/// A validated deployment request.
 #[derive(Debug, Clone)]
 pub(crate) struct DeployOrder {
     pub(crate) request: RequestId,
@@ -52,24 +52,23 @@ pub(crate) struct DeployOrder {
     pub(crate) show_trace: bool,
 }
 
-/// Whether a deployment is made or only foreseen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Effect {
     Real,
     DryRun,
 }
 
-/// What becomes of vms that the flake does not list any more.
+/// What to do with VMs that were removed from the flake.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Unlisted {
     Keep,
     Remove,
 }
 
-/// Where events go. Closed when the caller has gone away.
+/// Progress events for the caller. Closed when the caller disconnects.
 pub(crate) type Events = mpsc::Sender<DeployEvent>;
 
-/// Runs a deployment to its end.
+/// Runs a deployment to completion.
 pub(crate) async fn run(
     server: &Server,
     builds: &BuildsInFlight,
@@ -80,27 +79,27 @@ pub(crate) async fn run(
     if order.effect == Effect::DryRun {
         return dry_run::run(server, order, events).await;
     }
-    // The request's id is the deployment's, so that the same call again is the same deployment.
+    // The request ID doubles as the deployment ID, which makes a retried call idempotent.
     let deployment = DeploymentId(order.request.0);
     let guard = builds.begin(deployment);
     server.linearize().await?;
     let base_revision = server.replica.read(|state| state.applied.revision());
     let Prepared { defined, configurations, memory } = prepare(server, deployment, &order, events).await?;
     let deployed = accept(server.clone(), guard, (order, base_revision), (defined, configurations));
-    // Its caller may go away: what the log may have is seen to its end all the same.
+    // The proposal may be committed even if the caller disconnects, so it must run to completion.
     let deployed = builds.see_through(deployed).await;
     let (deployed, unlisted) =
-        deployed.map_err(|_| Status::internal("the server has lost sight of the deployment"))??;
+        deployed.map_err(|_| Status::internal("the deployment task ended unexpectedly"))??;
     send(events, blixard_proto::accepted(deployment, &deployed)).await;
-    tell_kept_sizes(events, kept_sizes(server, &deployed)).await;
-    prune::tell(events, unlisted).await;
+    report_kept_sizes(events, kept_sizes(server, &deployed)).await;
+    prune::emit(events, unlisted).await;
     if let Some(memory) = memory {
         eval_cache::remember(server, memory).await;
     }
     follow::follow(server, &deployed, events).await
 }
 
-/// Proposes what is built. Its roots stay until it is known what has become of that.
+/// Proposes the built VMs. Their GC roots are kept until the outcome is known.
 async fn accept(
     server: Server,
     guard: BuildGuard,
@@ -125,7 +124,7 @@ async fn accept(
     let deployed = match server.proposer().by(order.by).propose(order.request, command).await {
         Ok(Outcome::Deployed { vms, .. }) => vms,
         Ok(Outcome::Changed { .. } | Outcome::Unchanged | Outcome::Certified { .. }) => {
-            return Err(Status::already_exists("the request id belongs to another call"));
+            return Err(Status::already_exists("the request ID was already used by another call"));
         }
         Err(failure) => {
             if failure.may_be_applied() {
@@ -150,24 +149,24 @@ fn kept_sizes(server: &Server, deployed: &[DeployedVm]) -> Vec<KeptSize> {
     })
 }
 
-/// A flake that asks for less than a volume has, as after a commit that is taken back, is deployed all the same.
-async fn tell_kept_sizes(events: &Events, kept: Vec<KeptSize>) {
+/// Reports volumes that are larger than the flake specifies, for example after a revert. They keep their size.
+async fn report_kept_sizes(events: &Events, kept: Vec<KeptSize>) {
     for one in kept {
         let message = deploy_event::Message { text: one.to_string() };
-        tell(events, deploy_event::Event::Message(message)).await;
+        emit(events, deploy_event::Event::Message(message)).await;
     }
 }
 
-/// Tells the caller. One who has gone away is no error: the work is dropped with the call.
+/// Sends an event. A disconnected caller is not an error: dropping the call cancels the work.
 async fn send(events: &Events, event: DeployEvent) {
     let _ = events.send(event).await;
 }
 
-async fn tell(events: &Events, event: deploy_event::Event) {
+async fn emit(events: &Events, event: deploy_event::Event) {
     send(events, DeployEvent { event: Some(event) }).await;
 }
 
-/// Passes Nix's progress on. A caller who does not read fast enough misses log lines, not results.
+/// Forwards Nix progress. A slow caller may miss log lines, but never results.
 fn sink(events: &Events) -> ProgressSink {
     use deploy_event::{BuildLog, BuildStarted, Building, Event, Fetching, Message};
     let events = events.clone();

@@ -1,13 +1,13 @@
-//! Waiting for the outcome of an election.
+//! Waits for the outcome of an election.
 //!
-//! A leader whose machine is off closes no connection: who talks to it learns of its successor from the own log long before
-//! any time limit says that it is gone.
+//! A leader that loses power does not close its connections. The local log shows its successor long before a request to
+//! it times out.
 
 use blixard_core::ports::consensus::Consensus;
 use blixard_types::NodeId;
 use futures_util::StreamExt as _;
 
-/// Waits until this log knows a leader, and another than `lost`. Never ends once the log has stopped.
+/// Waits until the log knows a leader other than `lost`. Never returns once the log has stopped.
 pub async fn leader_but(log: &dyn Consensus, lost: Option<NodeId>) -> NodeId {
     let mut standings = log.standings();
     while let Some(raft_status) = standings.next().await {
@@ -18,7 +18,7 @@ pub async fn leader_but(log: &dyn Consensus, lost: Option<NodeId>) -> NodeId {
     std::future::pending().await
 }
 
-/// Waits until the leader of this moment has a successor; during an election, until its winner has.
+/// Waits until the current leader is replaced. During an election, waits until the winner is replaced.
 pub fn succession(log: &dyn Consensus) -> impl Future<Output = ()> + Send + '_ {
     let now = log.raft_status().leader;
     async move {

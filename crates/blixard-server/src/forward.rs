@@ -1,8 +1,7 @@
-//! The log as it is reached from any server: what this one may not do itself, the leader does for it.
+//! Gives every server access to the log by forwarding writes and linearizable reads to the leader.
 //!
-//! Owns: finding the leader, asking again when it changes, and giving up in time with one clear error.
-//! Refuses to know: what a command means. Asking again is safe, because a command carries the id of the
-//! call it comes from and is applied once.
+//! Finds the leader, retries when it changes, and fails with one clear error after a timeout. Retrying is safe because
+//! each command carries a request ID and is applied at most once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,36 +21,35 @@ use crate::election::leader_but;
 
 /// Connects to any node of the cluster.
 pub trait PeerChannels: Send + Sync + 'static {
-    /// A channel to that node; whoever answers is that one.
+    /// Returns an authenticated channel to `node`.
     fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>>;
 
-    /// One for what people read and send, which holds up nothing else while they do not read.
+    /// Returns a separate channel for client streams, so that a slow client does not block other traffic.
     fn channel_apart(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         self.channel(node)
     }
 }
 
-/// How long a call looks for a leader that a majority follows. An election takes a fraction of a second,
-/// so who finds none for this long is cut off, or too many servers are down.
-const TIMEOUT: Duration = Duration::from_secs(8);
+/// How long a call waits for a leader with a quorum. An election takes a fraction of a second, so reaching this timeout
+/// means that this server is partitioned or too many servers are down.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Pause before asking again. Short beside an election.
-const PAUSE: Duration = Duration::from_millis(25);
+/// Short compared with an election.
+const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// The log, through the leader.
+/// A log that forwards to the leader.
 pub struct Forwarding {
     log: SharedConsensus,
     peers: Arc<dyn PeerChannels>,
 }
 
-/// An attempt that may be made again.
+/// The result of one attempt.
 enum Attempt<T, E> {
     Done(Result<T, E>),
-    Again,
+    Retry,
 }
 
 impl Forwarding {
-    /// Reaches the leader from the server that holds this log.
     #[must_use]
     pub fn new(log: SharedConsensus, peers: Arc<dyn PeerChannels>) -> Self {
         Self { log, peers }
@@ -65,7 +63,7 @@ impl Forwarding {
                     return Err(ProposeError::Stopped { reason });
                 }
                 let attempt = match raft_status.leader {
-                    None => Attempt::Again,
+                    None => Attempt::Retry,
                     Some(leader) if leader == raft_status.node => self.write_here(command.clone()).await,
                     Some(leader) => {
                         self.while_leading(leader, self.write_there(leader, command.clone())).await
@@ -73,14 +71,14 @@ impl Forwarding {
                 };
                 match attempt {
                     Attempt::Done(done) => return done,
-                    Attempt::Again => tokio::time::sleep(PAUSE).await,
+                    Attempt::Retry => tokio::time::sleep(FORWARD_RETRY_DELAY).await,
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT, attempts).await.unwrap_or(Err(ProposeError::NoQuorum))
+        tokio::time::timeout(QUORUM_TIMEOUT, attempts).await.unwrap_or(Err(ProposeError::NoQuorum))
     }
 
-    /// An attempt at a leader, which is given up when another one is elected.
+    /// Runs an attempt against `leader`, and cancels it when another leader is elected.
     async fn while_leading<T, E>(
         &self,
         leader: NodeId,
@@ -89,35 +87,35 @@ impl Forwarding {
         tokio::select! {
             biased;
             attempt = attempt => attempt,
-            _ = leader_but(&*self.log, Some(leader)) => Attempt::Again,
+            _ = leader_but(&*self.log, Some(leader)) => Attempt::Retry,
         }
     }
 
     async fn write_here(&self, command: Vec<u8>) -> Attempt<Applied, ProposeError> {
         match self.log.propose(command).await {
-            Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => Attempt::Again,
+            Err(ProposeError::NotLeader { .. } | ProposeError::OutcomeUnknown) => Attempt::Retry,
             done => Attempt::Done(done),
         }
     }
 
     async fn write_there(&self, leader: NodeId, command: Vec<u8>) -> Attempt<Applied, ProposeError> {
         use propose_response::Result as Answer;
-        let Ok(channel) = self.peers.channel(leader).await else { return Attempt::Again };
+        let Ok(channel) = self.peers.channel(leader).await else { return Attempt::Retry };
         let request = ProposeRequest { command: command.into() };
         match PeerServiceClient::new(channel).propose(request).await.map(tonic::Response::into_inner) {
             Ok(response) => match response.result {
                 Some(Answer::Applied(applied)) => {
-                    // Who has written reads what was written, also here.
+                    // Wait for the local replica, so that callers can read their own writes.
                     self.applied(applied.index).await;
                     let position = LogPosition { term: applied.term, index: applied.index };
                     Attempt::Done(Ok(Applied { outcome: applied.outcome.to_vec(), position }))
                 }
-                Some(Answer::NotLeader(_) | Answer::OutcomeUnknown(_)) | None => Attempt::Again,
+                Some(Answer::NotLeader(_) | Answer::OutcomeUnknown(_)) | None => Attempt::Retry,
             },
             Err(status) if status.code() == tonic::Code::InvalidArgument => {
                 Attempt::Done(Err(ProposeError::Refused { reason: status.message().to_owned() }))
             }
-            Err(_) => Attempt::Again,
+            Err(_) => Attempt::Retry,
         }
     }
 
@@ -129,17 +127,17 @@ impl Forwarding {
                     return Err(LinearizeError::Stopped { reason });
                 }
                 let attempt = match raft_status.leader {
-                    None => Attempt::Again,
+                    None => Attempt::Retry,
                     Some(leader) if leader == raft_status.node => self.read_here(lease).await,
                     Some(leader) => self.while_leading(leader, self.read_there(leader)).await,
                 };
                 match attempt {
                     Attempt::Done(done) => return done,
-                    Attempt::Again => tokio::time::sleep(PAUSE).await,
+                    Attempt::Retry => tokio::time::sleep(FORWARD_RETRY_DELAY).await,
                 }
             }
         };
-        tokio::time::timeout(TIMEOUT, attempts).await.unwrap_or(Err(LinearizeError::NoQuorum))
+        tokio::time::timeout(QUORUM_TIMEOUT, attempts).await.unwrap_or(Err(LinearizeError::NoQuorum))
     }
 
     async fn read_here(&self, lease: Lease) -> Attempt<LogPosition, LinearizeError> {
@@ -148,25 +146,25 @@ impl Forwarding {
             Lease::IfHeld => self.log.linearize_by_lease(),
         };
         match read.await {
-            Err(LinearizeError::NotLeader { .. } | LinearizeError::NoQuorum) => Attempt::Again,
+            Err(LinearizeError::NotLeader { .. } | LinearizeError::NoQuorum) => Attempt::Retry,
             done => Attempt::Done(done),
         }
     }
 
     async fn read_there(&self, leader: NodeId) -> Attempt<LogPosition, LinearizeError> {
         use read_index_response::Result as Answer;
-        let Ok(channel) = self.peers.channel(leader).await else { return Attempt::Again };
+        let Ok(channel) = self.peers.channel(leader).await else { return Attempt::Retry };
         let answer = PeerServiceClient::new(channel).read_index(ReadIndexRequest {}).await;
         match answer.map(|response| response.into_inner().result) {
             Ok(Some(Answer::Index(index))) => match self.applied(index).await {
                 Some(position) => Attempt::Done(Ok(position)),
-                None => Attempt::Again,
+                None => Attempt::Retry,
             },
-            Ok(Some(Answer::NotLeader(_) | Answer::NoQuorum(_)) | None) | Err(_) => Attempt::Again,
+            Ok(Some(Answer::NotLeader(_) | Answer::NoQuorum(_)) | None) | Err(_) => Attempt::Retry,
         }
     }
 
-    /// Waits until this server has applied that entry; none if it stops first.
+    /// Waits until this server has applied `index`. Returns `None` if the log stops first.
     async fn applied(&self, index: u64) -> Option<LogPosition> {
         let mut standings = self.log.standings();
         while let Some(raft_status) = standings.next().await {
@@ -178,7 +176,7 @@ impl Forwarding {
     }
 }
 
-/// Whether a leader may answer a read without asking anybody.
+/// Whether the leader may serve a read from its leader lease, without a quorum round.
 #[derive(Debug, Clone, Copy)]
 enum Lease {
     Never,

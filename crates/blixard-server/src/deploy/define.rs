@@ -1,11 +1,9 @@
-//! From runners in the store to definitions: rooted, and pinned by content.
+//! Turns runners in the Nix store into VM definitions: adds GC roots and pins each closure by content.
 //!
-//! Owns: which of it is there already. Refuses to know: how vms were evaluated and built.
-//!
-//! A closure is listed once. Its reference is used again for as long as the builder's root that was made
-//! before the listing is there: what is rooted cannot be collected, so it cannot have been built anew
-//! with other bytes either. Without the root, or after a build, the closure is rooted and listed anew. A root of the
-//! deployment itself says nothing of that: it may have been made just now, before the build.
+//! A closure is listed once. Its reference is reused while the builder still has the GC root that was added before the
+//! listing: a rooted path cannot be collected, so it cannot have been rebuilt with different contents. If that root is
+//! gone or the runner was just built, the closure is rooted and listed again. A root of the current deployment does not
+//! count, because it may have been added just before the build.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +19,22 @@ use tonic::Status;
 
 use crate::{Builder, Server, status};
 
-/// Vms that can be proposed.
+/// VM definitions that are ready to propose.
 pub(super) struct Defined {
     pub(super) vms: Vec<VmDefinition>,
     roots: Roots,
 }
 
-/// What keeps the runners of a deployment here.
+/// The GC roots of a deployment's runners on this node.
 #[derive(Default)]
 pub(super) struct Roots {
-    /// Those that have no root of this deployment, because they are what the state has already.
+    /// Runners without a root of this deployment, because their VMs are unchanged.
     unrooted: Vec<(VmId, StorePath)>,
-    /// Those that have one.
+    /// Runners with a root of this deployment.
     rooted: Vec<(VmId, StorePath)>,
 }
 
-/// What the state has of a vm: its target generation.
+/// A VM's target generation in the replicated state.
 struct Known {
     deployment: DeploymentId,
     closure: ClosureRef,
@@ -90,9 +88,11 @@ impl Defined {
 }
 
 impl Roots {
-    /// Roots under this deployment what was taken for unchanged and has become a generation of its own all the same,
-    /// because another deployment came in between: the root it was recognised by keeps the path until then. And under
-    /// the deployment that the state names what is unchanged and had lost its root here.
+    /// Corrects the GC roots once the outcome of the deployment is known.
+    ///
+    /// - A VM that looked unchanged gets a new generation if another deployment came in between. It is rooted under
+    ///   this deployment; its earlier root protects the path until then.
+    /// - An unchanged VM that had lost its root on this node is rooted under the deployment that the state names.
     pub(super) async fn settle(
         self,
         server: &Server,
@@ -104,7 +104,7 @@ impl Roots {
         let lost = self.rooted.into_iter().filter(|(vm, _)| !made(vm));
         let roots: Vec<_> = server.replica.read(|state| {
             let of = |vm: &VmId| Some(state.vms.get(vm)?.target_generation()?.deployment);
-            // Also what another builder had in between, and is this one's again, under this deployment.
+            // Includes VMs that another builder deployed in between, and that now belong to this deployment.
             let late = self.unrooted.into_iter().filter(|(vm, _)| made(vm) || of(vm) == Some(deployment));
             let late = late.map(|(vm, out)| (build_root(deployment, &vm), out));
             late.chain(lost.filter_map(|(vm, out)| Some((build_root(of(&vm)?, &vm), out)))).collect()
@@ -135,7 +135,7 @@ async fn root(builder: &Builder, roots: impl Iterator<Item = (RootName, StorePat
         }
         with_hint(
             refused,
-            "a garbage collection may have removed it just now: deploy again, and it is built anew",
+            "garbage collection may have just removed the path; deploy again to rebuild it",
         )
     })
 }
@@ -143,8 +143,9 @@ async fn root(builder: &Builder, roots: impl Iterator<Item = (RootName, StorePat
 async fn check_runners(builder: &Builder, vms: &[&ValidatedVm]) -> Result<(), Status> {
     for ValidatedVm { vm, out, .. } in vms {
         if let Err(error) = builder.store.check_program(out.clone(), RUN_PROGRAM).await {
-            let text = format!("vm {vm}: {out}/{RUN_PROGRAM} {error}");
-            let hint = "a runner is a derivation whose output holds the program bin/microvm-run, as microvm.nix makes it";
+            let text = format!("VM {vm}: {out}/{RUN_PROGRAM} {error}");
+            let hint = "a runner must be a derivation that provides bin/microvm-run, like the runners of \
+                 microvm.nix";
             return Err(with_hint(Status::invalid_argument(text), hint));
         }
     }
@@ -166,7 +167,7 @@ async fn list(builder: &Builder, outs: Vec<StorePath>) -> Result<Vec<(StorePath,
 
 fn definition(closures: &BTreeMap<StorePath, ClosureRef>, vm: ValidatedVm) -> Result<VmDefinition, Status> {
     let ValidatedVm { vm, drv, out, system, spec } = vm;
-    let unlisted = || Status::internal(format!("vm {vm}: the closure of {out} was not listed"));
+    let unlisted = || Status::internal(format!("VM {vm}: the closure of {out} was not listed"));
     let closure = closures.get(&out).cloned().ok_or_else(unlisted)?;
     Ok(VmDefinition { vm, drv, system, closure, spec })
 }

@@ -1,6 +1,6 @@
-//! A deployment that is only foreseen: evaluated and admitted, and nothing else.
+//! Dry run of a deployment: evaluates and validates the flake, and changes nothing.
 //!
-//! Owns: the order of these steps. Refuses to know: what a deployment would do; core foresees that.
+//! `blixard-core` computes the preview.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ use tonic::Status;
 use super::eval_cache::Recalled;
 use super::prepare::{admitted, builder, check_machine};
 use super::prune::Listed;
-use super::{DeployOrder, Events, prune, send, tell, tell_kept_sizes};
+use super::{DeployOrder, Events, prune, send, emit, report_kept_sizes};
 use crate::{Server, status};
 
 pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) -> Result<(), Status> {
@@ -34,8 +34,8 @@ pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) ->
         Ok::<_, Status>(blixard_proto::planned(state, &seen, &builds))
     });
     send(events, planned?).await;
-    tell_kept_sizes(events, kept).await;
-    prune::tell(events, unlisted).await;
-    tell(events, Event::Finished(Finished { good: true })).await;
+    report_kept_sizes(events, kept).await;
+    prune::emit(events, unlisted).await;
+    emit(events, Event::Finished(Finished { good: true })).await;
     Ok(())
 }

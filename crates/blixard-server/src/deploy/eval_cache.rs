@@ -1,11 +1,10 @@
-//! What was evaluated before is not evaluated again.
+//! The evaluation cache, which avoids evaluating the same flake twice.
 //!
 //! ```text
-//! in the state? ──▶ admitted anew? ──▶ runners in the store, or their derivations? ──▶ recalled
-//!       └── no ────────────┴── no ─────────────────────┴── no ──────────────────────▶ evaluate
+//! in the state? ──▶ still valid? ──▶ runners or their derivations in the store? ──▶ cache hit
+//!       └── no ──────────┴── no ──────────────────┴── no ─────────────────────────▶ evaluate
 //! ```
-//! Owns: when a remembered evaluation will do, and what of a new one is remembered. Refuses to know: how
-//! much is kept; the state decides that.
+//! This module decides when an entry is usable and what a new entry contains. The state machine evicts entries.
 
 use std::collections::BTreeSet;
 
@@ -19,27 +18,27 @@ use serde_json::Value;
 use super::DeployOrder;
 use crate::{Builder, ProposeFailure, Server};
 
-/// A remembered evaluation that will do.
+/// A usable evaluation result.
 pub(super) struct Recalled {
     pub(super) vms: Vec<ValidatedVm>,
-    /// Runners that have to be built; their derivations are there.
+    /// Runners that must be built. Their derivations are in the store.
     pub(super) missing: BTreeSet<StorePath>,
-    /// The names of all configurations of the flake, if all its vms were asked for and it can list them.
+    /// The names of the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     pub(super) configurations: Option<Vec<String>>,
 }
 
-/// What the order's evaluation depends on.
+/// The cache key, which covers every input of the evaluation.
 pub(super) fn key(builder: &Builder, order: &DeployOrder) -> EvaluationKey {
     EvaluationKey::of(&order.source, &order.selection, builder.evaluator.fingerprint())
 }
 
-/// What the state remembers of this evaluation, if that can be used on this builder.
+/// Returns the cached evaluation, if this builder can use it.
 pub(super) async fn lookup(
     server: &Server,
     builder: &Builder,
     key: EvaluationKey,
 ) -> Result<Option<Recalled>, NixCommandError> {
-    // Through the same door as everything else: what was admitted once need not be so for ever.
+    // Cached specs are validated again, because the validation rules may have changed.
     let found = server.replica.read(|state| remembered(state, key));
     let Some(Evaluated { vms, configurations }) = found else { return Ok(None) };
     let Ok(vms) = admit(vms) else { return Ok(None) };
@@ -55,7 +54,7 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     let vm = |vm: &CachedVm| {
         let spec: Value = serde_json::to_value(state.specs.get(&vm.spec)?).ok()?;
         let CachedVm { attribute, drv, out, system, .. } = vm.clone();
-        // Only problems are told by their output, and what has one is not recalled.
+        // `output` appears only in validation errors, and an entry with errors is a cache miss.
         Some(EvaluatedVm { output: FlakeOutput::Microvms, attribute, drv, out, system, spec })
     };
     let evaluation = state.evaluations.get(key)?;
@@ -64,7 +63,7 @@ fn remembered(state: &ClusterState, key: EvaluationKey) -> Option<Evaluated> {
     (!vms.is_empty()).then_some(Evaluated { vms, configurations })
 }
 
-/// What is remembered of an evaluation: what it gave, with the digests of the specs that were admitted.
+/// Builds a cache entry from an evaluation result and the digests of its validated specs.
 pub(super) fn memory(
     key: EvaluationKey,
     attributes: Vec<String>,
@@ -79,8 +78,7 @@ pub(super) fn memory(
     Some(CacheEvaluation { key, vms, configurations })
 }
 
-/// Remembers an evaluation. Without it the next deployment only evaluates again, so no failure here is
-/// one of the deployment.
+/// Stores a cache entry. A failure is only logged, because the next deployment can evaluate again.
 pub(super) async fn remember(server: &Server, evaluation: CacheEvaluation) {
     use blixard_core::ports::consensus::ProposeError::TooLarge;
     let vms = evaluation.vms.len();
@@ -92,8 +90,8 @@ pub(super) async fn remember(server: &Server, evaluation: CacheEvaluation) {
             vms,
             size,
             limit = COMMAND_MAX_BYTES,
-            "the evaluation is too large to be remembered: it is made again each time"
+            "evaluation result is too large to cache; every deployment will evaluate again"
         ),
-        Err(failure) => tracing::warn!(%failure, "the evaluation is not remembered"),
+        Err(failure) => tracing::warn!(%failure, "cannot cache the evaluation result"),
     }
 }

@@ -1,4 +1,4 @@
-//! Tells how the vms of a deployment come up, until each is final.
+//! Reports the progress of a deployment's VMs until each reaches a final stage.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,27 +13,27 @@ use blixard_proto::v1::deploy_event::{Event, Finished};
 use blixard_types::VmId;
 use tonic::Status;
 
-use super::unresponsive_hosts::{Still, UnresponsiveHosts};
-use super::{Events, send, tell};
+use super::unresponsive_hosts::{StageSince, UnresponsiveHosts};
+use super::{Events, send, emit};
 use crate::Server;
 
-/// How long a vm may wait for a host before the deployment is reported as failed. It stays in the
-/// state and is placed when there is room; the caller only stops waiting.
+/// How long a VM may wait for a host before the deployment is reported as failed. Only the caller stops waiting: the VM
+/// stays in the state and is placed when there is capacity.
 const PLACEMENT_TIMEOUT_MS: u64 = 10_000;
-/// The same while other vms stop, which makes room: one has 30 s to shut down, if its spec does not say otherwise. That a
-/// host is dead ends this, too.
-const ROOM_TIMEOUT_MS: u64 = 120_000;
+/// Replaces `PLACEMENT_TIMEOUT_MS` while other VMs are stopping and freeing capacity. A VM has 30 s to shut down by
+/// default. This also bounds the wait if the stopping VM's host is dead.
+const CAPACITY_TIMEOUT_MS: u64 = 120_000;
 
-/// How often patience is looked at when nothing changes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often the timeouts are checked while the state does not change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Since when vms wait.
+/// When each VM started waiting.
 #[derive(Default)]
 struct Waiting {
-    /// For a host.
+    /// VMs waiting for a host.
     unplaced: BTreeMap<VmId, BootMillis>,
-    /// For what their host does next.
-    still: Still,
+    /// VMs waiting for their host's next report.
+    still: StageSince,
 }
 
 pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events) -> Result<(), Status> {
@@ -42,7 +42,7 @@ pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
         biased;
         ended = until_final(server, vms, &hosts, events) => ended,
         cut_off = server.cut_off() => Err(cut_off),
-        () = hosts.watch(server, vms, events) => Err(Status::cancelled("nobody listens any more")),
+        () = hosts.watch(server, vms, events) => Err(Status::cancelled("the caller disconnected")),
     }
 }
 
@@ -67,10 +67,10 @@ async fn until_final(
         }
         if stages.iter().all(|(_, stage, _)| stage.is_final()) {
             let good = stages.iter().all(|(_, stage, _)| stage.is_good());
-            tell(events, Event::Finished(Finished { good })).await;
+            emit(events, Event::Finished(Finished { good })).await;
             return Ok(());
         }
-        if let Ok(Err(_)) = tokio::time::timeout(LOOK_EVERY, changes.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await {
             return Err(Status::unavailable("this server has stopped"));
         }
     }
@@ -83,22 +83,22 @@ fn current(
     (hosts, since): (&UnresponsiveHosts, &mut Waiting),
 ) -> Vec<(VmId, Stage, DeployEvent)> {
     server.replica.read(|state| {
-        // Entries and grants wait while the whole cluster is planned.
+        // Planning the whole cluster blocks log entries and grants, so plan only if a VM is unplaced.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
         let some_wait = vms.iter().any(|one| state.vms.get(&one.vm).is_some_and(is_unplaced));
         let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };
-        // Who stops, or is replaced by a smaller one.
+        // A VM that is stopping or being replaced may free capacity.
         let goes = |vm: &Vm| {
             let is_replaced = vm.run.generation().is_some_and(|runs| runs != vm.target);
             vm.run.host().is_some() && (is_replaced || !vm.wanted_there())
         };
-        let makes_room = some_wait && state.vms.values().any(goes);
-        let wait_limit = if makes_room { ROOM_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
+        let frees_capacity = some_wait && state.vms.values().any(goes);
+        let wait_limit = if frees_capacity { CAPACITY_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
         let stages = stages(state, vms, &waiting);
         let mut told = Vec::with_capacity(stages.len());
         for (vm, stage) in stages {
-            let stage = patient(&vm, stage, (now, wait_limit), &mut since.unplaced);
-            let stage = hosts.patient(state, (&vm, stage), now, &mut since.still);
+            let stage = fail_on_timeout(&vm, stage, (now, wait_limit), &mut since.unplaced);
+            let stage = hosts.fail_on_timeout(state, (&vm, stage), now, &mut since.still);
             let event = blixard_proto::stage_reached(state, &vm, &stage);
             told.push((vm, stage, event));
         }
@@ -106,8 +106,8 @@ fn current(
     })
 }
 
-/// A vm that waits for a host has failed to come up once patience is over.
-fn patient(
+/// Turns the stage of an unplaced VM into a failure once the timeout has passed.
+fn fail_on_timeout(
     vm: &VmId,
     stage: Stage,
     (now, wait_limit): (BootMillis, u64),
@@ -136,14 +136,14 @@ mod tests {
     use super::*;
     use crate::leader::leases::tests::bench::{Bench, OPEN};
 
-    /// A vm whose host says nothing of it.
+    /// Places a VM on a host that never reports on it.
     fn placed(bench: &Bench) -> DeployedVm {
         let vm = bench.deployed_on(OPEN);
         DeployedVm { vm, generation: GenerationNumber(1), change: VmChange::Added }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_is_cut_off_says_so_and_follows_no_longer() {
+    async fn following_fails_when_server_loses_quorum() {
         let bench = Bench::elected(None);
         let vms = [placed(&bench)];
         let (events, _told) = mpsc::channel(8);
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_vm_on_a_silent_host_that_nobody_gives_up_has_failed_with_the_cure() {
+    async fn vm_on_unresponsive_unfenced_host_fails_with_hint() {
         let bench = Bench::elected(None);
         let vms = [placed(&bench)];
         let address = "n2:7440".parse().unwrap();
@@ -175,13 +175,13 @@ mod tests {
             panic!("{heard:?}")
         };
         assert_eq!((starts.stage(), starts.node.as_str()), (v1::Stage::Starting, "n2"));
-        assert_eq!(silent.text, "n2 has not answered for 30 s");
+        assert_eq!(silent.text, "n2 has not responded for 30 s");
         assert_eq!((failed.stage(), end.good), (v1::Stage::Failed, false));
         assert!(failed.detail.contains("`blixard node lost n2 --confirm`"), "{}", failed.detail);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_vm_has_not_failed_while_others_make_room_for_it() {
+    async fn placement_waits_while_other_vms_free_capacity() {
         let bench = Bench::elected(None);
         let stops = Command::SetDesired { vm: bench.deployed_on(OPEN), desired: Desired::Stopped };
         bench.log.append(stops);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_host_that_does_not_listen_is_not_called_silent() {
+    async fn host_without_address_is_not_reported_unresponsive() {
         let bench = Bench::elected(None);
         let vms = [placed(&bench)];
         let (events, mut told) = mpsc::channel(8);

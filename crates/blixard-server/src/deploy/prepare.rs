@@ -1,4 +1,4 @@
-//! From a locked flake to vms that can be proposed: evaluated, admitted, built, listed, rooted.
+//! Prepares a locked flake for proposal: evaluates, validates, builds, lists closures and adds GC roots.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,11 @@ use tonic::Status;
 
 use super::define::{Defined, define};
 use super::eval_cache::{self, Recalled, lookup};
-use super::{DeployOrder, Events, sink, size, tell};
+use super::{DeployOrder, Events, sink, size, emit};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::{Builder, Server, status};
 
-/// Vms that can be proposed, and what is worth remembering of how they came to be.
+/// VM definitions that are ready to propose, and the evaluation cache entry to store for them.
 pub(super) struct Prepared {
     pub(super) defined: Defined,
     /// See [`Recalled::configurations`].
@@ -46,7 +46,7 @@ pub(super) async fn prepare(
                 return Ok(Prepared { defined, configurations, memory });
             }
             Err(_) if first && lost_a_derivation(store, &vms).await => {
-                tracing::info!("derivations were collected before they were built, evaluating again");
+                tracing::info!("derivations were garbage-collected before the build; evaluating again");
                 first = false;
             }
             Err(failed) => return Err(failed),
@@ -73,22 +73,22 @@ pub(super) async fn root_inputs(
     Ok(Some(guard))
 }
 
-/// Whether a runner is missing and its derivation, too. Nothing keeps derivations between the end of their evaluation
-/// and the start of their build, and their names are not known before.
+/// Whether both a runner and its derivation are missing. Derivations have no GC root between evaluation and build,
+/// because their names are not known in advance.
 async fn lost_a_derivation(store: &dyn NixStore, vms: &[ValidatedVm]) -> bool {
     let paths = vms.iter().flat_map(|vm| [vm.out.clone(), vm.drv.clone()]).collect();
-    // If the store cannot say, the build's own error is the one to tell.
+    // If the query fails, report the original build error.
     let missing: BTreeSet<StorePath> = store.missing(paths).await.into_iter().flatten().collect();
     vms.iter().any(|vm| missing.contains(&vm.out) && missing.contains(&vm.drv))
 }
 
 pub(crate) fn builder(server: &Server) -> Result<&Builder, Status> {
     server.builder.as_ref().ok_or_else(|| {
-        with_hint(Status::failed_precondition("this node is no builder"), "ask a node with the role builder")
+        with_hint(Status::failed_precondition("this node is not a builder"), "run the command on a node with the `builder` role")
     })
 }
 
-/// The vms that are asked for, recalled or evaluated, if the log will take them; nothing is built.
+/// Returns the selected VMs from the cache or by evaluation, and checks that they fit into a log entry. Builds nothing.
 pub(super) async fn admitted(
     server: &Server,
     builder: &Builder,
@@ -98,7 +98,7 @@ pub(super) async fn admitted(
     let key = eval_cache::key(builder, order);
     let found = match lookup(server, builder, key).await.map_err(|error| status::nix_command(&error))? {
         Some(recalled) => {
-            tell(events, Event::Recalled(deploy_event::Recalled {})).await;
+            emit(events, Event::Recalled(deploy_event::Recalled {})).await;
             (recalled, None)
         }
         None => evaluate(builder, order, key, events).await?,
@@ -107,7 +107,7 @@ pub(super) async fn admitted(
     Ok(found)
 }
 
-/// A vm that another machine has deployed from the same path there is taken over only if that is asked for.
+/// Rejects VMs that another node deployed from the same local path, unless a take-over was requested.
 pub(super) fn check_machine(
     state: &ClusterState,
     order: &DeployOrder,
@@ -120,8 +120,7 @@ pub(super) fn check_machine(
     checked.map_err(|rejection| status::rejection(&rejection))
 }
 
-/// The source must be in the store as the caller has locked it: what is evaluated is that and nothing
-/// else.
+/// Checks that the source in the store has the locked hash, so that exactly the caller's source is evaluated.
 async fn check_source(builder: &Builder, order: &DeployOrder) -> Result<(), Status> {
     let path = &order.source.path;
     let found = builder.store.nar_hash(path.clone()).await.map_err(|error| status::nix_command(&error))?;
@@ -129,7 +128,7 @@ async fn check_source(builder: &Builder, order: &DeployOrder) -> Result<(), Stat
         Some(hash) if hash == order.source.nar_hash => Ok(()),
         Some(hash) => {
             let wanted = order.source.nar_hash;
-            let text = format!("the source {path} has the hash {hash} here, it was locked with {wanted}");
+            let text = format!("source {path} has hash {hash} on the builder, but was locked with {wanted}");
             Err(Status::failed_precondition(text))
         }
         None => Err(absent("source", path)),
@@ -147,7 +146,7 @@ async fn check_lock(builder: &Builder, order: &DeployOrder) -> Result<(), Status
 
 fn absent(what: &str, path: &StorePath) -> Status {
     let text = format!("the {what} {path} is not in the builder's store");
-    with_hint(Status::failed_precondition(text), "run it again: `blixard deploy` uploads what is missing")
+    with_hint(Status::failed_precondition(text), "run `blixard deploy` again to upload the missing path")
 }
 
 async fn evaluate(
@@ -158,17 +157,18 @@ async fn evaluate(
 ) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     check_source(builder, order).await?;
     check_lock(builder, order).await?;
-    tell(events, Event::Evaluating(Evaluating {})).await;
+    emit(events, Event::Evaluating(Evaluating {})).await;
     let (source, selection) = (order.source.clone(), order.selection.clone());
     let evaluated = builder.evaluator.evaluate(source, selection, sink(events)).await;
     if let Err(EvaluateError::Failed { trace, .. }) = &evaluated
         && order.show_trace
     {
-        tell(events, Event::Message(deploy_event::Message { text: trace.clone() })).await;
+        emit(events, Event::Message(deploy_event::Message { text: trace.clone() })).await;
     }
     let Evaluated { vms: evaluated, configurations } = evaluated.map_err(|error| status::evaluate(&error))?;
     if evaluated.is_empty() {
-        let hint = "a flake for Blixard has outputs `microvms.<name>`; the README shows a first one";
+        let hint = "define at least one `microvms.<name>` output (the README has an example); to remove the last \
+             VM, run `blixard vm delete`";
         return Err(with_hint(Status::invalid_argument("the flake's `microvms` is empty"), hint));
     }
     let attributes = evaluated.iter().map(|vm| vm.attribute.clone()).collect();
@@ -181,7 +181,7 @@ async fn evaluate(
 
 fn refused(problems: &[ValidationError]) -> Status {
     let errors = problems.iter().map(|error| {
-        // An admission error is displayed as `ATTRIBUTE: PROBLEM`.
+        // A validation error is displayed as `ATTRIBUTE: PROBLEM`.
         let (whole, problem) = (error.to_string(), error.problem.to_string());
         let attribute = whole.strip_suffix(&format!(": {problem}")).unwrap_or(&error.attribute);
         (attribute.to_owned(), problem)
@@ -190,8 +190,8 @@ fn refused(problems: &[ValidationError]) -> Status {
     with_hint(Status::invalid_argument(group_vm_errors(errors)), hint)
 }
 
-/// Builds what is missing, and gives what that was. Before that everything has its root: a build may take hours, and a
-/// collection meanwhile would remove what is there already.
+/// Builds the missing runners and returns their paths. Adds GC roots for all runners first, because a build may take
+/// hours and garbage collection would remove the existing ones.
 async fn build(
     store: &dyn NixStore,
     deployment: DeploymentId,
@@ -204,10 +204,10 @@ async fn build(
     }
     let roots = vms.iter().map(|vm| (build_root(deployment, &vm.vm), vm.out.clone())).collect();
     store.reserve_roots(roots).await.map_err(|error| status::root(&error))?;
-    // What has gone before it had its root.
+    // Paths may have been collected before their roots were added.
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     missing.extend(store.missing(outs).await.map_err(|error| status::nix_command(&error))?);
-    tell(events, Event::Building(Building { done: 0, expected: missing.len() as u64 })).await;
+    emit(events, Event::Building(Building { done: 0, expected: missing.len() as u64 })).await;
     let drvs = vms.iter().filter(|vm| missing.contains(&vm.out)).map(|vm| vm.drv.clone()).collect();
     store.build(drvs, sink(events)).await.map_err(|error| status::build(&error))?;
     Ok(missing)
@@ -225,7 +225,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_collection_during_a_build_removes_nothing_that_was_there() {
+    async fn existing_runners_survive_gc_during_build() {
         let nix = FakeNix::new();
         let fakes = ["new", "there", "gone"].map(|name| FakeVm::new(name, serde_json::Value::Null));
         let source = nix.add_flake("flake", FakeFlake::Vms(fakes.to_vec()));
@@ -241,7 +241,7 @@ mod tests {
         };
         let vms = [&new, &there, &gone].map(admitted);
         let (events, _heard) = mpsc::channel(64);
-        // The third one was there when that was asked, and was collected before it could get a root.
+        // The third runner existed when the store was queried, and was collected before it got a root.
         let missing = BTreeSet::from([new.out.clone()]);
         let built = build(&nix, DeploymentId([1; 16]), &vms, missing, &events).await.unwrap();
         assert_eq!(built, BTreeSet::from([new.out.clone(), gone.out.clone()]));

@@ -1,8 +1,7 @@
-//! Vms that the flake has defined and does not list any more.
+//! Finds VMs that were removed from the flake, and deletes them if pruning was requested.
 //!
-//! Owns: finding them, and removing them where that was asked for. Refuses to know: how a vm is stopped and
-//! forgotten. A flake of which only a part is deployed says nothing of the rest. What may have been deployed by the name of a
-//! configuration is never removed here.
+//! Deploying only part of a flake prunes nothing. A VM that may have been deployed by the name of a NixOS configuration
+//! is never pruned.
 
 use std::collections::BTreeSet;
 
@@ -17,25 +16,26 @@ use blixard_types::{Revision, VmId};
 use super::{DeployOrder, Events, Unlisted};
 use crate::Server;
 
-/// What a flake defines now.
+/// The VMs that a flake currently defines.
 pub(super) struct Listed {
     pub(super) vms: BTreeSet<VmId>,
-    /// The names of its configurations, if they are known. Some may be guests that it does not list.
+    /// The names of its `nixosConfigurations`, if known. Some may be guests that are not listed in `microvms`.
     pub(super) configurations: Option<Vec<String>>,
 }
 
-/// What would become of them.
-pub(super) fn foreseen(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
+/// Returns what pruning would do, for a dry run.
+pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
     left(server, order, listed).iter().map(|(vm, absence)| told(order, vm, *absence)).collect()
 }
 
-/// What is told of one, unless it cannot be removed.
+/// The report for one unlisted VM, assuming that deletion succeeds.
 fn told(order: &DeployOrder, vm: &VmId, absence: Absence) -> UnlistedVm {
     let detail = match absence {
         Absence::Gone => "",
-        Absence::Configuration => "still a configuration of the flake; `blixard vm delete` removes it",
+        Absence::Configuration => "still in the flake's `nixosConfigurations`; remove it with `blixard vm delete`",
         Absence::Unknown => {
-            "the flake cannot list its `nixosConfigurations`, and it may be one; `blixard vm delete` removes it"
+            "may be in the flake's `nixosConfigurations`, which cannot be listed; remove it with `blixard \
+             vm delete`"
         }
     };
     UnlistedVm {
@@ -46,8 +46,8 @@ fn told(order: &DeployOrder, vm: &VmId, absence: Absence) -> UnlistedVm {
     }
 }
 
-/// Removes them, if that is wanted. One that cannot be removed holds up no other, nor the deployment. One that somebody has
-/// deployed since this deployment began stays: what was evaluated then may be an older commit, which does not know of it.
+/// Deletes the unlisted VMs if pruning was requested. A failed deletion does not affect the others or the deployment. A
+/// VM that was deployed after this deployment began is kept, because the evaluated commit may predate it.
 pub(super) async fn run(
     server: &Server,
     order: &DeployOrder,
@@ -80,14 +80,15 @@ async fn remove(
     removed.map(drop).map_err(|failure| failure.to_string())
 }
 
-/// Tells the caller, if there is something to tell.
-pub(super) async fn tell(events: &Events, vms: Vec<UnlistedVm>) {
+/// Reports the unlisted VMs to the caller, if there are any.
+pub(super) async fn emit(events: &Events, vms: Vec<UnlistedVm>) {
     if !vms.is_empty() {
-        super::tell(events, Event::Unlisted(deploy_event::Unlisted { vms })).await;
+        super::emit(events, Event::Unlisted(deploy_event::Unlisted { vms })).await;
     }
 }
 
-/// Those that may be configurations are told only to who would have them removed: they are where they belong, mostly.
+/// Returns the unlisted VMs. Those that may be NixOS configurations are usually intended, so they are included only
+/// when pruning.
 fn left(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<(VmId, Absence)> {
     if order.selection != Selection::All {
         return Vec::new();

@@ -1,6 +1,6 @@
-//! Whether a deployment will fit into the log, known before anything of it is built.
+//! Checks before building that a deployment will fit into one log entry.
 //!
-//! Owns: the largest that its command can become. Refuses to know: the limit; the proposer has that.
+//! This module computes an upper bound for the command's size. The proposer enforces the limit.
 
 use blixard_core::deploy::validate::ValidatedVm;
 use blixard_core::ports::UnixMillis;
@@ -12,7 +12,7 @@ use tonic::Status;
 use super::DeployOrder;
 use crate::{proposer, status};
 
-/// Refuses what would be refused when it is proposed.
+/// Rejects a deployment that the proposer would reject as too large.
 pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Status> {
     let command = Command::Deploy(Deploy {
         deployment: DeploymentId(order.request.0),
@@ -27,7 +27,7 @@ pub(super) fn check(order: &DeployOrder, vms: &[ValidatedVm]) -> Result<(), Stat
     proposer::encode(&envelope).map(drop).map_err(|failure| status::propose(&failure))
 }
 
-/// The definition as it will be, but for the numbers of its closure, which are as long as they can be.
+/// The VM's definition, with the closure's numbers at their maximum encoded length.
 fn largest(vm: &ValidatedVm) -> VmDefinition {
     let ValidatedVm { vm, drv, out, system, spec } = vm.clone();
     let hash = Sha256Hash([u8::MAX; 32]);
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn five_hundred_vms_with_long_names_fit_and_too_many_are_refused_with_the_cure() {
+    fn limit_accepts_500_vms_and_rejects_1500() {
         check(&order(), &admitted(500)).unwrap();
         let refused = check(&order(), &admitted(1500)).unwrap_err();
         assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_proposed_in_the_end_is_never_larger() {
+    fn estimate_is_upper_bound_of_command_size() {
         let foretold = largest(&admitted(1)[0]);
         let closure = ClosureRef { path_count: 900, nar_size: 3 << 30, ..foretold.closure.clone() };
         let real = VmDefinition { closure, ..foretold.clone() };

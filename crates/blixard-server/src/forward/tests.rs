@@ -1,4 +1,4 @@
-//! Asking again, and giving up, with a log that answers from a script. Time is paused.
+//! Tests retries and timeouts against a scripted log, with paused time.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -11,7 +11,7 @@ use super::*;
 
 type Answers = Mutex<VecDeque<Result<Applied, ProposeError>>>;
 
-/// Leads or does not, and answers from a script; what comes after its end never comes.
+/// A log with scripted responses. Proposals hang once the script is used up.
 struct Log {
     leader: watch::Sender<Option<NodeId>>,
     answers: Answers,
@@ -59,40 +59,40 @@ fn raft_status(leader: Option<NodeId>) -> RaftStatus {
     RaftStatus { node: NodeId(1), leader, change: Change::Settled, ..RaftStatus::default() }
 }
 
-/// Machines that are off: nobody says that they are not there.
-struct Off;
+/// Peers whose connections hang.
+struct PoweredOff;
 
-impl PeerChannels for Off {
+impl PeerChannels for PoweredOff {
     fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(std::future::pending())
     }
 }
 
-/// Nobody is there.
-struct Nobody;
+/// Peers whose connections fail immediately.
+struct Unreachable;
 
-impl PeerChannels for Nobody {
+impl PeerChannels for Unreachable {
     fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(std::future::ready(Err(Status::unavailable("nobody"))))
     }
 }
 
 async fn propose(log: &Arc<Log>) -> Result<Applied, ProposeError> {
-    Forwarding::new(log.clone(), Arc::new(Nobody)).propose(b"command".to_vec()).await
+    Forwarding::new(log.clone(), Arc::new(Unreachable)).propose(b"command".to_vec()).await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_command_is_proposed_again_until_its_outcome_is_known() {
+async fn proposal_is_retried_until_outcome_is_known() {
     let lost = || Err(ProposeError::OutcomeUnknown);
     let deposed = || Err(ProposeError::NotLeader { leader: None });
     let applied = Applied { outcome: b"outcome".to_vec(), position: LogPosition { term: 2, index: 7 } };
     let log = Log::new(Some(1), vec![lost(), deposed(), lost(), Ok(applied.clone()), lost()]);
     assert_eq!(propose(&log).await, Ok(applied));
-    assert_eq!(log.left(), 1, "and not once more");
+    assert_eq!(log.left(), 1, "no retry after success");
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_refused_is_not_proposed_again() {
+async fn rejected_proposal_is_not_retried() {
     let too_large = ProposeError::TooLarge { size: 2, limit: 1 };
     let log = Log::new(Some(1), vec![Err(too_large.clone()), Err(ProposeError::NoQuorum)]);
     assert_eq!(propose(&log).await, Err(too_large));
@@ -100,21 +100,21 @@ async fn what_is_refused_is_not_proposed_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_majority_a_write_and_a_read_end_with_one_error() {
-    // No leader; a leader that nobody follows and that does not know it yet; a leader out of reach.
+async fn writes_and_reads_fail_without_quorum() {
+    // No leader; a leader that has not noticed losing its quorum; an unreachable leader.
     for leader in [None, Some(1), Some(2)] {
         let log = Log::new(leader, Vec::new());
         assert_eq!(propose(&log).await, Err(ProposeError::NoQuorum), "{leader:?}");
-        let read = Forwarding::new(log.clone(), Arc::new(Nobody)).linearize().await;
+        let read = Forwarding::new(log.clone(), Arc::new(Unreachable)).linearize().await;
         assert_eq!(read, Err(LinearizeError::NoQuorum), "{leader:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_to_a_leader_that_is_off_goes_to_its_successor() {
+async fn write_to_dead_leader_goes_to_successor() {
     let applied = Applied { outcome: b"outcome".to_vec(), position: LogPosition { term: 2, index: 7 } };
     let log = Log::new(Some(2), vec![Ok(applied.clone())]);
-    let forwarding = Forwarding::new(log.clone(), Arc::new(Off));
+    let forwarding = Forwarding::new(log.clone(), Arc::new(PoweredOff));
     let mut write = forwarding.propose(b"command".to_vec());
     assert!(futures_util::poll!(&mut write).is_pending());
     log.leader.send_replace(Some(NodeId(1)));
