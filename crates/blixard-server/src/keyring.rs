@@ -1,8 +1,7 @@
-//! What this node proves itself with, and the authority, if this is a server.
+//! This node's TLS credentials and, on a server, the cluster's certificate authority (CA).
 //!
-//! Owns: making the authority of a cluster once, keeping the node's certificate fresh, and telling the
-//! listener when either has changed. The files are a few kilobytes and written a few times in a node's
-//! life, so that writing them in place holds up nobody.
+//! Creates the CA once, renews the node certificate, and notifies the listener of changes. File I/O is blocking,
+//! because the files are a few kilobytes and rarely written.
 
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
@@ -20,14 +19,14 @@ use tonic::Status;
 use crate::service::certify;
 use crate::{Server, status};
 
-/// How often a node looks whether its certificate is to be renewed. The clock may have been put right since it was issued, and
-/// machines that would join take none that is out of date.
-const LOOK_EVERY: Duration = Duration::from_mins(1);
-/// The same when it was out of date as soon as it was issued: the clock here, or that of who issues it, is wrong, and to ask
-/// again does not help.
-const CLOCKS_DIFFER: Duration = Duration::from_hours(1);
-/// How soon it is asked for again when it was not given: a node that was switched off for long may have none that is valid.
-const ASK_AGAIN: Duration = Duration::from_secs(30);
+/// How often a node checks whether its certificate needs renewal. The clock may have been corrected since it was
+/// issued, and joining nodes reject a certificate that is not currently valid.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// Used when a new certificate is already stale. This node's clock or the issuer's is wrong, so an early retry would
+/// not help.
+const CLOCK_SKEW_RETRY_DELAY: Duration = Duration::from_hours(1);
+/// Delay after a failed renewal. It is short because a node that was off for a long time may have no valid certificate.
+const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Keys and certificates of this node.
 #[derive(Debug)]
@@ -38,32 +37,29 @@ pub struct Keyring {
 }
 
 impl Keyring {
-    /// Reads what is there.
+    /// Loads the existing keys and certificates.
     ///
     /// # Errors
-    /// When a file is damaged.
+    /// Fails if a file is corrupt.
     pub fn open(files: KeyFiles) -> Result<Self, FileError> {
         let authority = RwLock::new(files.authority()?.map(Arc::new));
         let credentials = watch::Sender::new(files.credentials()?.map(Arc::new));
         Ok(Self { files, authority, credentials })
     }
 
-    /// The authority, if this server has its key.
+    /// The CA, if this server has its key.
     #[must_use]
     pub fn authority(&self) -> Option<Arc<Authority>> {
         self.authority.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What the node proves itself with, now and at each change.
+    /// Subscribes to this node's credentials.
     #[must_use]
     pub fn credentials(&self) -> watch::Receiver<Option<Arc<Credentials>>> {
         self.credentials.subscribe()
     }
 
-    /// Keeps the authority that another server has handed over, or that was just made.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Stores a CA that was just created or fetched from another server.
     pub fn keep_authority(&self, authority: Authority) -> Result<Arc<Authority>, FileError> {
         self.files.keep_authority(&authority)?;
         let authority = Arc::new(authority);
@@ -71,28 +67,24 @@ impl Keyring {
         Ok(authority)
     }
 
-    /// Takes credentials that were just written by [`KeyFiles`].
-    ///
-    /// # Errors
-    /// When they cannot be read.
+    /// Reloads the credentials after [`KeyFiles`] has written them.
     pub fn reload(&self) -> Result<(), FileError> {
         self.credentials.send_replace(self.files.credentials()?.map(Arc::new));
         Ok(())
     }
 
-    /// The files.
     #[must_use]
     pub fn files(&self) -> &KeyFiles {
         &self.files
     }
 
-    /// The certificate that this node shows.
+    /// The serial number of this node's current certificate.
     fn shown(&self) -> Option<CertificateSerial> {
         self.credentials.borrow().as_ref().map(|credentials| credentials.identity().serial)
     }
 
-    /// Whether a third of the certificate's life or less is left, or its life has not begun: then a clock was wrong when
-    /// it was issued, and only those who know its number take it.
+    /// Whether the certificate is in the last third of its lifetime, or not yet valid. In the second case a clock was
+    /// wrong when it was issued, and only peers that know its serial number accept it.
     fn is_stale(&self, now: UnixMillis) -> bool {
         self.credentials.borrow().as_ref().is_some_and(|credentials| {
             let identity = credentials.identity();
@@ -102,8 +94,8 @@ impl Keyring {
     }
 }
 
-/// Makes the cluster's authority and this node's certificate, whatever of it is missing, and says where
-/// this node is reached. Gives the authority's fingerprint.
+/// Creates the cluster's CA and this node's certificate if they are missing, and records this node's address. Returns
+/// the CA's fingerprint.
 pub(crate) async fn found(server: &Server, address: &NodeAddress) -> Result<Sha256Hash, Status> {
     server.linearize().await?;
     let known = server.replica.read(|state| state.registry.authority);
@@ -148,7 +140,7 @@ async fn issue_own(server: &Server, request: SigningRequest) -> Result<Vec<u8>, 
     certify(server, server.node, server.keyring.shown(), &request).await
 }
 
-/// Has the next certificate of this node issued (DER), and keeps it.
+/// Obtains this node's next certificate (DER) from `certify` and stores it.
 async fn renew_by<F>(keyring: &Keyring, certify: impl FnOnce(SigningRequest) -> F) -> Result<(), Status>
 where
     F: Future<Output = Result<Vec<u8>, Status>>,
@@ -162,15 +154,15 @@ where
     keyring.reload().map_err(|error| internal(&error))
 }
 
-/// Renews this server's certificate in time, for as long as it is polled.
+/// Renews this server's certificate before it expires. Runs until dropped.
 pub async fn keep_fresh(server: Server) {
     let server = &server;
-    let is_void = |serial| is_void(server, serial);
+    let is_revoked = |serial| is_revoked(server, serial);
     let certify = |request| issue_own(server, request);
-    look_after(&server.keyring, server.clock.as_ref(), is_void, certify).await;
+    renewal_loop(&server.keyring, server.clock.as_ref(), is_revoked, certify).await;
 }
 
-/// The same for any node: who asks another for its certificate says how.
+/// Like `keep_fresh`, for a node that requests its certificates from a server through `certify`.
 pub async fn keep_fresh_by<F>(
     keyring: &Keyring,
     clock: &dyn Clock,
@@ -178,36 +170,37 @@ pub async fn keep_fresh_by<F>(
 ) where
     F: Future<Output = Result<Vec<u8>, Status>> + Send,
 {
-    look_after(keyring, clock, |_| false, certify).await;
+    renewal_loop(keyring, clock, |_| false, certify).await;
 }
 
-/// Whether a certificate of this server counts for nobody any more, by the state that is here: the state was put back from a copy, and a
-/// recovery has cut off what had come after it. A state that is behind has not heard of a certificate yet, which is not that.
-fn is_void(server: &Server, serial: CertificateSerial) -> bool {
+/// Whether the local state has revoked this server's certificate. That happens when recovery restores a backup that
+/// predates the certificate. A state that is only lagging does not revoke it.
+fn is_revoked(server: &Server, serial: CertificateSerial) -> bool {
     server.replica.read(|state| state.peer_status(server.node, serial)) == PeerStatus::Replaced
 }
 
-/// Renews the certificate in time, and one that is void at once.
-async fn look_after<F>(
+/// Renews the certificate before it expires, and immediately if it is revoked.
+async fn renewal_loop<F>(
     keyring: &Keyring,
     clock: &dyn Clock,
-    is_void: impl Fn(CertificateSerial) -> bool + Send,
+    is_revoked: impl Fn(CertificateSerial) -> bool + Send,
     certify: impl Fn(SigningRequest) -> F + Send,
 ) where
     F: Future<Output = Result<Vec<u8>, Status>> + Send,
 {
     loop {
-        let mut pause = LOOK_EVERY;
-        if keyring.is_stale(clock.wall()) || keyring.shown().is_some_and(&is_void) {
+        let mut pause = RENEWAL_CHECK_INTERVAL;
+        if keyring.is_stale(clock.wall()) || keyring.shown().is_some_and(&is_revoked) {
             match renew_by(keyring, &certify).await {
                 Ok(()) if keyring.is_stale(clock.wall()) => {
-                    tracing::warn!("this node's clock is wrong, or that of who renews its certificate");
-                    pause = CLOCKS_DIFFER;
+                    tracing::warn!("the renewed certificate is already stale; check the clocks of this node and the \
+                         issuing server");
+                    pause = CLOCK_SKEW_RETRY_DELAY;
                 }
-                Ok(()) => tracing::info!("the certificate of this node is renewed"),
+                Ok(()) => tracing::info!("renewed the node certificate"),
                 Err(status) => {
-                    tracing::warn!(reason = status.message(), "the certificate of this node is not renewed");
-                    pause = ASK_AGAIN;
+                    tracing::warn!(reason = status.message(), "cannot renew the node certificate");
+                    pause = RENEWAL_RETRY_DELAY;
                 }
             }
         }
@@ -215,14 +208,14 @@ async fn look_after<F>(
     }
 }
 
-/// Pause before the servers are asked again for the authority's key.
-const NEXT_ROUND: Duration = Duration::from_secs(1);
+/// Delay before requesting the CA key from the servers again.
+const FETCH_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Fetches the authority's key from another server, if this one lacks it; ends when it is here.
+/// Fetches the CA key from another server if it is missing. Returns once this server has it.
 pub async fn fetch_authority(server: Server) {
     while server.keyring.authority().is_none() {
         let others: Vec<NodeId> = server.replica.read(|state| {
-            // Before `cluster init` there is none.
+            // There is no CA before `cluster init`.
             if state.registry.authority.is_none() {
                 return Vec::new();
             }
@@ -232,34 +225,34 @@ pub async fn fetch_authority(server: Server) {
         for other in others {
             match fetch_from(&server, other).await {
                 Ok(()) => {
-                    tracing::info!(from = %other, "the authority's key is here");
+                    tracing::info!(from = %other, "fetched the CA key");
                     return;
                 }
                 Err(status) => {
                     let reason = status::first_line(&status);
-                    tracing::info!(from = %other, reason, "the authority's key is not given");
+                    tracing::info!(from = %other, reason, "cannot fetch the CA key");
                 }
             }
         }
-        tokio::time::sleep(NEXT_ROUND).await;
+        tokio::time::sleep(FETCH_RETRY_DELAY).await;
     }
 }
 
 async fn fetch_from(server: &Server, other: NodeId) -> Result<(), Status> {
     let root = server.keyring.files().root().map_err(|error| internal(&error))?;
-    let root = root.ok_or_else(|| Status::internal("the authority's certificate is missing"))?;
+    let root = root.ok_or_else(|| Status::internal("the CA certificate is missing"))?;
     let channel = server.peers.channel(other).await?;
     let mut client = PeerServiceClient::new(channel);
     let asked = client.authority(AuthorityRequest {});
-    let late = |_| Status::deadline_exceeded("no answer in time");
-    let answer = tokio::time::timeout(FETCH_LIMIT, asked).await.map_err(late)??.into_inner();
+    let late = |_| Status::deadline_exceeded("the request timed out");
+    let answer = tokio::time::timeout(FETCH_TIMEOUT, asked).await.map_err(late)??.into_inner();
     let authority = Authority::load(root, &answer.key).map_err(|error| internal(&error))?;
     server.keyring.keep_authority(authority).map_err(|error| internal(&error))?;
     Ok(())
 }
 
-/// How long a server may take to hand the key over.
-const FETCH_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout of a request for the CA key.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
 mod tests {
@@ -276,7 +269,7 @@ mod tests {
 
     const DAY_MS: u64 = 24 * 3600 * 1000;
 
-    /// A node whose certificate was issued on this day, as the authority that it has beside it.
+    /// A keyring with a CA, and a node certificate issued on `day`.
     fn certified(dir: &tempfile::TempDir, day: u64) -> Keyring {
         let (cluster, issued) = (ClusterId([7; 16]), UnixMillis(day * DAY_MS));
         let files = KeyFiles::below(dir.path());
@@ -306,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_renewed_in_its_last_third_and_before_its_time() {
+    fn certificate_is_stale_when_premature_or_near_expiry() {
         let dir = tempfile::tempdir().unwrap();
         let keyring = certified(&dir, 1000);
         for (day, stale) in [(999, true), (1000, false), (1200, false), (1250, true), (3000, true)] {
@@ -314,10 +307,10 @@ mod tests {
         }
     }
 
-    /// Begins on day 1000, and is put right after ten seconds: it is day 3000.
-    struct PutRight(Instant);
+    /// A clock that starts on day 1000 and is corrected to day 3000 after ten seconds.
+    struct CorrectedClock(Instant);
 
-    impl Clock for PutRight {
+    impl Clock for CorrectedClock {
         fn wall(&self) -> UnixMillis {
             let day = if self.0.elapsed() < Duration::from_secs(10) { 1000 } else { 3000 };
             UnixMillis(day * DAY_MS)
@@ -333,9 +326,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_a_wrong_clock_has_issued_is_replaced_soon_after_it_was_put_right() {
+    async fn certificate_is_renewed_soon_after_clock_correction() {
         let dir = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&dir, 3000), PutRight(Instant::now()));
+        let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
         let certify =
             |request: SigningRequest| std::future::ready(Ok(issue(&keyring, &request, clock.wall())));
         timeout(Duration::from_secs(90), keep_fresh_by(&keyring, &clock, certify)).await.unwrap_err();
@@ -343,9 +336,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_node_whose_clock_is_another_than_the_issuers_does_not_ask_all_the_time() {
+    async fn renewal_backs_off_when_clocks_disagree() {
         let dir = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&dir, 3000), PutRight(Instant::now()));
+        let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
         let asked = AtomicUsize::new(0);
         let certify = |request: SigningRequest| {
             asked.fetch_add(1, Ordering::Relaxed);
@@ -356,30 +349,30 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_certificate_that_counts_for_nobody_is_replaced_once() {
+    async fn revoked_certificate_is_replaced_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (keyring, clock) = (certified(&dir, 3000), PutRight(Instant::now()));
+        let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
         tokio::time::advance(Duration::from_secs(10)).await;
         let asked = AtomicUsize::new(0);
         let certify = |request: SigningRequest| {
             asked.fetch_add(1, Ordering::Relaxed);
             std::future::ready(Ok(issue_as(CertificateSerial(2), &keyring, &request, clock.wall())))
         };
-        let is_void = |serial: CertificateSerial| serial == CertificateSerial(1);
-        timeout(Duration::from_mins(50), look_after(&keyring, &clock, is_void, certify)).await.unwrap_err();
+        let is_revoked = |serial: CertificateSerial| serial == CertificateSerial(1);
+        timeout(Duration::from_mins(50), renewal_loop(&keyring, &clock, is_revoked, certify)).await.unwrap_err();
         assert_eq!((asked.into_inner(), keyring.shown()), (1, Some(CertificateSerial(2))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_certificate_that_is_newer_than_a_copy_is_void_once_the_copy_goes_on_alone() {
+    async fn recovery_revokes_certificates_newer_than_backup() {
         let bench = Bench::elected(None);
         let authority = MembershipCommand::AdoptAuthority { fingerprint: Sha256Hash([7; 32]) };
         let certify = MembershipCommand::CertifyNode { node: HERE, shown: None };
         for command in [authority, certify] {
             bench.log.append(Command::Membership(command));
         }
-        let void = || [1, 2].map(|serial| is_void(&bench.server, CertificateSerial(serial)));
-        assert_eq!(void(), [false, false], "a state that is behind may hear of the second yet");
+        let void = || [1, 2].map(|serial| is_revoked(&bench.server, CertificateSerial(serial)));
+        assert_eq!(void(), [false, false], "a lagging state may still learn of the second certificate");
         let alone = FenceCommand::BeginIncarnation { incarnation: Incarnation(9), survivor: Some(HERE) };
         bench.log.append(Command::Fence(alone));
         assert_eq!(void(), [false, true]);

@@ -1,9 +1,7 @@
-//! What the leader does besides answering: it proposes the placements that the scheduler plans, and the moves away
-//! from hosts that are drained.
+//! The leader's scheduling loop: proposes placements, and the moves for drains, rebalancing and preemption.
 //!
-//! What the planner remembers follows from the state, so that a new leader goes on where the last one
-//! stopped. A placement that `apply` rejects is planned anew when the state changes, and so is every vm
-//! that waits for room.
+//! The planner's cache is derived from the state, so a new leader continues where the previous one stopped. Rejected
+//! placements and VMs that wait for capacity are planned again when the state changes.
 
 pub mod digest_check;
 pub mod leases;
@@ -24,22 +22,22 @@ use futures_util::{FutureExt, StreamExt};
 
 use crate::Server;
 
-/// Placements decided and proposed together. Enough to fill a group commit, few enough for one round to be short:
-/// entries and grants wait while it is decided.
+/// Placements planned and proposed in one batch. Large enough to fill a group commit, and small enough to keep planning
+/// short, because it blocks log entries and grants.
 const PLACEMENTS_PER_ROUND: usize = 64;
 
-/// Runs for as long as the consensus node does.
+/// Runs until the Raft node stops.
 pub async fn run(server: Server) {
     let mut standings = server.consensus.standings();
     let mut changes = server.replica.changes();
-    let (mut planner, mut looks) = (Planner::default(), standbys::Looks::default());
+    let (mut planner, mut standby_scan) = (Planner::default(), standbys::StandbyScan::default());
     loop {
         changes.mark_unchanged();
         let mut pause = None;
         if server.consensus.raft_status().leads() {
             let placed = place(&server, &mut planner).await;
-            let looked = looks.look(&server, &mut planner).await;
-            pause = placed.into_iter().chain(looked).min();
+            let scanned = standby_scan.scan(&server, &mut planner).await;
+            pause = placed.into_iter().chain(scanned).min();
         }
         let again = async {
             match pause {
@@ -55,7 +53,7 @@ pub async fn run(server: Server) {
     }
 }
 
-/// Proposes what the scheduler plans; gives the pause until it may plan something else.
+/// Proposes the scheduler's plan. Returns the delay after which the plan may change.
 async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     let now = server.clock.wall();
     let plan = server.replica.read(|state| planner.next_placements(state, now, PLACEMENTS_PER_ROUND));
@@ -67,7 +65,7 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
             let command = Command::Place { vm, node, epoch };
             match proposer.propose(proposer.fresh_request(), command).await {
                 Ok(_) => tracing::info!(vm = %placement.vm, %node, %epoch, "placed"),
-                Err(failure) => tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "not placed"),
+                Err(failure) => tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM"),
             }
         }
     });
@@ -76,11 +74,11 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     rebalance(server).await;
     preempt(server).await;
     let again_at = plan.again_at.into_iter().chain(drained).min();
-    // One more millisecond, so that the planner then sees the instant as past.
+    // Add a millisecond, so that the planner sees the instant as past.
     again_at.map(|at| Duration::from_millis(at.since(now) + 1))
 }
 
-/// Proposes what leaves draining hosts; says when to look again.
+/// Proposes moves away from draining hosts. Returns when to plan again.
 async fn drain(server: &Server) -> Option<UnixMillis> {
     let now = server.clock.wall();
     let plan = server.replica.read(|state| drain::plan(state, now));
@@ -88,15 +86,15 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
     for (vm, epoch) in plan.moves {
         let command = Command::MoveVm { vm: vm.clone(), epoch };
         match proposer.propose(proposer.fresh_request(), command).await {
-            Ok(_) => tracing::info!(%vm, %epoch, "leaves its host"),
-            Err(failure) => tracing::info!(%vm, %epoch, %failure, "does not leave its host"),
+            Ok(_) => tracing::info!(%vm, %epoch, "moving VM off a draining host"),
+            Err(failure) => tracing::info!(%vm, %epoch, %failure, "cannot move VM off a draining host"),
         }
     }
     join_all(plan.copies.into_iter().map(|copy| standbys::propose(server, copy))).await;
     plan.again_at
 }
 
-/// Proposes the next moves of a rebalancing, or its end.
+/// Proposes the next moves of a rebalance, or its end.
 async fn rebalance(server: &Server) {
     match server.replica.read(execute::next) {
         Next::Wait => {}
@@ -106,22 +104,22 @@ async fn rebalance(server: &Server) {
         Next::Moves(moves) => {
             for (vm, epoch) in moves {
                 let command = Command::MoveVm { vm: vm.clone(), epoch };
-                propose(server, command, &format!("{vm} leaves its host for the sake of balance")).await;
+                propose(server, command, &format!("moving {vm} to rebalance the cluster")).await;
             }
         }
         Next::End => {
             let command = Command::Placement(PlacementCommand::EndRebalance);
-            propose(server, command, "the rebalancing is over").await;
+            propose(server, command, "rebalance finished").await;
         }
     }
 }
 
-/// Proposes which vms make room for others, where the cluster lets them.
+/// Proposes evictions that free capacity for other VMs, if preemption is enabled.
 async fn preempt(server: &Server) {
     let now = server.clock.wall();
     for Eviction { vm, epoch, by, .. } in server.replica.read(|state| preempt::plan(state, now)) {
         let command = PlacementCommand::Preempt { vm: vm.clone(), epoch, by: by.clone() };
-        propose(server, Command::Placement(command), &format!("{vm} makes room for {by}")).await;
+        propose(server, Command::Placement(command), &format!("preempting {vm} for {by}")).await;
     }
 }
 
@@ -129,6 +127,6 @@ async fn propose(server: &Server, command: Command, what: &str) {
     let proposer = server.proposer();
     match proposer.propose(proposer.fresh_request(), command).await {
         Ok(_) => tracing::info!("{what}"),
-        Err(failure) => tracing::info!(%failure, "not done: {what}"),
+        Err(failure) => tracing::info!(%failure, "proposal failed: {what}"),
     }
 }

@@ -1,9 +1,9 @@
-//! A server of the cluster: the gRPC services and what the leader does besides.
+//! A cluster server: the gRPC services and the leader's background tasks.
 //!
-//! Owns: turning calls into commands and state into answers; running a deployment from a locked flake
-//! to healthy vms; proposing the scheduler's placements while this node leads. Refuses to know: what
-//! the log is made of, how Nix is run, what a host does with its grants, and every rule that
-//! `blixard-core` decides.
+//! This crate turns calls into commands and state into responses, runs deployments from a locked flake to healthy VMs,
+//! and proposes the scheduler's placements while this node leads.
+//!
+//! Out of scope: the implementation of the log, running Nix, the host agent, and the rules in `blixard-core`.
 
 pub mod bootstrap;
 mod deploy;
@@ -40,67 +40,58 @@ pub use service::console::ConsoleAccess;
 pub use service::{Bounded, CallingNode, Services, ShownCertificate, StoreOfHost, StoreService};
 pub use service::{services, store_of_host, store_service};
 
-/// What a server is made of.
+/// The components of a server.
 #[derive(Clone)]
 pub struct Server {
-    /// This node.
     pub node: NodeId,
-    /// The program's version.
+    /// The version of this binary.
     pub version: &'static str,
-    /// The state of the cluster.
     pub replica: Arc<Replica>,
-    /// The log, through the leader, whoever that is.
+    /// The log, with writes and reads forwarded to the leader.
     pub consensus: SharedConsensus,
-    /// This server's own copy of the log.
+    /// The local log, without forwarding.
     pub log: SharedConsensus,
-    /// Who holds a copy of the log.
+    /// Raft membership.
     pub membership: Arc<dyn Membership>,
-    /// The other nodes.
     pub peers: Arc<dyn PeerChannels>,
-    /// What the leader grants to hosts.
     pub leases: LeaseManagerHandle,
-    /// Keys and certificates.
     pub keyring: Arc<Keyring>,
-    /// Where other nodes reach this one; absent if it does not listen.
+    /// The advertised address. `None` if this node does not listen for peers.
     pub address: Option<NodeAddress>,
-    /// The disk that the log is on.
+    /// The disk that holds the log.
     pub disk: Arc<dyn Disk>,
-    /// Time.
     pub clock: Arc<dyn Clock>,
-    /// Random numbers.
     pub entropy: Arc<dyn Entropy>,
-    /// Evaluates flakes; absent on a node without the role builder.
+    /// `None` on a node without the `builder` role.
     pub builder: Option<Builder>,
 }
 
 /// The disk that a server writes to.
 pub trait Disk: Send + Sync + 'static {
-    /// Bytes that are free for this server; 0 if that cannot be known.
+    /// Bytes available to this server, or 0 if unknown.
     fn free_bytes(&self) -> u64;
 }
 
-/// What a builder needs.
+/// The components of a node with the `builder` role.
 #[derive(Clone)]
 pub struct Builder {
-    /// Takes what callers send.
+    /// Receives uploads.
     pub spool: Arc<dyn UploadSpool>,
-    /// Evaluates.
     pub evaluator: Arc<dyn FlakeEvaluator>,
-    /// Builds, and holds what was built.
     pub store: Arc<dyn NixStore>,
-    /// Signs what was built.
+    /// Signs build results.
     pub signer: Arc<dyn Signer>,
 }
 
 impl Server {
-    /// A handle that proposes commands.
+    /// Returns a proposer that forwards to the leader.
     #[must_use]
     pub fn proposer(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
         Proposer::new(Arc::clone(&self.consensus), clock, entropy)
     }
 
-    /// A handle that proposes commands here, and nowhere if another node leads.
+    /// Returns a proposer that fails if this server is not the leader.
     pub(crate) fn proposer_here(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));
         Proposer::new(Arc::clone(&self.log), clock, entropy)

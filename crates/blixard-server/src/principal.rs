@@ -1,7 +1,8 @@
-//! Who asks: the middleware of every call that changes something.
+//! Identifies the principal of each mutating call.
 //!
 //! ```text
-//! this node's socket ─ kernel ─▶ uid here │ another node ─ certificate ─▶ that node, or the user that it tells of
+//! local socket ─ kernel ──────▶ local uid
+//! another node ─ certificate ─▶ that node, or the user named in its request
 //! ```
 
 use blixard_core::state_machine::command::{Command, Outcome};
@@ -14,20 +15,21 @@ use tonic::{Extensions, Request, Status};
 
 use crate::{CallingNode, Server, status};
 
-/// The user that calls over this node's own socket, as the kernel says. In the extensions of every request that comes
-/// that way, and of no other.
+/// The uid of a caller on the local socket, as reported by the kernel. Present in the extensions of exactly the
+/// requests that arrive on that socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalUser(pub u32);
 
 impl Server {
-    /// What is asked, and by whom. A node speaks for its own users; a server also for whose call it passes on.
+    /// Splits a request into its message and its principal. A node may act for its own users. A server may also act for
+    /// the callers whose requests it forwards.
     pub(crate) fn asked<T>(&self, request: Request<T>) -> Result<(T, Option<Principal>), Status> {
         let is_server = |node| self.is_server(node);
         let by = who(self.node, request.extensions(), request.metadata(), is_server)?;
         Ok((request.into_inner(), by))
     }
 
-    /// Proposes what somebody asks for, under the id of the call.
+    /// Proposes a command for a caller, under the call's request ID.
     pub(crate) async fn ask_for(
         &self,
         (request, by): (RequestId, Option<Principal>),
@@ -37,7 +39,7 @@ impl Server {
         proposed.map_err(|failure| status::propose(&failure))
     }
 
-    /// Whether a node has the role server, as far as is known here.
+    /// Whether a node has the `server` role in the local state.
     pub(crate) fn is_server(&self, node: NodeId) -> bool {
         let is_server = |state: &ClusterState| {
             state.nodes.get(&node).is_some_and(|node| node.roles.contains(&Role::Server))
@@ -60,7 +62,7 @@ fn who(
     if told.node() == Some(caller) || is_server(caller) {
         return Ok(Some(told));
     }
-    Err(Status::permission_denied("a node speaks for its own users alone"))
+    Err(Status::permission_denied("a node that is not a server may act only for its own users"))
 }
 
 #[cfg(test)]
@@ -77,7 +79,7 @@ mod tests {
         Principal::User { node, uid }
     }
 
-    /// Who that is for a server, if it comes over this from somebody who tells of a user.
+    /// The principal that a server derives from the calling node, the local uid and the claimed principal.
     fn seen(
         caller: Option<NodeId>,
         local: Option<u32>,
@@ -97,20 +99,20 @@ mod tests {
     }
 
     #[test]
-    fn a_local_user_is_who_the_kernel_says_whatever_the_call_says() {
+    fn local_user_comes_from_kernel_not_metadata() {
         assert_eq!(seen(None, Some(1000), None), Ok(Some(user(HERE, 1000))));
         assert_eq!(seen(None, Some(1000), Some(user(HOST, 0))), Ok(Some(user(HERE, 1000))));
     }
 
     #[test]
-    fn a_host_speaks_for_its_own_users_and_a_server_for_all() {
+    fn only_servers_act_for_users_of_other_nodes() {
         assert_eq!(seen(Some(HOST), None, None), Ok(Some(Principal::Node { node: HOST })));
         assert_eq!(seen(Some(HOST), None, Some(user(HOST, 7))), Ok(Some(user(HOST, 7))));
         for other in [HERE, SERVER] {
             assert_eq!(seen(Some(HOST), None, Some(user(other, 0))), Err(tonic::Code::PermissionDenied));
         }
         assert_eq!(seen(Some(SERVER), None, Some(user(HOST, 7))), Ok(Some(user(HOST, 7))));
-        // What is said of the socket does not count on the wire.
+        // A local uid is ignored on a network connection.
         assert_eq!(seen(Some(HOST), Some(0), None), Ok(Some(Principal::Node { node: HOST })));
     }
 }

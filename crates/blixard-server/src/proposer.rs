@@ -1,4 +1,4 @@
-//! Commands into the log: encoded, stamped with the time, and their outcome decoded.
+//! Proposes commands: timestamps and encodes them, and decodes their outcome.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use blixard_core::state_machine::principal::Principal;
 use blixard_proto::{ConvertError, OutcomeError, decode_outcome, encode_envelope};
 use blixard_types::RequestId;
 
-/// Proposes commands.
 #[derive(Clone)]
 pub struct Proposer {
     consensus: SharedConsensus,
@@ -20,24 +19,22 @@ pub struct Proposer {
     by: Option<Principal>,
 }
 
-/// Why a command has not changed the state, as far as is known.
+/// Why a proposal failed. The command may still have been applied.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeFailure {
-    /// An invariant forbids it.
+    /// The state machine rejected the command.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// It did not get through the log.
+    /// The log did not confirm the command.
     #[error(transparent)]
     Log(#[from] ProposeError),
-    /// It cannot be encoded.
     #[error(transparent)]
     Encode(#[from] ConvertError),
-    /// Its outcome cannot be decoded.
     #[error(transparent)]
     Decode(#[from] OutcomeError),
 }
 
-/// What the log is given, unless it is too large for that.
+/// Encodes a log entry and enforces the size limit.
 pub(crate) fn encode(envelope: &Envelope) -> Result<Vec<u8>, ProposeFailure> {
     let bytes = encode_envelope(envelope)?;
     if bytes.len() > COMMAND_MAX_BYTES {
@@ -47,7 +44,7 @@ pub(crate) fn encode(envelope: &Envelope) -> Result<Vec<u8>, ProposeFailure> {
 }
 
 impl ProposeFailure {
-    /// Whether it may be in the log all the same, or come there.
+    /// Whether the command may have been, or may still be, committed.
     pub(crate) fn may_be_applied(&self) -> bool {
         match self {
             Self::Rejected(_) | Self::Encode(_) => false,
@@ -59,41 +56,35 @@ impl ProposeFailure {
     }
 }
 
-/// Pause before what there was no room for is asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// Delay before retrying after `TooManyCalls`.
+const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Proposer {
     pub(crate) fn new(consensus: SharedConsensus, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
         Self { consensus, clock, entropy, by: None }
     }
 
-    /// The same in the name of who asks.
+    /// Sets the principal recorded with each command.
     #[must_use]
     pub(crate) fn by(self, by: Option<Principal>) -> Self {
         Self { by, ..self }
     }
 
-    /// A request id for a command that no client asked for.
+    /// A new request ID for an internal command.
     #[must_use]
     pub fn fresh_request(&self) -> RequestId {
         RequestId(self.entropy.id())
     }
 
-    /// Proposes a command and waits until it is applied here.
-    ///
-    /// # Errors
-    /// When it is rejected, or when the log does not take it.
+    /// Proposes a command and waits until this server has applied it.
     pub async fn propose(&self, request: RequestId, command: Command) -> Result<Outcome, ProposeFailure> {
         let envelope = Envelope { request, at: self.clock.wall(), by: self.by, command };
         let applied = self.consensus.propose(encode(&envelope)?).await?;
         Ok(decode_outcome(&applied.outcome)??)
     }
 
-    /// The same, again and again while there is no room for another call.
-    ///
-    /// # Errors
-    /// As above, except that there is no room.
-    pub(crate) async fn propose_when_there_is_room(
+    /// Like `propose`, but retries while the request deduplication table is full.
+    pub(crate) async fn propose_with_retry(
         &self,
         request: RequestId,
         command: Command,
@@ -101,7 +92,7 @@ impl Proposer {
         loop {
             match self.propose(request, command.clone()).await {
                 Err(ProposeFailure::Rejected(Rejection::TooManyCalls)) => {
-                    tokio::time::sleep(ASK_AGAIN).await;
+                    tokio::time::sleep(CAPACITY_RETRY_DELAY).await;
                 }
                 done => return done,
             }

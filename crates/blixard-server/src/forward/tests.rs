@@ -73,7 +73,7 @@ struct Unreachable;
 
 impl PeerChannels for Unreachable {
     fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("nobody"))))
+        Box::pin(std::future::ready(Err(Status::unavailable("unreachable"))))
     }
 }
 

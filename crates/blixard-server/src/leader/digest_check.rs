@@ -1,10 +1,10 @@
-//! The leader says now and then what the state was, so that a server whose state differs stops.
+//! The leader periodically proposes its state digest, so that a server with a diverged state stops.
 
 use blixard_core::state_machine::command::Command;
 
 use crate::{Server, StateDigest};
 
-/// Runs for as long as the replica does.
+/// Runs until the replica is dropped.
 pub async fn run(server: Server) {
     let mut digests = server.replica.digests();
     while digests.changed().await.is_ok() {
@@ -17,7 +17,7 @@ pub async fn run(server: Server) {
         let proposer = server.proposer();
         let check_digests = Command::CheckDigest { revision, digest, machine_version };
         if let Err(failure) = proposer.propose(proposer.fresh_request(), check_digests).await {
-            tracing::info!(%revision, %failure, "the state was not compared");
+            tracing::info!(%revision, %failure, "cannot propose the state digest check");
         }
     }
 }
@@ -38,7 +38,7 @@ mod tests {
     use crate::Replica;
     use crate::leader::leases::tests::bench::{Bench, HERE, settle};
 
-    /// Applies an entry from a thread without a runtime, where the digest is taken before this returns.
+    /// Applies an entry on a thread without a runtime, where the digest is computed synchronously.
     fn apply(replica: &Replica, index: u64) {
         let command =
             Command::InitCluster { cluster: ClusterId([7; 16]), machine_version: SUPPORTED_VERSIONS.newest };
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_leads_says_what_the_state_was_and_nobody_else_does() {
+    async fn only_leader_proposes_digest_checks() {
         let bench = Bench::elected(None);
         let replica = Arc::new(Replica::auditing_every(4));
         let mut auditing = JoinSet::new();

@@ -1,14 +1,14 @@
-//! The leader's keeper of leases: one task that owns what one leadership knows of hosts' silence.
+//! The lease manager: one task that grants leases and tracks heartbeats while this server leads.
 //!
-//! The rules are [`LeaderLeases`]'. Owns: when quorum rounds begin, and that one round serves every heartbeat that
-//! was received before it; what is proposed, and until when its outcome is waited for. Refuses to know: streams.
+//! [`LeaderLeases`] implements the lease rules. This module starts quorum rounds, serves each heartbeat from a round
+//! that began after its receipt, and proposes fencing commands until their outcome is known.
 //!
 //! ```text
-//! heartbeats ──▶ waiting ── no round under way ──▶ round ── done, same term ──▶ each: granted or withheld
-//!                                                    └ failed, or another term ──▶ none is
-//! tick ──▶ duties ──▶ proposed here ── outcome known ──▶ grants again (R6)
+//! heartbeats ──▶ waiting ── no round in flight ──▶ round ── done, same term ──▶ each is granted or denied
+//!                                                    └ failed, or another term ──▶ none is granted
+//! tick ──▶ duties ──▶ proposed locally ── outcome known ──▶ grants resume (lease rule R6)
 //! ```
-//! A leadership begins with the first round that succeeds in its term: by then the term's first entry is applied.
+//! Lease tracking starts with the first successful round of a term. By then the term's first entry is applied.
 
 mod duties;
 
@@ -32,14 +32,14 @@ use tokio::time::Instant;
 use crate::Server;
 use duties::Duties;
 
-/// Heartbeats that may wait for the keeper. Each stream has a few under way, and there are hundreds of hosts.
-const ASKS_QUEUED: usize = 1024;
+/// Capacity of the heartbeat queue. Each stream has a few heartbeats in flight, and there are hundreds of hosts.
+const QUEUE_CAPACITY: usize = 1024;
 
-/// How long a leader whose clock is off waits before it hands the leadership over again. Where the clocks of all servers
-/// are slewed, as after a power cut, it goes round no faster than this.
-const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
+/// Minimum interval between leadership transfers caused by a slewed clock. It limits how fast leadership rotates when
+/// all servers' clocks are slewed, as after a power cut.
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What a host is granted.
+/// The contents of a grant.
 #[derive(Debug)]
 pub(crate) struct Granting {
     pub(crate) term: u64,
@@ -50,86 +50,86 @@ pub(crate) struct Granting {
     pub(crate) set: Arc<AssignmentSet>,
 }
 
-/// Why a heartbeat is not granted anything.
+/// Why a heartbeat received no grant.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotGranted {
-    /// A rule forbids it.
+    /// A lease rule forbids the grant.
     #[error(transparent)]
     GrantDenied(#[from] GrantDenied),
-    /// There was no quorum round.
+    /// The quorum round failed.
     #[error(transparent)]
     NoRound(#[from] LinearizeError),
-    /// The keeper has ended.
+    /// The lease manager has stopped.
     #[error("this server has stopped")]
     Stopped,
 }
 
 type Answer = Result<Granting, NotGranted>;
 
-struct Ask {
+struct GrantRequest {
     heartbeat: Heartbeat,
     received: BootMillis,
     reply: oneshot::Sender<Answer>,
 }
 
-/// Where streams ask the keeper.
+/// Sends heartbeats from the host streams to the lease manager.
 #[derive(Debug, Clone)]
-pub struct LeaseManagerHandle(mpsc::Sender<Ask>);
+pub struct LeaseManagerHandle(mpsc::Sender<GrantRequest>);
 
-/// The keeper's end of the desk.
+/// The receiving end of a [`LeaseManagerHandle`].
 #[derive(Debug)]
-pub struct LeaseRequests(mpsc::Receiver<Ask>);
+pub struct LeaseRequests(mpsc::Receiver<GrantRequest>);
 
 impl LeaseManagerHandle {
-    /// A desk that nobody keeps yet.
+    /// Creates a handle, and the receiver to pass to [`run`].
     #[must_use]
     pub fn new() -> (Self, LeaseRequests) {
-        let (sender, receiver) = mpsc::channel(ASKS_QUEUED);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         (Self(sender), LeaseRequests(receiver))
     }
 
-    /// Asks for a grant that answers a heartbeat received at this instant.
+    /// Requests a grant for a heartbeat that arrived at `received`.
     pub(crate) async fn ask(&self, heartbeat: Heartbeat, received: BootMillis) -> Answer {
         let (reply, answer) = oneshot::channel();
-        let asked = self.0.send(Ask { heartbeat, received, reply }).await;
+        let asked = self.0.send(GrantRequest { heartbeat, received, reply }).await;
         asked.map_err(|_| NotGranted::Stopped)?;
         answer.await.unwrap_or(Err(NotGranted::Stopped))
     }
 }
 
-/// A round that is under way, and whom it serves.
+/// A quorum round and the heartbeats that it serves.
 struct Round {
     term: u64,
-    asks: Vec<Ask>,
+    asks: Vec<GrantRequest>,
     outcome: Result<(), LinearizeError>,
 }
 
 struct LeaseManager {
     server: Server,
-    /// As the configuration says; absent where it says nothing.
+    /// The configured timings, if any.
     timings: Option<LeaseTimings>,
     leases: Option<LeaderLeases>,
-    waiting: Vec<Ask>,
-    /// At most one: a round that is under way has begun before what waits.
+    waiting: Vec<GrantRequest>,
+    /// At most one round is in flight. It cannot serve `waiting`, because it began earlier.
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
-    /// A round of a leadership that has not begun has failed since the last tick. It may fail at once, as while the
-    /// leadership is handed over, and would be asked for again at once.
-    rests: bool,
+    /// A round has failed since the last tick. The first round of a term is then not retried until the next tick,
+    /// because it may fail immediately, for example during a leadership transfer.
+    round_failed: bool,
     duties: Duties,
     watch: ClockWatch,
     trust: Trust,
-    /// When the leadership is handed over next; absent unless this server leads and its clock is off.
-    hands_over_at: Option<Instant>,
+    /// When to transfer leadership next. Set only while this server leads with a slewed clock.
+    transfer_at: Option<Instant>,
 }
 
-/// Keeps leases for as long as this server runs. The configuration may say how long they last.
+/// Runs the lease manager until the server stops. `timings` are the configured lease timings, if any.
 pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimings>) {
     let LeaseRequests(mut asks) = asks;
     let duties = Duties::new(&server);
     let (rounds, watch, trust) = (FuturesUnordered::new(), ClockWatch::default(), Trust::Steady);
-    let (leases, waiting, rests, hands_over_at) = (None, Vec::new(), false, None);
+    let (leases, waiting, round_failed, transfer_at) = (None, Vec::new(), false, None);
     let mut manager =
-        LeaseManager { server, timings, leases, waiting, rounds, rests, duties, watch, trust, hands_over_at };
+        LeaseManager { server, timings, leases, waiting, rounds, round_failed, duties, watch, trust, transfer_at };
     let mut tick_at = Instant::now();
     loop {
         tokio::select! {
@@ -139,7 +139,7 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
                 tick_at = Instant::now() + manager.tick_every();
             }
             ask = asks.recv() => match ask {
-                Some(ask) => manager.hear(ask),
+                Some(ask) => manager.receive(ask),
                 None => return,
             },
             Some(round) = manager.rounds.next() => manager.answer(round),
@@ -156,7 +156,7 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
 }
 
 impl LeaseManager {
-    /// The term that this server leads, if it does.
+    /// The current term, if this server is the leader.
     fn leads(&self) -> Option<u64> {
         let raft_status = self.server.log.raft_status();
         raft_status.leads().then_some(raft_status.term)
@@ -166,7 +166,7 @@ impl LeaseManager {
         Duration::from_millis(self.server.replica.read(|state| state.fencing.timings.tick_ms))
     }
 
-    fn hear(&mut self, ask: Ask) {
+    fn receive(&mut self, ask: GrantRequest) {
         if let Some(leases) = &self.leases {
             let duty = self.server.replica.read(|state| leases.heard(state, &ask.heartbeat));
             if let Some(duty) = duty {
@@ -176,20 +176,20 @@ impl LeaseManager {
         self.waiting.push(ask);
     }
 
-    /// One round serves all that wait, and begins a leadership that has not begun.
+    /// Starts one round for all waiting heartbeats, or the first round of a new term.
     fn begin_round(&mut self) {
         let Some(term) = self.leads() else {
             self.leases = None;
             let leader = self.server.log.raft_status().leader;
             for ask in self.waiting.drain(..) {
-                // A stream that is gone wants no answer.
+                // The stream may have closed.
                 let _ = ask.reply.send(Err(LinearizeError::NotLeader { leader }.into()));
             }
             return;
         };
         let begun = self.leases.as_ref().is_some_and(|leases| leases.stamp().term == term);
-        let nobody_asks = self.waiting.is_empty() && (begun || self.rests);
-        if !self.rounds.is_empty() || nobody_asks {
+        let idle = self.waiting.is_empty() && (begun || self.round_failed);
+        if !self.rounds.is_empty() || idle {
             return;
         }
         let (asks, log) = (std::mem::take(&mut self.waiting), self.server.log.clone());
@@ -201,14 +201,14 @@ impl LeaseManager {
 
     fn answer(&mut self, round: Round) {
         let Round { term, asks, outcome } = round;
-        // The same term before and after: the round was of this leadership.
+        // The round counts only if this server led the same term before and after it.
         let led = outcome.and_then(|()| {
             let raft_status = self.server.log.raft_status();
             let same = raft_status.leads() && raft_status.term == term;
             if same { Ok(()) } else { Err(LinearizeError::NotLeader { leader: raft_status.leader }) }
         });
         if let Err(error) = led {
-            self.rests = true;
+            self.round_failed = true;
             for ask in asks {
                 let _ = ask.reply.send(Err(error.clone().into()));
             }
@@ -221,11 +221,11 @@ impl LeaseManager {
         let leases = match &mut self.leases {
             Some(leases) if leases.stamp() == stamp => leases,
             leases => {
-                tracing::info!(term, "this server grants leases");
+                tracing::info!(term, "this server is now granting leases");
                 leases.insert(fresh())
             }
         };
-        for Ask { heartbeat, received, reply } in asks {
+        for GrantRequest { heartbeat, received, reply } in asks {
             let answer = self.server.replica.read(|state| {
                 let lease_ms = leases.grant(state, &heartbeat, received, stamp)?;
                 let (revision, pace) = (state.applied.revision(), Pace::of(&state.fencing.timings));
@@ -238,8 +238,8 @@ impl LeaseManager {
 
     fn tick(&mut self) {
         let now = self.server.clock.boot();
-        self.rests = false;
-        self.look_at_clock();
+        self.round_failed = false;
+        self.check_clock();
         let Some(term) = self.leads() else { return };
         let Some(leases) = self.leases.as_mut().filter(|leases| leases.stamp().term == term) else {
             return;
@@ -252,20 +252,22 @@ impl LeaseManager {
         self.duties.set_times(&self.server, self.timings);
     }
 
-    /// A leader whose clock is off gives no host up, so that what ran on a dead one stays down: it lets another one lead.
-    fn look_at_clock(&mut self) {
+    /// Transfers leadership if the clock is slewed. Such a leader declares no host lost, so the VMs of a dead host
+    /// would stay down.
+    fn check_clock(&mut self) {
         let (boot, raw) = self.server.clock.boot_and_raw();
         let trust = self.watch.observe(boot, raw);
         let before = std::mem::replace(&mut self.trust, trust);
         if trust == Trust::Steady || self.leads().is_none() {
-            self.hands_over_at = None;
+            self.transfer_at = None;
             return;
         }
         let now = Instant::now();
-        // Who comes to lead by such a clock may have it from one that has just handed over for the same reason.
-        let first = if before == Trust::Steady { now } else { now + HAND_OVER_EVERY };
-        if *self.hands_over_at.get_or_insert(first) <= now {
-            self.hands_over_at = Some(now + HAND_OVER_EVERY);
+        // If the clock was already slewed at the election, the previous leader may have stepped down for the same
+        // reason. Wait before transferring again.
+        let first = if before == Trust::Steady { now } else { now + TRANSFER_INTERVAL };
+        if *self.transfer_at.get_or_insert(first) <= now {
+            self.transfer_at = Some(now + TRANSFER_INTERVAL);
             self.duties.step_down(&self.server);
         }
     }

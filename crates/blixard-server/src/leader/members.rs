@@ -1,4 +1,4 @@
-//! The leader keeps the consensus group as the state says it should be, one step at a time.
+//! The leader reconciles Raft membership with the replicated state, one step at a time.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use blixard_core::state_machine::command::{Command, MembershipCommand};
 
 use crate::Server;
 
-/// How often the leader looks; members fall silent without any change of the state.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Membership is polled, because a member can become unresponsive without any change of the state.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs for as long as it is polled.
+/// Runs until dropped.
 pub async fn run(server: Server) {
     let mut leads_since: Option<(u64, UnixMillis)> = None;
     loop {
@@ -27,11 +27,11 @@ pub async fn run(server: Server) {
             }
         }
         leads_since = leads_since.filter(|(term, _)| raft_status.leads() && *term == raft_status.term);
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The group as this leader sees it; none if it does not lead.
+/// The leader's view of the Raft group. `None` if this server is not the leader.
 pub(crate) fn group(server: &Server, led_ms: u64) -> Option<Group> {
     let raft_status = server.log.raft_status();
     let members = server.membership.progress()?;
@@ -39,12 +39,12 @@ pub(crate) fn group(server: &Server, led_ms: u64) -> Option<Group> {
 }
 
 async fn take(server: &Server, step: MembershipStep) {
-    let said = format!("{step:?}");
+    let description = format!("{step:?}");
     match attempt(server, step).await {
-        Ok(()) => tracing::info!(step = said, "the consensus group has changed"),
-        // The next look sees how it is now.
+        Ok(()) => tracing::info!(step = description, "changed Raft membership"),
+        // The next poll plans again.
         Err(reason) => {
-            tracing::warn!(step = said, reason, "the consensus group is not changed, trying again");
+            tracing::warn!(step = description, reason, "cannot change Raft membership; retrying");
         }
     }
 }

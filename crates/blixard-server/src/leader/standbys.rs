@@ -1,6 +1,6 @@
-//! The leader has other hosts keep copies of what vms run, so that these can go there at once.
+//! The leader assigns standby hosts, which prefetch a VM's closure so that it can fail over immediately.
 //!
-//! Owns: how often it is looked whether all have theirs. Refuses to know: which host is chosen ([`Planner::standbys`]).
+//! This module paces the scan over all VMs. [`Planner::standbys`] chooses the hosts.
 
 use std::time::Duration;
 
@@ -13,27 +13,27 @@ use futures_util::future::join_all;
 
 use crate::Server;
 
-/// Pause between two looks at all vms: copies are not urgent, and entries wait for a look.
-const EVERY_MS: u64 = 1000;
-/// Vms that are decided in one look.
-const AT_A_TIME: usize = 64;
+/// Interval between scans. Standby copies are not urgent, and a scan blocks log entries.
+const SCAN_INTERVAL_MS: u64 = 1000;
+/// VMs decided per scan.
+const BATCH_SIZE: usize = 64;
 
-/// Where the looks are.
+/// Progress of the scan.
 #[derive(Debug, Default)]
-pub(super) struct Looks {
-    /// When the next one may be.
+pub(super) struct StandbyScan {
+    /// Earliest time of the next scan.
     next_at: BootMillis,
-    /// After which vm the next one goes on.
+    /// The next scan continues after this VM.
     after: Option<VmId>,
-    /// The state in which nothing was to do for all vms before that.
+    /// The revision at which no VM up to `after` needed a change.
     quiet: Option<Revision>,
-    /// The state in which nothing was to do for any.
+    /// The revision at which no VM needed a change.
     settled: Option<Revision>,
 }
 
-impl Looks {
-    /// Looks, if it is time and something has changed; gives the pause until the next look, if one is due.
-    pub(super) async fn look(&mut self, server: &Server, planner: &mut Planner) -> Option<Duration> {
+impl StandbyScan {
+    /// Scans if a scan is due and the state has changed. Returns the delay until the next scan, if one is needed.
+    pub(super) async fn scan(&mut self, server: &Server, planner: &mut Planner) -> Option<Duration> {
         let revision = server.replica.read(|state| state.applied.revision());
         if self.settled == Some(revision) {
             return None;
@@ -42,15 +42,15 @@ impl Looks {
         if now < self.next_at {
             return Some(Duration::from_millis(self.next_at.since(now)));
         }
-        self.next_at = BootMillis(now.0.saturating_add(EVERY_MS));
-        let plan = |state: &ClusterState| planner.standbys(state, self.after.as_ref(), AT_A_TIME);
+        self.next_at = BootMillis(now.0.saturating_add(SCAN_INTERVAL_MS));
+        let plan = |state: &ClusterState| planner.standbys(state, self.after.as_ref(), BATCH_SIZE);
         let plan = server.replica.read(plan);
         let quiet = plan.changes.is_empty() && (self.after.is_none() || self.quiet == Some(revision));
         self.quiet = Some(revision).filter(|_| quiet);
         self.after = plan.left;
         self.settled = self.quiet.filter(|_| self.after.is_none());
         join_all(plan.changes.into_iter().map(|change| propose(server, change))).await;
-        self.settled.is_none().then_some(Duration::from_millis(EVERY_MS))
+        self.settled.is_none().then_some(Duration::from_millis(SCAN_INTERVAL_MS))
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) async fn propose(server: &Server, change: StandbyChange) {
     let proposer = server.proposer();
     let command = PlacementCommand::SetStandby { vm: vm.clone(), epoch, node };
     match proposer.propose(proposer.fresh_request(), Command::Placement(command)).await {
-        Ok(_) => tracing::debug!(%vm, node = node.map(|node| node.0), "another host is to keep a copy"),
-        Err(failure) => tracing::info!(%vm, %failure, "no other host is told to keep a copy"),
+        Ok(_) => tracing::debug!(%vm, node = node.map(|node| node.0), "changed the standby host"),
+        Err(failure) => tracing::info!(%vm, %failure, "cannot change the standby host"),
     }
 }

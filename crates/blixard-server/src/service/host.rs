@@ -191,7 +191,7 @@ async fn open_session(
 async fn renew_session(proposer: Proposer, Hello { node, daemon, boot, facts }: Hello) {
     let command = Command::OpenSession { node, daemon, boot, facts };
     // It is told once: a moment without room for calls must not lose it.
-    if let Err(failure) = proposer.propose_when_there_is_room(proposer.fresh_request(), command).await {
+    if let Err(failure) = proposer.propose_with_retry(proposer.fresh_request(), command).await {
         tracing::warn!(%node, %failure, "what has changed on a host is not known to the cluster");
     }
 }
@@ -236,7 +236,7 @@ async fn propose_report(
     let HostReport { sequence, vm, epoch, report } = report;
     let (node, daemon) = (hello.node, hello.daemon);
     let command = Command::Report { node, daemon, sequence, vm, epoch, report };
-    match proposer.propose_when_there_is_room(proposer.fresh_request(), command).await {
+    match proposer.propose_with_retry(proposer.fresh_request(), command).await {
         Ok(_) => Ok(ReportAnswer { sequence, refusal: String::new() }),
         // What an invariant forbids stays forbidden: the host need not say it again.
         Err(ProposeFailure::Rejected(rejection)) => {

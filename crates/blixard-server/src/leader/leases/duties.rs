@@ -1,4 +1,4 @@
-//! What the keeper of leases proposes, each until its outcome is known.
+//! The lease manager's fencing commands. Each is proposed until its outcome is known.
 
 use std::time::Duration;
 
@@ -14,23 +14,23 @@ use futures_util::stream::FuturesUnordered;
 use crate::Server;
 use crate::proposer::{ProposeFailure, Proposer};
 
-/// Pause before it is asked again what became of a command.
-const ASK_AGAIN: Duration = Duration::from_millis(200);
+/// Delay before retrying a proposal whose outcome is unknown.
+const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Commands under way.
+/// Commands in flight.
 pub(super) struct Duties {
     proposer: Proposer,
-    under_way: FuturesUnordered<BoxFuture<'static, Option<FenceCommand>>>,
-    /// Which ones, so that none is proposed beside itself.
+    in_flight: FuturesUnordered<BoxFuture<'static, Option<FenceCommand>>>,
+    /// The commands in flight, to avoid proposing duplicates.
     known: Vec<FenceCommand>,
-    /// How often the leadership was to be handed over.
+    /// Number of leadership transfers attempted.
     handovers: usize,
 }
 
 impl Duties {
     pub(super) fn new(server: &Server) -> Self {
-        let (proposer, under_way) = (server.proposer_here(), FuturesUnordered::new());
-        Self { proposer, under_way, known: Vec::new(), handovers: 0 }
+        let (proposer, in_flight) = (server.proposer_here(), FuturesUnordered::new());
+        Self { proposer, in_flight, known: Vec::new(), handovers: 0 }
     }
 
     pub(super) fn propose(&mut self, duty: FenceCommand) {
@@ -39,16 +39,16 @@ impl Duties {
         }
         self.known.push(duty.clone());
         let proposer = self.proposer.clone();
-        self.under_way.push(Box::pin(async move {
-            carry_out(&proposer, &duty).await;
+        self.in_flight.push(Box::pin(async move {
+            propose_until_known(&proposer, &duty).await;
             Some(duty)
         }));
     }
 
-    /// The next outcome that is known: the host, if one was to be given up, and by which leadership. Another one may give
-    /// it up again. None if nothing is under way.
+    /// Waits for the next command to finish. For `NodeLost`, returns the host and the leader stamp, because a later
+    /// leader may declare the host lost again. Returns `None` if nothing is in flight.
     pub(super) async fn next(&mut self) -> Option<Option<(NodeId, LeaderStamp)>> {
-        let done = self.under_way.next().await?;
+        let done = self.in_flight.next().await?;
         let Some(done) = done else { return Some(None) };
         self.known.retain(|known| *known != done);
         match done {
@@ -57,7 +57,7 @@ impl Duties {
         }
     }
 
-    /// Has the state say what this server's configuration says.
+    /// Proposes this server's configured timings if the state has different ones.
     pub(super) fn set_times(&mut self, server: &Server, timings: Option<LeaseTimings>) {
         let Some(timings) = timings else { return };
         let wanted = server.replica.read(|state| {
@@ -70,40 +70,41 @@ impl Duties {
         }
     }
 
-    /// Hands the leadership to another voter, because of this server's clock.
+    /// Transfers leadership to another voter because this server's clock is slewed.
     pub(super) fn step_down(&mut self, server: &Server) {
         let voters = server.log.raft_status().voters;
         let others: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != server.node).collect();
-        // In turn: the one before may be down, or its clock may be off as well.
+        // Rotate through the voters: the previous one may be down or have a slewed clock too.
         let Some(&to) = others.get(self.handovers % others.len().max(1)) else {
             return tracing::error!(
-                "this server's clock is slewed by more than 1 %, and no other can lead: vms of a dead host are not moved until it is steady"
+                "this server's clock is slewed by more than 1% and there is no other voter; VMs of dead \
+                 hosts will not fail over until the clock is steady"
             );
         };
         self.handovers += 1;
-        tracing::error!(%to, "this server's clock is slewed by more than 1 %: another one is to lead");
+        tracing::error!(%to, "this server's clock is slewed by more than 1%; transferring leadership");
         let membership = server.membership.clone();
-        self.under_way.push(Box::pin(async move {
+        self.in_flight.push(Box::pin(async move {
             if let Err(error) = membership.transfer_leadership(to).await {
-                tracing::warn!(%to, %error, "the leadership is not handed over");
+                tracing::warn!(%to, %error, "cannot transfer leadership");
             }
             None
         }));
     }
 }
 
-/// Proposes a command until it is known what became of it. The same request is applied once.
-async fn carry_out(proposer: &Proposer, duty: &FenceCommand) {
+/// Proposes a command until its outcome is known. Retries reuse the request ID, so it is applied at most once.
+async fn propose_until_known(proposer: &Proposer, duty: &FenceCommand) {
     let request = proposer.fresh_request();
     loop {
-        match proposer.propose_when_there_is_room(request, Command::Fence(duty.clone())).await {
+        match proposer.propose_with_retry(request, Command::Fence(duty.clone())).await {
             Ok(_) => return tracing::info!(?duty, "done"),
             Err(ProposeFailure::Log(ProposeError::OutcomeUnknown | ProposeError::NoQuorum)) => {
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
             }
-            // Rejected, or never in the log.
+            // The command was rejected or never reached the log.
             Err(failure) => {
-                return tracing::info!(?duty, reason = blixard_types::chain(&failure), "not done");
+                return tracing::info!(?duty, reason = blixard_types::chain(&failure), "fencing command failed");
             }
         }
     }

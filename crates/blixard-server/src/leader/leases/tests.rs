@@ -1,4 +1,4 @@
-//! The rules that the keeper implements, by their names in docs/adr/0035: rounds, silence, giving up, clocks, times.
+//! Tests the lease manager against the lease rules in docs/design/fencing.md.
 
 pub(crate) mod bench;
 
@@ -10,7 +10,7 @@ use blixard_core::state_machine::state::Presence;
 use blixard_types::NodeId;
 
 use super::*;
-use bench::{Bench, Fate, HERE, HOST, OPEN, heartbeat, settle};
+use bench::{Bench, ProposalResult, HERE, HOST, OPEN, heartbeat, settle};
 
 const L: u64 = 6000;
 const W: u64 = 7500;
@@ -30,28 +30,28 @@ fn lease(answer: &Answer) -> Option<u64> {
     answer.as_ref().expect("a grant").lease_ms
 }
 
-fn withheld(answer: Answer) -> GrantDenied {
+fn denied(answer: Answer) -> GrantDenied {
     match answer {
         Err(NotGranted::GrantDenied(why)) => why,
-        other => panic!("not withheld: {other:?}"),
+        other => panic!("not denied: {other:?}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_is_granted_by_a_round_that_was_begun_after_its_receipt() {
+async fn grant_needs_round_begun_after_receipt() {
     let bench = Bench::leading().await;
     let first = bench.ask(HOST).await;
-    // This one comes when the round is under way already.
+    // This heartbeat arrives while the round is in flight.
     let mut second = bench.ask(OPEN).await;
     bench.log.end_round(Ok(())).await;
     assert_eq!(lease(&first.answer().await.unwrap()), Some(L));
-    assert!(second.waits().await, "a round that was begun before the heartbeat came serves it");
+    assert!(second.waits().await, "the heartbeat was served by a round that began before it arrived");
     bench.log.end_round(Ok(())).await;
     assert_eq!(lease(&second.answer().await.unwrap()), Some(L));
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_round_serves_all_that_wait() {
+async fn one_round_serves_all_waiting_heartbeats() {
     let bench = Bench::leading().await;
     let before = bench.log.rounds_begun();
     let mut asked = vec![bench.ask(HOST).await];
@@ -63,11 +63,11 @@ async fn one_round_serves_all_that_wait() {
     for asked in asked {
         assert_eq!(lease(&asked.answer().await.unwrap()), Some(L));
     }
-    assert_eq!(bench.log.rounds_begun() - before, 2, "one for the first, one for all others");
+    assert_eq!(bench.log.rounds_begun() - before, 2, "one round for the first heartbeat, one for the rest");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_round_that_fails_grants_nothing() {
+async fn failed_round_grants_nothing() {
     let bench = Bench::leading().await;
     let asked = bench.ask(HOST).await;
     bench.log.end_round(Err(LinearizeError::NoQuorum)).await;
@@ -76,20 +76,20 @@ async fn a_round_that_fails_grants_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leadership_whose_first_round_fails_begins_another_one_at_the_next_tick_and_no_sooner() {
+async fn failed_first_round_is_retried_at_next_tick() {
     let bench = Bench::elected(None);
     bench.log.end_round(Err(LinearizeError::NotLeader { leader: None })).await;
-    assert_eq!(bench.log.rounds_begun(), 1, "what fails at once would fail at once again");
+    assert_eq!(bench.log.rounds_begun(), 1, "an immediate retry would spin");
     bench.pass(TICK).await;
     assert_eq!(bench.log.rounds_begun(), 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_round_that_another_leadership_has_outlived_grants_nothing() {
+async fn round_spanning_term_change_grants_nothing() {
     for leader in [None, Some(7), Some(1)] {
         let bench = Bench::leading().await;
         let asked = bench.ask(HOST).await;
-        // Also if this server leads again by then: between the two somebody else may have led.
+        // Even if this server leads again, another server may have led in between.
         bench.log.led_by(leader, 3).await;
         bench.log.end_round(Ok(())).await;
         let answer = asked.answer().await.unwrap();
@@ -98,7 +98,7 @@ async fn a_round_that_another_leadership_has_outlived_grants_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_applied_during_the_round_is_in_the_grant() {
+async fn grant_includes_entries_applied_during_round() {
     let bench = Bench::leading().await;
     let asked = bench.ask(HOST).await;
     bench.log.append(Command::Fence(FenceCommand::SetLeaseTimings { timings: Profile::Fast.timings() }));
@@ -110,7 +110,7 @@ async fn what_was_applied_during_the_round_is_in_the_grant() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_does_not_lead_answers_at_once_and_asks_nobody() {
+async fn follower_rejects_heartbeat_without_round() {
     let bench = Bench::leading().await;
     let before = bench.log.rounds_begun();
     bench.log.led_by(Some(7), 2).await;
@@ -121,22 +121,22 @@ async fn who_does_not_lead_answers_at_once_and_asks_nobody() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_is_given_up_once_the_receipt_that_was_answered_is_w_ago() {
+async fn host_is_declared_lost_after_heartbeat_timeout() {
     let bench = Bench::leading().await;
     bench.pass(2000).await;
     let asked = bench.ask(HOST).await;
-    // The round takes a while; the silence counts from before it.
+    // The timeout counts from the receipt, not from the end of the round.
     bench.pass(1000).await;
     bench.log.end_round(Ok(())).await;
     assert!(asked.answer().await.unwrap().is_ok());
     bench.pass(W - 1000).await;
-    assert_eq!(bench.log.commands(), [], "not before W is over");
+    assert_eq!(bench.log.commands(), [], "W has not elapsed");
     bench.pass(2 * TICK).await;
     assert_eq!(bench.log.commands(), [lost(1)]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_heartbeat_that_got_no_answer_does_not_end_a_silence() {
+async fn unanswered_heartbeat_does_not_reset_timeout() {
     let bench = Bench::leading().await;
     bench.pass(W - 1000).await;
     let asked = bench.ask(HOST).await;
@@ -147,9 +147,9 @@ async fn a_heartbeat_that_got_no_answer_does_not_end_a_silence() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn silence_begins_with_the_first_round_of_a_leadership() {
+async fn timeout_starts_after_first_round_of_term() {
     let bench = Bench::elected(None);
-    // Its first entry is not applied yet: what the state says may be out of date.
+    // The term's first entry is not applied yet, so the state may be stale.
     bench.pass(3 * W).await;
     assert_eq!(bench.log.commands(), []);
     bench.log.end_round(Ok(())).await;
@@ -160,7 +160,7 @@ async fn silence_begins_with_the_first_round_of_a_leadership() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leadership_knows_nothing_of_the_one_before() {
+async fn reelection_resets_heartbeat_timeouts() {
     let bench = Bench::leading().await;
     bench.pass(W - 500).await;
     bench.log.led_by(Some(7), 2).await;
@@ -175,7 +175,7 @@ async fn a_leadership_knows_nothing_of_the_one_before() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_term_that_follows_unseen_is_another_leadership() {
+async fn unobserved_term_change_resets_heartbeat_timeouts() {
     let bench = Bench::leading().await;
     bench.pass(W - 500).await;
     bench.log.led_by(Some(1), 3).await;
@@ -188,7 +188,7 @@ async fn a_term_that_follows_unseen_is_another_leadership() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_has_stood_still_counts_silence_anew() {
+async fn leader_stall_resets_heartbeat_timeouts() {
     let bench = Bench::leading().await;
     bench.pass(1000).await;
     tokio::time::advance(Duration::from_millis(3 * W)).await;
@@ -199,68 +199,68 @@ async fn a_leader_that_has_stood_still_counts_silence_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_known() {
+async fn grants_are_denied_while_node_lost_is_pending() {
     let bench = Bench::leading().await;
     let (release, held) = tokio::sync::oneshot::channel();
-    bench.log.next_fate(Fate::Held(held));
+    bench.log.next_result(ProposalResult::Held(held));
     bench.pass(W + 2 * TICK).await;
     assert_eq!(bench.log.commands(), [lost(1)]);
-    let why = withheld(bench.granted(HOST).await);
+    let why = denied(bench.granted(HOST).await);
     assert_eq!(why, GrantDenied::DeclaringLost { node: NodeId(HOST) });
-    assert!(bench.granted(OPEN).await.is_ok(), "the others are granted what is theirs");
+    assert!(bench.granted(OPEN).await.is_ok(), "other hosts still receive grants");
     release.send(()).unwrap();
     settle().await;
     let presence = bench.server.replica.read(|state| state.nodes[&NodeId(HOST)].presence);
     assert_eq!(presence, Presence::Lost);
     let (_never, held) = tokio::sync::oneshot::channel();
-    bench.log.next_fate(Fate::Held(held));
-    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
+    bench.log.next_result(ProposalResult::Held(held));
+    assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unknown_outcome_is_asked_for_under_the_same_request_until_it_is_known() {
+async fn unknown_outcome_is_retried_with_same_request_id() {
     let bench = Bench::leading().await;
-    bench.log.next_fate(Fate::Unknown);
-    bench.log.next_fate(Fate::Unknown);
+    bench.log.next_result(ProposalResult::Unknown);
+    bench.log.next_result(ProposalResult::Unknown);
     bench.pass(W + 2 * TICK).await;
-    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
+    assert_eq!(denied(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
     let proposed = bench.log.proposed();
     let requests: std::collections::BTreeSet<_> = proposed.iter().map(|(request, _)| *request).collect();
     assert_eq!((proposed.len(), requests.len()), (3, 1), "{proposed:?}");
     let (_never, held) = tokio::sync::oneshot::channel();
-    bench.log.next_fate(Fate::Held(held));
-    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
+    bench.log.next_result(ProposalResult::Held(held));
+    assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_there_was_no_room_for_is_asked_again_until_there_is() {
+async fn proposal_is_retried_after_too_many_calls() {
     let bench = Bench::leading().await;
-    bench.log.next_fate(Fate::InsufficientCapacity);
-    bench.log.next_fate(Fate::InsufficientCapacity);
+    bench.log.next_result(ProposalResult::InsufficientCapacity);
+    bench.log.next_result(ProposalResult::InsufficientCapacity);
     bench.pass(W + 2 * TICK).await;
-    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
+    assert_eq!(denied(bench.granted(HOST).await), GrantDenied::DeclaringLost { node: NodeId(HOST) });
     bench.pass(1000).await;
     let presence = bench.server.replica.read(|state| state.nodes[&NodeId(HOST)].presence);
     assert_eq!(presence, Presence::Lost);
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_leader_has_waited_for_is_proposed_to_its_own_log_and_to_no_other() {
+async fn node_lost_is_never_forwarded() {
     let bench = Bench::leading().await;
     bench.pass(W + 2 * TICK).await;
     assert_eq!((bench.log.commands(), bench.elsewhere.commands()), (vec![lost(1)], vec![]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_lost_host_that_speaks_is_granted_something_once_the_log_says_that_it_is_back() {
+async fn lost_host_gets_grants_after_node_back() {
     let bench = Bench::leading().await;
     bench.pass(W + 2 * TICK).await;
     let (release, held) = tokio::sync::oneshot::channel();
-    bench.log.next_fate(Fate::Held(held));
-    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
+    bench.log.next_result(ProposalResult::Held(held));
+    assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
     assert_eq!(bench.log.commands(), [lost(1), back(1)]);
-    assert_eq!(withheld(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
+    assert_eq!(denied(bench.granted(HOST).await), GrantDenied::Lost { node: NodeId(HOST) });
     assert_eq!(bench.log.commands(), [lost(1), back(1)], "it is proposed once");
     release.send(()).unwrap();
     settle().await;
@@ -268,7 +268,7 @@ async fn a_lost_host_that_speaks_is_granted_something_once_the_log_says_that_it_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_that_says_that_it_holds_a_lease_is_armed_in_the_log() {
+async fn reported_lease_proposes_fence_armed() {
     let bench = Bench::leading().await;
     let held = bench.server.replica.read(|state| state.fencing.since.unwrap());
     let asked = bench.ask_with(Heartbeat { fenced_by: Some(held), ..heartbeat(OPEN) }).await;
@@ -278,7 +278,7 @@ async fn a_host_that_says_that_it_holds_a_lease_is_armed_in_the_log() {
     assert_eq!(bench.log.commands(), [Command::Fence(FenceCommand::FenceArmed { node, daemon, held })]);
 }
 
-/// Lets time pass while this server's clock is slewed.
+/// Advances time with a slewed clock.
 async fn pass_slewed(bench: &Bench, ms: u64) {
     for _ in 0..ms / TICK {
         bench.clock.slew(100);
@@ -287,7 +287,7 @@ async fn pass_slewed(bench: &Bench, ms: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_whose_clock_is_slewed_grants_gives_nobody_up_and_hands_over_to_one_voter_after_another() {
+async fn slewed_leader_transfers_instead_of_declaring_hosts_lost() {
     let bench = Bench::leading().await;
     bench.log.voted_by(&[HERE.0, 7, 8]);
     bench.pass(3000).await;
@@ -300,7 +300,7 @@ async fn a_leader_whose_clock_is_slewed_grants_gives_nobody_up_and_hands_over_to
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_is_elected_with_a_slewed_clock_grants_and_hands_over_after_a_while() {
+async fn leader_elected_while_slewed_delays_transfer() {
     let bench = Bench::elected(None);
     bench.log.led_by(Some(7), 1).await;
     pass_slewed(&bench, 3000).await;
@@ -309,21 +309,21 @@ async fn a_server_that_is_elected_with_a_slewed_clock_grants_and_hands_over_afte
     bench.log.end_round(Ok(())).await;
     assert_eq!(lease(&bench.granted(HOST).await), Some(L));
     pass_slewed(&bench, 5000).await;
-    assert_eq!(bench.members.handed_to(), [], "it would go round where all clocks are slewed");
+    assert_eq!(bench.members.handed_to(), [], "leadership would rotate if all clocks were slewed");
     pass_slewed(&bench, 6000).await;
     assert_eq!(bench.members.handed_to(), [NodeId(7)]);
     assert_eq!(bench.log.commands(), []);
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_log_gets_the_times_of_the_configuration_and_both_count_until_the_old_ones_are_over() {
+async fn timing_change_commits_after_old_leases_expire() {
     let bench = Bench::elected(Some(Profile::Fast.timings()));
     bench.log.end_round(Ok(())).await;
     bench.pass(2 * TICK).await;
     let set = Command::Fence(FenceCommand::SetLeaseTimings { timings: Profile::Fast.timings() });
     assert_eq!(bench.log.commands(), std::slice::from_ref(&set));
     assert_eq!(lease(&bench.granted(HOST).await), Some(2000));
-    // A lease of six seconds may be held by whoever was granted one a moment before.
+    // A host may still hold a six-second lease that was granted just before the change.
     bench.pass(W - 500).await;
     assert_eq!(bench.log.commands(), std::slice::from_ref(&set));
     bench.pass(2000).await;

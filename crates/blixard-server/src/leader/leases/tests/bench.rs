@@ -1,4 +1,4 @@
-//! A keeper whose log does what a test says: when rounds end, who leads which term, what becomes of proposals.
+//! A lease manager on a scripted log. Tests control quorum rounds, leadership and the outcome of proposals.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -24,21 +24,21 @@ use tonic::transport::Channel;
 use super::*;
 use crate::{Disk, Keyring, PeerChannels, Replica};
 
-/// The server that keeps leases.
+/// The server that runs the lease manager.
 pub(crate) const HERE: NodeId = NodeId(1);
-/// The first host: it has not said that it holds a lease, so that it is not given up.
+/// A host that has not reported holding a lease, and is therefore never declared lost.
 pub(crate) const OPEN: u64 = 2;
-/// The host of most tests: it has only had grants with a deadline.
+/// The host that most tests use. All of its grants have had a deadline.
 pub(crate) const HOST: u64 = 3;
 
-/// How far time goes at once, in milliseconds: a part of every tick and pause of the keeper.
+/// Time step in milliseconds. It divides every tick and delay of the lease manager.
 const STEP: u64 = 50;
 
-/// A keeper, and all that it asks.
+/// A lease manager and its fakes.
 pub(crate) struct Bench {
     pub(crate) server: Server,
     pub(crate) log: Arc<Log>,
-    /// The log through the leader, wherever that is.
+    /// Stands in for the forwarding log.
     pub(crate) elsewhere: Arc<Log>,
     pub(crate) clock: Arc<TestClock>,
     pub(crate) members: Arc<Members>,
@@ -46,18 +46,18 @@ pub(crate) struct Bench {
     _keys: tempfile::TempDir,
 }
 
-/// A heartbeat that has been sent to the keeper.
-pub(crate) struct Asked(BoxFuture<'static, Answer>);
+/// A heartbeat that was sent to the lease manager.
+pub(crate) struct PendingGrant(BoxFuture<'static, Answer>);
 
 impl Bench {
-    /// A cluster with two hosts, whose first server leads term 1 and has begun to grant leases.
+    /// A cluster with two hosts, whose server leads term 1 and is granting leases.
     pub(crate) async fn leading() -> Self {
         let bench = Self::elected(None);
         bench.log.end_round(Ok(())).await;
         bench
     }
 
-    /// The same before its first round has ended.
+    /// Like `leading`, before the first round has ended.
     pub(crate) fn elected(timings: Option<LeaseTimings>) -> Self {
         let replica = Arc::new(Replica::default());
         let (log, elsewhere) = (Log::new(&replica), Log::new(&Arc::new(Replica::default())));
@@ -82,11 +82,11 @@ impl Bench {
             consensus: elsewhere.clone(),
             log: log.clone(),
             membership: members.clone(),
-            peers: Arc::new(Nobody),
+            peers: Arc::new(Absent),
             leases,
             keyring: Arc::new(Keyring::open(KeyFiles::below(keys.path())).unwrap()),
             address: None,
-            disk: Arc::new(Nobody),
+            disk: Arc::new(Absent),
             clock: clock.clone(),
             entropy: Arc::new(Counter::default()),
             builder: None,
@@ -96,7 +96,7 @@ impl Bench {
         Self { server, log, elsewhere, clock, members, _manager: manager, _keys: keys }
     }
 
-    /// The vm `web`, deployed and placed on this host, which says nothing of it.
+    /// Deploys the VM `web` and places it on `host`, which never reports on it.
     pub(crate) fn deployed_on(&self, host: u64) -> VmId {
         let vm = self.deployed("web", 64);
         self.log.append(Command::Place { vm: vm.clone(), node: NodeId(host), epoch: Epoch(1) });
@@ -105,7 +105,7 @@ impl Bench {
         vm
     }
 
-    /// A vm of this name that needs so much memory, and is on no host.
+    /// Deploys a VM without placing it.
     pub(crate) fn deployed(&self, name: &str, memory_mib: u64) -> VmId {
         let vm: VmId = name.parse().unwrap();
         let root: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-web".parse().unwrap();
@@ -123,15 +123,15 @@ impl Bench {
         vm
     }
 
-    /// Sends a heartbeat of a host, received now.
-    pub(crate) async fn ask(&self, node: u64) -> Asked {
+    /// Sends a heartbeat from `node`, received now.
+    pub(crate) async fn ask(&self, node: u64) -> PendingGrant {
         self.ask_with(heartbeat(node)).await
     }
 
-    pub(crate) async fn ask_with(&self, heartbeat: Heartbeat) -> Asked {
-        let (desk, received) = (self.server.leases.clone(), self.clock.boot());
-        let mut asked = Asked(Box::pin(async move { desk.ask(heartbeat, received).await }));
-        assert!(asked.0.as_mut().now_or_never().is_none(), "an answer before the keeper was asked");
+    pub(crate) async fn ask_with(&self, heartbeat: Heartbeat) -> PendingGrant {
+        let (handle, received) = (self.server.leases.clone(), self.clock.boot());
+        let mut asked = PendingGrant(Box::pin(async move { handle.ask(heartbeat, received).await }));
+        assert!(asked.0.as_mut().now_or_never().is_none(), "got a response before the lease manager ran");
         settle().await;
         asked
     }
@@ -140,10 +140,10 @@ impl Bench {
     pub(crate) async fn granted(&self, node: u64) -> Answer {
         let asked = self.ask(node).await;
         self.log.end_round(Ok(())).await;
-        asked.answer().await.expect("an answer once the round is over")
+        asked.answer().await.expect("a response after the round")
     }
 
-    /// Lets time pass, tick by tick.
+    /// Advances time in steps.
     pub(crate) async fn pass(&self, ms: u64) {
         for _ in 0..ms / STEP {
             tokio::time::advance(Duration::from_millis(STEP)).await;
@@ -152,8 +152,8 @@ impl Bench {
     }
 }
 
-impl Asked {
-    /// The answer, if there is one.
+impl PendingGrant {
+    /// The response, if it has arrived.
     pub(crate) async fn answer(mut self) -> Option<Answer> {
         settle().await;
         self.0.as_mut().now_or_never()
@@ -165,7 +165,7 @@ impl Asked {
     }
 }
 
-/// Lets everybody do what can be done without time.
+/// Lets all tasks run without advancing time.
 pub(crate) async fn settle() {
     for _ in 0..50 {
         tokio::task::yield_now().await;
@@ -205,17 +205,17 @@ fn facts() -> NodeFacts {
     }
 }
 
-/// What becomes of a proposal. Those that no test speaks of are applied.
-pub(crate) enum Fate {
-    /// It is applied once the test says so.
+/// The scripted result of a proposal. By default a proposal is applied.
+pub(crate) enum ProposalResult {
+    /// Applied when the test releases it.
     Held(oneshot::Receiver<()>),
-    /// It is not in the log, but nobody knows.
+    /// Not appended, with an unknown outcome.
     Unknown,
-    /// It is in the log, where there is no room for another call.
+    /// Appended, and rejected with `TooManyCalls`.
     InsufficientCapacity,
 }
 
-/// A log of one server. It leads term 1 until it is told otherwise.
+/// A single-server log that initially leads term 1.
 pub(crate) struct Log {
     replica: Arc<Replica>,
     inner: Mutex<Inner>,
@@ -226,7 +226,7 @@ struct Inner {
     index: u64,
     rounds: VecDeque<oneshot::Sender<Result<(), LinearizeError>>>,
     rounds_begun: usize,
-    fates: VecDeque<Fate>,
+    results: VecDeque<ProposalResult>,
     proposed: Vec<(RequestId, Command)>,
 }
 
@@ -240,7 +240,7 @@ impl Log {
             index: 0,
             rounds: VecDeque::new(),
             rounds_begun: 0,
-            fates: VecDeque::new(),
+            results: VecDeque::new(),
             proposed: Vec::new(),
         };
         Arc::new(Self { replica: Arc::clone(replica), inner: Mutex::new(inner) })
@@ -250,7 +250,7 @@ impl Log {
         with(&mut self.inner.lock().unwrap())
     }
 
-    /// Commits and applies a command that somebody has proposed.
+    /// Commits and applies a command as if another node had proposed it.
     pub(crate) fn append(&self, command: Command) {
         let request = RequestId(self.inner(|inner| u128::from(inner.index) | 1 << 100).to_be_bytes());
         let envelope = Envelope { request, at: UnixMillis(1), by: None, command };
@@ -265,22 +265,21 @@ impl Log {
         Applied { outcome: self.replica.apply(position, bytes).unwrap(), position }
     }
 
-    /// Says who leads from now on, and which term.
+    /// Sets the leader and the term.
     pub(crate) async fn led_by(&self, leader: Option<u64>, term: u64) {
         self.inner(|inner| (inner.raft_status.leader, inner.raft_status.term) = (leader.map(NodeId), term));
         settle().await;
     }
 
-    /// Says who votes from now on.
     pub(crate) fn voted_by(&self, voters: &[u64]) {
         self.inner(|inner| inner.raft_status.voters = voters.iter().copied().map(NodeId).collect());
     }
 
-    /// Ends the round that has begun first.
+    /// Ends the oldest pending round.
     pub(crate) async fn end_round(&self, outcome: Result<(), LinearizeError>) {
         settle().await;
-        let round = self.inner(|inner| inner.rounds.pop_front()).expect("a round that has begun");
-        round.send(outcome).expect("somebody who waits for it");
+        let round = self.inner(|inner| inner.rounds.pop_front()).expect("a pending round");
+        round.send(outcome).expect("a task waiting for the round");
         settle().await;
     }
 
@@ -288,15 +287,15 @@ impl Log {
         self.inner(|inner| inner.rounds_begun)
     }
 
-    pub(crate) fn next_fate(&self, fate: Fate) {
-        self.inner(|inner| inner.fates.push_back(fate));
+    pub(crate) fn next_result(&self, scripted: ProposalResult) {
+        self.inner(|inner| inner.results.push_back(scripted));
     }
 
     pub(crate) fn proposed(&self) -> Vec<(RequestId, Command)> {
         self.inner(|inner| inner.proposed.clone())
     }
 
-    /// What was proposed, without who asked.
+    /// The proposed commands, without their request IDs.
     pub(crate) fn commands(&self) -> Vec<Command> {
         self.proposed().into_iter().map(|(_, command)| command).collect()
     }
@@ -305,16 +304,16 @@ impl Log {
 impl Consensus for Log {
     fn propose(&self, bytes: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
         let Envelope { request, command, .. } = decode_envelope(&bytes).unwrap();
-        let fate = self.inner(|inner| {
+        let scripted = self.inner(|inner| {
             inner.proposed.push((request, command));
-            inner.fates.pop_front()
+            inner.results.pop_front()
         });
         Box::pin(async move {
-            match fate {
+            match scripted {
                 None => {}
-                Some(Fate::Held(until)) => until.await.unwrap(),
-                Some(Fate::Unknown) => return Err(ProposeError::OutcomeUnknown),
-                Some(Fate::InsufficientCapacity) => {
+                Some(ProposalResult::Held(until)) => until.await.unwrap(),
+                Some(ProposalResult::Unknown) => return Err(ProposeError::OutcomeUnknown),
+                Some(ProposalResult::InsufficientCapacity) => {
                     let outcome = encode_outcome(&Err(Rejection::TooManyCalls)).unwrap();
                     return Ok(Applied { outcome, position: LogPosition { term: 1, index: 1 } });
                 }
@@ -334,7 +333,7 @@ impl Consensus for Log {
     }
 
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        panic!("a lease of the consensus is no quorum round");
+        panic!("a Raft leader lease must not replace a quorum round");
     }
 
     fn raft_status(&self) -> RaftStatus {
@@ -346,14 +345,14 @@ impl Consensus for Log {
     }
 }
 
-/// The boot clock is the runtime's; the raw one can be made to lag behind it.
+/// The boot clock follows tokio's clock, and can be slewed ahead of the raw clock.
 pub(crate) struct TestClock {
     base_revision: Instant,
     slewed: AtomicU64,
 }
 
 impl TestClock {
-    /// Makes the boot clock fast by so much, from now on.
+    /// Moves the boot clock `ms` ahead of the raw clock.
     pub(crate) fn slew(&self, ms: u64) {
         self.slewed.fetch_add(ms, Ordering::Relaxed);
     }
@@ -386,7 +385,7 @@ impl Entropy for Counter {
     }
 }
 
-/// Remembers to whom the leadership was handed.
+/// Records the targets of leadership transfers.
 #[derive(Default)]
 pub(crate) struct Members(Mutex<Vec<NodeId>>);
 
@@ -437,16 +436,16 @@ impl Membership for Members {
     }
 }
 
-/// Nobody and nothing is there.
-struct Nobody;
+/// Unreachable peers and a full disk.
+struct Absent;
 
-impl PeerChannels for Nobody {
+impl PeerChannels for Absent {
     fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(std::future::ready(Err(Status::unavailable("nobody"))))
     }
 }
 
-impl Disk for Nobody {
+impl Disk for Absent {
     fn free_bytes(&self) -> u64 {
         0
     }
