@@ -87,7 +87,7 @@ pub(crate) async fn run(
     let Prepared { defined, configurations, memory } = prepare(server, deployment, &order, events).await?;
     let deployed = accept(server.clone(), guard, (order, base_revision), (defined, configurations));
     // The proposal may be committed even if the caller disconnects, so it must run to completion.
-    let deployed = builds.see_through(deployed).await;
+    let deployed = builds.run_detached(deployed).await;
     let (deployed, unlisted) =
         deployed.map_err(|_| Status::internal("the deployment task ended unexpectedly"))??;
     send(events, blixard_proto::accepted(deployment, &deployed)).await;

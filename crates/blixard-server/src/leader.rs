@@ -64,7 +64,7 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
             let (vm, node, epoch) = (placement.vm.clone(), placement.node, placement.epoch);
             let command = Command::Place { vm, node, epoch };
             match proposer.propose(proposer.fresh_request(), command).await {
-                Ok(_) => tracing::info!(vm = %placement.vm, %node, %epoch, "placed"),
+                Ok(_) => tracing::info!(vm = %placement.vm, %node, %epoch, "placed VM"),
                 Err(failure) => tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM"),
             }
         }

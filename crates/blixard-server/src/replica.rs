@@ -1,7 +1,7 @@
-//! This node's copy of the cluster's state.
+//! This node's replica of the cluster state.
 //!
-//! Owns: the state in memory, the decoding of log entries, the checkpoint's encoding, and telling
-//! readers that the state has changed. Refuses to know: how entries come to be committed.
+//! Holds the state in memory, decodes and applies committed log entries, encodes checkpoints, and notifies readers of
+//! changes.
 
 mod assigned;
 mod changes;
@@ -24,10 +24,9 @@ pub use changes::{Changes, NoMoreChanges};
 pub use digest::StateDigest;
 use digest::{DIGEST_CHECK_INTERVAL, Digests};
 
-/// The version of the checkpoint's format that this program writes and reads.
+/// The checkpoint format version that this binary reads and writes.
 const CHECKPOINT_VERSION: u32 = 1;
 
-/// This node's copy of the cluster's state.
 #[derive(Debug)]
 pub struct Replica {
     state: RwLock<ClusterState>,
@@ -44,13 +43,13 @@ struct CheckpointFile {
     state: ClusterState,
 }
 
-/// What is read of a checkpoint that cannot be read as a whole, to say why.
+/// The part of an undecodable checkpoint that is needed to explain the failure.
 #[derive(Deserialize)]
 struct Head {
     state: StateHead,
 }
 
-/// Read on its own, because another version may have any other fields.
+/// Decoded separately, because other format versions may have any other fields.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,
@@ -64,7 +63,8 @@ fn unsupported_version(found: u32) -> RestoreError {
     };
     RestoreError {
         reason: format!(
-            "its state has format version {found}, this program reads {CHECKPOINT_VERSION}{advice}"
+            "the checkpoint has format version {found}, but this binary reads version \
+             {CHECKPOINT_VERSION}{advice}"
         ),
     }
 }
@@ -83,47 +83,47 @@ impl Default for Replica {
 }
 
 impl Replica {
-    /// One whose state is compared with the other servers' every so many entries.
+    /// Creates a replica that computes a state digest every `entries` entries.
     #[must_use]
     pub fn auditing_every(entries: u64) -> Self {
-        Self::knowing(SUPPORTED_VERSIONS, entries)
+        Self::supporting(SUPPORTED_VERSIONS, entries)
     }
 
-    fn knowing(known: SupportedVersions, entries: u64) -> Self {
+    fn supporting(known: SupportedVersions, entries: u64) -> Self {
         let (digests, assigned) = (Arc::new(Digests::every(entries)), Assigned::default());
         Self { state: RwLock::default(), changes: ChangeNotifier::default(), digests, assigned, known }
     }
 
-    /// The state's digest, now.
+    /// Computes the digest of the current state.
     pub fn digest_now(&self) -> (Revision, Sha256Hash) {
         let state = self.read(ClusterState::clone);
         (state.applied.revision(), digest::of(&state))
     }
 
-    /// The newest digest that the other servers should have had, too.
+    /// Subscribes to the newest periodic digest, which should be equal on all servers.
     #[must_use]
     pub fn digests(&self) -> watch::Receiver<Option<StateDigest>> {
         self.digests.newest()
     }
 
-    /// Looks at the state. The closure must be short: entries wait for it.
+    /// Reads the state. Keep the closure short, because it blocks `apply`.
     pub fn read<T>(&self, look: impl FnOnce(&ClusterState) -> T) -> T {
-        // A poisoned lock means that `apply` panicked, and the node stops then; readers that are still
-        // there see the last whole state or one with the entry half applied, and answer nobody anew.
+        // A poisoned lock means that `apply` panicked, and the node is stopping. Remaining readers may see a partly
+        // applied entry, but no new requests are served.
         look(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// What the state, which is this replica's and is looked at now, grants a host.
+    /// A host's assignments. `state` must be this replica's state, borrowed from `read`.
     pub(crate) fn assignments(&self, state: &ClusterState, host: NodeId) -> Arc<AssignmentSet> {
         self.assigned.of(state, host)
     }
 
-    /// Tells when what a host is granted may have changed.
-    pub(crate) fn news_for(&self, host: NodeId) -> watch::Receiver<Revision> {
+    /// Subscribes to changes that may affect a host's assignments.
+    pub(crate) fn assignment_changes(&self, host: NodeId) -> watch::Receiver<Revision> {
         self.assigned.listen(host)
     }
 
-    /// Tells when the state has changed.
+    /// Subscribes to state changes.
     #[must_use]
     pub fn changes(&self) -> Changes {
         self.changes.listen()
@@ -146,14 +146,14 @@ impl ReplicatedMachine for Replica {
             self.assigned.follow(&state, &envelope.command);
             if state.machine_version != machine_version {
                 self.known.check(state.machine_version).map_err(|unknown| halt(unknown.to_string()))?;
-                tracing::info!(machine_version = %state.machine_version, revision = %position.revision(), "new rules hold from here on");
+                tracing::info!(machine_version = %state.machine_version, revision = %position.revision(), "switched to a new state machine version");
             }
             if self.digests.is_due(before, position) {
                 self.digests.take(state.clone());
             }
             outcome
         };
-        self.changes.tell();
+        self.changes.notify();
         encode_outcome(&outcome).map_err(|error| halt(error.to_string()))
     }
 
@@ -161,7 +161,7 @@ impl ReplicatedMachine for Replica {
         let state = self.read(ClusterState::clone);
         Box::new(move || {
             let file = CheckpointFile { version: CHECKPOINT_VERSION, state };
-            // The state holds nothing that JSON cannot; an empty checkpoint would be refused on restore.
+            // The state is always representable in JSON. An empty checkpoint would be rejected on restore.
             serde_json::to_vec(&file).unwrap_or_default()
         })
     }
@@ -188,7 +188,7 @@ impl ReplicatedMachine for Replica {
             *state = file.state;
             self.assigned.rebuild(&state);
         }
-        self.changes.tell();
+        self.changes.notify();
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
-//! The builder's garbage collector roots: what was built stays until no kept generation needs it.
+//! The builder's GC roots, which keep build results until no retained generation needs them.
 //!
-//! A root is made before the deployment is proposed, named after the deployment, so that at no moment
-//! a reference is in the log whose paths could be collected.
+//! A root is named after its deployment and added before the deployment is proposed, so the log never references paths
+//! that could be collected.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,23 +17,22 @@ use tokio::task::JoinSet;
 
 use crate::{Replica, Server};
 
-/// Pause before a majority that is not there is asked again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before retrying a linearizable read without a quorum.
+const QUORUM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A call that is repeated comes within this for the last time.
-const REPEATED_WITHIN: Duration = Duration::from_secs(38);
+/// All retries of a call arrive within this time.
+const RETRY_WINDOW: Duration = Duration::from_secs(38);
 
-/// What has roots here and is not in the state: deployments that are being built, and sources that callers
-/// need.
+/// Work that has GC roots but is not in the state yet: deployments being built, and uploaded sources.
 #[derive(Debug, Clone, Default)]
 pub struct BuildsInFlight(Arc<InFlight>);
 
 #[derive(Debug, Default)]
 struct InFlight {
     work: Mutex<Work>,
-    /// Some of it has ended, well or not.
+    /// Notified when a deployment or upload ends, successfully or not.
     ended: Notify,
-    /// What goes on when its caller has gone away.
+    /// Tasks that outlive their callers.
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -49,14 +48,14 @@ impl Work {
     }
 }
 
-/// Keeps the roots of a deployment until it is dropped; after that the state must refer to them.
+/// Keeps a deployment's GC roots until dropped. After that they stay only if the state references them.
 #[derive(Debug)]
 pub struct BuildGuard {
     deployment: DeploymentId,
     builds: BuildsInFlight,
 }
 
-/// Keeps the roots of an upload until it is dropped.
+/// Keeps an upload's GC roots until dropped.
 #[derive(Debug)]
 pub(crate) struct UploadGuard {
     upload: UploadId,
@@ -74,8 +73,8 @@ impl BuildsInFlight {
         UploadGuard { upload, builds: self.clone() }
     }
 
-    /// Sees something to its end, also when nobody waits for that any more.
-    pub(crate) fn see_through<T: Send + 'static>(
+    /// Runs `work` to completion, even if the returned receiver is dropped.
+    pub(crate) fn run_detached<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
@@ -83,11 +82,11 @@ impl BuildsInFlight {
         let mut tasks = self.0.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         while let Some(ended) = tasks.try_join_next() {
             if let Err(error) = ended {
-                tracing::error!(%error, "a task of a deployment panicked");
+                tracing::error!(%error, "a deployment task panicked");
             }
         }
         tasks.spawn(async move {
-            // Whoever asked may have gone away.
+            // The caller may have disconnected.
             let _ = sender.send(work.await);
         });
         outcome
@@ -99,23 +98,23 @@ impl BuildsInFlight {
 }
 
 impl BuildGuard {
-    /// Keeps the roots of a deployment that may be in the log, or on its way there, until it is in the state or
-    /// will never be: what was under way when a majority was reached again has arrived a while later.
+    /// Keeps the roots of a deployment with an unknown outcome until it is either in the state or can no longer be
+    /// committed. Proposals that were in flight when the quorum returned arrive within `RETRY_WINDOW`.
     pub(crate) fn linger(self, log: SharedConsensus) {
         let builds = self.builds.clone();
-        drop(builds.see_through(async move {
-            has_caught_up(log.as_ref()).await;
-            tokio::time::sleep(REPEATED_WITHIN).await;
-            has_caught_up(log.as_ref()).await;
+        drop(builds.run_detached(async move {
+            catch_up(log.as_ref()).await;
+            tokio::time::sleep(RETRY_WINDOW).await;
+            catch_up(log.as_ref()).await;
             drop(self);
         }));
     }
 }
 
-/// Waits until this server has applied what the cluster had when it was asked.
-async fn has_caught_up(log: &dyn Consensus) {
+/// Waits until this server has applied everything that was committed before the call.
+async fn catch_up(log: &dyn Consensus) {
     while log.linearize().await.is_err() {
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(QUORUM_RETRY_DELAY).await;
     }
 }
 
@@ -133,12 +132,11 @@ impl Drop for UploadGuard {
     }
 }
 
-/// Removes the roots that nothing needs any more, whenever the state or the end of a deployment, which
-/// may have been refused, may have made some so.
+/// Removes unneeded GC roots after each state change and after each deployment, including rejected ones.
 pub async fn run(server: Server, builds: BuildsInFlight) {
     let Some(builder) = &server.builder else { return };
-    // A replica that has not caught up with the cluster knows of less than is kept.
-    has_caught_up(server.consensus.as_ref()).await;
+    // A lagging replica would remove roots that are still needed.
+    catch_up(server.consensus.as_ref()).await;
     let mut changes = server.replica.changes();
     let mut seen = None;
     loop {
@@ -148,7 +146,7 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
         }
         tokio::select! {
             biased;
-            // What a refused deployment has built is needed no more, though the state is as before.
+            // The results of a rejected deployment are unneeded, although the state has not changed.
             () = builds.0.ended.notified() => seen = None,
             changed = changes.changed() => if changed.is_err() {
                 return;
@@ -157,7 +155,7 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
     }
 }
 
-/// What was built for whom.
+/// A deployment, and the VM that it built a runner for.
 type Build = (DeploymentId, VmId);
 
 fn needed_builds(replica: &Replica) -> BTreeSet<Build> {
@@ -168,17 +166,17 @@ fn needed_builds(replica: &Replica) -> BTreeSet<Build> {
     replica.read(|state| state.vms.iter().flat_map(builds_of).collect())
 }
 
-/// Gives what is needed, if nothing else was in flight.
+/// Removes unneeded roots. Returns the needed builds if nothing was in flight.
 async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight) -> Option<BTreeSet<Build>> {
     let roots = match store.roots().await {
         Ok(roots) => roots,
         Err(error) => {
-            tracing::warn!(error = blixard_types::chain(&error), "cannot look for roots to remove");
+            tracing::warn!(error = blixard_types::chain(&error), "cannot list GC roots");
             return None;
         }
     };
-    // In this order: a root that is there was made for what was in flight by then, and what ended before that was
-    // looked at is in the state.
+    // The order matters. Every listed root belongs to work that had begun by then, and work that has ended before
+    // `in_flight` is read is already in the state.
     let in_flight = builds.work().clone();
     let needed = needed_builds(replica);
     for (name, _) in roots {
@@ -186,13 +184,13 @@ async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight)
             continue;
         }
         if let Err(error) = store.remove_root(name).await {
-            tracing::warn!(error = blixard_types::chain(&error), "a root that nothing needs stays");
+            tracing::warn!(error = blixard_types::chain(&error), "cannot remove an unneeded GC root");
         }
     }
     in_flight.is_empty().then_some(needed)
 }
 
-/// Whether a root is the builder's, and nothing needs it. Others are the host's.
+/// Whether a root belongs to the builder and is no longer needed. Other roots belong to the host agent.
 fn is_leftover(name: &RootName, needed: &BTreeSet<Build>, in_flight: &Work) -> bool {
     if let Some(upload) = upload_of(name) {
         return !in_flight.uploads.contains(&upload);

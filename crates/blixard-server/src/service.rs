@@ -1,4 +1,4 @@
-//! The gRPC services of a server. A handler decodes, asks or proposes, and maps; it decides nothing.
+//! The gRPC services of a server. Handlers decode a request, query or propose, and map the result.
 
 mod bounded;
 mod cluster;
@@ -42,41 +42,37 @@ pub use peer::{CallingNode, ShownCertificate};
 pub(crate) use peer::{certify, no_key};
 pub use store::{StoreOfHost, store_of_host};
 
-/// A stream of answers.
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+/// A response stream.
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The services of one server. `host` and `join` are not [`Bounded`]: their errors contain only validated names.
 #[derive(Clone)]
 pub struct Services {
-    /// The cluster and its nodes.
     pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
-    /// Deployments.
     pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
-    /// Host agents.
+    /// Called by host agents.
     pub host: HostServiceServer<host::HostApi>,
-    /// Machines that would join.
+    /// Called by machines that join the cluster.
     pub join: JoinServiceServer<join::JoinApi>,
-    /// Other nodes.
+    /// Called by other nodes.
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
-    /// Where vms are that run already.
+    /// The placement of running VMs.
     pub placement: Bounded<PlacementServiceServer<placement::PlacementApi>>,
-    /// Vms.
     pub vm: Bounded<VmServiceServer<vm::VmApi>>,
-    /// Volumes.
     pub volume: Bounded<VolumeServiceServer<volume::VolumeApi>>,
 }
 
-/// Makes the service of this node's store.
+/// Creates the service for this node's Nix store.
 #[must_use]
 pub fn store_service<T: NixStore + GarbageCollector>(server: &Server, store: Arc<T>) -> StoreService {
     let api = store::StoreApi { server: server.clone(), store: store::OwnStore::new(store) };
     Bounded(StoreServiceServer::new(api))
 }
 
-/// The service of a node's store.
+/// The service for a node's Nix store.
 pub type StoreService = Bounded<StoreServiceServer<store::StoreApi>>;
 
-/// Makes the services of a server.
+/// Creates the services of a server.
 #[must_use]
 pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn ConsoleAccess>) -> Services {
     let server = server.clone();
@@ -96,22 +92,22 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
     }
 }
 
-/// Longest time a call waits for something to happen: as long as anyone gives a drain. Who waits costs next to nothing, and
-/// a call whose caller is gone ends.
+/// Upper bound for the wait of a call, long enough for any drain. Waiting is cheap, and a call ends when its caller
+/// disconnects.
 const WAIT_MAX: Duration = Duration::from_hours(30 * 24);
 
-/// How often it is made sure, for those who wait here, that this server still hears of what happens.
-const HEARS_EVERY: Duration = Duration::from_secs(10);
+/// How often a waiting call checks that this server still has a quorum.
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Server {
-    /// Waits until the state is as wanted, or the time is over. Whether it got there is for the caller to see, in a state
-    /// that is not old.
+    /// Waits until `arrived` holds or the timeout expires. The state is up to date afterwards, and the caller checks
+    /// which of the two happened.
     ///
     /// # Errors
-    /// When this server is cut off, or stops: it does not know how things are then.
+    /// Fails if this server loses its quorum or stops.
     async fn wait(&self, wait_ms: u64, arrived: impl Fn(&ClusterState) -> bool) -> Result<(), Status> {
         if wait_ms == 0 {
-            // What was asked for was applied here a moment ago.
+            // The caller's command was just applied here, so the state is recent enough.
             return Ok(());
         }
         let mut changes = self.replica.changes();
@@ -130,36 +126,36 @@ impl Server {
             biased;
             ended = there => ended,
             () = tokio::time::sleep(Duration::from_millis(wait_ms).min(WAIT_MAX)) => self.linearize().await,
-            cut_off = self.cut_off() => Err(cut_off),
+            quorum_lost = self.quorum_lost() => Err(quorum_lost),
         };
-        waited.map_err(|status| out_of_sight(&status))
+        waited.map_err(|status| progress_unknown(&status))
     }
 
-    /// Ends once this server finds no majority: it hears of no change then, and who waits for one would wait for ever.
-    pub(crate) async fn cut_off(&self) -> Status {
+    /// Returns once this server has no quorum. It then receives no changes, so waiting for one would never end.
+    pub(crate) async fn quorum_lost(&self) -> Status {
         loop {
-            tokio::time::sleep(HEARS_EVERY).await;
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
             if let Err(status) = self.linearize().await {
                 return status;
             }
         }
     }
 
-    /// Makes a read of the local state that follows linearizable.
+    /// Makes the next read of the local state linearizable.
     pub(crate) async fn linearize(&self) -> Result<(), Status> {
         self.consensus.linearize().await.map(|_| ()).map_err(|error| status::linearize(&error))
     }
 }
 
-/// Who has waited must not think that nothing was done: what was asked for is in the log.
-fn out_of_sight(status: &Status) -> Status {
-    let text = format!("it is accepted, but how far it is cannot be seen here: {}", status.message());
+/// Rewords a failed wait, so that the caller knows that the command is already in the log.
+fn progress_unknown(status: &Status) -> Status {
+    let text = format!("the request was accepted, but its progress is unknown: {}", status.message());
     Status::with_metadata(status.code(), text, status.metadata().clone())
 }
 
-/// A stream of what `work` sends, which ends with its error if it fails. The work is driven by the
-/// reader of the stream and dropped with it: nothing outlives the call.
-fn answers<T, F>(capacity: usize, work: impl FnOnce(mpsc::Sender<T>) -> F) -> Answers<T>
+/// Streams the messages that `work` sends, followed by its error if it fails. The stream drives the work, so dropping
+/// the stream cancels it.
+fn answers<T, F>(capacity: usize, work: impl FnOnce(mpsc::Sender<T>) -> F) -> ResponseStream<T>
 where
     T: Send + 'static,
     F: Future<Output = Result<(), Status>> + Send + 'static,
@@ -168,13 +164,13 @@ where
     let (failed, failure) = oneshot::channel();
     let work = work(sender).map(|done| {
         if let Err(error) = done {
-            // Who reads no more does not want it either.
+            // The reader may be gone.
             let _ = failed.send(Err(error));
         }
     });
     let sent = ReceiverStream::new(receiver).map(Ok);
     let driven = work.into_stream().filter_map(|()| std::future::ready(None));
-    // All that was sent comes before the failure, also what was sent with it.
+    // Deliver every message before the error, including those sent in the same poll.
     let sent = stream::select(sent, driven);
     Box::pin(sent.chain(failure.into_stream().filter_map(|failure| std::future::ready(failure.ok()))))
 }
@@ -193,7 +189,7 @@ mod tests {
     use crate::leader::leases::tests::bench::{Bench, settle};
 
     #[tokio::test(start_paused = true)]
-    async fn a_drain_is_waited_for_as_long_as_its_deadline_says() {
+    async fn wait_lasts_for_hours_long_drain() {
         let (is_empty, ended) = (AtomicBool::new(false), AtomicBool::new(false));
         let bench = Bench::elected(None);
         let wait = async {
@@ -203,7 +199,7 @@ mod tests {
         let drained = async {
             tokio::time::advance(Duration::from_hours(3)).await;
             settle().await;
-            assert!(!ended.load(Ordering::Relaxed), "it was not waited for");
+            assert!(!ended.load(Ordering::Relaxed), "the wait ended early");
             is_empty.store(true, Ordering::Relaxed);
             let (node, name) = (blixard_types::NodeId(9), "n9".parse().unwrap());
             bench.log.append(Command::RegisterNode { node, name, roles: [Role::Host].into() });
@@ -211,7 +207,7 @@ mod tests {
         tokio::join!(wait, drained);
     }
 
-    /// How it ends to wait for so long for what does not come, if 20 s later the majority answers this.
+    /// Waits for a condition that never holds. After 20 s the quorum round ends with `majority`.
     async fn waited(wait_ms: u64, majority: Result<(), LinearizeError>) -> Result<(), Status> {
         let bench = Bench::elected(None);
         let asked = async {
@@ -223,11 +219,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_waits_at_a_server_that_is_cut_off_is_told_so_and_what_to_do() {
+    async fn wait_without_quorum_fails_with_hint() {
         for wait_ms in [1_000, 3_600_000] {
             let status = waited(wait_ms, Err(LinearizeError::NoQuorum)).await.unwrap_err();
             assert_eq!(status.code(), Code::Unavailable, "{wait_ms}");
-            assert!(status.message().starts_with("it is accepted"), "{}", status.message());
+            assert!(status.message().starts_with("the request was accepted"), "{}", status.message());
             assert!(hint_of(&status).unwrap().contains("blixard cluster status"), "{wait_ms}");
         }
         waited(1_000, Ok(())).await.unwrap();

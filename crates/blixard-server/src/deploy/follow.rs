@@ -41,7 +41,7 @@ pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
     tokio::select! {
         biased;
         ended = until_final(server, vms, &hosts, events) => ended,
-        cut_off = server.cut_off() => Err(cut_off),
+        quorum_lost = server.quorum_lost() => Err(quorum_lost),
         () = hosts.watch(server, vms, events) => Err(Status::cancelled("the caller disconnected")),
     }
 }
@@ -147,11 +147,11 @@ mod tests {
         let bench = Bench::elected(None);
         let vms = [placed(&bench)];
         let (events, _told) = mpsc::channel(8);
-        let cut_off = async {
+        let quorum_lost = async {
             bench.pass(20_000).await;
             bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
         };
-        let (ended, ()) = tokio::join!(follow(&bench.server, &vms, &events), cut_off);
+        let (ended, ()) = tokio::join!(follow(&bench.server, &vms, &events), quorum_lost);
         assert_eq!(ended.unwrap_err().code(), tonic::Code::Unavailable);
     }
 

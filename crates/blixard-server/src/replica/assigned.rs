@@ -1,9 +1,8 @@
-//! What the state grants each host, and whom a change of it concerns.
+//! Caches each host's assignment set, and notifies only the hosts that a change affects.
 //!
-//! Owns: that what a host is granted is made once a revision, and from what concerns it alone; that a stream is woken
-//! by what concerns its host. There is a stream for each host, and each asks at every heartbeat: if each change of
-//! the state were looked at for every host, or every vm for each heartbeat, grants would come late while many vms are
-//! placed, which is when hosts can afford it least.
+//! A set is computed at most once per revision, from that host's VMs only. Every host requests its set at every
+//! heartbeat. Scanning all VMs per heartbeat, or all hosts per change, would delay grants while many VMs are being
+//! placed, which is when hosts can least afford it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,20 +13,20 @@ use blixard_core::state_machine::state::ClusterState;
 use blixard_types::{NodeId, Revision};
 use tokio::sync::watch;
 
-/// What was made, and who listens.
+/// The cached assignment sets and their subscribers.
 #[derive(Debug, Default)]
 pub(super) struct Assigned(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
     index: Index,
-    /// The newest set of each host, and the revision that it is known to be of.
+    /// Each host's newest set, and the revision for which it is known to be current.
     sets: BTreeMap<NodeId, (Revision, Arc<AssignmentSet>)>,
     listeners: BTreeMap<NodeId, watch::Sender<Revision>>,
 }
 
 impl Assigned {
-    /// What a host is granted. What is as it was stays the same in memory, too.
+    /// Returns a host's assignments. An unchanged set is returned as the same `Arc`.
     pub(super) fn of(&self, state: &ClusterState, host: NodeId) -> Arc<AssignmentSet> {
         let mut known = self.known();
         let revision = state.applied.revision();
@@ -42,41 +41,41 @@ impl Assigned {
         set
     }
 
-    /// Tells of changes that may concern a host.
+    /// Subscribes to changes that may affect a host.
     pub(super) fn listen(&self, host: NodeId) -> watch::Receiver<Revision> {
         let mut known = self.known();
         known.listeners.entry(host).or_insert_with(|| watch::Sender::new(Revision(0))).subscribe()
     }
 
-    /// The state has changed by this command.
+    /// Updates the index after `command` was applied.
     pub(super) fn follow(&self, state: &ClusterState, command: &Command) {
         let mut known = self.known();
         let touched = match command {
-            // Of these nobody is told by an event.
+            // This command emits no events, so the affected hosts are unknown.
             Command::ForgetGenerations { .. } => {
                 known.index.follow(state);
                 Touched::All
             }
             _ => known.index.follow(state),
         };
-        known.tell(state.applied.revision(), &touched);
+        known.notify(state.applied.revision(), &touched);
     }
 
-    /// The state is another one.
+    /// Rebuilds the index after the state was replaced.
     pub(super) fn rebuild(&self, state: &ClusterState) {
         let mut known = self.known();
         (known.index, known.sets) = (Index::of(state), BTreeMap::new());
-        known.tell(state.applied.revision(), &Touched::All);
+        known.notify(state.applied.revision(), &Touched::All);
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        // Who panicked here has left nothing half done that is not made anew from the state.
+        // A poisoned lock is safe to use: everything in it is recomputed from the state.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Known {
-    fn tell(&self, revision: Revision, touched: &Touched) {
+    fn notify(&self, revision: Revision, touched: &Touched) {
         let concerned = |host: &NodeId| match touched {
             Touched::All => true,
             Touched::Hosts(hosts) => hosts.contains(host),
@@ -153,7 +152,7 @@ mod tests {
         Command::RegisterNode { node, name: name.parse().unwrap(), roles: [Role::Host].into() }
     }
 
-    /// A host, and a vm that is on none.
+    /// A cluster with one host and one unplaced VM.
     fn cluster(assigned: &Assigned) -> ClusterState {
         let mut state = ClusterState::default();
         apply(
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_stays_the_same_in_memory_until_it_changes() {
+    fn unchanged_set_keeps_same_allocation() {
         let assigned = Assigned::default();
         let mut state = cluster(&assigned);
         assert_eq!(*assigned.of(&state, HOST), AssignmentSet::default());
@@ -182,14 +181,14 @@ mod tests {
         assert_eq!(*placed, assignment::assignments_of(&state, HOST));
         assert_eq!(placed.assignments.len(), 1);
         apply(&mut state, &assigned, register(NodeId(2), "n2"));
-        assert!(Arc::ptr_eq(&placed, &assigned.of(&state, HOST)), "another node has come");
+        assert!(Arc::ptr_eq(&placed, &assigned.of(&state, HOST)), "only an unrelated node was added");
         let vm = "web".parse().unwrap();
         apply(&mut state, &assigned, Command::SetDesired { vm, desired: Desired::Stopped });
         assert_ne!(placed, assigned.of(&state, HOST));
     }
 
     #[test]
-    fn a_host_is_woken_by_what_may_concern_it_and_by_nothing_else() {
+    fn only_affected_hosts_are_notified() {
         let assigned = Assigned::default();
         let mut state = cluster(&assigned);
         let (mut here, mut elsewhere) = (assigned.listen(HOST), assigned.listen(NodeId(2)));
@@ -205,13 +204,13 @@ mod tests {
         apply(&mut state, &assigned, register(NodeId(2), "n2"));
         assert_eq!(woken(), [false, true]);
         apply(&mut state, &assigned, Command::ForgetGenerations { keep: 1 });
-        assert_eq!(woken(), [true, true], "what is kept is told by no event");
+        assert_eq!(woken(), [true, true], "`ForgetGenerations` emits no events");
         assigned.rebuild(&state);
         assert_eq!(woken(), [true, true]);
     }
 
     #[test]
-    fn a_state_that_takes_the_place_of_another_grants_what_is_in_it() {
+    fn rebuild_uses_replacement_state() {
         let assigned = Assigned::default();
         let mut state = cluster(&assigned);
         let before = state.clone();
@@ -222,13 +221,13 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_has_taken_a_checkpoint_grants_what_is_in_it() {
+    fn restored_checkpoint_updates_assignments() {
         let assigned = Assigned::default();
         let mut state = cluster(&assigned);
         apply(&mut state, &assigned, place());
         let file = CheckpointFile { version: CHECKPOINT_VERSION, state };
         let replica = Replica::default();
-        let news = replica.news_for(HOST);
+        let news = replica.assignment_changes(HOST);
         replica.restore(&serde_json::to_vec(&file).unwrap()).unwrap();
         assert!(news.has_changed().unwrap());
         let set = replica.read(|state| replica.assignments(state, HOST));

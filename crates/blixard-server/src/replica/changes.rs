@@ -1,61 +1,57 @@
-//! Who waits for the state to change: woken in the order in which they began to listen.
+//! Notifies subscribers of state changes, in the order in which they subscribed.
 //!
-//! tokio's watch wakes by a random number, to be quick with very many; here a simulation's seed has to give the same
-//! order each time. Knows nothing of what has changed.
+//! tokio's `watch` wakes receivers in a random order. The simulation needs the same order for the same seed.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
-/// Tells who listens.
 #[derive(Debug, Default)]
-pub(super) struct ChangeNotifier(Arc<Mutex<Turns>>);
+pub(super) struct ChangeNotifier(Arc<Mutex<Subscribers>>);
 
 #[derive(Debug, Default)]
-struct Turns {
-    /// Counts the changes.
-    told: u64,
-    over: bool,
+struct Subscribers {
+    /// Number of changes so far.
+    version: u64,
+    closed: bool,
     listeners: u64,
     waiting: BTreeMap<u64, Waker>,
 }
 
-/// Hears of changes.
+/// A subscription to state changes.
 #[derive(Debug)]
 pub struct Changes {
-    turns: Arc<Mutex<Turns>>,
-    me: u64,
+    subscribers: Arc<Mutex<Subscribers>>,
+    id: u64,
     seen: u64,
 }
 
-/// There will be no more changes: this server has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("this server has stopped")]
 pub struct NoMoreChanges;
 
-fn locked(turns: &Mutex<Turns>) -> MutexGuard<'_, Turns> {
-    // Nothing that could panic is done while it is held.
-    turns.lock().unwrap_or_else(PoisonError::into_inner)
+fn locked(subscribers: &Mutex<Subscribers>) -> MutexGuard<'_, Subscribers> {
+    // Nothing panics while the lock is held.
+    subscribers.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ChangeNotifier {
-    /// Something has changed.
-    pub(super) fn tell(&self) {
-        self.wake(|turns| turns.told += 1);
+    pub(super) fn notify(&self) {
+        self.wake(|subscribers| subscribers.version += 1);
     }
 
     pub(super) fn listen(&self) -> Changes {
-        let mut turns = locked(&self.0);
-        turns.listeners += 1;
-        Changes { turns: Arc::clone(&self.0), me: turns.listeners, seen: turns.told }
+        let mut subscribers = locked(&self.0);
+        subscribers.listeners += 1;
+        Changes { subscribers: Arc::clone(&self.0), id: subscribers.listeners, seen: subscribers.version }
     }
 
-    fn wake(&self, change: impl FnOnce(&mut Turns)) {
+    fn wake(&self, change: impl FnOnce(&mut Subscribers)) {
         let waiting = {
-            let mut turns = locked(&self.0);
-            change(&mut turns);
-            std::mem::take(&mut turns.waiting)
+            let mut subscribers = locked(&self.0);
+            change(&mut subscribers);
+            std::mem::take(&mut subscribers.waiting)
         };
         waiting.into_values().for_each(Waker::wake);
     }
@@ -63,41 +59,41 @@ impl ChangeNotifier {
 
 impl Drop for ChangeNotifier {
     fn drop(&mut self) {
-        self.wake(|turns| turns.over = true);
+        self.wake(|subscribers| subscribers.closed = true);
     }
 }
 
 impl Changes {
-    /// Waits for a change since the last one that was heard of.
+    /// Waits for a change that this subscriber has not seen yet.
     ///
     /// # Errors
-    /// When there will be none.
+    /// Fails once the replica is dropped.
     pub async fn changed(&mut self) -> Result<(), NoMoreChanges> {
         poll_fn(|context| self.poll(context)).await
     }
 
-    /// Whatever has changed so far is known.
+    /// Marks all changes so far as seen.
     pub fn mark_unchanged(&mut self) {
-        self.seen = locked(&self.turns).told;
+        self.seen = locked(&self.subscribers).version;
     }
 
     fn poll(&mut self, context: &Context<'_>) -> Poll<Result<(), NoMoreChanges>> {
-        let mut turns = locked(&self.turns);
-        if turns.told != self.seen {
-            self.seen = turns.told;
+        let mut subscribers = locked(&self.subscribers);
+        if subscribers.version != self.seen {
+            self.seen = subscribers.version;
             return Poll::Ready(Ok(()));
         }
-        if turns.over {
+        if subscribers.closed {
             return Poll::Ready(Err(NoMoreChanges));
         }
-        turns.waiting.insert(self.me, context.waker().clone());
+        subscribers.waiting.insert(self.id, context.waker().clone());
         Poll::Pending
     }
 }
 
 impl Drop for Changes {
     fn drop(&mut self) {
-        locked(&self.turns).waiting.remove(&self.me);
+        locked(&self.subscribers).waiting.remove(&self.id);
     }
 }
 
@@ -118,30 +114,30 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_woken_in_the_order_of_listening() {
+    fn subscribers_wake_in_subscription_order() {
         let (notifier, woken) = (ChangeNotifier::default(), Arc::default());
         let mut listeners: Vec<_> = (0..20).map(|name| (name, notifier.listen())).collect();
         for (name, changes) in listeners.iter_mut().rev() {
             let waker = Waker::from(Arc::new(Named(*name, Arc::clone(&woken))));
             assert!(changes.poll(&Context::from_waker(&waker)).is_pending());
         }
-        notifier.tell();
+        notifier.notify();
         assert_eq!(*woken.lock().unwrap(), (0..20).collect::<Vec<_>>());
         assert!(listeners.iter_mut().all(|(_, changes)| changes.changed().now_or_never() == Some(Ok(()))));
     }
 
     #[test]
-    fn a_change_is_heard_of_once_and_the_end_is_told() {
+    fn changes_coalesce_and_drop_ends_subscription() {
         let notifier = ChangeNotifier::default();
         let mut changes = notifier.listen();
         assert!(changes.changed().now_or_never().is_none());
-        notifier.tell();
-        notifier.tell();
+        notifier.notify();
+        notifier.notify();
         assert_eq!(changes.changed().now_or_never(), Some(Ok(())));
         assert!(changes.changed().now_or_never().is_none());
-        notifier.tell();
+        notifier.notify();
         changes.mark_unchanged();
-        assert!(changes.changed().now_or_never().is_none(), "it is known");
+        assert!(changes.changed().now_or_never().is_none(), "the change was marked as seen");
         drop(notifier);
         assert_eq!(changes.changed().now_or_never(), Some(Err(NoMoreChanges)));
     }

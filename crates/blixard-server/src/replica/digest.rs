@@ -1,8 +1,8 @@
-//! Digests of the state, to be compared with those of the other servers.
+//! State digests, which detect a server whose state has diverged.
 //!
-//! Every server takes one after the same entries. The leader says its own in the log (`CheckDigest`); who
-//! remembers another one for that entry stops: what it would answer is not what the cluster decided. A digest by
-//! rules that this program does not know says nothing about its own state, and is not compared.
+//! Every server computes a digest after the same entries. The leader proposes its own in `CheckDigest`. A server with a
+//! different digest for that entry stops, because its responses would not match what the cluster decided. Digests of an
+//! unsupported state machine version are not compared.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,65 +14,64 @@ use blixard_core::state_machine::version::{StateMachineVersion, SupportedVersion
 use blixard_types::{LogPosition, Revision, Sha256Hash};
 use tokio::sync::watch;
 
-/// Entries between two digests. A state is copied and hashed for each; at this distance that is a small
-/// part of what the entries cost.
+/// Entries between two digests. Each digest copies and hashes the state, which at this interval is a small fraction of
+/// the cost of the entries.
 pub(super) const DIGEST_CHECK_INTERVAL: u64 = 4096;
 
-/// Digests remembered. The leader says one long before the next is due.
-const REMEMBERED: usize = 8;
+/// Number of digests kept. The leader proposes each digest long before the next is due.
+const DIGESTS_KEPT: usize = 8;
 
 /// The digests of one replica.
 #[derive(Debug)]
 pub(super) struct Digests {
     every: u64,
-    remembered: Mutex<VecDeque<StateDigest>>,
+    recent: Mutex<VecDeque<StateDigest>>,
     newest: watch::Sender<Option<StateDigest>>,
 }
 
-/// What the state was after an entry.
+/// The digest of the state after an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateDigest {
-    /// The entry.
     pub revision: Revision,
-    /// The rules that hold after it.
+    /// The state machine version in effect after the entry.
     pub machine_version: StateMachineVersion,
     /// SHA-256 of the state.
     pub digest: Sha256Hash,
 }
 
-/// The digest of a state: SHA-256 of its JSON, which is one for each state.
+/// SHA-256 of the state's JSON encoding, which is canonical.
 pub(super) fn of(state: &ClusterState) -> Sha256Hash {
     let mut hasher = HashWriter::default();
-    // Writing into a hash cannot fail, and the state holds nothing that JSON cannot.
+    // Writing to a hasher cannot fail, and the state is always representable in JSON.
     let _ = serde_json::to_writer(&mut hasher, state);
     hasher.finish()
 }
 
 impl Digests {
     pub(super) fn every(entries: u64) -> Self {
-        Self { every: entries.max(1), remembered: Mutex::default(), newest: watch::Sender::new(None) }
+        Self { every: entries.max(1), recent: Mutex::default(), newest: watch::Sender::new(None) }
     }
 
     pub(super) fn newest(&self) -> watch::Receiver<Option<StateDigest>> {
         self.newest.subscribe()
     }
 
-    /// Whether a digest is taken after this entry: after the first at or past each multiple. Both
-    /// positions are part of the state, so that all servers agree.
+    /// Whether to compute a digest after this entry, which is true for the first entry at or past each multiple of the
+    /// interval. Both positions are part of the state, so all servers agree.
     pub(super) fn is_due(&self, before: LogPosition, after: LogPosition) -> bool {
         before.index / self.every < after.index / self.every
     }
 
-    /// Hashes a copy of the state, beside the entries that follow where there is a runtime.
+    /// Hashes a copy of the state, in the background if there is a runtime.
     pub(super) fn take(self: &Arc<Self>, state: ClusterState) {
         let this = Arc::clone(self);
         let work = move || {
             let (revision, machine_version) = (state.applied.revision(), state.machine_version);
             let taken = StateDigest { revision, machine_version, digest: of(&state) };
-            let mut remembered = this.remembered.lock().unwrap_or_else(PoisonError::into_inner);
-            remembered.push_back(taken);
-            if remembered.len() > REMEMBERED {
-                remembered.pop_front();
+            let mut recent = this.recent.lock().unwrap_or_else(PoisonError::into_inner);
+            recent.push_back(taken);
+            if recent.len() > DIGESTS_KEPT {
+                recent.pop_front();
             }
             this.newest.send_replace(Some(taken));
         };
@@ -82,25 +81,25 @@ impl Digests {
         }
     }
 
-    /// Compares, if this is what the command asks for, the digest is remembered, and these rules make the same state
-    /// everywhere.
+    /// Compares the digest in a `CheckDigest` command with the local one. Passes if the local digest is no longer kept
+    /// or the state machine version is unsupported.
     pub(super) fn check(&self, envelope: &Envelope, known: SupportedVersions) -> Result<(), String> {
         let &Command::CheckDigest { revision, digest, machine_version } = &envelope.command else {
             return Ok(());
         };
-        let remembered = self.remembered.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(own) = remembered.iter().find(|taken| taken.revision == revision) else { return Ok(()) };
+        let recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(own) = recent.iter().find(|taken| taken.revision == revision) else { return Ok(()) };
         let own = own.digest;
         if own == digest {
             return Ok(());
         }
         if !known.contain(machine_version) {
-            tracing::info!(%revision, %machine_version, "a state by rules that are not known here is not compared");
+            tracing::info!(%revision, %machine_version, "skipping the digest check for an unsupported state machine version");
             return Ok(());
         }
         Err(format!(
-            "the state at revision {revision} is {own} here and {digest} at the leader: this server's memory, disk \
-             or program is at fault. Remove it from the cluster and let it join anew"
+            "the state at revision {revision} has digest {own} here but {digest} on the leader; this \
+             server's memory, disk or binary is faulty; remove it from the cluster and join it again"
         ))
     }
 }

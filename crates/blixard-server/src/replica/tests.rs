@@ -21,7 +21,7 @@ fn init() -> Vec<u8> {
 }
 
 #[test]
-fn readers_are_told_of_a_change_and_see_it() {
+fn readers_are_notified_and_see_change() {
     let replica = Replica::default();
     let mut changes = replica.changes();
     let outcome = replica.apply(position(3), &init()).unwrap();
@@ -32,7 +32,7 @@ fn readers_are_told_of_a_change_and_see_it() {
 }
 
 #[test]
-fn a_checkpoint_restores_the_same_state_and_is_of_the_moment_it_was_taken() {
+fn checkpoint_restores_state_as_of_its_creation() {
     let replica = Replica::default();
     replica.apply(position(3), &init()).unwrap();
     let checkpoint = replica.checkpoint();
@@ -57,7 +57,7 @@ fn a_checkpoint_restores_the_same_state_and_is_of_the_moment_it_was_taken() {
 }
 
 #[test]
-fn a_command_that_is_not_known_stops_the_node_and_changes_nothing() {
+fn unknown_command_halts_without_changing_state() {
     let replica = Replica::default();
     let mut newer = init();
     newer[1] = 99; // The version is the first field: its tag, then its value.
@@ -69,7 +69,7 @@ fn a_command_that_is_not_known_stops_the_node_and_changes_nothing() {
 }
 
 #[test]
-fn a_checkpoint_that_cannot_be_read_leaves_the_state_as_it_was() {
+fn unreadable_checkpoint_leaves_state_unchanged() {
     let replica = Replica::default();
     replica.apply(position(3), &init()).unwrap();
     let before = replica.read(ClusterState::clone);
@@ -81,13 +81,13 @@ fn a_checkpoint_that_cannot_be_read_leaves_the_state_as_it_was() {
 }
 
 #[test]
-fn checkpoint_of_a_newer_format_is_reported_as_newer() {
+fn newer_checkpoint_format_is_reported_as_newer() {
     let error = Replica::default().restore(br#"{"version":2,"tables":[]}"#).unwrap_err();
-    assert!(error.reason.contains("format version 2, this program reads 1; a newer version"), "{error}");
+    assert!(error.reason.contains("format version 2, but this binary reads version 1; a newer version"), "{error}");
 }
 
-/// Commands that each leave their mark; the one at index 4 differs by `wish`.
-fn marks(replica: &Replica, wish: &str) {
+/// Applies commands that each change the digest. The one at index 4 names the VM `wish`.
+fn apply_sample_log(replica: &Replica, wish: &str) {
     let command = |index: u64, vm: &str| {
         let mut request = [0; 16];
         request[15] = u8::try_from(index).unwrap();
@@ -114,10 +114,10 @@ fn check_digests(said: StateDigest) -> Vec<u8> {
 }
 
 #[test]
-fn a_server_whose_state_differs_from_the_leaders_stops_and_says_so() {
+fn diverged_server_halts_at_digest_check() {
     let [leader, same, other] = ["web", "web", "db"].map(|wish| {
         let replica = Replica::auditing_every(4);
-        marks(&replica, wish);
+        apply_sample_log(&replica, wish);
         replica
     });
     let said = leader.digests().borrow().unwrap();
@@ -125,14 +125,14 @@ fn a_server_whose_state_differs_from_the_leaders_stops_and_says_so() {
     same.apply(position(6), &check_digests(said)).unwrap();
     let halt = other.apply(position(6), &check_digests(said)).unwrap_err();
     assert!(halt.reason.contains("at revision 4"), "{halt}");
-    // Who does not remember that entry, as after a restart, has nothing to compare.
+    // A server without a digest for that entry, as after a restart, has nothing to compare.
     Replica::default().apply(position(6), &check_digests(said)).unwrap();
 }
 
 #[test]
-fn a_digest_is_the_same_after_a_restart_from_a_checkpoint() {
+fn digest_survives_checkpoint_restore() {
     let replica = Replica::default();
-    marks(&replica, "web");
+    apply_sample_log(&replica, "web");
     let restored = Replica::default();
     restored.restore(&replica.checkpoint()()).unwrap();
     assert_eq!(restored.digest_now(), replica.digest_now());

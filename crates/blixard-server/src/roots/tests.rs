@@ -1,4 +1,4 @@
-//! What is litter, and how long what may be in the log stays. Time is paused.
+//! Tests which GC roots are removed, and when. Time is paused.
 
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, LinearizeError, ProposeError, RaftStatus};
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::*;
 
 #[test]
-fn roots_go_with_what_needed_them_and_those_of_hosts_are_left_alone() {
+fn only_unneeded_builder_roots_are_leftovers() {
     let vm: VmId = "default/web".parse().unwrap();
     let (kept, flying, over) = (DeploymentId([1; 16]), DeploymentId([2; 16]), DeploymentId([3; 16]));
     let builds = BuildsInFlight::default();
@@ -36,7 +36,7 @@ fn roots_go_with_what_needed_them_and_those_of_hosts_are_left_alone() {
     assert_eq!(leftovers(), [false, true, true, true, true, false]);
 }
 
-/// A majority answers from then on.
+/// A log without a quorum until the given instant.
 struct CutOffUntil(Instant);
 
 impl Consensus for CutOffUntil {
@@ -64,21 +64,21 @@ impl Consensus for CutOffUntil {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_roots_of_what_may_be_in_the_log_stay_until_no_repetition_of_it_can_come() {
+async fn roots_outlive_retry_window_after_unknown_outcome() {
     let builds = BuildsInFlight::default();
     let (began, away) = (Instant::now(), Duration::from_mins(10));
     builds.begin(DeploymentId([1; 16])).linger(Arc::new(CutOffUntil(began + away)));
     builds.0.ended.notified().await;
-    assert!(began.elapsed() >= away + REPEATED_WITHIN, "{:?}", began.elapsed());
+    assert!(began.elapsed() >= away + RETRY_WINDOW, "{:?}", began.elapsed());
     assert!(builds.work().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_begun_is_seen_to_its_end_when_nobody_waits_for_it() {
+async fn detached_work_completes_without_caller() {
     let builds = BuildsInFlight::default();
     let guard = builds.begin(DeploymentId([1; 16]));
     let (go_on, told) = oneshot::channel::<()>();
-    drop(builds.see_through(async move {
+    drop(builds.run_detached(async move {
         let _ = told.await;
         drop(guard);
     }));
@@ -86,5 +86,5 @@ async fn what_is_begun_is_seen_to_its_end_when_nobody_waits_for_it() {
     go_on.send(()).unwrap();
     builds.0.ended.notified().await;
     assert!(builds.work().is_empty());
-    assert_eq!(builds.see_through(async { 7 }).await, Ok(7));
+    assert_eq!(builds.run_detached(async { 7 }).await, Ok(7));
 }

@@ -80,12 +80,12 @@ mod tests {
     }
 
     #[test]
-    fn a_status_in_the_headers_is_shortened() {
+    fn status_in_headers_is_shortened() {
         assert_shortened(bound_response(long_status().into_http()).headers());
     }
 
     #[tokio::test]
-    async fn a_status_in_the_trailers_is_shortened() {
+    async fn status_in_trailers_is_shortened() {
         let mut trailers = HeaderMap::new();
         long_status().add_header(&mut trailers).unwrap();
         let message = http_body_util::Full::new(bytes::Bytes::from_static(b"message"));

@@ -22,11 +22,11 @@ use tonic::{Request, Response, Status};
 
 pub(super) use change::find;
 
-use super::{Answers, answers};
+use super::{ResponseStream, answers};
 use crate::Server;
 
-/// Answers that may wait for a slow watcher. One that stays behind for longer than events are kept is
-/// told so and ended; nothing else waits for it.
+/// Responses buffered for a slow watcher. A watcher that falls behind the retained events gets an error. It never
+/// blocks anything else.
 const EVENTS_QUEUED: usize = 64;
 
 #[derive(Clone)]
@@ -44,7 +44,7 @@ fn shown_role(members: &Arc<[Member]>, node: NodeId) -> Option<ShownRole> {
 
 #[tonic::async_trait]
 impl ClusterService for ClusterApi {
-    /// Answers also without a quorum, and says so then: it is what one asks when the cluster does not work.
+    /// Works without a quorum, and then marks the response as stale, because operators use it to diagnose outages.
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         Ok(Response::new(self.status_of(request.into_inner()).await))
     }
@@ -61,7 +61,7 @@ impl ClusterService for ClusterApi {
             let nodes = state.nodes.iter().map(|(&id, node)| {
                 let mut view = node_view(state, id, node);
                 view.member = shown_role(&raft_status.members, id).map(Into::into);
-                // Only a host opens a session; of a server the group knows that it is there.
+                // Only hosts open sessions. A server is ready once it is a Raft member.
                 if view.member.is_some() && view.state() == NodeState::Joining {
                     view.state = NodeState::Ready.into();
                 }
@@ -113,7 +113,7 @@ impl ClusterService for ClusterApi {
         self.give_up(request, by).await.map(Response::new)
     }
 
-    type WatchStream = Answers<WatchResponse>;
+    type WatchStream = ResponseStream<WatchResponse>;
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let (server, request) = (self.server.clone(), request.into_inner());

@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, answers};
+use super::{ResponseStream, answers};
 use crate::deploy::{DeployOrder, Effect, Unlisted, run};
 use crate::roots::BuildsInFlight;
 use crate::upload;
@@ -52,7 +52,7 @@ impl BuildersElsewhere {
 
 #[tonic::async_trait]
 impl DeployService for DeployApi {
-    type DeployStream = Answers<DeployEvent>;
+    type DeployStream = ResponseStream<DeployEvent>;
 
     async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
         if self.server.builder.is_none() {
@@ -66,7 +66,7 @@ impl DeployService for DeployApi {
         Ok(Response::new(stream))
     }
 
-    type UploadStream = Answers<UploadResponse>;
+    type UploadStream = ResponseStream<UploadResponse>;
 
     async fn upload(
         &self,
@@ -95,7 +95,7 @@ impl DeployApi {
     async fn elsewhere(
         &self,
         request: Request<DeployRequest>,
-    ) -> Result<Response<Answers<DeployEvent>>, Status> {
+    ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
         let (request, by) = self.server.asked(request)?;
         let mut request = Request::new(request);
         if let Some(by) = by.and_then(principal_value) {

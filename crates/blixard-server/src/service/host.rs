@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::peer::CallingNode;
-use super::{Answers, answers};
+use super::{ResponseStream, answers};
 use crate::leader::leases::{Granting, NotGranted};
 use crate::{ProposeFailure, Proposer, Server, status};
 
@@ -37,7 +37,7 @@ pub struct HostApi {
 
 #[tonic::async_trait]
 impl HostService for HostApi {
-    type AttendStream = Answers<ServerMessage>;
+    type AttendStream = ResponseStream<ServerMessage>;
 
     async fn attend(
         &self,
@@ -64,7 +64,7 @@ async fn attend(
     let hello = open_session(&server, caller, &mut incoming).await?;
     tracing::info!(node = %hello.node, daemon = %hello.daemon, "a host attends");
     let server = Arc::new(server);
-    let mut changes = server.replica.news_for(hello.node);
+    let mut changes = server.replica.assignment_changes(hello.node);
     let mut asked = FuturesUnordered::new();
     let mut granted: Option<Granted> = None;
     let mut told = Told::Nothing;

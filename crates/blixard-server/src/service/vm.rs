@@ -22,7 +22,7 @@ use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
 use super::console::ConsoleAccess;
-use super::{Answers, answers};
+use super::{ResponseStream, answers};
 use crate::{Server, status};
 
 /// Lines that may wait for who follows a console; then its host does.
@@ -41,7 +41,7 @@ impl VmApi {
         host: NodeId,
         vm: VmId,
         request: LogsRequest,
-    ) -> Result<Answers<LogLine>, Status> {
+    ) -> Result<ResponseStream<LogLine>, Status> {
         let name = self.server.replica.read(|state| state.name_of(host));
         let failed = move |status: Status| no_console(&vm, &name, status);
         let mut console = self.consoles.of(host).await.map_err(&failed)?;
@@ -196,7 +196,7 @@ impl VmService for VmApi {
         Ok(Response::new(DeleteVmResponse { gone, kept_on }))
     }
 
-    type LogsStream = Answers<LogLine>;
+    type LogsStream = ResponseStream<LogLine>;
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
         let request = request.into_inner();
@@ -261,7 +261,7 @@ mod tests {
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
         // The journal's word is a moment late; then it says no more, as a console that is followed does.
         let (journal, said) = tokio::sync::mpsc::channel(1);
-        let console: Answers<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(said));
+        let console: ResponseStream<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(said));
         let before = (NodeId(HOST), console);
         let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
         let mut lines = answers(8, move |outgoing| api.follow(vm, before, request, outgoing));
@@ -283,7 +283,7 @@ mod tests {
         let follow = |host: u64| {
             let mut lost = Status::unavailable("the console is lost");
             lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
-            let console: Answers<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
+            let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
             let (api, vm, request) = (api.clone(), vm.clone(), request.clone());
             answers(8, move |outgoing| api.follow(vm, (NodeId(host), console), request, outgoing))
         };
@@ -314,7 +314,7 @@ mod tests {
 
     #[tonic::async_trait]
     impl ConsoleService for Console {
-        type LinesStream = Answers<LogLine>;
+        type LinesStream = ResponseStream<LogLine>;
 
         async fn lines(&self, _: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
             let line = LogLine { at_ms: 2, text: "goes on".to_owned() };
@@ -336,7 +336,7 @@ mod tests {
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(back) };
         let mut lost = Status::unavailable("the console is lost");
         lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
-        let console: Answers<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
+        let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
         let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
         let lines = answers(8, move |outgoing| api.follow(vm, (NodeId(OPEN), console), request, outgoing));
         let said: Vec<String> = lines.map(|line| line.unwrap().text).collect().await;
@@ -348,7 +348,7 @@ mod tests {
     async fn who_follows_the_console_of_a_vm_that_is_deleted_waits_no_longer() {
         let bench = Bench::elected(None);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
-        let console: Answers<LogLine> = Box::pin(futures_util::stream::pending());
+        let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::pending());
         let before = (NodeId(HOST), console);
         let request = LogsRequest { follow: true, ..LogsRequest::default() };
         let gone: VmId = "gone".parse().unwrap();

@@ -98,7 +98,7 @@ async fn propose_until_known(proposer: &Proposer, duty: &FenceCommand) {
     let request = proposer.fresh_request();
     loop {
         match proposer.propose_with_retry(request, Command::Fence(duty.clone())).await {
-            Ok(_) => return tracing::info!(?duty, "done"),
+            Ok(_) => return tracing::info!(?duty, "applied fencing command"),
             Err(ProposeFailure::Log(ProposeError::OutcomeUnknown | ProposeError::NoQuorum)) => {
                 tokio::time::sleep(PROPOSE_RETRY_DELAY).await;
             }

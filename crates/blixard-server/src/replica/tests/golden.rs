@@ -1,8 +1,9 @@
-//! What `apply` makes of a log is as it was, for every version of the rules.
+//! Golden digests: `apply` must keep producing the same state from the same log, for every state machine version.
 //!
-//! When this fails after a change of `apply`, or of what is in the state, then servers with the change and servers
-//! without it have different states: do not accept the new digests. Count `SUPPORTED_VERSIONS.newest` up, ask `state.machine_version` where
-//! the change is made, let these digests be as they are, and add the same log by the new rules (docs/ARCHITECTURE.md).
+//! If this test fails after a change to `apply` or to the state, servers with and without the change would diverge. Do
+//! not accept the new digests. Increment `SUPPORTED_VERSIONS.newest`, make the change conditional on
+//! `state.machine_version`, keep these digests, and add the same log for the new version (see
+//! docs/design/consensus.md).
 
 use std::fmt::Write as _;
 
@@ -83,7 +84,7 @@ fn eligibility(node: u64, eligibility: Eligibility) -> Command {
     Command::Fence(FenceCommand::SetEligibility { node: NodeId(node), eligibility })
 }
 
-/// Two servers that are hosts, and one node that comes with a token and goes.
+/// Two servers that are also hosts, and a node that joins with a token and is removed.
 fn members() -> Vec<Command> {
     let mut log =
         vec![Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: StateMachineVersion(1) }];
@@ -114,7 +115,7 @@ fn members() -> Vec<Command> {
     log
 }
 
-/// What vms go through: a service, one with a volume, one that is kept in a partition, a task.
+/// The lifecycles of a service, a VM with a volume, a VM that keeps running in a partition, and a task.
 fn instances() -> Vec<Command> {
     let (generation, vm) = (GenerationNumber(1), |vm: &str| vm.parse().unwrap());
     let failed = |reason: &str| VmReport::Failed { generation, reason: reason.to_owned() };
@@ -172,7 +173,7 @@ fn unhealthy(generation: u64) -> VmReport {
     VmReport::Running { generation: GenerationNumber(generation), health }
 }
 
-/// Drains, losses, changes of times, a recovery.
+/// Drains, lost hosts, a timing change and a recovery.
 fn troubles() -> Vec<Command> {
     let authority = |incarnation| LeaderStamp { incarnation: Incarnation(incarnation), term: 1 };
     let (incarnation, node, timings) = (Incarnation(2), NodeId(1), Profile::Relaxed.timings());
@@ -217,7 +218,7 @@ fn troubles() -> Vec<Command> {
     log
 }
 
-/// One line for each entry: what it came to, and how the state's digest begins after it.
+/// One line per entry: its index, a prefix of the state digest, and its outcome.
 fn made_of(log: Vec<Command>) -> String {
     let replica = Replica::default();
     let (mut lines, by) = (String::new(), Some(Principal::User { node: NodeId(1), uid: 1000 }));
@@ -237,7 +238,7 @@ fn made_of(log: Vec<Command>) -> String {
 }
 
 #[test]
-fn a_log_by_rules_1_gives_what_it_always_gave() {
+fn version_1_log_matches_golden_digests() {
     let log = [members(), instances(), troubles()].concat();
     insta::assert_snapshot!(made_of(log), @r"
     1 0B9DC3WC7LCU Changed

@@ -1,4 +1,4 @@
-//! Programs that know other rules than their cluster goes by, and logs of before rules had numbers.
+//! Tests binaries whose state machine versions differ from the cluster's, and logs that predate versioning.
 
 use blixard_core::state_machine::state::Role;
 use blixard_types::{NodeId, Sha256Hash};
@@ -7,8 +7,8 @@ use super::*;
 
 const EVERY: u64 = 4;
 
-fn knowing(oldest: u32, newest: u32) -> Replica {
-    Replica::knowing(
+fn supporting(oldest: u32, newest: u32) -> Replica {
+    Replica::supporting(
         SupportedVersions { oldest: StateMachineVersion(oldest), newest: StateMachineVersion(newest) },
         EVERY,
     )
@@ -19,7 +19,7 @@ fn encode(index: u8, command: Command) -> Vec<u8> {
     encode_envelope(&Envelope { request, at, by: None, command }).unwrap()
 }
 
-/// A cluster that begins with these rules, and whose one server knows newer ones from entry 4 on.
+/// A cluster that starts at version `founded`. Its only server announces `newest` in entry 4.
 fn log(founded: u32, newest: u32) -> Vec<Vec<u8>> {
     let node = NodeId(1);
     let (name, roles) = ("n1".parse().unwrap(), [Role::Server].into());
@@ -47,7 +47,7 @@ fn apply_all(replica: &Replica, log: &[Vec<u8>]) -> Result<(), ApplyHalt> {
     (1..).zip(log).try_for_each(|(index, entry)| replica.apply(position(index), entry).map(drop))
 }
 
-/// What a leader says whose state at this entry was another one.
+/// A digest check from a leader with a different state.
 fn other(machine_version: u32) -> Vec<u8> {
     let digest = Sha256Hash::of(b"another state");
     check_digests(StateDigest {
@@ -58,17 +58,17 @@ fn other(machine_version: u32) -> Vec<u8> {
 }
 
 #[test]
-fn a_log_of_before_is_read_whatever_its_leaders_made_of_it() {
-    let replica = knowing(1, 2);
+fn unversioned_log_ignores_digest_mismatch() {
+    let replica = supporting(1, 2);
     apply_all(&replica, &log(0, 0)).unwrap();
     assert_eq!(replica.digests().borrow().unwrap().machine_version, StateMachineVersion::UNNUMBERED);
     replica.apply(position(6), &other(0)).unwrap();
 }
 
 #[test]
-fn a_state_that_differs_by_the_same_rules_still_stops_its_server() {
+fn digest_mismatch_in_supported_version_halts_server() {
     for machine_version in [1, 2] {
-        let replica = knowing(1, 2);
+        let replica = supporting(1, 2);
         apply_all(&replica, &log(1, machine_version)).unwrap();
         let own = replica.digests().borrow().unwrap();
         assert_eq!(own.machine_version, StateMachineVersion(machine_version));
@@ -76,35 +76,35 @@ fn a_state_that_differs_by_the_same_rules_still_stops_its_server() {
         let halt = replica.apply(position(7), &other(machine_version)).unwrap_err();
         assert!(halt.reason.contains("at revision 4"), "{halt}");
     }
-    // Who is the only one to go on without numbers has not the state of the others.
-    let replica = knowing(1, 2);
+    // A server that is still unversioned while the leader is not has diverged.
+    let replica = supporting(1, 2);
     apply_all(&replica, &log(0, 0)).unwrap();
     assert!(replica.apply(position(6), &other(1)).is_err());
 }
 
 #[test]
-fn a_server_stops_where_rules_begin_that_it_does_not_know() {
-    let halt = apply_all(&knowing(1, 1), &log(1, 2)).unwrap_err();
+fn server_halts_at_unsupported_version() {
+    let halt = apply_all(&supporting(1, 1), &log(1, 2)).unwrap_err();
     assert_eq!(halt.position, position(4));
     insta::assert_snapshot!(halt.reason, @"the cluster goes by rules 2, which are newer than what this program knows (1): upgrade this server to what the others run");
-    let halt = apply_all(&knowing(2, 3), &log(1, 1)).unwrap_err();
+    let halt = apply_all(&supporting(2, 3), &log(1, 1)).unwrap_err();
     assert_eq!(halt.position, position(1));
     insta::assert_snapshot!(halt.reason, @"the cluster goes by rules 1, which this program has forgotten (it knows 2 and later): run a version between the two on every server first");
 }
 
 #[test]
-fn a_checkpoint_by_rules_that_are_not_known_is_refused_for_that_reason() {
-    let newer = knowing(1, 2);
+fn checkpoint_of_unsupported_version_is_rejected() {
+    let newer = supporting(1, 2);
     apply_all(&newer, &log(1, 2)).unwrap();
     let checkpoint = newer.checkpoint()();
-    // Newer programs keep what this one has never heard of.
+    // Newer binaries may store fields that this one does not know.
     let strange =
         String::from_utf8(checkpoint.clone()).unwrap().replacen("\"rules\"", "\"new\":1,\"rules\"", 1);
     for checkpoint in [checkpoint.as_slice(), strange.as_bytes()] {
-        let refused = knowing(1, 1).restore(checkpoint).unwrap_err();
+        let refused = supporting(1, 1).restore(checkpoint).unwrap_err();
         assert!(refused.reason.starts_with("the cluster goes by rules 2"), "{refused}");
     }
-    let forgotten = knowing(3, 3).restore(&checkpoint).unwrap_err();
+    let forgotten = supporting(3, 3).restore(&checkpoint).unwrap_err();
     assert!(forgotten.reason.contains("has forgotten"), "{forgotten}");
-    knowing(2, 3).restore(&checkpoint).unwrap();
+    supporting(2, 3).restore(&checkpoint).unwrap();
 }

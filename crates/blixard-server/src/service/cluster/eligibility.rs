@@ -1,6 +1,6 @@
 //! Whether vms are placed on a node, as people say it.
 
-use blixard_core::fencing::declare_lost::{Answers, Objection, objections};
+use blixard_core::fencing::declare_lost::{ResponseStream, Objection, objections};
 use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::drain;
 use blixard_core::state_machine::command::{Command, FenceCommand};
@@ -50,7 +50,7 @@ impl ClusterApi {
         let id = RequestId(random_id("request_id", &request.request_id)?);
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
-        let answers = if self.answers(node).await { Answers::Yes } else { Answers::No };
+        let answers = if self.answers(node).await { ResponseStream::Yes } else { ResponseStream::No };
         let against = self.server.replica.read(|state| objections(state, node, answers));
         let told = |state: &ClusterState| DeclareLostResponse {
             node: state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default(),

@@ -105,7 +105,7 @@ pub(super) async fn run(
             }
             () = outgoing.closed() => return Ok(()),
             // Silence would be taken for a cluster in which nothing happens.
-            cut_off = server.cut_off() => return Err(cut_off),
+            quorum_lost = server.quorum_lost() => return Err(quorum_lost),
         }
     }
 }
@@ -184,7 +184,7 @@ mod tests {
         let (outgoing, _heard) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(seen), known_only: false, incarnation: 1 };
         let mut watching = Box::pin(run(bench.server.clone(), request, outgoing));
-        assert!(tokio::time::timeout(2 * crate::service::HEARS_EVERY, &mut watching).await.is_err());
+        assert!(tokio::time::timeout(2 * crate::service::QUORUM_CHECK_INTERVAL, &mut watching).await.is_err());
         bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
         assert_eq!(watching.await.unwrap_err().code(), tonic::Code::Unavailable);
     }

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::super::Answers;
+use super::super::ResponseStream;
 use super::{VmApi, unknown};
 use crate::replica::Changes;
 use crate::status;
@@ -33,7 +33,7 @@ impl VmApi {
     pub(super) async fn follow(
         self,
         vm: VmId,
-        (mut host, mut console): (NodeId, Answers<LogLine>),
+        (mut host, mut console): (NodeId, ResponseStream<LogLine>),
         request: LogsRequest,
         outgoing: mpsc::Sender<LogLine>,
     ) -> Result<(), Status> {

@@ -73,7 +73,7 @@ impl Bench {
             log.append(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: facts() });
         }
         let (leases, asks) = LeaseManagerHandle::new();
-        let clock = Arc::new(TestClock { base_revision: Instant::now(), slewed: AtomicU64::new(0) });
+        let clock = Arc::new(TestClock { started: Instant::now(), slewed: AtomicU64::new(0) });
         let (members, keys) = (Arc::<Members>::default(), tempfile::tempdir().unwrap());
         let server = Server {
             node: HERE,
@@ -347,7 +347,7 @@ impl Consensus for Log {
 
 /// The boot clock follows tokio's clock, and can be slewed ahead of the raw clock.
 pub(crate) struct TestClock {
-    base_revision: Instant,
+    started: Instant,
     slewed: AtomicU64,
 }
 
@@ -358,7 +358,7 @@ impl TestClock {
     }
 
     fn elapsed(&self) -> u64 {
-        u64::try_from(self.base_revision.elapsed().as_millis()).unwrap()
+        u64::try_from(self.started.elapsed().as_millis()).unwrap()
     }
 }
 
@@ -441,7 +441,7 @@ struct Absent;
 
 impl PeerChannels for Absent {
     fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("nobody"))))
+        Box::pin(std::future::ready(Err(Status::unavailable("unreachable"))))
     }
 }
 
