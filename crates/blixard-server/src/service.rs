@@ -126,7 +126,7 @@ impl Server {
             biased;
             ended = there => ended,
             () = tokio::time::sleep(Duration::from_millis(wait_ms).min(WAIT_MAX)) => self.linearize().await,
-            quorum_lost = self.quorum_lost() => Err(quorum_lost),
+            error = self.quorum_lost() => Err(error),
         };
         waited.map_err(|status| progress_unknown(&status))
     }

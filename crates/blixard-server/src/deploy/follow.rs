@@ -41,7 +41,7 @@ pub(super) async fn follow(server: &Server, vms: &[DeployedVm], events: &Events)
     tokio::select! {
         biased;
         ended = until_final(server, vms, &hosts, events) => ended,
-        quorum_lost = server.quorum_lost() => Err(quorum_lost),
+        error = server.quorum_lost() => Err(error),
         () = hosts.watch(server, vms, events) => Err(Status::cancelled("the caller disconnected")),
     }
 }

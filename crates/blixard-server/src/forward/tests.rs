@@ -9,12 +9,12 @@ use tokio_stream::wrappers::WatchStream;
 
 use super::*;
 
-type ResponseStream = Mutex<VecDeque<Result<Applied, ProposeError>>>;
+type Script = Mutex<VecDeque<Result<Applied, ProposeError>>>;
 
 /// A log with scripted responses. Proposals hang once the script is used up.
 struct Log {
     leader: watch::Sender<Option<NodeId>>,
-    answers: ResponseStream,
+    answers: Script,
 }
 
 impl Log {

@@ -86,8 +86,8 @@ fn newer_checkpoint_format_is_reported_as_newer() {
     assert!(error.reason.contains("format version 2, but this binary reads version 1; a newer version"), "{error}");
 }
 
-/// Applies commands that each change the digest. The one at index 4 names the VM `wish`.
-fn apply_sample_log(replica: &Replica, wish: &str) {
+/// Applies commands that each change the digest. The one at index 4 names the VM `fourth`.
+fn apply_sample_log(replica: &Replica, fourth: &str) {
     let command = |index: u64, vm: &str| {
         let mut request = [0; 16];
         request[15] = u8::try_from(index).unwrap();
@@ -102,7 +102,7 @@ fn apply_sample_log(replica: &Replica, wish: &str) {
     };
     replica.apply(position(1), &init()).unwrap();
     for index in 2..=5 {
-        let vm = if index == 4 { wish } else { "web" };
+        let vm = if index == 4 { fourth } else { "web" };
         replica.apply(position(index), &command(index, vm)).unwrap();
     }
 }
@@ -115,9 +115,9 @@ fn check_digests(said: StateDigest) -> Vec<u8> {
 
 #[test]
 fn diverged_server_halts_at_digest_check() {
-    let [leader, same, other] = ["web", "web", "db"].map(|wish| {
+    let [leader, same, other] = ["web", "web", "db"].map(|fourth| {
         let replica = Replica::auditing_every(4);
-        apply_sample_log(&replica, wish);
+        apply_sample_log(&replica, fourth);
         replica
     });
     let said = leader.digests().borrow().unwrap();

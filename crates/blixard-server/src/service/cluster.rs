@@ -94,7 +94,7 @@ impl ClusterService for ClusterApi {
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
         let (request, by) = self.server.asked(request)?;
-        self.take_out(request, by).await.map(Response::new)
+        self.request_removal(request, by).await.map(Response::new)
     }
 
     async fn set_admission(
@@ -110,7 +110,7 @@ impl ClusterService for ClusterApi {
         request: Request<DeclareLostRequest>,
     ) -> Result<Response<DeclareLostResponse>, Status> {
         let (request, by) = self.server.asked(request)?;
-        self.give_up(request, by).await.map(Response::new)
+        self.request_declare_lost(request, by).await.map(Response::new)
     }
 
     type WatchStream = ResponseStream<WatchResponse>;

@@ -1,4 +1,4 @@
-//! The way to the console service of a node.
+//! Access to the console service of a node.
 
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_types::NodeId;
@@ -8,6 +8,6 @@ use tonic::transport::Channel;
 
 /// Connects to the console service of any node of the cluster.
 pub trait ConsoleAccess: Send + Sync + 'static {
-    /// A client of that node.
+    /// Returns a client for `node`.
     fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>>;
 }

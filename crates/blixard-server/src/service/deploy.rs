@@ -1,4 +1,4 @@
-//! `DeployService`: checks the request and runs the deployment within the call.
+//! `DeployService`: validates the request and runs the deployment within the call.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -26,11 +26,11 @@ use crate::roots::BuildsInFlight;
 use crate::upload;
 use crate::{Server, status};
 
-/// Events that may wait for a slow caller; build logs beyond that are dropped, nothing else is.
+/// Events buffered for a slow caller. Only build logs are dropped when the buffer is full.
 const EVENTS_QUEUED: usize = 1024;
 
-/// How long another builder may take to say that it is there. Within a data centre it takes a millisecond.
-const ANSWER_LIMIT: Duration = Duration::from_secs(3);
+/// Timeout for probing another builder. A probe takes about a millisecond within a data centre.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
 pub struct DeployApi {
@@ -39,13 +39,13 @@ pub struct DeployApi {
     pub(super) builders: BuildersElsewhere,
 }
 
-/// Who was last passed something on to.
+/// The builder that the last call was forwarded to.
 #[derive(Debug, Clone, Default)]
 pub(super) struct BuildersElsewhere(Arc<Mutex<Option<NodeId>>>);
 
 impl BuildersElsewhere {
     fn last(&self) -> MutexGuard<'_, Option<NodeId>> {
-        // Nothing in here panics half way through a change.
+        // No code panics in the middle of an update, so a poisoned lock is safe to use.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -56,7 +56,7 @@ impl DeployService for DeployApi {
 
     async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
         if self.server.builder.is_none() {
-            return self.elsewhere(request).await;
+            return self.forward_deploy(request).await;
         }
         let (request, by) = self.server.asked(request)?;
         let order = order(request, by)?;
@@ -74,9 +74,9 @@ impl DeployService for DeployApi {
     ) -> Result<Response<Self::UploadStream>, Status> {
         let parts = request.into_inner();
         if self.server.builder.is_none() {
-            let (name, channel) = self.builder_elsewhere().await?;
+            let (name, channel) = self.remote_builder().await?;
             let failed = move |status: Status| builder_lost(&name, status);
-            // Who breaks off here breaks off there: the builder misses the end.
+            // If the caller's stream fails, the forwarded stream just ends. The builder notices the missing end marker.
             let parts = parts.filter_map(|part| std::future::ready(part.ok()));
             let answers = DeployServiceClient::new(channel).upload(parts).await.map_err(&failed)?;
             let answers = answers.into_inner().map(move |answer| answer.map_err(&failed));
@@ -91,8 +91,8 @@ impl DeployService for DeployApi {
 }
 
 impl DeployApi {
-    /// A server that does not build passes the call on to one that does.
-    async fn elsewhere(
+    /// Forwards the call to a builder.
+    async fn forward_deploy(
         &self,
         request: Request<DeployRequest>,
     ) -> Result<Response<ResponseStream<DeployEvent>>, Status> {
@@ -101,57 +101,58 @@ impl DeployApi {
         if let Some(by) = by.and_then(principal_value) {
             request.metadata_mut().insert(PRINCIPAL, by);
         }
-        let (name, channel) = self.builder_elsewhere().await?;
+        let (name, channel) = self.remote_builder().await?;
         let failed = move |status: Status| builder_lost(&name, status);
         let events = DeployServiceClient::new(channel).deploy(request).await.map_err(&failed)?;
         let events = events.into_inner().map(move |event| event.map_err(&failed));
         Ok(Response::new(Box::pin(events)))
     }
 
-    /// The first that answers. The same one for a source and for its deployment, as long as it does.
-    async fn builder_elsewhere(&self) -> Result<(NodeName, Channel), Status> {
+    /// Returns the first builder that responds. Prefers the previous one, so that an upload and its deployment reach
+    /// the same builder.
+    async fn remote_builder(&self) -> Result<(NodeName, Channel), Status> {
         self.server.linearize().await?;
         let last = *self.builders.last();
         let builders = self.server.replica.read(|state| builders(state, self.server.node, last));
-        let mut silent = Vec::new();
+        let mut failures = Vec::new();
         for (node, name) in builders {
-            match self.answering(node).await {
+            match self.probe(node).await {
                 Ok(channel) => {
                     *self.builders.last() = Some(node);
                     return Ok((name, channel));
                 }
-                Err(reason) => silent.push(format!("{name}: {reason}")),
+                Err(reason) => failures.push(format!("{name}: {reason}")),
             }
         }
-        if silent.is_empty() {
-            let status = Status::failed_precondition("no server of the cluster has the role builder");
+        if failures.is_empty() {
+            let status = Status::failed_precondition("no server has the `builder` role");
             return Err(with_hint(status, "add `builder` to `node.roles` in a server's blixardd.toml"));
         }
-        let status = Status::unavailable(format!("no builder answers: {}", silent.join("; ")));
-        Err(with_hint(status, "`systemctl status blixardd` there says more"))
+        let status = Status::unavailable(format!("no builder responds: {}", failures.join("; ")));
+        Err(with_hint(status, "run `systemctl status blixardd` on the builders"))
     }
 
-    async fn answering(&self, node: NodeId) -> Result<Channel, String> {
+    async fn probe(&self, node: NodeId) -> Result<Channel, String> {
         let text = |status: Status| status::first_line(&status);
         let channel = self.server.peers.channel_apart(node).await.map_err(text)?;
         let mut asked = PeerServiceClient::new(channel.clone());
-        match timeout(ANSWER_LIMIT, asked.leader(LeaderRequest {})).await {
+        match timeout(PROBE_TIMEOUT, asked.leader(LeaderRequest {})).await {
             Ok(answer) => answer.map(|_| channel).map_err(text),
-            Err(_) => Err("no answer in time".to_owned()),
+            Err(_) => Err("the request timed out".to_owned()),
         }
     }
 }
 
-/// What the builder has said itself is passed on. Else the way to it is lost.
+/// Passes on the builder's own errors, and reports transport errors as a lost connection.
 fn builder_lost(builder: &NodeName, status: Status) -> Status {
     if status::was_said(&status) {
         return status;
     }
-    let text = format!("the builder {builder} was lost: {}", status::first_line(&status));
-    with_hint(Status::unavailable(text), "deploy again: another builder is used if there is one")
+    let text = format!("lost the connection to builder {builder}: {}", status::first_line(&status));
+    with_hint(Status::unavailable(text), "deploy again; another builder is used if there is one")
 }
 
-/// Other servers that build and stay: the one of last time first, then by their numbers.
+/// The other builders that are not being removed: `last` first, then by node ID.
 fn builders(state: &ClusterState, here: NodeId, last: Option<NodeId>) -> Vec<(NodeId, NodeName)> {
     let builds = |(id, node): &(&NodeId, &Node)| {
         let roles = node.roles.is_superset(&[Role::Server, Role::Builder].into());
@@ -164,15 +165,15 @@ fn builders(state: &ClusterState, here: NodeId, last: Option<NodeId>) -> Vec<(No
 }
 
 fn order(request: DeployRequest, by: Option<Principal>) -> Result<DeployOrder, Status> {
-    let source = request.source.ok_or_else(|| Status::invalid_argument("source: is missing"))?;
+    let source = request.source.ok_or_else(|| Status::invalid_argument("source is required"))?;
     let selection = match (request.attributes, request.configurations) {
         (named, configurations) if named.is_empty() && configurations.is_empty() => Selection::All,
         (named, configurations) if configurations.is_empty() => Selection::Named(named),
         (named, configurations) if named.is_empty() => Selection::Configurations(configurations),
-        _ => return Err(Status::invalid_argument("attributes and configurations exclude each other")),
+        _ => return Err(Status::invalid_argument("attributes and configurations are mutually exclusive")),
     };
     if request.prune && selection != Selection::All {
-        return Err(Status::invalid_argument("prune: needs the whole flake, not a part of it"));
+        return Err(Status::invalid_argument("prune requires deploying the whole flake"));
     }
     Ok(DeployOrder {
         request: RequestId(random_id("request_id", &request.request_id)?),
@@ -196,22 +197,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_builder_that_is_lost_is_named_with_the_cure() {
+    async fn lost_builder_error_has_name_and_hint() {
         let beta = "beta".parse().unwrap();
-        // Nobody listens there.
+        // Nothing listens on this port.
         let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
         let asked = DeployServiceClient::new(channel).deploy(DeployRequest::default()).await;
-        let Err(lost) = asked else { panic!("a deployment by nobody") };
+        let Err(lost) = asked else { panic!("the call succeeded without a server") };
         let status = builder_lost(&beta, lost);
         assert_eq!(status.code(), tonic::Code::Unavailable);
-        assert!(status.message().starts_with("the builder beta was lost: "), "{}", status.message());
+        assert!(status.message().starts_with("lost the connection to builder beta:"), "{}", status.message());
         assert!(hint_of(&status).unwrap().starts_with("deploy again"));
         let said = builder_lost(&beta, Status::aborted("the build has failed"));
         assert_eq!((said.code(), said.message()), (tonic::Code::Aborted, "the build has failed"));
     }
 
     #[test]
-    fn who_was_passed_on_to_last_is_asked_first_and_who_leaves_is_not() {
+    fn builders_prefer_last_used_and_skip_departing() {
         let mut state = ClusterState::default();
         let builds = [Role::Server, Role::Builder];
         let roles: [&[Role]; 6] = [&builds, &builds, &builds, &builds, &[Role::Server], &[Role::Builder]];
@@ -227,7 +228,7 @@ mod tests {
         };
         assert_eq!(asked(5, None), [1, 3, 4]);
         assert_eq!(asked(5, Some(4)), [4, 1, 3]);
-        assert_eq!(asked(5, Some(2)), [1, 3, 4], "it leaves");
+        assert_eq!(asked(5, Some(2)), [1, 3, 4], "node 2 is being removed");
         assert_eq!(asked(1, None), [3, 4]);
     }
 }

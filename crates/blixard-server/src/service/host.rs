@@ -1,7 +1,7 @@
-//! `HostService`: heartbeats in, grants out, reports into the log.
+//! `HostService`: receives heartbeats and reports from hosts, and sends grants.
 //!
-//! What may be granted is the leader's keeper of leases' to say ([`crate::leader::leases`]); here is one
-//! host's stream: which heartbeat came when, and whether the host holds already what it is granted.
+//! The lease manager ([`crate::leader::leases`]) decides what is granted. This module handles one host's stream: it
+//! timestamps heartbeats, and omits assignments that the host already has.
 
 use std::sync::Arc;
 
@@ -26,8 +26,8 @@ use super::{ResponseStream, answers};
 use crate::leader::leases::{Granting, NotGranted};
 use crate::{ProposeFailure, Proposer, Server, status};
 
-/// Messages that may wait for a host. A host has one heartbeat open and at most one report a vm, so
-/// this is room for a burst; beyond it the stream waits, and the host sends its heartbeat again.
+/// Messages buffered for a host. A host has one open heartbeat and at most one report per VM, so this absorbs a burst.
+/// When the buffer is full, the stream waits and the host resends its heartbeat.
 const MESSAGES_QUEUED: usize = 256;
 
 #[derive(Clone)]
@@ -62,12 +62,12 @@ async fn attend(
     outgoing: mpsc::Sender<ServerMessage>,
 ) -> Result<(), Status> {
     let hello = open_session(&server, caller, &mut incoming).await?;
-    tracing::info!(node = %hello.node, daemon = %hello.daemon, "a host attends");
+    tracing::info!(node = %hello.node, daemon = %hello.daemon, "host connected");
     let server = Arc::new(server);
     let mut changes = server.replica.assignment_changes(hello.node);
     let mut asked = FuturesUnordered::new();
     let mut granted: Option<Granted> = None;
-    let mut told = Told::Nothing;
+    let mut notified = Notified::Nothing;
     let mut reports = FuturesUnordered::new();
     let mut renewals = FuturesUnordered::new();
     loop {
@@ -75,7 +75,7 @@ async fn attend(
             message = incoming.next().fuse() => match message.transpose()?.map(|message| message.message) {
                 None => return Ok(()),
                 Some(Some(host_message::Message::Heartbeat(heartbeat))) => {
-                    // Its silence is counted from here, so the clock comes first.
+                    // The heartbeat timeout counts from this instant, so read the clock first.
                     let received = server.clock.boot();
                     let heartbeat = decode_heartbeat(&hello, heartbeat)?;
                     let leases = server.leases.clone();
@@ -89,7 +89,7 @@ async fn attend(
                 Some(Some(host_message::Message::Hello(again))) => {
                     let again = decode_hello(again)?;
                     if (again.node, again.daemon) != (hello.node, hello.daemon) {
-                        return Err(Status::permission_denied("a stream is of one daemon"));
+                        return Err(Status::permission_denied("the node and daemon of a stream cannot change"));
                     }
                     renewals.push(renew_session(server.proposer(), again));
                 }
@@ -99,9 +99,9 @@ async fn attend(
                 if let Some(granting) = answered(answer)? {
                     let grant = grant(&heartbeat, granting, &mut granted);
                     send(&outgoing, server_message::Message::Grant(encode_grant(&grant)?)).await?;
-                    let before = std::mem::replace(&mut told, Told::Nothing);
-                    if before == Told::MoreSince && is_news(granted.as_ref(), &server, &hello) {
-                        told = Told::News;
+                    let before = std::mem::replace(&mut notified, Notified::Nothing);
+                    if before == Notified::MoreSince && assignments_changed(granted.as_ref(), &server, &hello) {
+                        notified = Notified::News;
                         send(&outgoing, server_message::Message::News(News {})).await?;
                     }
                 }
@@ -114,10 +114,10 @@ async fn attend(
                 if changed.is_err() {
                     return Err(Status::unavailable("this server has stopped"));
                 }
-                if told != Told::Nothing {
-                    told = Told::MoreSince;
-                } else if is_news(granted.as_ref(), &server, &hello) {
-                    told = Told::News;
+                if notified != Notified::Nothing {
+                    notified = Notified::MoreSince;
+                } else if assignments_changed(granted.as_ref(), &server, &hello) {
+                    notified = Notified::News;
                     send(&outgoing, server_message::Message::News(News {})).await?;
                 }
             }
@@ -125,24 +125,24 @@ async fn attend(
     }
 }
 
-/// What a host was granted last on this stream.
+/// The last grant sent on this stream.
 struct Granted {
     stamp: (Incarnation, Revision),
     set: Arc<AssignmentSet>,
 }
 
-/// What a host has been told since its last grant.
+/// The change notifications sent since the last grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Told {
+enum Notified {
     Nothing,
-    /// That there is something new.
+    /// The host was notified that its assignments changed.
     News,
-    /// That, and more has come since, which may be in the next grant or not.
+    /// More changes followed the notification. The next grant may or may not include them.
     MoreSince,
 }
 
-/// Whether a host is granted something else than it was last.
-fn is_news(granted: Option<&Granted>, server: &Server, hello: &Hello) -> bool {
+/// Whether the host's assignments differ from its last grant.
+fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello) -> bool {
     granted.is_none_or(|last| {
         let now = server.replica.read(|state| server.replica.assignments(state, hello.node));
         !Arc::ptr_eq(&now, &last.set) && now != last.set
@@ -154,10 +154,10 @@ async fn send(
     message: server_message::Message,
 ) -> Result<(), Status> {
     let message = ServerMessage { message: Some(message) };
-    outgoing.send(message).await.map_err(|_| Status::cancelled("the host has gone away"))
+    outgoing.send(message).await.map_err(|_| Status::cancelled("the host disconnected"))
 }
 
-/// From here on the reports of earlier daemons of this node are refused.
+/// Opens the host's session. From then on, reports from the node's earlier daemons are rejected.
 async fn open_session(
     server: &Server,
     caller: Option<CallingNode>,
@@ -168,9 +168,9 @@ async fn open_session(
         return Err(Status::invalid_argument("expected hello"));
     };
     let hello = decode_hello(hello)?;
-    // Without a calling node it is this node's own agent, over its socket.
+    // Without a calling node, the caller is this node's own agent on the local socket.
     if caller.map_or(server.node, |CallingNode(node)| node) != hello.node {
-        return Err(Status::permission_denied("a node speaks for itself alone"));
+        return Err(Status::permission_denied("a node may only open its own session"));
     }
     let Hello { node, daemon, boot, facts } = hello.clone();
     let proposer = server.proposer();
@@ -178,7 +178,7 @@ async fn open_session(
     let opened = proposer.propose(proposer.fresh_request(), command).await;
     match opened {
         Ok(_) => Ok(hello),
-        // A dead daemon's hello came late. This one is not heard any more; one that is started anew is.
+        // A dead daemon's hello arrived late and took the session. This daemon must restart to get a new one.
         Err(ProposeFailure::Rejected(rejection @ Rejection::StaleSession { .. })) => {
             Err(Status::new(SESSION_TAKEN, rejection.to_string()))
         }
@@ -186,29 +186,29 @@ async fn open_session(
     }
 }
 
-/// The machine has changed since its daemon said hello. The stream goes on also when the log does not take that: a host that
-/// opens another one needs a log that does.
+/// Records changed host facts. A failure does not end the stream, because opening a new stream would need a working log
+/// too.
 async fn renew_session(proposer: Proposer, Hello { node, daemon, boot, facts }: Hello) {
     let command = Command::OpenSession { node, daemon, boot, facts };
-    // It is told once: a moment without room for calls must not lose it.
+    // The host sends the change only once, so retry after `TooManyCalls`.
     if let Err(failure) = proposer.propose_with_retry(proposer.fresh_request(), command).await {
-        tracing::warn!(%node, %failure, "what has changed on a host is not known to the cluster");
+        tracing::warn!(%node, %failure, "cannot record the host's changed facts");
     }
 }
 
-/// What comes of a heartbeat. One that is not granted now need not end the stream: the host asks again.
+/// Maps the lease manager's response. A temporary denial keeps the stream open, and the host retries.
 fn answered(answer: Result<Granting, NotGranted>) -> Result<Option<Granting>, Status> {
     match answer {
         Ok(granting) => Ok(Some(granting)),
-        // It says hello again.
+        // The host will reconnect and send a new hello.
         Err(NotGranted::GrantDenied(GrantDenied::StaleSession { node })) => {
             Err(status::rejection(&Rejection::StaleSession { node }))
         }
-        Err(NotGranted::GrantDenied(withheld @ GrantDenied::Deposed { .. })) => {
-            Err(Status::unavailable(withheld.to_string()))
+        Err(NotGranted::GrantDenied(denied @ GrantDenied::Deposed { .. })) => {
+            Err(Status::unavailable(denied.to_string()))
         }
-        Err(NotGranted::GrantDenied(withheld)) => {
-            tracing::debug!(%withheld, "a heartbeat is not answered");
+        Err(NotGranted::GrantDenied(denied)) => {
+            tracing::debug!(%denied, "denied a grant");
             Ok(None)
         }
         Err(NotGranted::NoRound(error)) => Err(status::linearize(&error)),
@@ -238,7 +238,7 @@ async fn propose_report(
     let command = Command::Report { node, daemon, sequence, vm, epoch, report };
     match proposer.propose_with_retry(proposer.fresh_request(), command).await {
         Ok(_) => Ok(ReportAnswer { sequence, refusal: String::new() }),
-        // What an invariant forbids stays forbidden: the host need not say it again.
+        // A rejection is final, so the host must not resend the report.
         Err(ProposeFailure::Rejected(rejection)) => {
             Ok(ReportAnswer { sequence, refusal: rejection.to_string() })
         }

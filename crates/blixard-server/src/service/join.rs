@@ -1,4 +1,4 @@
-//! `JoinService`: a machine without a certificate asks to be let in. It alone is served to strangers.
+//! `JoinService`: admits a machine that has a join token. This is the only service open to unauthenticated peers.
 
 use blixard_core::state_machine::apply::MembershipRejection;
 use blixard_core::state_machine::command::{AdmitNode, Command, MembershipCommand, Outcome};
@@ -36,11 +36,11 @@ impl JoinService for JoinApi {
         };
         if admit.name.is_number() {
             let text =
-                format!("{} is no name for a node: nodes are spoken of by their numbers, too", admit.name);
-            let hint = "set `node.name` in the machine's blixardd.toml";
+                format!("invalid node name {}: a number could be mistaken for a node ID", admit.name);
+            let hint = "set `node.name` in blixardd.toml on the joining machine";
             return Err(with_hint(Status::invalid_argument(text), hint));
         }
-        // Who knows no token writes nothing into the log.
+        // A caller without a valid token must not be able to write to the log.
         self.server.linearize().await?;
         let known = self.server.replica.read(|state| state.registry.tokens.contains_key(&admit.token));
         if !known {
@@ -54,7 +54,7 @@ impl JoinService for JoinApi {
         let outcome = outcome.map_err(|failure| status::propose(&failure))?;
         let certificate = issue(&self.server, &outcome, &signing)?;
         let Outcome::Certified { node, .. } = outcome else { return Err(no_key()) };
-        tracing::info!(%node, %name, ?roles, "has joined");
+        tracing::info!(%node, %name, ?roles, "node joined the cluster");
         let (cluster_id, servers) = self.server.replica.read(|state| {
             let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
             let address =

@@ -1,4 +1,4 @@
-//! `PeerService`: what nodes ask of a server, over mutual TLS; and who asks.
+//! `PeerService`: requests from other nodes over mutual TLS.
 
 use blixard_core::cluster::directory::Directory;
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
@@ -19,12 +19,12 @@ use tonic::{Request, Response, Status};
 use crate::bootstrap::{Introduction, introduce};
 use crate::{ProposeFailure, Server, status};
 
-/// The node that calls, as its certificate says. In the extensions of every request that comes over
-/// mutual TLS, and of no other.
+/// The calling node, according to its certificate. Present in the extensions of exactly the requests that arrive over
+/// mutual TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CallingNode(pub NodeId);
 
-/// The certificate that it has shown. Beside [`CallingNode`].
+/// The serial number of the caller's certificate. Present together with [`CallingNode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShownCertificate(pub CertificateSerial);
 
@@ -35,7 +35,7 @@ pub struct PeerApi {
 
 fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> {
     let caller = request.extensions().get::<CallingNode>().map(|CallingNode(node)| *node);
-    caller.ok_or_else(|| Status::unauthenticated("this service is for nodes of the cluster"))
+    caller.ok_or_else(|| Status::unauthenticated("this service requires a node certificate"))
 }
 
 impl PeerApi {
@@ -44,7 +44,7 @@ impl PeerApi {
         if self.server.is_server(caller) {
             Ok(caller)
         } else {
-            Err(Status::permission_denied("this service is for servers"))
+            Err(Status::permission_denied("only servers may call this service"))
         }
     }
 }
@@ -54,11 +54,11 @@ impl PeerService for PeerApi {
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
         self.server_calls(&request)?;
         let mut envelope = decode_envelope(&request.into_inner().command)?;
-        // Time is the leader's, so that it does not jump with who was asked.
+        // Use the leader's clock, so that timestamps do not depend on which server forwarded the command.
         envelope.at = self.server.clock.wall();
         let log = &self.server.log;
         let result = match log.propose(encode_envelope(&envelope)?).await {
-            // The command's own place, not what the log says that it has applied: that may be older still.
+            // Return the command's own position. The log's applied index may still be older.
             Ok(applied) => Proposed::Applied(Applied {
                 outcome: applied.outcome.into(),
                 index: applied.position.index,
@@ -97,7 +97,7 @@ impl PeerService for PeerApi {
         let shown = request.extensions().get().map(|&ShownCertificate(serial)| serial);
         let signing = SigningRequest(request.into_inner().signing_request.to_vec());
         let certificate = certify(&self.server, node, shown, &signing).await?;
-        tracing::info!(%node, "has renewed its certificate");
+        tracing::info!(%node, "renewed a node's certificate");
         Ok(Response::new(RenewResponse { certificate: certificate.into() }))
     }
 
@@ -108,7 +108,7 @@ impl PeerService for PeerApi {
         self.server.linearize().await?;
         let node = self.server_calls(&request)?;
         let authority = self.server.keyring.authority().ok_or_else(no_key)?;
-        tracing::info!(%node, "has been given the authority's key");
+        tracing::info!(%node, "sent the CA key to a server");
         Ok(Response::new(AuthorityResponse { key: authority.key_pem() }))
     }
 
@@ -122,7 +122,7 @@ impl PeerService for PeerApi {
         &self,
         request: Request<DirectoryRequest>,
     ) -> Result<Response<DirectoryResponse>, Status> {
-        // Who was removed is not to be let in because the server that was asked has not heard of it.
+        // A stale directory would let a removed node connect.
         let current = self.server.consensus.linearize_by_lease().await;
         current.map_err(|error| status::linearize(&error))?;
         let (directory, digest) = directory_to(&self.server.replica.read(Directory::of));
@@ -139,9 +139,9 @@ impl PeerService for PeerApi {
         let name = node_name(&name)?;
         let address = address.as_deref().map(node_address).transpose()?;
         self.server.linearize().await?;
-        // Its roles were its token's to give, and are not its own to change.
+        // A node's roles come from its join token, and it cannot change them.
         let roles = self.server.replica.read(|state| state.nodes.get(&node).map(|node| node.roles.clone()));
-        let roles = roles.ok_or_else(|| Status::not_found(format!("there is no node {node}")))?;
+        let roles = roles.ok_or_else(|| Status::not_found(format!("node {node} not found")))?;
         let proposer = self.server.proposer().by(Some(Principal::Node { node }));
         let introduced =
             introduce(&self.server, &proposer, &Introduction { node, name, roles, address }).await;
@@ -152,19 +152,19 @@ impl PeerService for PeerApi {
     }
 }
 
-/// A server that has joined a moment ago.
+/// The error of a server that has just joined and has not fetched the CA key yet.
 pub(crate) fn no_key() -> Status {
-    Status::unavailable("this server does not have the authority's key yet: ask another")
+    Status::unavailable("this server does not have the CA key yet; try another server")
 }
 
-/// Counts a certificate for a member, which has shown that one, and issues it (DER).
+/// Records a new certificate for a member in the log, and issues it (DER). `shown` is its current certificate.
 pub(crate) async fn certify(
     server: &Server,
     node: NodeId,
     shown: Option<CertificateSerial>,
     request: &SigningRequest,
 ) -> Result<Vec<u8>, Status> {
-    // Each one that is counted pushes another out: none is counted that cannot be issued.
+    // Recording a certificate revokes an older one, so first make sure that it can be issued.
     server.keyring.authority().ok_or_else(no_key)?;
     let proposer = server.proposer();
     let command = Command::Membership(MembershipCommand::CertifyNode { node, shown });
@@ -172,10 +172,10 @@ pub(crate) async fn certify(
     issue(server, &outcome.map_err(|failure| status::propose(&failure))?, request)
 }
 
-/// Issues the certificate that was counted.
+/// Issues the certificate that `outcome` recorded.
 pub(super) fn issue(server: &Server, outcome: &Outcome, request: &SigningRequest) -> Result<Vec<u8>, Status> {
     let Outcome::Certified { node, serial, .. } = outcome else {
-        return Err(Status::internal("the certificate was not counted"));
+        return Err(Status::internal("the certificate was not recorded in the log"));
     };
     let cluster = server.replica.read(|state| state.identity).ok_or_else(no_key)?.cluster;
     let subject = Subject { node: *node, cluster, serial: *serial, server: server.is_server(*node) };
@@ -190,7 +190,7 @@ mod tests {
     use crate::leader::leases::tests::bench::Bench;
 
     #[tokio::test(start_paused = true)]
-    async fn no_certificate_is_counted_that_this_server_cannot_issue() {
+    async fn certificate_is_not_recorded_without_ca_key() {
         let bench = Bench::elected(None);
         let signing = SigningRequest(Vec::new());
         let refused = certify(&bench.server, NodeId(2), None, &signing).await.unwrap_err();

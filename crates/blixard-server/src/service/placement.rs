@@ -37,7 +37,7 @@ impl PlacementApi {
             self.propose((&request.request_id, by), PlacementCommand::EndRebalance).await?;
             return Ok(self.server.replica.read(|state| rebalance_view(state, &RebalancePlan::default())));
         }
-        // A plan for thousands of vms takes a while, and entries would wait for it.
+        // Planning for thousands of VMs is slow, so plan on a copy instead of blocking `apply`.
         let state = self.server.replica.read(ClusterState::clone);
         let planned = tokio::task::spawn_blocking(move || {
             let plan = plan::plan(&state);
@@ -45,7 +45,7 @@ impl PlacementApi {
             (plan, view)
         });
         let (plan, mut answer) =
-            planned.await.map_err(|error| Status::internal(format!("cannot plan: {error}")))?;
+            planned.await.map_err(|error| Status::internal(format!("cannot plan the rebalance: {error}")))?;
         if request.dry_run || plan.moves.is_empty() {
             return Ok(answer);
         }
@@ -58,7 +58,7 @@ impl PlacementApi {
     }
 }
 
-/// How many of these are still to be made, while the rebalancing goes on, or have not come up yet.
+/// Number of moves that are still pending in the rebalance, or whose VMs are not healthy yet.
 fn unfinished(state: &ClusterState, moves: &[Move]) -> u64 {
     let due = |one: &&Move| {
         let Some(vm) = state.vms.get(&one.vm) else { return false };

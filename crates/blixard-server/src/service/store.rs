@@ -1,7 +1,7 @@
-//! `StoreService`: the stores of the nodes.
+//! `StoreService`: garbage collection of the nodes' Nix stores.
 //!
 //! ```text
-//! caller ─▶ any server: forgets generations, in the log ─▶ each node: its roots go, then its garbage
+//! caller ─▶ any server: forgets generations in the log ─▶ each node: removes their GC roots, then collects garbage
 //! ```
 
 mod local;
@@ -42,11 +42,11 @@ impl StoreService for StoreApi {
     ) -> Result<Response<CollectGarbageResponse>, Status> {
         let (CollectGarbageRequest { request_id, dry_run, keep, node }, by) = self.server.asked(request)?;
         if matches!(by, Some(Principal::Node { .. })) {
-            return Err(Status::permission_denied("nodes forget nothing"));
+            return Err(Status::permission_denied("only users may start garbage collection"));
         }
         let request = RequestId(random_id("request_id", &request_id)?);
         if keep == Some(0) {
-            return Err(Status::invalid_argument("keep: at least 1, the generation that should run"));
+            return Err(Status::invalid_argument("keep must be at least 1, for the target generation"));
         }
         self.server.linearize().await?;
         let nodes = self.chosen(&node)?;
@@ -77,7 +77,7 @@ impl StoreService for StoreApi {
     ) -> Result<Response<CollectStoreResponse>, Status> {
         let caller = request.extensions().get::<CallingNode>();
         if caller.is_some_and(|&CallingNode(node)| !self.server.is_server(node)) {
-            return Err(Status::permission_denied("a store is collected for servers"));
+            return Err(Status::permission_denied("only servers may start garbage collection on a node"));
         }
         self.store.collect(request.into_inner()).await.map(Response::new)
     }
@@ -92,8 +92,8 @@ fn views(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> Vec<Forgotte
     old.iter().filter_map(view).collect()
 }
 
-/// The roots that go with these generations: the host's, and the builder's if no other generation of the
-/// vm comes from the same deployment.
+/// The GC roots to remove with these generations: the host's root, and the builder's root unless another generation of
+/// the VM comes from the same deployment.
 fn roots_of(state: &ClusterState, old: &[(VmId, GenerationNumber)]) -> BTreeSet<RootName> {
     let of = |(id, number): &(VmId, GenerationNumber)| {
         let vm = state.vms.get(id)?;

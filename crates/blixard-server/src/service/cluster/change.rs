@@ -1,4 +1,4 @@
-//! Changes of who belongs to the cluster, as people ask for them.
+//! Operator requests that change cluster membership.
 
 use std::time::Duration;
 
@@ -21,17 +21,18 @@ use super::status::in_time;
 use crate::leader::members::group;
 use crate::{keyring, status};
 
-/// What TLS tells a node whose certificate counts no more (RFC 8446, section 6.2).
+/// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
 const REVOKED: &str = "CertificateRevoked";
 
-/// Pause before those that stay are asked again.
-const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Delay before querying the remaining servers again.
+const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl ClusterApi {
     pub(super) async fn init_cluster(&self) -> Result<InitResponse, Status> {
         let Some(address) = self.server.address.clone() else {
-            let status = Status::failed_precondition("this node does not listen for others");
-            let hint = "set `cluster.listen` in /etc/blixard/blixardd.toml and restart blixardd; vms go on";
+            let status = Status::failed_precondition("this node does not listen for other nodes");
+            let hint = "set `cluster.listen` in /etc/blixard/blixardd.toml and restart blixardd (running VMs are \
+                 not affected)";
             return Err(with_hint(status, hint));
         };
         let fingerprint = keyring::found(&self.server, &address).await?;
@@ -49,20 +50,20 @@ impl ClusterApi {
         let allowed = if wanted.is_empty() { every } else { wanted };
         let no_authority = || status::rejection(&MembershipRejection::NoAuthority.into());
         self.server.linearize().await?;
-        self.may_let_in(&allowed, by)?;
+        self.authorize_token(&allowed, by)?;
         let (authority, addresses) =
             self.server.replica.read(|state| (state.registry.authority, addresses(state, self.server.node)));
         let fingerprint = authority.ok_or_else(no_authority)?;
         let halves = [self.server.entropy.id(), self.server.entropy.id()].concat();
         let secret = halves.try_into().map(TokenSecret);
-        let secret = secret.map_err(|_| Status::internal("two ids are not 32 bytes"))?;
+        let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;
         let (token, ttl_ms) = (secret.hash(), request.ttl_ms);
         let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms };
         self.server.ask_for((id, by), Command::Membership(create)).await?;
-        // The same request id with another secret has made nothing: what is shown must be known.
+        // A reused request ID creates no token for this secret. Return only a token that is in the state.
         let expires = self.server.replica.read(|state| Some(state.registry.tokens.get(&token)?.expires));
         let expires =
-            expires.ok_or_else(|| Status::already_exists("the request id belongs to another call"))?;
+            expires.ok_or_else(|| Status::already_exists("the request ID was already used by another call"))?;
         Ok(CreateTokenResponse {
             token: JoinToken { secret, fingerprint, addresses }.to_string(),
             roles: roles_to(&allowed),
@@ -70,19 +71,19 @@ impl ClusterApi {
         })
     }
 
-    /// A server holds the authority's key, which a host that is none does not: it lets no servers in.
-    fn may_let_in(&self, roles: &Roles, by: Option<Principal>) -> Result<(), Status> {
+    /// Only a server may create a token for the `server` role, because servers receive the CA key.
+    fn authorize_token(&self, roles: &Roles, by: Option<Principal>) -> Result<(), Status> {
         let Some(node) = by.and_then(Principal::node).filter(|_| roles.contains(&Role::Server)) else {
             return Ok(());
         };
         if self.server.is_server(node) {
             return Ok(());
         }
-        let refused = Status::permission_denied("a token that lets servers in is made on a server");
-        Err(with_hint(refused, "say it there, or make one for hosts with `--role host`"))
+        let refused = Status::permission_denied("a join token for the `server` role can only be created on a server");
+        Err(with_hint(refused, "run the command on a server, or create a token for hosts with `--role host`"))
     }
 
-    pub(super) async fn take_out(
+    pub(super) async fn request_removal(
         &self,
         request: RemoveNodeRequest,
         by: Option<Principal>,
@@ -95,7 +96,7 @@ impl ClusterApi {
         self.wait_for_removal(request, node).await
     }
 
-    /// Waits until a node that is to go is gone, or the time is over.
+    /// Waits until the node is removed or the timeout expires.
     async fn wait_for_removal(
         &self,
         request: RemoveNodeRequest,
@@ -104,15 +105,16 @@ impl ClusterApi {
         if node != self.server.node {
             let gone = |state: &ClusterState| !state.nodes.contains_key(&node);
             self.server.wait(request.wait_ms, gone).await?;
-        } else if let Some(answer) = self.told_by_who_stays(&request).await {
+        } else if let Some(answer) = self.confirm_with_remaining_server(&request).await {
             return Ok(answer);
         }
         Ok(self.departure(request, node).await)
     }
 
-    /// A server that goes hears of nothing once it is out of the group, not even that it is gone. One that stays waits for
-    /// that in its place: the same call again changes nothing again. None if none of them answers in time.
-    async fn told_by_who_stays(&self, request: &RemoveNodeRequest) -> Option<RemoveNodeResponse> {
+    /// Asks a remaining server to wait for this server's removal, which is safe because the call is idempotent. A
+    /// server that has left the Raft group receives no entries, so it cannot see its own removal. Returns `None` if no
+    /// server responds in time.
+    async fn confirm_with_remaining_server(&self, request: &RemoveNodeRequest) -> Option<RemoveNodeResponse> {
         let staying = self.server.replica.read(|state| staying(state, self.server.node));
         let begun = self.server.clock.boot();
         let left = || request.wait_ms.saturating_sub(self.server.clock.boot().since(begun));
@@ -121,21 +123,21 @@ impl ClusterApi {
                 let asked = self.ask_at(server, RemoveNodeRequest { wait_ms: left(), ..request.clone() });
                 match asked.await {
                     Ok(answer) => return Some(answer.into_inner()),
-                    Err(status) if status.code() == Code::NotFound || refuses_for_good(&status) => {
+                    Err(status) if status.code() == Code::NotFound || is_revoked(&status) => {
                         return Some(gone());
                     }
                     Err(status) => {
                         let reason = status::first_line(&status);
-                        tracing::debug!(%server, reason, "it does not tell whether this server is removed");
+                        tracing::debug!(%server, reason, "cannot query whether this server was removed");
                     }
                 }
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(REMOVAL_RETRY_DELAY).await;
         }
         None
     }
 
-    /// Whether a node that is to go is gone. What it waits for only the leader can tell.
+    /// Reports whether the node is removed. Only the leader knows what a pending removal is waiting for.
     async fn departure(&self, request: RemoveNodeRequest, node: NodeId) -> RemoveNodeResponse {
         let waits = |waiting_on: String| RemoveNodeResponse { gone: false, waiting_on };
         if self.server.replica.read(|state| !state.nodes.contains_key(&node)) {
@@ -145,21 +147,21 @@ impl ClusterApi {
             let obstacle = self.server.replica.read(|state| obstacle(state, &group, node));
             return waits(obstacle.unwrap_or_default().to_owned());
         }
-        // The same call again changes nothing again.
+        // The call is idempotent.
         match self.ask_leader(RemoveNodeRequest { wait_ms: 0, ..request }).await {
             Ok(answer) => answer,
             Err(status) if status.code() == Code::NotFound => gone(),
-            Err(status) if node == self.server.node && refuses_for_good(&status) => gone(),
+            Err(status) if node == self.server.node && is_revoked(&status) => gone(),
             Err(status) => {
                 let reason = status::first_line(&status);
-                waits(format!("the leader knows what for, and cannot be asked: {reason}"))
+                waits(format!("cannot ask the leader for the reason: {reason}"))
             }
         }
     }
 
     async fn ask_leader(&self, request: RemoveNodeRequest) -> Result<RemoveNodeResponse, Status> {
         let leader = self.server.log.raft_status().leader;
-        let leader = leader.ok_or_else(|| Status::unavailable("no server leads at the moment"))?;
+        let leader = leader.ok_or_else(|| Status::unavailable("there is no leader"))?;
         in_time(self.ask_at(leader, request)).await
     }
 
@@ -177,12 +179,12 @@ fn gone() -> RemoveNodeResponse {
     RemoveNodeResponse { gone: true, waiting_on: String::new() }
 }
 
-/// Whether another server takes this one's certificate no more, as they do once it is gone.
-fn refuses_for_good(status: &Status) -> bool {
+/// Whether another server rejected this server's certificate, which happens after its removal.
+fn is_revoked(status: &Status) -> bool {
     status::first_line(status).contains(REVOKED)
 }
 
-/// The other servers that are not to go as well.
+/// The other servers that are not being removed.
 fn staying(state: &ClusterState, here: NodeId) -> Vec<NodeId> {
     let stays = |(id, node): &(&NodeId, &Node)| {
         **id != here && node.roles.contains(&Role::Server) && node.departure == Departure::Stays
@@ -195,19 +197,20 @@ pub(in crate::service) fn find(state: &ClusterState, wanted: &str) -> Result<Nod
     let numbered = state.nodes.keys().copied().find(|id| id.to_string() == wanted);
     match (named, numbered) {
         (Some(named), Some(numbered)) if named != numbered => {
-            let text = format!("{wanted} is the name of node {named} and the number of another");
-            let hint = "say the name of the one with that number; `node.name` in the other's blixardd.toml gives it another";
+            let text = format!("{wanted} is ambiguous: it is the name of node {named} and the ID of another node");
+            let hint = "refer to the other node by its name, or change `node.name` in blixardd.toml of the node \
+                 with the numeric name";
             Err(with_hint(Status::failed_precondition(text), hint))
         }
         (Some(node), _) | (None, Some(node)) => Ok(node),
         (None, None) => {
-            let status = Status::not_found(format!("there is no node {wanted}"));
-            Err(with_hint(status, "`blixard node list` shows the nodes there are"))
+            let status = Status::not_found(format!("node {wanted} not found"));
+            Err(with_hint(status, "run `blixard node list` to see the nodes"))
         }
     }
 }
 
-/// Where servers are reached, this one first.
+/// The servers' addresses, with this server's first.
 fn addresses(state: &ClusterState, here: NodeId) -> Vec<NodeAddress> {
     let servers = state.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
     let mut addresses: Vec<_> =
@@ -232,21 +235,21 @@ mod tests {
     use crate::leader::leases::tests::bench::{Bench, HERE, HOST};
     use crate::{PeerChannels, Server};
 
-    /// What comes of every attempt to reach another server.
-    struct Way(Result<Channel, Status>);
+    /// Returns the same result for every connection attempt.
+    struct FixedChannel(Result<Channel, Status>);
 
-    impl PeerChannels for Way {
+    impl PeerChannels for FixedChannel {
         fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
             Box::pin(std::future::ready(self.0.clone()))
         }
     }
 
-    fn api(bench: &Bench, way: Result<Channel, Status>) -> ClusterApi {
-        ClusterApi { server: Server { peers: Arc::new(Way(way)), ..bench.server.clone() } }
+    fn api(bench: &Bench, result: Result<Channel, Status>) -> ClusterApi {
+        ClusterApi { server: Server { peers: Arc::new(FixedChannel(result)), ..bench.server.clone() } }
     }
 
     #[tokio::test]
-    async fn a_server_that_is_removed_hears_from_one_that_stays_that_it_is_gone() {
+    async fn removed_server_gets_confirmation_from_remaining_server() {
         let (goes, stays) = (Bench::elected(None), Bench::elected(None));
         let (node, name) = (NodeId(7), "n7".parse().unwrap());
         goes.log.append(Command::RegisterNode { node, name, roles: [Role::Server].into() });
@@ -257,7 +260,7 @@ mod tests {
         let mut serving = JoinSet::new();
         serving.spawn(serve.serve_with_incoming(TcpListenerStream::new(listener)));
         let api = api(&goes, Ok(Endpoint::from_shared(address).unwrap().connect_lazy()));
-        // The one that stays knows no such node any more, once it has made sure that it knows everything.
+        // After a linearizable read, the remaining server no longer knows the node.
         let request =
             RemoveNodeRequest { request_id: vec![7_u8; 16].into(), node: "gone".to_owned(), wait_ms: 10_000 };
         let majority = async {
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_is_refused_for_good_is_gone_and_knows_nothing_of_others() {
+    async fn revoked_certificate_confirms_only_own_removal() {
         let bench = Bench::elected(None);
         bench.log.led_by(Some(7), 2).await;
         let api = api(&bench, Err(Status::unavailable("received fatal alert: CertificateRevoked")));
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_does_not_lead_does_not_guess_what_a_removal_waits_for() {
+    async fn follower_does_not_guess_why_removal_waits() {
         let bench = Bench::elected(None);
         bench.log.led_by(Some(7), 2).await;
         let api = ClusterApi { server: bench.server.clone() };
@@ -291,11 +294,11 @@ mod tests {
         assert!(ask(99).await.gone);
         let there = ask(HOST).await;
         assert!(!there.gone);
-        assert_eq!(there.waiting_on, "the leader knows what for, and cannot be asked: nobody");
+        assert_eq!(there.waiting_on, "cannot ask the leader for the reason: unreachable");
     }
 
     #[test]
-    fn a_node_is_meant_by_its_name_or_its_number_and_by_neither_if_they_are_of_two() {
+    fn node_lookup_accepts_name_or_id_unless_ambiguous() {
         let mut state = ClusterState::default();
         for (id, name) in [(1, "3"), (2, "2"), (3, "beta"), (4, "7")] {
             let node = Node::new(name.parse().unwrap(), [Role::Host].into(), Fence::Open);

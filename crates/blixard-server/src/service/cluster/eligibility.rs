@@ -1,6 +1,6 @@
-//! Whether vms are placed on a node, as people say it.
+//! Operator requests that change a node's scheduling eligibility or declare it lost.
 
-use blixard_core::fencing::declare_lost::{ResponseStream, Objection, objections};
+use blixard_core::fencing::declare_lost::{Answers, Objection, objections};
 use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::drain;
 use blixard_core::state_machine::command::{Command, FenceCommand};
@@ -28,7 +28,7 @@ impl ClusterApi {
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
         let command = match eligibility {
-            // The leader looks whether the time is over, so it runs by the leader's clock.
+            // The leader enforces the deadline, so it is sent as a duration and measured on the leader's clock.
             state::Eligibility::Draining { max_parallel, .. } => {
                 FenceCommand::Drain { node, max_parallel, within_ms: request.deadline_in_ms }
             }
@@ -42,7 +42,7 @@ impl ClusterApi {
         Ok(self.server.replica.read(|state| admitted(state, node, now)))
     }
 
-    pub(super) async fn give_up(
+    pub(super) async fn request_declare_lost(
         &self,
         request: DeclareLostRequest,
         by: Option<Principal>,
@@ -50,29 +50,30 @@ impl ClusterApi {
         let id = RequestId(random_id("request_id", &request.request_id)?);
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
-        let answers = if self.answers(node).await { ResponseStream::Yes } else { ResponseStream::No };
+        let answers = if self.answers(node).await { Answers::Yes } else { Answers::No };
         let against = self.server.replica.read(|state| objections(state, node, answers));
-        let told = |state: &ClusterState| DeclareLostResponse {
+        let response = |state: &ClusterState| DeclareLostResponse {
             node: state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default(),
             vms: on(state, node),
             warnings: against.iter().map(ToString::to_string).collect(),
         };
         if request.dry_run {
-            return Ok(self.server.replica.read(told));
+            return Ok(self.server.replica.read(response));
         }
         if !request.force && against.iter().any(Objection::forbids) {
             let why = against.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
-            let refused = Status::failed_precondition(format!("{} is not given up: {why}", request.node));
-            let hint = "`blixard node drain` empties a host that is up; `--force` gives it up all the same";
+            let refused = Status::failed_precondition(format!("cannot declare {} lost: {why}", request.node));
+            let hint = "use `blixard node drain` for a host that is running, or pass `--force` to declare it lost \
+                 anyway";
             return Err(with_hint(refused, hint));
         }
         let command = Command::Fence(FenceCommand::DeclareLost { node });
         self.server.ask_for((id, by), command).await?;
-        Ok(self.server.replica.read(told))
+        Ok(self.server.replica.read(response))
     }
 }
 
-/// How many vms are on a node.
+/// Number of VMs placed on a node.
 fn on(state: &ClusterState, node: NodeId) -> u64 {
     state.vms.values().filter(|vm| vm.run.host() == Some(node)).count() as u64
 }

@@ -1,4 +1,4 @@
-//! How this server is, and how the others say that they are.
+//! The status of this server and of the other Raft members.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use tonic::{Code, Response, Status};
 use super::{ClusterApi, shown_role};
 use crate::{Server, status};
 
-/// How long a member, or a majority, may take to answer.
-const TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a member's response, and for a quorum round.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl ClusterApi {
     pub(super) async fn status_of(&self, request: StatusRequest) -> StatusResponse {
@@ -26,17 +26,17 @@ impl ClusterApi {
         response
     }
 
-    /// Why things may be otherwise than this server knows.
+    /// Returns why this server's state may be stale, or `None` if it is current.
     async fn may_be_behind(&self) -> Option<String> {
-        match tokio::time::timeout(TIMEOUT, self.server.linearize()).await {
+        match tokio::time::timeout(STATUS_TIMEOUT, self.server.linearize()).await {
             Ok(Ok(())) => None,
             Ok(Err(status)) => Some(status::first_line(&status)),
-            // It may only be catching up with that leader.
+            // This server may only be catching up with the leader.
             Err(_) if self.server.log.raft_status().leader.is_some() => Some(format!(
-                "it could not make sure within {} s that it knows everything",
-                TIMEOUT.as_secs()
+                "could not confirm within {} s that the state is current",
+                STATUS_TIMEOUT.as_secs()
             )),
-            Err(_) => Some("it finds no leader that a majority of the servers follows".to_owned()),
+            Err(_) => Some("no quorum: the cluster has no leader".to_owned()),
         }
     }
 
@@ -92,7 +92,7 @@ impl ClusterApi {
         })
     }
 
-    /// Every member, this one from what is known, the others from what they say.
+    /// The status of every member. Queries the other members.
     async fn members(&self, own: &StatusResponse, digest: bool) -> Vec<MemberStatus> {
         let raft_status = self.server.log.raft_status();
         let asked = raft_status.members.iter().map(|member| async {
@@ -117,11 +117,11 @@ impl ClusterApi {
         join_all(asked).await
     }
 
-    /// Whether a node's daemon says anything at all.
+    /// Whether a node's daemon responds.
     pub(super) async fn answers(&self, node: NodeId) -> bool {
-        // A node that is no server serves less than this, and says so.
-        let says = |status: &Status| status.code() == Code::Unimplemented;
-        node == self.server.node || self.ask(node, false).await.map_or_else(|status| says(&status), |_| true)
+        // A node that is not a server responds with `Unimplemented`.
+        let is_response = |status: &Status| status.code() == Code::Unimplemented;
+        node == self.server.node || self.ask(node, false).await.map_or_else(|status| is_response(&status), |_| true)
     }
 
     async fn ask(&self, node: NodeId, digest: bool) -> Result<StatusResponse, Status> {
@@ -134,13 +134,13 @@ impl ClusterApi {
     }
 }
 
-/// What another server answers, if it does in time.
+/// Applies `STATUS_TIMEOUT` to a call to another server.
 pub(super) async fn in_time<T>(
     asked: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Status> {
-    match tokio::time::timeout(TIMEOUT, asked).await {
+    match tokio::time::timeout(STATUS_TIMEOUT, asked).await {
         Ok(answer) => answer.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no answer within {} s", TIMEOUT.as_secs()))),
+        Err(_) => Err(Status::deadline_exceeded(format!("no response within {} s", STATUS_TIMEOUT.as_secs()))),
     }
 }
 
@@ -163,7 +163,7 @@ mod tests {
     use crate::leader::leases::tests::bench::Bench;
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_is_cut_off_tells_what_it_knows_and_that_it_may_be_old() {
+    async fn partitioned_server_returns_status_marked_stale() {
         let bench = Bench::elected(None);
         let api = ClusterApi { server: bench.server.clone() };
         let status = api.status_of(StatusRequest::default()).await;
@@ -173,14 +173,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_that_knows_its_leader_does_not_say_that_there_is_none() {
+    async fn stale_reason_depends_on_known_leader() {
         let bench = Bench::elected(None);
         let api = ClusterApi { server: bench.server.clone() };
         let told = api.status_of(StatusRequest::default()).await;
         assert_eq!(told.leader, Some(1));
-        assert_eq!(told.stale, "it could not make sure within 2 s that it knows everything");
+        assert_eq!(told.stale, "could not confirm within 2 s that the state is current");
         bench.log.led_by(None, 2).await;
         let told = api.status_of(StatusRequest::default()).await;
-        assert_eq!(told.stale, "it finds no leader that a majority of the servers follows");
+        assert_eq!(told.stale, "no quorum: the cluster has no leader");
     }
 }

@@ -1,5 +1,5 @@
-//! What happens, told in order, from a revision on. Events are part of the state, so that a watcher who
-//! goes on at another server misses nothing and is told nothing twice.
+//! Streams events in order, starting after a revision. Events are part of the replicated state, so a watcher can resume
+//! on another server without gaps or duplicates.
 
 use blixard_core::state_machine::state::{ClusterState, Compacted};
 use blixard_proto::event_view;
@@ -11,13 +11,13 @@ use tonic::Status;
 
 use crate::Server;
 
-/// Events read at once, under the lock that entries wait for.
+/// Events read per batch, while holding the lock that blocks `apply`.
 const BATCH: usize = 128;
 
-/// How far a watcher has got.
+/// A watcher's position.
 #[derive(Clone, Copy)]
 struct Cursor {
-    /// In which history: a recovery goes on from what one server has. 0 if the watcher does not say.
+    /// The cluster incarnation that `revision` belongs to, or 0 if the watcher did not specify it.
     incarnation: Incarnation,
     revision: Revision,
 }
@@ -27,23 +27,23 @@ impl Cursor {
         Self { incarnation: state.incarnation(), revision: state.applied.revision() }
     }
 
-    /// Whether a history has ended since, in which there may have been other events at these revisions. At revision 0
-    /// nothing has been told yet.
-    fn is_of_before(self, now: Incarnation) -> bool {
+    /// Whether the cursor predates a recovery, after which the same revisions may hold different events. A cursor at
+    /// revision 0 has seen no events and is always valid.
+    fn predates(self, now: Incarnation) -> bool {
         self.incarnation != Incarnation(0) && self.incarnation < now && self.revision != Revision(0)
     }
 }
 
 enum Read {
-    /// Events after the cursor; the next cursor, and whether that is all there is.
+    /// The events after the cursor, the next cursor, and whether they include the newest event.
     Events {
         events: Vec<Event>,
         cursor: Cursor,
         all: bool,
     },
-    /// This server has not got as far as the watcher.
+    /// The watcher is ahead of this server.
     Behind {
-        /// As of [`Compacted`].
+        /// See [`Compacted`].
         oldest: Revision,
     },
     Forgotten(Compacted),
@@ -54,7 +54,7 @@ pub(super) async fn run(
     request: WatchRequest,
     outgoing: mpsc::Sender<WatchResponse>,
 ) -> Result<(), Status> {
-    // Whether this server has all that was committed when the watcher came.
+    // Whether this server has applied everything that was committed when the watch began.
     let mut is_current = request.known_only || request.after_revision.is_none();
     let mut cursor = if let Some(revision) = request.after_revision {
         Cursor { incarnation: Incarnation(request.incarnation), revision: Revision(revision) }
@@ -63,7 +63,7 @@ pub(super) async fn run(
         server.replica.read(Cursor::at_the_end)
     };
     if request.known_only {
-        // What is known is what was committed when it was asked for, not what this server has heard of.
+        // `known_only` covers all committed events, including those that this server has not applied yet.
         server.linearize().await?;
     }
     let mut changes = server.replica.changes();
@@ -87,8 +87,8 @@ pub(super) async fn run(
                     return Ok(());
                 }
             }
-            // What the watcher has seen was committed. Where that is not enough, it was in a history that ended with a
-            // recovery, and what came instead it does not know.
+            // The watcher saw only committed events. If it is ahead of an up-to-date server, a recovery has discarded
+            // them, and it must start over.
             Read::Behind { oldest } if is_current => {
                 return send(&outgoing, now, Answer::Compacted(ShownCompacted { oldest: oldest.0 })).await;
             }
@@ -104,8 +104,8 @@ pub(super) async fn run(
                 changed.map_err(|_| Status::unavailable("this server has stopped"))?;
             }
             () = outgoing.closed() => return Ok(()),
-            // Silence would be taken for a cluster in which nothing happens.
-            quorum_lost = server.quorum_lost() => return Err(quorum_lost),
+            // Otherwise the watcher would mistake a partition for an idle cluster.
+            error = server.quorum_lost() => return Err(error),
         }
     }
 }
@@ -115,7 +115,7 @@ fn read(state: &ClusterState, cursor: Cursor) -> Read {
     if end.revision < cursor.revision || end.incarnation < cursor.incarnation {
         return Read::Behind { oldest: state.events_forgotten };
     }
-    if cursor.is_of_before(end.incarnation) {
+    if cursor.predates(end.incarnation) {
         return Read::Forgotten(Compacted { oldest: state.events_forgotten });
     }
     let mut after = match state.events_after(cursor.revision) {
@@ -124,7 +124,7 @@ fn read(state: &ClusterState, cursor: Cursor) -> Read {
     };
     let mut events = Vec::new();
     let mut last = cursor.revision;
-    // A revision is told whole, so that who resumes after it misses nothing of it.
+    // Never split a revision, because a watcher resumes after a whole revision.
     while let Some(event) = after.next_if(|event| events.len() < BATCH || event.revision == last) {
         last = event.revision;
         events.push(event_view(state, event));
@@ -139,7 +139,7 @@ async fn send(
     answer: Answer,
 ) -> Result<(), Status> {
     let answer = WatchResponse { answer: Some(answer), incarnation: incarnation.0 };
-    outgoing.send(answer).await.map_err(|_| Status::cancelled("the watcher has gone away"))
+    outgoing.send(answer).await.map_err(|_| Status::cancelled("the watcher disconnected"))
 }
 
 #[cfg(test)]
@@ -153,12 +153,12 @@ mod tests {
     use super::*;
     use crate::leader::leases::tests::bench::{Bench, HOST};
 
-    /// What a watcher is told first that has seen this revision, if so much happens while the server catches up.
-    async fn told_after(bench: &Bench, revision: u64, cordons: usize) -> Answer {
-        let (outgoing, mut heard) = mpsc::channel(8);
+    /// The first response to a watch after `revision`, if `cordons` events occur while the server catches up.
+    async fn first_after_catch_up(bench: &Bench, revision: u64, cordons: usize) -> Answer {
+        let (outgoing, mut received) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation: 1 };
         let mut watching = Box::pin(run(bench.server.clone(), request, outgoing));
-        assert!(watching.as_mut().now_or_never().is_none(), "it asks for what was committed");
+        assert!(watching.as_mut().now_or_never().is_none(), "the watch waits for a quorum round");
         for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(cordons) {
             bench
                 .log
@@ -166,19 +166,19 @@ mod tests {
         }
         bench.elsewhere.end_round(Ok(())).await;
         drop(watching.as_mut().now_or_never());
-        heard.try_recv().unwrap().answer.unwrap()
+        received.try_recv().unwrap().answer.unwrap()
     }
 
-    /// What a watcher is told first that has seen this revision in this history, where the server need ask nobody.
-    fn told_at_once(bench: &Bench, revision: u64, incarnation: u64) -> WatchResponse {
-        let (outgoing, mut heard) = mpsc::channel(8);
+    /// The first response to a watch that needs no quorum round.
+    fn first_response(bench: &Bench, revision: u64, incarnation: u64) -> WatchResponse {
+        let (outgoing, mut received) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(revision), known_only: false, incarnation };
         drop(run(bench.server.clone(), request, outgoing).now_or_never());
-        heard.try_recv().unwrap()
+        received.try_recv().unwrap()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_watches_a_server_that_is_cut_off_is_told_so() {
+    async fn watch_fails_when_quorum_is_lost() {
         let bench = Bench::elected(None);
         let seen = bench.server.replica.read(|state| state.applied.revision()).0;
         let (outgoing, _heard) = mpsc::channel(8);
@@ -190,9 +190,9 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_missed_what_is_forgotten_is_told_from_where_one_can_go_on() {
+    async fn compacted_response_names_oldest_resumable_revision() {
         let bench = Bench::elected(None);
-        // As many events as are kept: what was before is forgotten.
+        // Fill the event buffer, which discards all earlier events.
         for eligibility in [Eligibility::Cordoned, Eligibility::Open].into_iter().cycle().take(EVENTS_KEPT) {
             bench
                 .log
@@ -201,43 +201,43 @@ mod tests {
         let kept =
             |state: &ClusterState| (state.events_forgotten.0, state.events.iter().next().unwrap().revision.0);
         let (oldest, first) = bench.server.replica.read(kept);
-        let told = |revision| told_at_once(&bench, revision, 1).answer.unwrap();
+        let response = |revision| first_response(&bench, revision, 1).answer.unwrap();
         for missed in [0, oldest - 1] {
-            assert_eq!(told(missed), Answer::Compacted(ShownCompacted { oldest }), "after {missed}");
+            assert_eq!(response(missed), Answer::Compacted(ShownCompacted { oldest }), "after {missed}");
         }
-        assert!(matches!(told(oldest), Answer::Event(event) if event.revision == first));
+        assert!(matches!(response(oldest), Answer::Event(event) if event.revision == first));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_seen_more_than_there_is_since_a_recovery_begins_anew() {
+    async fn watcher_ahead_of_current_server_must_restart() {
         let bench = Bench::elected(None);
-        assert_eq!(told_after(&bench, 1000, 0).await, Answer::Compacted(ShownCompacted { oldest: 0 }));
+        assert_eq!(first_after_catch_up(&bench, 1000, 0).await, Answer::Compacted(ShownCompacted { oldest: 0 }));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_was_ahead_of_this_server_goes_on_once_it_has_caught_up() {
+    async fn watch_resumes_after_server_catches_up() {
         let bench = Bench::elected(None);
         let seen = bench.server.replica.read(|state| state.applied.revision()).0 + 1;
-        let Answer::Event(event) = told_after(&bench, seen, 2).await else { panic!("no event") };
+        let Answer::Event(event) = first_after_catch_up(&bench, seen, 2).await else { panic!("no event") };
         assert_eq!(event.revision, seen + 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_has_seen_what_a_recovery_ended_begins_anew_also_where_more_has_happened_since() {
+    async fn cursor_from_previous_incarnation_must_restart() {
         let bench = Bench::elected(None);
         let seen = bench.server.replica.read(|state| state.applied.revision()).0;
         let begin = FenceCommand::BeginIncarnation { incarnation: Incarnation(2), survivor: None };
         bench.log.append(Command::Fence(begin));
-        let told_first = |revision, incarnation| {
-            let told = told_at_once(&bench, revision, incarnation);
-            assert_eq!(told.incarnation, 2);
-            told.answer.unwrap()
+        let first_answer = |revision, incarnation| {
+            let response = first_response(&bench, revision, incarnation);
+            assert_eq!(response.incarnation, 2);
+            response.answer.unwrap()
         };
-        assert_eq!(told_first(seen, 1), Answer::Compacted(ShownCompacted { oldest: 0 }));
-        // Who has seen nothing, or does not say when it was, is told what there is.
+        assert_eq!(first_answer(seen, 1), Answer::Compacted(ShownCompacted { oldest: 0 }));
+        // A watcher at revision 0, or without an incarnation, receives the existing events.
         for (revision, incarnation) in [(0, 1), (seen, 0), (seen, 2)] {
             assert!(
-                matches!(told_first(revision, incarnation), Answer::Event(_)),
+                matches!(first_answer(revision, incarnation), Answer::Event(_)),
                 "{incarnation}/{revision}"
             );
         }

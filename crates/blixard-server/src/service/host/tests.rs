@@ -1,4 +1,4 @@
-//! Reports, with a log that has no room for them, or that refuses them. Time is paused.
+//! Tests reports against a log that is full or rejects them. Time is paused.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Mutex;
@@ -12,9 +12,9 @@ use blixard_types::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;
 
 use super::*;
-use crate::leader::leases::tests::bench::{Bench, Fate, HOST, daemon};
+use crate::leader::leases::tests::bench::{Bench, HOST, ProposalResult, daemon};
 
-/// Answers from a script, and keeps the ids of the calls.
+/// Returns scripted outcomes and records the request IDs.
 struct Log {
     outcomes: Mutex<VecDeque<Result<Outcome, Rejection>>>,
     asked: Mutex<Vec<RequestId>>,
@@ -46,14 +46,13 @@ impl Consensus for Log {
     }
 }
 
-/// A clock that stands.
-struct Still;
+struct FixedClock;
 
-/// Numbers that are never the same.
+/// Generates distinct IDs.
 #[derive(Default)]
 struct Counter(Mutex<u8>);
 
-impl Clock for Still {
+impl Clock for FixedClock {
     fn wall(&self) -> UnixMillis {
         UnixMillis(1)
     }
@@ -91,12 +90,12 @@ fn facts() -> NodeFacts {
     }
 }
 
-/// What a host is answered to a report, and with which ids the log was asked.
+/// The response to a report, and the request IDs that the log received.
 async fn reported(
     outcomes: Vec<Result<Outcome, Rejection>>,
 ) -> (Result<ReportAnswer, tonic::Code>, Vec<RequestId>) {
     let log = Arc::new(Log { outcomes: Mutex::new(outcomes.into()), asked: Mutex::default() });
-    let proposer = Proposer::new(log.clone(), Arc::new(Still), Arc::new(Counter::default()));
+    let proposer = Proposer::new(log.clone(), Arc::new(FixedClock), Arc::new(Counter::default()));
     let (node, daemon) = (NodeId(1), DaemonId([7; 16]));
     let facts = facts();
     let hello = Hello { node, daemon, boot: "boot".to_owned(), facts };
@@ -108,7 +107,7 @@ async fn reported(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_report_that_finds_no_room_is_made_again_as_the_same_call_until_there_is() {
+async fn report_retries_too_many_calls_with_same_id() {
     let full = || Err(Rejection::TooManyCalls);
 
     let (answer, asked) = reported(vec![full(), full(), full(), Ok(Outcome::Unchanged)]).await;
@@ -118,7 +117,7 @@ async fn a_report_that_finds_no_room_is_made_again_as_the_same_call_until_there_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_report_that_an_invariant_forbids_is_answered_with_that_and_not_made_again() {
+async fn rejected_report_is_not_retried() {
     let stale = Rejection::StaleSession { node: NodeId(1) };
 
     let (answer, asked) = reported(vec![Err(Rejection::TooManyCalls), Err(stale.clone())]).await;
@@ -128,14 +127,14 @@ async fn a_report_that_an_invariant_forbids_is_answered_with_that_and_not_made_a
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_report_that_the_log_does_not_take_ends_the_stream_so_that_the_host_makes_it_elsewhere() {
+async fn log_failure_ends_host_stream() {
     let (answer, asked) = reported(Vec::new()).await;
 
     assert_eq!((answer, asked.len()), (Err(tonic::Code::Unavailable), 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_has_changed_on_a_host_is_known_unless_the_log_does_not_take_it() {
+async fn changed_facts_are_recorded_unless_log_fails() {
     let bench = Bench::elected(None);
     for (disk_mib, known) in [(7, 7), (8, 7)] {
         let facts = NodeFacts { disk_mib: Some(disk_mib), ..facts() };
@@ -143,6 +142,6 @@ async fn what_has_changed_on_a_host_is_known_unless_the_log_does_not_take_it() {
         renew_session(bench.server.proposer_here(), hello).await;
         let session = bench.server.replica.read(|state| state.nodes[&NodeId(HOST)].session.clone());
         assert_eq!(session.unwrap().facts.disk_mib, Some(known));
-        bench.log.next_fate(Fate::Unknown);
+        bench.log.next_result(ProposalResult::Unknown);
     }
 }

@@ -1,4 +1,5 @@
-//! The store of this node alone, which is all that a host without the role server has to show of it.
+//! Garbage collection of this node's own store. This is the only store operation that a host without the `server` role
+//! serves.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,11 +15,11 @@ use tonic::{Request, Response, Status};
 use super::CallingNode;
 use crate::status;
 
-/// How long the agent and the builder of this node may take to drop the roots of what was forgotten.
-const ROOTS_LIMIT: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// How long to wait for the host agent and the builder to remove the roots of forgotten generations.
+const ROOT_REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The store of this node, and what collects it.
+/// This node's store and its garbage collector.
 #[derive(Clone)]
 pub(in crate::service) struct OwnStore {
     store: Arc<dyn NixStore>,
@@ -30,7 +31,7 @@ impl OwnStore {
         Self { collector: Arc::clone(&store) as Arc<dyn GarbageCollector>, store }
     }
 
-    /// Collects it, or says what would go.
+    /// Collects garbage, or only measures it in a dry run.
     pub(super) async fn collect(&self, request: CollectStoreRequest) -> Result<CollectStoreResponse, Status> {
         let roots: BTreeSet<RootName> = request.roots.into_iter().map(RootName).collect();
         let mut left = self.present(&roots).await?;
@@ -47,30 +48,29 @@ impl OwnStore {
         Ok(CollectStoreResponse { paths, bytes, roots_left, uncounted: removed.is_none() })
     }
 
-    /// Those of the roots that are here.
+    /// The given roots that exist on this node.
     async fn present(&self, roots: &BTreeSet<RootName>) -> Result<Vec<RootName>, Status> {
         let here = self.store.roots().await.map_err(|error| status::root(&error))?;
         Ok(here.into_iter().map(|(name, _)| name).filter(|name| roots.contains(name)).collect())
     }
 
-    /// Whoever has made a root drops it, once the state does not need it any more. What is still there
-    /// after a while.
+    /// Waits for the owners of these roots to remove them. Returns the roots that remain after the timeout.
     async fn wait_for_roots(&self, roots: &BTreeSet<RootName>) -> Result<Vec<RootName>, Status> {
         let gone = async {
             while !self.present(roots).await?.is_empty() {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(Vec::new())
         };
-        match tokio::time::timeout(ROOTS_LIMIT, gone).await {
+        match tokio::time::timeout(ROOT_REMOVAL_TIMEOUT, gone).await {
             Ok(gone) => gone,
             Err(_) => self.present(roots).await,
         }
     }
 }
 
-/// Counts what nothing needs, and removes it unless this is a dry run. Room is wanted most where counting fails, so
-/// that holds up no collection: then it is not known how much went.
+/// Measures the garbage, and collects it unless this is a dry run. If measuring fails, collection still runs and the
+/// result is `None`, because that tends to happen when space is most needed.
 async fn remove(
     collector: &dyn GarbageCollector,
     without: Vec<RootName>,
@@ -82,22 +82,22 @@ async fn remove(
     }
     collector.collect().await?;
     if let Err(error) = &counted {
-        tracing::warn!(error = %blixard_types::chain(error), "garbage was collected, and could not be counted");
+        tracing::warn!(error = %blixard_types::chain(error), "collected garbage, but cannot measure how much");
     }
     Ok(counted.ok())
 }
 
-/// Whether a node is a server, as far as this one knows.
+/// Whether a node is a server, according to this node's directory.
 type IsServer = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
-/// The service of the store of a host that is no server: it forgets nothing by itself.
+/// The store service of a host that is not a server. It cannot forget generations.
 #[derive(Clone)]
 pub struct StoreOfHost {
     store: OwnStore,
     is_server: IsServer,
 }
 
-/// Makes it.
+/// Creates the store service of a host that is not a server.
 #[must_use]
 pub fn store_of_host<T: NixStore + GarbageCollector>(
     store: Arc<T>,
@@ -112,7 +112,7 @@ impl StoreService for StoreOfHost {
         &self,
         _: Request<CollectGarbageRequest>,
     ) -> Result<Response<CollectGarbageResponse>, Status> {
-        Err(Status::failed_precondition("this node is no server, and a collection of all begins at one"))
+        Err(Status::failed_precondition("cluster-wide garbage collection must be started on a server"))
     }
 
     async fn collect_store(
@@ -121,7 +121,7 @@ impl StoreService for StoreOfHost {
     ) -> Result<Response<CollectStoreResponse>, Status> {
         let caller = request.extensions().get::<CallingNode>();
         if !caller.is_some_and(|&CallingNode(node)| (self.is_server)(node)) {
-            return Err(Status::permission_denied("a store is collected for servers"));
+            return Err(Status::permission_denied("only servers may start garbage collection on a node"));
         }
         self.store.collect(request.into_inner()).await.map(Response::new)
     }
@@ -135,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    /// Has more than can be counted.
+    /// A store with too much garbage to measure.
     #[derive(Default)]
     struct TooMuch {
         collected: AtomicU32,
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn garbage_that_cannot_be_counted_is_collected() {
+    async fn garbage_is_collected_when_measuring_fails() {
         let store = TooMuch::default();
         remove(&store, Vec::new(), true).await.unwrap_err();
         assert_eq!(store.collected.load(Ordering::Relaxed), 0, "a dry run removes nothing");
