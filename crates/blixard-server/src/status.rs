@@ -1,5 +1,4 @@
-//! Domain errors as gRPC statuses: one exhaustive match for each, with a hint where a person can do
-//! something. Chains are rendered here, once.
+//! Maps domain errors to gRPC statuses, with a hint where the operator can act. Error chains are rendered here.
 
 use std::error::Error as _;
 use std::fmt::Write as _;
@@ -22,7 +21,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
     let text = rejection.to_string();
     match rejection {
         Rejection::UnknownVm { .. } => {
-            with_hint(Status::not_found(text), "`blixard vm list` shows the vms there are")
+            with_hint(Status::not_found(text), "run `blixard vm list` to see the VMs")
         }
         Rejection::UnknownNode { .. } => Status::not_found(text),
         Rejection::NotInitialised => Status::unavailable(text),
@@ -34,10 +33,10 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         Rejection::NameTaken { .. } | Rejection::AlreadyInitialised => Status::already_exists(text),
         Rejection::BeingDeleted { .. } => with_hint(
             Status::failed_precondition(text),
-            "`blixard vm list` says what it waits for, if it does not go by itself",
+            "if the deletion does not finish, `blixard vm list` shows what it is waiting for",
         ),
         Rejection::IsStopped { .. } => {
-            with_hint(Status::failed_precondition(text), "`blixard vm start` starts it")
+            with_hint(Status::failed_precondition(text), "start it with `blixard vm start`")
         }
         Rejection::Membership(rejection) => membership(rejection),
         Rejection::Volume(rejection) => volume(rejection),
@@ -65,24 +64,27 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         }
         Rejection::LeaseTimings { .. } => Status::invalid_argument(text),
         Rejection::Claimed { .. } => {
-            let hint = "give one of them another; a vm that is gone from its flake keeps its own until `blixard vm delete`";
+            let hint = "change it in one of the two VMs; a VM that was removed from its flake keeps its claim \
+                 until `blixard vm delete`";
             with_hint(Status::failed_precondition(text), hint)
         }
         Rejection::DeployedMeanwhile { vm, .. } => {
             let hint =
-                format!("`blixard vm history {vm}` shows it; the same deployment again takes its place");
+                format!("check `blixard vm history {vm}`; deploy again to replace that generation");
             with_hint(Status::failed_precondition(text), &hint)
         }
         Rejection::NoPlace { .. } => {
-            let hint = "change its spec or the hosts; a vm that is stopped first (`blixard vm stop`) is deployed all the same, and waits";
+            let hint = "change the VM's spec or the hosts; to deploy anyway, run `blixard vm stop` first, and the \
+                 VM cannot start until a node fits";
             with_hint(Status::failed_precondition(text), hint)
         }
         Rejection::NotSigned | Rejection::NotABuilder { .. } | Rejection::BadSignature { .. } => {
-            let hint = "deploy through a node with the role builder; its journal says why it could not sign";
+            let hint = "deploy through a node with the `builder` role; if you did, check its journal for signing \
+                 errors";
             with_hint(Status::permission_denied(text), hint)
         }
         Rejection::OtherSource { .. } => {
-            with_hint(Status::failed_precondition(text), "`blixard deploy --take-over` takes it over")
+            with_hint(Status::failed_precondition(text), "run `blixard deploy --take-over` to take the VM over")
         }
     }
 }
@@ -91,29 +93,31 @@ fn membership(rejection: &MembershipRejection) -> Status {
     let text = rejection.to_string();
     let precondition = |hint| with_hint(Status::failed_precondition(rejection.to_string()), hint);
     match rejection {
-        MembershipRejection::NoAuthority => precondition("`blixard cluster init` makes one"),
+        MembershipRejection::NoAuthority => precondition("run `blixard cluster init` first"),
         MembershipRejection::TokenWithoutRoles | MembershipRejection::TokenLifetime { .. } => {
             Status::invalid_argument(text)
         }
         MembershipRejection::TooManyTokens => {
-            with_hint(Status::resource_exhausted(text), "wait until some have run out")
+            with_hint(Status::resource_exhausted(text), "wait for some tokens to expire")
         }
         MembershipRejection::UnknownToken
         | MembershipRejection::TokenExpired
         | MembershipRejection::TokenUsed => with_hint(
             Status::permission_denied(text),
-            "`blixard cluster token create` on a server makes another",
+            "create a new token on a server with `blixard cluster token create`",
         ),
         MembershipRejection::TokenRoles { .. } => precondition(
-            "create a token with `--role` for each, or set `node.roles` in the machine's blixardd.toml",
+            "create a token with `--role` for each role, or change `node.roles` in blixardd.toml on the \
+             joining machine",
         ),
         MembershipRejection::ServerWithoutAddress => {
-            precondition("set `cluster.advertise` in the machine's blixardd.toml")
+            precondition("set `cluster.advertise` in blixardd.toml on the joining machine")
         }
-        MembershipRejection::LastServer { .. } => precondition("let another server join before it goes"),
-        MembershipRejection::HostsVms { .. } => precondition("`blixard node drain` moves them away"),
+        MembershipRejection::LastServer { .. } => precondition("add another server before removing this one"),
+        MembershipRejection::HostsVms { .. } => precondition("move the VMs away with `blixard node drain`"),
         MembershipRejection::HasVolumes { .. } => precondition(
-            "`blixard volume list` shows them; `volume delete` removes one, `volume forget` gives it up",
+            "list them with `blixard volume list`, then run `blixard volume delete` to delete or `blixard \
+             volume forget` to abandon each",
         ),
         MembershipRejection::OtherAuthority
         | MembershipRejection::TokenKnown
@@ -127,27 +131,30 @@ fn volume(rejection: &VolumeRejection) -> Status {
     let precondition = |hint| with_hint(Status::failed_precondition(rejection.to_string()), hint);
     match rejection {
         VolumeRejection::Unknown { .. } | VolumeRejection::None { .. } => {
-            with_hint(Status::not_found(text), "`blixard volume list` shows the volumes there are")
+            with_hint(Status::not_found(text), "run `blixard volume list` to see the volumes")
         }
         VolumeRejection::Abandoned { id, instance } => {
-            let hint = format!("`blixard volume delete {id} --life {instance}` removes that");
+            let hint = format!("to delete it, run `blixard volume delete {id} --instance {instance} --confirm`");
             with_hint(Status::failed_precondition(text), &hint)
         }
-        VolumeRejection::InUse { .. } => precondition("`blixard vm stop` its vm first"),
+        VolumeRejection::InUse { .. } => precondition("stop the VM first with `blixard vm stop`"),
         VolumeRejection::OtherImage { .. } => {
-            precondition("keep its `image`, or give the new one another name")
+            precondition("keep the volume's `image`, or give the new volume a different name")
         }
         VolumeRejection::IsLocal { .. } | VolumeRejection::ImageTaken { .. } => precondition(
-            "give the new one another name and image, or stop the vm and `blixard volume delete` the old one, with all that is in it",
+            "give the new volume a different name and image, or stop the VM and delete the old volume and \
+             its data with `blixard volume delete`",
         ),
         VolumeRejection::Apart { .. } => precondition(
-            "a vm is on one host: stop it and `blixard volume delete` one of them, with all that is in it",
+            "a VM's local volumes must be on one host; stop the VM and delete one volume and its data with \
+             `blixard volume delete`",
         ),
         VolumeRejection::Elsewhere { .. }
         | VolumeRejection::Going { .. }
         | VolumeRejection::NotShared { .. } => Status::failed_precondition(text),
         VolumeRejection::MayBeWritten { .. } => precondition(
-            "wait until it is back, or say `blixard volume forget` with the vm's name once it is off",
+            "wait for the host to return, or make sure that it is powered off and run `blixard volume \
+             forget` with the VM's name",
         ),
     }
 }
@@ -165,10 +172,10 @@ fn log(error: &ProposeError) -> Status {
     match error {
         ProposeError::NotLeader { .. } => Status::unavailable(text),
         ProposeError::TooLarge { .. } => {
-            with_hint(Status::resource_exhausted(text), "deploy the flake in parts: `blixard deploy .#name`")
+            with_hint(Status::resource_exhausted(text), "deploy the flake in parts with `blixard deploy .#name`")
         }
         ProposeError::OutcomeUnknown => {
-            with_hint(Status::aborted(text), "look at `blixard vm list`; the same call again is safe")
+            with_hint(Status::aborted(text), "check `blixard vm list`; it is safe to run the command again")
         }
         ProposeError::NoQuorum => with_hint(Status::unavailable(text), QUORUM_HINT),
         ProposeError::Refused { .. } => Status::invalid_argument(text),
@@ -176,15 +183,15 @@ fn log(error: &ProposeError) -> Status {
     }
 }
 
-const QUORUM_HINT: &str = "this server is cut off, or too many are down: `blixard cluster status`; `--stale` shows what is known here";
+const QUORUM_HINT: &str = "this server is partitioned or too many servers are down; run `blixard cluster status`, or pass \
+     `--stale` to read this server's last known state";
 
-/// Whether the one that was asked has said this itself. What has a source was said by nobody there: the way to it is the
-/// trouble.
-pub(crate) fn was_said(status: &Status) -> bool {
+/// Whether the remote service returned this status. A status with a source is a local transport error.
+pub(crate) fn is_remote(status: &Status) -> bool {
     status.source().is_none()
 }
 
-/// A status of another server, as one line.
+/// Renders another server's status and its causes as one line.
 pub(crate) fn first_line(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut cause = status.source();
@@ -198,7 +205,7 @@ pub(crate) fn first_line(status: &Status) -> String {
     text.lines().next().unwrap_or_default().to_owned()
 }
 
-const DAEMON_HINT: &str = "`journalctl -u blixardd` says what happened";
+const DAEMON_HINT: &str = "see `journalctl -u blixardd` for details";
 
 pub(crate) fn linearize(error: &LinearizeError) -> Status {
     let text = error.to_string();
@@ -213,11 +220,11 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
     let text = chain(error);
     match error {
         EvaluateError::NoMicrovms => {
-            let hint = "a flake for Blixard has outputs `microvms.<name>`; the README shows a first one";
+            let hint = "define at least one `microvms.<name>` output; the README has an example";
             with_hint(Status::invalid_argument(text), hint)
         }
         EvaluateError::NoSuchVm { .. } => {
-            with_hint(Status::invalid_argument(text), "`nix flake show` lists the outputs there are")
+            with_hint(Status::invalid_argument(text), "run `nix flake show` to list the flake's outputs")
         }
         EvaluateError::Failed { position, restriction, .. } => {
             let status = with_hint(Status::invalid_argument(text), evaluation_hint(*restriction));
@@ -228,15 +235,16 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         }
         EvaluateError::TimeLimit { .. } => with_hint(
             Status::resource_exhausted(text),
-            "does the flake loop? if it needs longer, for example to build a derivation that it imports, raise `evaluation.time_limit_s` in the builder's blixardd.toml",
+            "check the flake for an endless loop; if it needs more time, for example for import from \
+             derivation, raise `evaluation.time_limit_s` in the builder's blixardd.toml",
         ),
         EvaluateError::MemoryLimit { .. } => with_hint(
             Status::resource_exhausted(text),
-            "if the flake needs more, raise `evaluation.memory_max_mib` in the builder's blixardd.toml",
+            "to allow more memory, raise `evaluation.memory_max_mib` in the builder's blixardd.toml",
         ),
         EvaluateError::OutputLimit { .. } => with_hint(
             Status::resource_exhausted(text),
-            "if its vms need more words, raise `evaluation.output_max_mib` in the builder's blixardd.toml",
+            "to allow more output, raise `evaluation.output_max_mib` in the builder's blixardd.toml",
         ),
         EvaluateError::MissingInput { path, .. } => {
             let hint = "a current `blixard deploy` fetches the input with your credentials and uploads it; upgrade blixard";
@@ -248,7 +256,7 @@ pub(crate) fn evaluate(error: &EvaluateError) -> Status {
         }
         EvaluateError::FetchTimeLimit { .. } => with_hint(
             Status::resource_exhausted(text),
-            "if they take longer, raise `sources.fetch_time_limit_s` in the builder's blixardd.toml",
+            "to allow more time, raise `sources.fetch_time_limit_s` in the builder's blixardd.toml",
         ),
         EvaluateError::Malformed { .. } => Status::invalid_argument(text),
         EvaluateError::Command(error) => nix_command(error),
@@ -274,17 +282,18 @@ pub(crate) fn nix_command(error: &NixCommandError) -> Status {
     let text = chain(error);
     match error {
         NixCommandError::Start { .. } => {
-            with_hint(Status::unavailable(text), "is Nix installed on the builder, and in the daemon's PATH?")
+            with_hint(Status::unavailable(text), "check that Nix is installed on the builder and is in the daemon's PATH")
         }
         NixCommandError::Limit { .. } => Status::resource_exhausted(text),
         NixCommandError::Sandbox { .. } => with_hint(
             Status::unavailable(text),
-            "it is a unit of systemd, started over D-Bus: `systemctl status dbus nix-daemon.socket` on the builder may tell more",
+            "the sandbox is a systemd unit started over D-Bus; run `systemctl status dbus \
+             nix-daemon.socket` on the builder",
         ),
         NixCommandError::Io { .. } | NixCommandError::Failed { .. } | NixCommandError::Unexpected { .. } => {
             with_hint(
                 Status::unavailable(text),
-                "`nix-store --version` and `systemctl status nix-daemon` may tell more",
+                "check `nix-store --version` and `systemctl status nix-daemon`",
             )
         }
     }
@@ -295,13 +304,14 @@ pub(crate) fn take(error: &TakeError) -> Status {
     match error {
         TakeError::TooLarge { .. } => with_hint(
             Status::resource_exhausted(text),
-            "is everything in it needed? a git repository leaves out what it ignores; or raise `sources.upload_max_mib` in the builder's blixardd.toml",
+            "remove unneeded files (a git repository omits ignored files), or raise \
+             `sources.upload_max_mib` in the builder's blixardd.toml",
         ),
         TakeError::InsufficientCapacity { .. } => {
-            with_hint(Status::resource_exhausted(text), "`blixard gc` makes room")
+            with_hint(Status::resource_exhausted(text), "run `blixard gc` to free disk space")
         }
         TakeError::WrongHash { .. } => {
-            with_hint(Status::aborted(text), "did it change meanwhile? run it again")
+            with_hint(Status::aborted(text), "the source may have changed during the upload; run the command again")
         }
         TakeError::Spool { .. } => Status::unavailable(text),
         TakeError::Command(error) => nix_command(error),
@@ -315,24 +325,27 @@ pub(crate) fn build(error: &BuildError) -> Status {
             for line in log_tail {
                 let _ = write!(text, "\n  > {line}");
             }
-            with_hint(Status::aborted(text), &format!("the whole log: `nix log {drv}`"))
+            with_hint(Status::aborted(text), &format!("run `nix log {drv}` for the full log"))
         }
         BuildError::TimeLimit { .. } => with_hint(
             Status::resource_exhausted(chain(error)),
-            "if it needs longer, raise `builder.timeout_s` or `builder.max_silent_s` in the builder's blixardd.toml",
+            "to allow more time, raise `builder.timeout_s` or `builder.max_silent_s` in the builder's \
+             blixardd.toml",
         ),
         BuildError::OutputLimit { .. } => with_hint(
             Status::resource_exhausted(chain(error)),
-            "if the logs are as they should be, raise `builder.log_max_mib` in the builder's blixardd.toml",
+            "to allow larger logs, raise `builder.log_max_mib` in the builder's blixardd.toml",
         ),
         BuildError::DiskFull { .. } => with_hint(
             Status::resource_exhausted(chain(error)),
-            "`blixard gc` on the builder removes what no vm needs; a server's log and the volumes of its vms need room, too",
+            "run `blixard gc` on the builder; builds must leave free space for the Raft log and for \
+             volumes",
         ),
         BuildError::NoSpace { drv, .. } => with_hint(
             Status::resource_exhausted(chain(error)),
             &format!(
-                "`blixard gc` on the builder removes what no vm needs, and Nix's `build-dir` needs room, too; the whole log: `nix log {drv}`"
+                "run `blixard gc` on the builder, and check the free space in Nix's `build-dir`; run `nix \
+                 log {drv}` for the full log"
             ),
         ),
         BuildError::Command(error) => nix_command(error),

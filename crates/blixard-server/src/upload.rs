@@ -1,10 +1,9 @@
-//! One call that brings sources to the builder and keeps them there while it lasts.
+//! The upload call, which sends sources to the builder and keeps them there until the call ends.
 //!
 //! ```text
-//! offer ─▶ root each ─▶ wanted: what the store lacks ─▶ for each: pieces, end ─▶ taken ─▶ held ─▶ call ends
+//! offer ─▶ add GC roots ─▶ wanted: the missing paths ─▶ for each: chunks, end ─▶ taken ─▶ held ─▶ call ends
 //! ```
-//! Owns: the order of these, and that nothing of a call is kept longer than it. Refuses to know: how a
-//! source is checked and registered, and what is deployed of it.
+//! This module enforces that order. The upload spool verifies and imports each source.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,19 +24,19 @@ use crate::deploy::builder;
 use crate::roots::BuildsInFlight;
 use crate::{Builder, Server, status};
 
-/// The source of a flake, and those of its inputs that are local to the caller.
+/// Maximum number of sources per upload: the flake itself and its inputs that are local to the caller.
 const SOURCES_MAX: usize = 1000;
 
-/// How long a caller may be silent while something is wanted of it.
-const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// How long to wait for the caller's next message.
+const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How long it may be silent before the first piece: what is wanted of the local inputs is copied into its store then.
-const COPY_MAX: Duration = Duration::from_mins(15);
+/// How long to wait for the first chunk. The caller first copies the wanted local inputs into its own store.
+const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_mins(15);
 
-/// Answers that wait for the caller: one for each source and one for the offer, read one by one.
+/// Responses buffered for the caller. There is one for the offer and one per source, and they are read in turn.
 pub(crate) const ANSWERS_QUEUED: usize = 8;
 
-/// Takes what is wanted, and keeps what was offered until the caller ends the call.
+/// Receives the missing sources, and keeps all offered sources until the caller ends the call.
 pub(crate) async fn run(
     server: &Server,
     in_flight: &BuildsInFlight,
@@ -46,38 +45,38 @@ pub(crate) async fn run(
 ) -> Result<(), Status> {
     let builder = builder(server)?;
     tokio::pin!(parts);
-    let mut parts = Parts { stream: parts, silence_max: SILENCE_MAX };
+    let mut parts = Parts { stream: parts, next_timeout: IDLE_TIMEOUT };
     let Some(Part::Offer(offer)) = parts.next().await? else {
-        return Err(Status::invalid_argument("an upload begins with what is offered"));
+        return Err(Status::invalid_argument("an upload must begin with an offer"));
     };
     let offered = sources(&offer)?;
     let upload = UploadId(server.entropy.id());
-    // The roots go when this does.
+    // Dropping the guard releases the GC roots.
     let _guard = in_flight.begin_upload(upload);
     let wanted = wanted(builder, upload, offered, answers).await?;
-    parts.silence_max = COPY_MAX;
+    parts.next_timeout = FIRST_CHUNK_TIMEOUT;
     for source in wanted {
         let path = source.path().to_string();
         take(builder, source, &mut parts).await?;
         answer(answers, Event::Taken(Taken { path })).await;
     }
-    // Held for as long as the caller wants.
+    // Hold the roots until the caller closes the stream.
     match parts.stream.next().await.transpose()? {
         None => Ok(()),
-        Some(_) => Err(Status::invalid_argument("nothing more is wanted")),
+        Some(_) => Err(Status::invalid_argument("unexpected message after the last source")),
     }
 }
 
 fn sources(offer: &Offer) -> Result<Vec<ContentSource>, Status> {
     if offer.sources.len() > SOURCES_MAX {
-        return Err(Status::invalid_argument(format!("more than {SOURCES_MAX} sources are offered")));
+        return Err(Status::invalid_argument(format!("an upload may offer at most {SOURCES_MAX} sources")));
     }
     let sources: Result<BTreeSet<_>, _> = offer.sources.iter().map(offered_source).collect();
     Ok(sources?.into_iter().collect())
 }
 
-/// Roots all that is offered, and asks for what is not there. The roots come first: what is there by then stays,
-/// and what comes stays as well.
+/// Adds GC roots for all offered sources, and requests the missing ones. The roots come first, so that neither existing
+/// nor uploaded paths can be collected.
 async fn wanted(
     builder: &Builder,
     upload: UploadId,
@@ -106,11 +105,11 @@ async fn take(
         incoming.piece(&bytes).await.map_err(|error| status::take(&error))?;
     }
     incoming.finish().await.map_err(|error| status::take(&error))?;
-    tracing::info!(%path, "a source was uploaded");
+    tracing::info!(%path, "received a source");
     Ok(())
 }
 
-/// The next bytes, nothing after the last.
+/// The next chunk, or `None` after the last.
 async fn piece(
     path: &StorePath,
     parts: &mut Parts<impl Stream<Item = Result<UploadRequest, Status>> + Unpin>,
@@ -118,34 +117,34 @@ async fn piece(
     match parts.next().await? {
         Some(Part::Nar(bytes)) => Ok(Some(bytes)),
         Some(Part::End(NarEnd {})) => Ok(None),
-        Some(Part::Offer(_)) => Err(Status::invalid_argument("an upload has one offer")),
-        None => Err(Status::aborted(format!("the upload of {path} ended before it was whole"))),
+        Some(Part::Offer(_)) => Err(Status::invalid_argument("an upload may contain only one offer")),
+        None => Err(Status::aborted(format!("the upload of {path} ended prematurely"))),
     }
 }
 
-/// What a caller sends.
+/// The caller's messages.
 struct Parts<S> {
     stream: S,
-    /// How long the next one may take.
-    silence_max: Duration,
+    /// Timeout for the next message.
+    next_timeout: Duration,
 }
 
 impl<S: Stream<Item = Result<UploadRequest, Status>> + Unpin> Parts<S> {
     async fn next(&mut self) -> Result<Option<Part>, Status> {
-        let limit = std::mem::replace(&mut self.silence_max, SILENCE_MAX);
+        let limit = std::mem::replace(&mut self.next_timeout, IDLE_TIMEOUT);
         let part = tokio::time::timeout(limit, self.stream.next()).await;
-        let silent = |_| Status::deadline_exceeded(format!("nothing was sent for {} s", limit.as_secs()));
-        match part.map_err(silent)?.transpose()? {
+        let timed_out = |_| Status::deadline_exceeded(format!("the upload timed out after {} s without data", limit.as_secs()));
+        match part.map_err(timed_out)?.transpose()? {
             None => Ok(None),
             Some(UploadRequest { part: Some(part) }) => Ok(Some(part)),
             Some(UploadRequest { part: None }) => {
-                Err(Status::invalid_argument("a part of the upload is empty"))
+                Err(Status::invalid_argument("the upload contains an empty message"))
             }
         }
     }
 }
 
-/// A caller who has gone away is no error: the work is dropped with the call.
+/// A disconnected caller is not an error: dropping the call cancels the work.
 async fn answer(answers: &mpsc::Sender<UploadResponse>, event: Event) {
     let _ = answers.send(UploadResponse { event: Some(event) }).await;
 }
@@ -157,15 +156,15 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_copies_a_large_input_before_it_sends_is_waited_for_and_who_is_silent_later_is_not() {
+    async fn only_first_chunk_has_long_timeout() {
         let piece = |minutes| async move {
             let at = tokio::time::Instant::now() + Duration::from_mins(minutes);
             tokio::time::sleep_until(at).await;
             Ok(UploadRequest { part: Some(Part::End(NarEnd {})) })
         };
         let stream = Box::pin(stream::iter([10, 0, 2]).then(piece));
-        let mut parts = Parts { stream, silence_max: COPY_MAX };
-        assert!(parts.next().await.unwrap().is_some(), "the first piece after ten minutes");
+        let mut parts = Parts { stream, next_timeout: FIRST_CHUNK_TIMEOUT };
+        assert!(parts.next().await.unwrap().is_some(), "the first chunk may take ten minutes");
         assert!(parts.next().await.unwrap().is_some());
         assert_eq!(parts.next().await.unwrap_err().code(), tonic::Code::DeadlineExceeded);
     }

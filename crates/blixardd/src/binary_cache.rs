@@ -1,6 +1,6 @@
-//! The binary cache, as it is configured.
+//! Runs the optional binary cache.
 //!
-//! No guest needs it: whatever is wrong with it is said, and tried again, and never ends the daemon.
+//! No guest depends on it, so errors are logged and retried, and never stop the daemon.
 
 use std::fs;
 use std::io;
@@ -18,44 +18,34 @@ use tokio::time::sleep;
 
 use crate::config::{self, Config};
 
-/// The file with the public key, below the data directory: what clients put into `trusted-public-keys`.
+/// The public key file in the data directory. Clients add its contents to `trusted-public-keys`.
 const PUBLIC_KEY: &str = "cache-key.pub";
-/// How soon it is tried again: a person who has mended something need not wait long, nor tell us.
-const TRY_AGAIN: Duration = Duration::from_secs(5);
+/// Short, so that the cache starts soon after the operator fixes the problem.
+const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Why there is no cache now.
+/// Why the cache cannot start.
 #[derive(Debug, thiserror::Error)]
 enum CacheError {
-    /// The token.
     #[error("cannot use the token in {} (`cache.token_file`)", .file.display())]
     Token {
-        /// Its file.
         file: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
-    /// The public key, for people.
     #[error("cannot write {}", .file.display())]
     PublicKey {
-        /// Its file.
         file: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
-    /// The address.
     #[error("cannot listen on {listen} (`cache.listen`)")]
     Listen {
-        /// The address.
         listen: SocketAddr,
-        /// Why.
         #[source]
         cause: io::Error,
     },
 }
 
-/// What a cache is made of.
 pub(crate) struct BinaryCache {
     listen: SocketAddr,
     config: config::Cache,
@@ -63,11 +53,11 @@ pub(crate) struct BinaryCache {
     public_key: PathBuf,
     store: Arc<dyn NixStore>,
     signer: Arc<dyn Signer>,
-    try_again: Duration,
+    retry_delay: Duration,
 }
 
 impl BinaryCache {
-    /// The cache, if it is to be there.
+    /// Returns `None` unless `cache.listen` is set.
     pub(crate) fn of(
         config: &Config,
         node: &str,
@@ -77,13 +67,13 @@ impl BinaryCache {
         let listen = config.cache.listen?;
         let key_name = config.cache.key_name.clone().unwrap_or_else(|| format!("blixard-{node}"));
         let public_key = config.storage.data_dir.join(PUBLIC_KEY);
-        let (config, try_again) = (config.cache.clone(), TRY_AGAIN);
-        Some(Self { listen, config, key_name, public_key, store, signer, try_again })
+        let (config, retry_delay) = (config.cache.clone(), START_RETRY_DELAY);
+        Some(Self { listen, config, key_name, public_key, store, signer, retry_delay })
     }
 
-    /// Serves it, as soon as that can be; never ends.
+    /// Serves the cache, retrying until it starts. Never returns.
     pub(crate) async fn serve(self) {
-        let mut said = String::new();
+        let mut last_logged = String::new();
         loop {
             match self.open().await {
                 Ok((cache, listener)) => {
@@ -92,13 +82,13 @@ impl BinaryCache {
                 }
                 Err(error) => {
                     let error = chain(&error);
-                    if error != said {
-                        tracing::warn!(error, "there is no binary cache, trying again");
-                        said = error;
+                    if error != last_logged {
+                        tracing::warn!(error, "cannot start the binary cache; retrying");
+                        last_logged = error;
                     }
                 }
             }
-            sleep(self.try_again).await;
+            sleep(self.retry_delay).await;
         }
     }
 
@@ -119,7 +109,7 @@ fn token(file: &Path) -> Result<String, CacheError> {
     let failed = |cause: io::Error| CacheError::Token { file: file.to_owned(), cause };
     let token = fs::read_to_string(file).map_err(failed)?.trim().to_owned();
     if token.is_empty() {
-        return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "it is empty")));
+        return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "the file is empty")));
     }
     Ok(token)
 }
@@ -135,7 +125,7 @@ mod tests {
     use super::*;
     use crate::system::KernelEntropy;
 
-    /// The first line of what a caller is answered there, once somebody listens.
+    /// Waits until the port is open, and returns the status line of a request.
     async fn answer(listen: SocketAddr) -> String {
         let mut stream = loop {
             match TcpStream::connect(listen).await {
@@ -151,7 +141,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_cache_whose_address_is_taken_or_whose_token_is_missing_is_served_once_that_is_mended() {
+    async fn cache_starts_once_token_and_address_are_available() {
         let dir = tempfile::tempdir().unwrap();
         let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let listen = taken.local_addr().unwrap();
@@ -162,19 +152,19 @@ mod tests {
         config.cache.token_file = Some(token_file.clone());
         let signer = Arc::new(FileSigner::open(dir.path(), &KernelEntropy).unwrap());
         let mut cache = BinaryCache::of(&config, "n1", Arc::new(FakeNix::default()), signer).unwrap();
-        cache.try_again = Duration::from_millis(1);
+        cache.retry_delay = Duration::from_millis(1);
         assert!(matches!(cache.open().await, Err(CacheError::Token { .. })));
         fs::write(&token_file, "open sesame\n").unwrap();
         assert!(matches!(cache.open().await, Err(CacheError::Listen { .. })));
-        let mend = async {
-            // The other one has been polled before, and waits.
+        let free_port = async {
+            // `serve` is polled first, and is waiting to retry.
             drop(taken);
             answer(listen).await
         };
         let answered = select! {
             biased;
-            () = cache.serve() => panic!("it has ended"),
-            answered = mend => answered,
+            () = cache.serve() => panic!("the cache stopped"),
+            answered = free_port => answered,
         };
         assert_eq!(answered, "HTTP/1.1 401 Unauthorized");
         let key = fs::read_to_string(dir.path().join(PUBLIC_KEY)).unwrap();

@@ -1,7 +1,7 @@
-//! The composition root: every adapter is made here and handed to those who need it.
+//! The composition root, which creates every adapter and wires it to its users.
 //!
-//! Two kinds of nodes are composed, of the same parts: one with the role server, whatever else it is ([`server`]), and a
-//! host that is none and holds no log ([`host`]).
+//! There are two kinds of nodes: [`server`] for any node with the `server` role, and [`host`] for a host that holds no
+//! log.
 
 mod agent;
 mod api;
@@ -30,82 +30,62 @@ use crate::net::join::JoinError;
 use crate::net::servers::NodeDirectoryError;
 use crate::net::socket::SocketError;
 
-/// Why the daemon did not start, or why it ended.
+/// Why the daemon failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
-    /// Who this node is.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The token.
     #[error(transparent)]
     Token(#[from] JoinTokenError),
-    /// The file that should hold the token.
     #[error("cannot read the join token from {file} (`cluster.join_file`)")]
     TokenFile {
-        /// The file.
         file: String,
-        /// Why.
         #[source]
         cause: std::io::Error,
     },
-    /// Joining.
-    #[error("this machine has not joined the cluster")]
+    #[error("cannot join the cluster")]
     Join(#[from] JoinError),
-    /// Keys and certificates.
-    #[error("cannot use the keys of this node")]
+    #[error("cannot use this node's keys")]
     Keys(#[from] FileError),
-    /// The list of nodes.
-    #[error("cannot use the list of the cluster's nodes")]
+    #[error("cannot use the node directory")]
     NodeDirectoryCache(#[from] NodeDirectoryError),
-    /// Other nodes.
-    #[error("cannot speak to other nodes")]
+    #[error("cannot communicate with other nodes")]
     Cluster(#[from] ClusterError),
-    /// The log.
     #[error("cannot open the replicated log")]
     Open(#[from] OpenError),
-    /// The log is not what was written.
-    #[error("the replicated log cannot be used. {cure}")]
+    /// The log is corrupt.
+    #[error("the replicated log is unusable. {hint}")]
     Damaged {
-        /// What can be done.
-        cure: String,
-        /// What is wrong with it.
+        hint: String,
         #[source]
         cause: OpenError,
     },
     /// A newer release wrote the log or a checkpoint.
     #[error("the replicated log was written by a newer version of Blixard. {NEWER_DATA_HINT}")]
     Newer(#[source] OpenError),
-    /// The log, later.
-    #[error("the consensus node has stopped")]
+    #[error("the Raft node stopped")]
     Stopped(#[from] NodeStopped),
-    /// The first commands.
-    #[error("cannot form a cluster of one")]
+    #[error("cannot bootstrap a single-node cluster")]
     Found(#[from] ProposeFailure),
-    /// systemd.
     #[error("cannot use systemd")]
     Systemd(#[from] UnitError),
-    /// The node's key.
     #[error(transparent)]
     Key(#[from] SignerError),
-    /// The host agent.
     #[error(transparent)]
     Agent(#[from] AgentError),
-    /// The socket.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// The gRPC server.
-    #[error("the API server has ended")]
+    #[error("the API server stopped")]
     Serve(#[from] tonic::transport::Error),
-    /// The machine does not tell something that every Linux does.
-    #[error("cannot ask the kernel")]
+    /// A basic system call or `/proc` read failed.
+    #[error("cannot query the kernel")]
     Kernel(#[from] std::io::Error),
-    /// A part of the daemon panicked.
-    #[error("a part of the daemon has ended unexpectedly")]
+    #[error("a daemon task ended unexpectedly")]
     Part(#[from] tokio::task::JoinError),
 }
 
 impl RunError {
-    /// Whether starting again cannot help before somebody has done something.
+    /// Whether a restart cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::Token(_) | Self::Damaged { .. } | Self::Newer(_) => true,
@@ -116,7 +96,7 @@ impl RunError {
     }
 }
 
-/// Runs the daemon until it is told to end.
+/// Runs the daemon until SIGTERM or SIGINT.
 pub(crate) async fn run(config: Config, token: Option<String>) -> Result<(), RunError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
@@ -140,8 +120,8 @@ pub(crate) async fn run(config: Config, token: Option<String>) -> Result<(), Run
     }
 }
 
-/// What may end without the daemon ending.
-async fn for_ever(work: impl Future<Output = ()>) -> Result<(), RunError> {
+/// Runs a task whose completion must not stop the daemon.
+async fn background(work: impl Future<Output = ()>) -> Result<(), RunError> {
     work.await;
     std::future::pending().await
 }

@@ -145,7 +145,7 @@ impl DeployApi {
 
 /// Passes on the builder's own errors, and reports transport errors as a lost connection.
 fn builder_lost(builder: &NodeName, status: Status) -> Status {
-    if status::was_said(&status) {
+    if status::is_remote(&status) {
         return status;
     }
     let text = format!("lost the connection to builder {builder}: {}", status::first_line(&status));

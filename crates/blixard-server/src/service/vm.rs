@@ -25,7 +25,7 @@ use super::console::ConsoleAccess;
 use super::{ResponseStream, answers};
 use crate::{Server, status};
 
-/// Lines that may wait for who follows a console; then its host does.
+/// Lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
 const LINES_QUEUED: usize = 64;
 
 #[derive(Clone)]
@@ -35,7 +35,7 @@ pub struct VmApi {
 }
 
 impl VmApi {
-    /// The vm's console, from the host that has it.
+    /// Streams a VM's console from `host`.
     async fn console_on(
         &self,
         host: NodeId,
@@ -63,21 +63,21 @@ fn unknown(vm: &VmId) -> Status {
     status::rejection(&blixard_core::state_machine::apply::Rejection::UnknownVm { vm: vm.clone() })
 }
 
-/// What the host has said itself is passed on.
+/// Passes on the host's own errors, and adds context to transport errors.
 fn no_console(vm: &VmId, host: &str, status: Status) -> Status {
-    if status::was_said(&status) {
+    if status::is_remote(&status) {
         return status;
     }
     let reason = status::first_line(&status);
-    let text = format!("the console of {vm} is on {host}, which cannot be reached: {reason}");
+    let text = format!("cannot read the console of {vm}: host {host} is unreachable: {reason}");
     let mut lost =
-        with_hint(Status::unavailable(text), &format!("`blixard vm show {vm}` says what becomes of it"));
-    // Its host has not said this one either: who follows the console waits for the next host.
+        with_hint(Status::unavailable(text), &format!("run `blixard vm show {vm}` to see the VM's status"));
+    // The source marks this as a transport error, which makes `follow` wait for the next host.
     lost.set_source(Arc::new(status));
     lost
 }
 
-/// Whether a vm has got where it was sent, or will not get there by waiting.
+/// Whether a VM has reached the desired state, or will not reach it by waiting.
 fn settled(vm: &VmState, desired: Desired) -> bool {
     match (&vm.run, desired) {
         (Run::Unplaced { why }, Desired::Running) => {
@@ -91,14 +91,14 @@ fn settled(vm: &VmState, desired: Desired) -> bool {
     }
 }
 
-/// Why the guest was killed after this revision; empty if it was not.
+/// Why the guest was killed after `revision`. Empty if it was not killed.
 fn kill_since(state: &ClusterState, vm: &VmId, revision: Revision) -> String {
     let recent = state.events.iter().rev().take_while(|event| event.revision > revision);
     let mut ends = recent.filter(|event| matches!(&event.kind, EventKind::Failed { vm: of, .. } if of == vm));
     ends.find_map(|event| event.kind.kill_reason()).unwrap_or_default().to_owned()
 }
 
-/// The node that keeps what the vm has left, if it has ever run.
+/// The name of the node that keeps the VM's files. Empty if they are discarded or the VM never ran.
 fn kept_on(state: &ClusterState, vm: &VmId, files: Files) -> String {
     let host = state.vms.get(vm).and_then(|vm| vm.last_host).filter(|_| files == Files::Keep);
     let host = host.and_then(|host| state.nodes.get(&host));
@@ -175,7 +175,7 @@ impl VmService for VmApi {
         let requested = self.server.replica.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for((id, by), command).await?;
-        // The run that was there ends with its epoch; what counts is the one that comes after it.
+        // The restart ends the current epoch, so wait for the next one.
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;
@@ -206,7 +206,7 @@ impl VmService for VmApi {
             let vm = state.vms.get(&vm).ok_or_else(|| unknown(&vm))?;
             Ok::<_, Status>(vm.last_host)
         })?;
-        let host = host.ok_or_else(|| Status::failed_precondition(format!("vm {vm} has never run")))?;
+        let host = host.ok_or_else(|| Status::failed_precondition(format!("VM {vm} has never run")))?;
         let console = self.console_on(host, vm.clone(), request.clone()).await?;
         if !request.follow {
             return Ok(Response::new(console));
@@ -231,51 +231,51 @@ mod tests {
     use super::*;
     use crate::leader::leases::tests::bench::{Bench, HOST, OPEN};
 
-    /// Machines that are off.
+    /// Unreachable hosts.
     struct Dead;
 
     impl ConsoleAccess for Dead {
         fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-            // Nobody listens there.
+            // Nothing listens on this port.
             let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
             Box::pin(std::future::ready(Ok(ConsoleServiceClient::new(channel))))
         }
     }
 
     #[tokio::test]
-    async fn a_console_that_cannot_be_had_names_the_machine_that_has_it() {
+    async fn unreachable_console_error_names_host() {
         let bench = Bench::elected(None);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
         let asked = api.console_on(NodeId(HOST), "db".parse().unwrap(), LogsRequest::default());
-        let Err(status) = asked.await else { panic!("a console of nobody") };
+        let Err(status) = asked.await else { panic!("got a console from an unreachable host") };
         let (text, hint) = (status.message(), hint_of(&status).unwrap());
-        let expected = "the console of default/db is on n3, which cannot be reached: ";
+        let expected = "cannot read the console of default/db: host n3 is unreachable:";
         assert!(text.starts_with(expected), "{text}");
         assert!(hint.contains("blixard vm show default/db"), "{hint}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_follows_a_console_is_told_where_its_vm_goes_on() {
+    async fn follow_reports_move_to_new_host() {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
-        // The journal's word is a moment late; then it says no more, as a console that is followed does.
-        let (journal, said) = tokio::sync::mpsc::channel(1);
-        let console: ResponseStream<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(said));
+        // The journal's last line arrives late, and the stream then stays open.
+        let (journal, texts) = tokio::sync::mpsc::channel(1);
+        let console: ResponseStream<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(texts));
         let before = (NodeId(HOST), console);
         let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
         let mut lines = answers(8, move |outgoing| api.follow(vm, before, request, outgoing));
         assert!(tokio::time::timeout(Duration::from_millis(250), lines.next()).await.is_err());
-        journal.try_send(Ok(LogLine { at_ms: 1, text: "last words".to_owned() })).unwrap();
-        assert_eq!(lines.next().await.unwrap().unwrap().text, "last words");
+        journal.try_send(Ok(LogLine { at_ms: 1, text: "last line".to_owned() })).unwrap();
+        assert_eq!(lines.next().await.unwrap().unwrap().text, "last line");
         let moved = lines.next().await.unwrap().unwrap();
-        assert_eq!(moved.text, "-- default/web has moved to n2 --");
+        assert_eq!(moved.text, "-- default/web moved to n2 --");
         let ended = lines.next().await.unwrap().unwrap_err();
-        assert!(ended.message().starts_with("the console of default/web is on n2, which"), "{ended}");
+        assert!(ended.message().starts_with("cannot read the console of default/web: host n2"), "{ended}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_follows_a_console_whose_host_dies_waits_for_the_vm_elsewhere_and_not_for_ever() {
+    async fn follow_waits_for_failover_with_timeout() {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
@@ -289,22 +289,22 @@ mod tests {
         };
         let mut lines = follow(HOST);
         for text in [
-            "-- n3 does not answer; waiting for it, or for default/web elsewhere --",
-            "-- default/web has moved to n2 --",
+            "-- n3 is not responding; waiting for it to return or for default/web to move --",
+            "-- default/web moved to n2 --",
         ] {
             assert_eq!(lines.next().await.unwrap().unwrap().text, text);
         }
-        // It stays where it is: that host comes back, or nobody may give it up.
+        // The VM does not move, because its host is never declared lost.
         let mut lines = follow(OPEN);
         let waits = lines.next().await.unwrap().unwrap();
-        assert_eq!(waits.text, "-- n2 does not answer; waiting for it, or for default/web elsewhere --");
+        assert_eq!(waits.text, "-- n2 is not responding; waiting for it to return or for default/web to move --");
         assert_eq!(lines.next().await.unwrap().unwrap_err().message(), "the console is lost");
     }
 
-    /// A machine whose daemon was started anew.
-    struct Back(Channel);
+    /// A host whose daemon has restarted.
+    struct Restarted(Channel);
 
-    impl ConsoleAccess for Back {
+    impl ConsoleAccess for Restarted {
         fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
             Box::pin(std::future::ready(Ok(ConsoleServiceClient::new(self.0.clone()))))
         }
@@ -317,13 +317,13 @@ mod tests {
         type LinesStream = ResponseStream<LogLine>;
 
         async fn lines(&self, _: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
-            let line = LogLine { at_ms: 2, text: "goes on".to_owned() };
+            let line = LogLine { at_ms: 2, text: "next line".to_owned() };
             Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(line)]))))
         }
     }
 
     #[tokio::test]
-    async fn who_follows_a_console_is_not_sent_away_when_the_daemon_of_its_host_starts_anew() {
+    async fn follow_survives_host_daemon_restart() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let serve = tonic::transport::Server::builder().add_service(ConsoleServiceServer::new(Console));
@@ -332,20 +332,20 @@ mod tests {
 
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
-        let back = Back(Endpoint::from_shared(address).unwrap().connect_lazy());
+        let back = Restarted(Endpoint::from_shared(address).unwrap().connect_lazy());
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(back) };
         let mut lost = Status::unavailable("the console is lost");
         lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
         let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
         let lines = answers(8, move |outgoing| api.follow(vm, (NodeId(OPEN), console), request, outgoing));
-        let said: Vec<String> = lines.map(|line| line.unwrap().text).collect().await;
-        let waits = "-- n2 does not answer; waiting for it, or for default/web elsewhere --";
-        assert_eq!(said, [waits, "-- n2 answers again --", "goes on"]);
+        let texts: Vec<String> = lines.map(|line| line.unwrap().text).collect().await;
+        let waits = "-- n2 is not responding; waiting for it to return or for default/web to move --";
+        assert_eq!(texts, [waits, "-- reconnected to n2 --", "next line"]);
     }
 
     #[tokio::test]
-    async fn who_follows_the_console_of_a_vm_that_is_deleted_waits_no_longer() {
+    async fn follow_ends_when_vm_is_deleted() {
         let bench = Bench::elected(None);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::pending());

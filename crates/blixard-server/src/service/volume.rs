@@ -33,7 +33,7 @@ impl VolumeApi {
 
 fn forgotten(state: &ClusterState, vm: &VmId, (name, node): (VolumeName, NodeId)) -> ForgottenVolume {
     let node = state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default();
-    // A shared one has no record.
+    // Shared volumes have no record.
     let record = state.volumes_of(vm).find(|(known, _)| **known == name);
     let (size_mib, instance) =
         record.map(|(_, record)| (record.size_mib, record.instance.0)).unwrap_or_default();
@@ -86,7 +86,7 @@ impl VolumeService for VolumeApi {
             VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) },
         )
         .await?;
-        // One of another life is not the one that was to go.
+        // Another instance with the same name does not count.
         let gone = |state: &ClusterState| {
             state.images_of(&id.vm).all(|(name, volume)| *name != id.name || volume.instance != instance)
         };

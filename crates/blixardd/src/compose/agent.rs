@@ -1,4 +1,4 @@
-//! The host agent, the same on every node with the role host.
+//! Composes the host agent, which is the same on every node with the `host` role.
 
 use std::sync::Arc;
 
@@ -24,22 +24,21 @@ use crate::net::cluster::{ClosureAccess, Mesh};
 use crate::system::KernelEntropy;
 use crate::{facts, importer};
 
-/// What an agent is made of that depends on the kind of its node.
-pub(super) struct Surroundings {
+/// The agent's dependencies that differ between servers and other hosts.
+pub(super) struct AgentDeps {
     pub(super) node: NodeId,
-    /// How it reaches the leader.
+    /// Connections to the leader.
     pub(super) servers: Arc<dyn ServerAccess>,
-    /// How it reaches those that have closures.
+    /// Connections to the nodes that serve closures.
     pub(super) mesh: Mesh,
     pub(super) systemd: Arc<Systemd>,
     pub(super) nix: Arc<NixCli>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
-/// Makes it.
-pub(super) fn agent(config: &Config, surroundings: Surroundings) -> Result<Host, RunError> {
-    let closures = fetcher(config, &surroundings)?;
-    let Surroundings { node, servers, systemd, nix, clock, .. } = surroundings;
+pub(super) fn agent(config: &Config, deps: AgentDeps) -> Result<Host, RunError> {
+    let closures = fetcher(config, &deps)?;
+    let AgentDeps { node, servers, systemd, nix, clock, .. } = deps;
     let daemon = DaemonId(KernelEntropy.id());
     let facts = facts::facts(config);
     let layout = layout(config, &facts)?;
@@ -66,7 +65,7 @@ pub(super) fn agent(config: &Config, surroundings: Surroundings) -> Result<Host,
     })
 }
 
-/// Where this machine has what belongs to vms.
+/// The paths and devices that this host uses for VMs.
 fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
     Ok(HostLayout {
         state_dir: config.host.state_dir.display().to_string(),
@@ -81,16 +80,16 @@ fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
     })
 }
 
-/// The users of this machine. One that finds no accounts of vms still runs those whose specs name one.
+/// This host's VM accounts. If they cannot be resolved, VMs whose specs name an account can still run.
 fn accounts(layout: &HostLayout) -> UserRecords {
     let accounts = UserRecords::new(layout.vms_dir());
     if let Err(error) = accounts.check() {
-        tracing::error!(error = chain(&error), "vms whose specs name no account cannot run here");
+        tracing::error!(error = chain(&error), "VMs without an account in their spec cannot run on this host");
     }
     accounts
 }
 
-/// What executes every vm's program, if that may still start: it is installed beside this program.
+/// The path of `blixard-lease`, which wraps every VM's runner. By default it is next to this binary.
 fn lease_program(config: &Config) -> std::io::Result<String> {
     if let Some(program) = &config.host.lease_command {
         return Ok(program.display().to_string());
@@ -99,10 +98,10 @@ fn lease_program(config: &Config) -> std::io::Result<String> {
     Ok(beside.display().to_string())
 }
 
-/// Where this node gets closures that others have.
-fn fetcher(config: &Config, surroundings: &Surroundings) -> std::io::Result<Arc<Fetcher>> {
+/// Fetches closures from other nodes.
+fn fetcher(config: &Config, deps: &AgentDeps) -> std::io::Result<Arc<Fetcher>> {
     let importer = importer::command(std::env::current_exe()?, &config.nix.store_command);
     let limits = config.transfer.fetch();
-    let peers = Arc::new(ClosureAccess::new(surroundings.node, surroundings.mesh.clone(), limits));
-    Ok(Arc::new(Fetcher::new(peers, importer, Arc::clone(&surroundings.clock), limits)))
+    let peers = Arc::new(ClosureAccess::new(deps.node, deps.mesh.clone(), limits));
+    Ok(Arc::new(Fetcher::new(peers, importer, Arc::clone(&deps.clock), limits)))
 }

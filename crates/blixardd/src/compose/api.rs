@@ -1,4 +1,4 @@
-//! Who is served what: local callers over the socket, nodes and strangers over TLS.
+//! A server's API listeners: the local socket, and TLS for nodes and unauthenticated peers.
 
 use std::sync::Arc;
 
@@ -19,10 +19,10 @@ use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_
 use crate::net::incoming::incoming;
 use crate::net::socket::{SocketAccess, admit_root};
 
-/// What a stranger has to say is a token, a key and a few names.
+/// A join request holds only a token, a key and a few names.
 const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
-/// Serves root, and the members of a group.
+/// Serves root and the members of `api.group` on the local socket.
 pub(super) async fn local(
     services: Services,
     stores: StoreService,
@@ -48,7 +48,7 @@ pub(super) async fn local(
     Ok(())
 }
 
-/// Serves other nodes, from the moment that this one has a certificate.
+/// Serves other nodes once this node has a certificate.
 pub(super) async fn cluster(
     server: Server,
     (services, stores): (Services, StoreService),
@@ -95,7 +95,7 @@ pub(super) async fn cluster(
     Ok(())
 }
 
-/// Whoever reaches the port may speak here: what is kept of them before they have shown a token has to be little.
+/// Anyone who can reach the port may call this service, so the memory per connection is tightly limited.
 fn for_unauthenticated<J: JoinService>(join: JoinServiceServer<J>) -> Router {
     tonic::transport::Server::builder()
         .max_concurrent_streams(1)
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stranger_cannot_say_much() {
+    async fn oversized_join_request_is_rejected() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
         let mut serving = JoinSet::new();

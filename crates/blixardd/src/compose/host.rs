@@ -1,4 +1,4 @@
-//! A host that is no server: it holds no log, runs what it is granted, and passes its users' calls on to a server.
+//! A host without the `server` role. It holds no log, runs its assigned VMs, and forwards API calls to a server.
 
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tonic::service::InterceptorLayer;
 
-use super::agent::{Surroundings, agent};
+use super::agent::{AgentDeps, agent};
 use super::nix::nix;
-use super::{RunError, for_ever, log};
+use super::{RunError, background, log};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::identity::{IdentityError, NodeFile, node_name};
@@ -34,7 +34,7 @@ use crate::net::socket::{SocketAccess, listen};
 use crate::notify;
 use crate::system::{KernelEntropy, SystemClock};
 
-/// Runs it until it is told to end.
+/// Runs the node until shutdown.
 pub(super) async fn run(
     config: &Config,
     member: NodeFile,
@@ -45,18 +45,19 @@ pub(super) async fn run(
     }
     if config.cluster.listen.is_none() {
         tracing::warn!(
-            "without `cluster.listen` no other node gets closures from here, and `vm logs` shows none of its vms"
+            "`cluster.listen` is not set: other nodes cannot fetch closures from this host, and `vm logs` \
+             does not work for its VMs"
         );
     }
     let ended = tokio::select! {
         ended = serve(config, member) => ended,
         () = told_to_end => Ok(()),
     };
-    tracing::info!("ending; guests go on");
+    tracing::info!("shutting down; VMs keep running");
     ended
 }
 
-/// Everything that runs at once. The first part to end, ends the daemon.
+/// Runs all tasks. The daemon stops when the first one ends.
 async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     let (data_dir, node) = (&config.storage.data_dir, member.node);
     let (tls, tls_of_mesh) = watch::channel(None);
@@ -70,29 +71,29 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     let nix = nix(config, &systemd);
     let mut parts: JoinSet<Result<(), RunError>> = JoinSet::new();
     let (listener, socket_access) = listen(&config.api.socket, &config.api.group)?;
-    let shown = Shown::of(config, &nix, &clock, &node_directory);
-    parts.spawn(peers(Arc::clone(&keyring), node_directory, shown, config.cluster.listen.clone(), tls));
+    let services = PeerServices::of(config, &nix, &clock, &node_directory);
+    parts.spawn(peers(Arc::clone(&keyring), node_directory, services, config.cluster.listen.clone(), tls));
     let name = node_name(config.node.name.clone())?;
     let here = Here { name: name.clone(), address: config.cluster.address().cloned() };
-    parts.spawn(for_ever(servers.clone().follow(here)));
-    parts.spawn(for_ever(servers.clone().renew(keyring, Arc::clone(&clock))));
+    parts.spawn(background(servers.clone().follow(here)));
+    parts.spawn(background(servers.clone().renew(keyring, Arc::clone(&clock))));
     let signer = Arc::new(FileSigner::open(data_dir, &KernelEntropy)?);
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
-        parts.spawn(for_ever(cache.serve()));
+        parts.spawn(background(cache.serve()));
     }
     let access = Arc::new(servers.clone());
-    let host = agent(config, Surroundings { node, servers: access, mesh, systemd, nix, clock })?;
+    let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock })?;
     parts.spawn(local(servers, host.clone(), listener, socket_access));
     parts.spawn(async { Ok(blixard_host::run(host).await?) });
     notify::ready();
-    tracing::info!(socket = %config.api.socket.display(), "ready, as a host that is no server");
+    tracing::info!(socket = %config.api.socket.display(), "blixardd is ready (host without the server role)");
     match parts.join_next().await {
         Some(ended) => ended?,
         None => Ok(()),
     }
 }
 
-/// Passes on what root and the members of a group ask. Only imports of disks are served here.
+/// Forwards calls on the local socket to a server. Only disk imports are served locally.
 async fn local(
     servers: Servers,
     host: Host,
@@ -114,13 +115,13 @@ async fn local(
     Ok(())
 }
 
-/// What this node has that others may ask for.
-struct Shown {
+/// The services that this node offers to other nodes.
+struct PeerServices {
     closures: ClosureServer,
     store: StoreServiceServer<StoreOfHost>,
 }
 
-impl Shown {
+impl PeerServices {
     fn of(
         config: &Config,
         nix: &Arc<NixCli>,
@@ -134,11 +135,11 @@ impl Shown {
     }
 }
 
-/// Serves other nodes, from the moment that it is known who they are.
+/// Serves other nodes once the node directory is available.
 async fn peers(
     keyring: Arc<Keyring>,
     node_directory: NodeDirectoryCache,
-    shown: Shown,
+    services: PeerServices,
     listen: Option<NodeAddress>,
     tls: Tls,
 ) -> Result<(), RunError> {
@@ -155,12 +156,12 @@ async fn peers(
     let (Incoming { members, unauthenticated }, accept) = cluster::incoming(listener, made.clone(), gate);
     let members = blixard_peer::configure_server(tonic::transport::Server::builder())
         .layer(InterceptorLayer::new(calling_node))
-        .add_service(shown.closures.service())
-        .add_service(shown.store)
+        .add_service(services.closures.service())
+        .add_service(services.store)
         .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
         .serve_with_incoming(members);
-    // Who wants to join does so at a server.
-    let unauthenticated = unauthenticated.for_each(|stranger| async { drop(stranger) });
+    // Only servers accept join requests.
+    let unauthenticated = unauthenticated.for_each(|connection| async { drop(connection) });
     tokio::select! {
         served = members => served?,
         () = unauthenticated => {}

@@ -106,7 +106,7 @@ fn explain(cause: OpenError, node: NodeId, data_dir: &Path) -> RunError {
     if cause.is_newer() {
         RunError::Newer(cause)
     } else if cause.is_damage() {
-        RunError::Damaged { cure: cure_for_a_lost_log(node, data_dir), cause }
+        RunError::Damaged { hint: cure_for_a_lost_log(node, data_dir), cause }
     } else {
         cause.into()
     }

@@ -15,9 +15,9 @@ use blixard_types::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::agent::{Surroundings, agent};
+use super::agent::{AgentDeps, agent};
 use super::nix::nix;
-use super::{RunError, api, for_ever, log, member};
+use super::{RunError, api, background, log, member};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::disk::DataDisk;
@@ -82,7 +82,7 @@ async fn serve(
     let host = config.node.roles.contains(&Role::Host).then(|| {
         let (mesh, clock) = (access.mesh.clone(), Arc::clone(&server.clock));
         let (servers, nix) = (Arc::new(access), nix.clone());
-        agent(config, Surroundings { node, servers, mesh, systemd, nix, clock })
+        agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock })
     });
     let host = host.transpose()?;
     parts.spawn(api::local(made.clone(), stores.clone(), host.clone(), listener, socket_access));
@@ -91,7 +91,7 @@ async fn serve(
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(server.clone(), (made, stores), closures, raft.clone(), listen_on, tls));
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
-        parts.spawn(for_ever(cache.serve()));
+        parts.spawn(background(cache.serve()));
     }
     if let Some(host) = host {
         parts.spawn(async { Ok(blixard_host::run(host).await?) });
@@ -105,11 +105,11 @@ async fn serve(
         parts.spawn(run_until_stopped(duty));
     }
     parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));
-    parts.spawn(for_ever(keep_fresh(server.clone())));
-    parts.spawn(for_ever(fetch_authority(server.clone())));
-    parts.spawn(for_ever(bootstrap::announce(server.clone(), name, roles)));
+    parts.spawn(background(keep_fresh(server.clone())));
+    parts.spawn(background(fetch_authority(server.clone())));
+    parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
     // A node that is no builder has no roots to keep, and that is no reason to end.
-    parts.spawn(for_ever(roots::run(server, builds)));
+    parts.spawn(background(roots::run(server, builds)));
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "ready");
     match parts.join_next().await {

@@ -1,4 +1,4 @@
-//! A collection on many nodes at once: each by itself, and one that does not answer holds up no other.
+//! Runs garbage collection on many nodes concurrently, so that an unresponsive node does not delay the others.
 
 use std::time::Duration;
 
@@ -13,11 +13,11 @@ use super::StoreApi;
 use crate::service::cluster::find;
 use crate::status;
 
-/// A collection of a large store reads all of it. A node that is gone is noticed by its connection.
-const TIMEOUT: Duration = Duration::from_mins(25);
+/// Long, because garbage collection reads the whole store. A dead node is detected earlier by its connection.
+const GC_TIMEOUT: Duration = Duration::from_mins(25);
 
 impl StoreApi {
-    /// The nodes that are meant: one by its name or number, or all.
+    /// The node with the given name or ID, or all nodes if `wanted` is empty.
     pub(super) fn chosen(&self, wanted: &str) -> Result<Vec<(NodeId, String)>, Status> {
         self.server.replica.read(|state| {
             let one = (!wanted.is_empty()).then(|| find(state, wanted)).transpose()?;
@@ -27,15 +27,15 @@ impl StoreApi {
         })
     }
 
-    /// What came of it on each, in their order.
+    /// Returns one result per node, in the given order.
     pub(super) async fn collect_on(
         &self,
         nodes: Vec<(NodeId, String)>,
         request: &CollectStoreRequest,
     ) -> Vec<StoreGarbage> {
         let on_each = nodes.into_iter().map(|(node, name)| async move {
-            let asked = tokio::time::timeout(TIMEOUT, self.collect_at(node, request.clone())).await;
-            row(name, asked.unwrap_or_else(|_| Err(late())))
+            let asked = tokio::time::timeout(GC_TIMEOUT, self.collect_at(node, request.clone())).await;
+            row(name, asked.unwrap_or_else(|_| Err(timed_out())))
         });
         join_all(on_each).await
     }
@@ -50,7 +50,7 @@ impl StoreApi {
         }
         let mut client = StoreServiceClient::new(self.server.peers.channel(node).await?);
         let mut request = Request::new(request);
-        request.set_timeout(TIMEOUT);
+        request.set_timeout(GC_TIMEOUT);
         client.collect_store(request).await.map(tonic::Response::into_inner)
     }
 }
@@ -62,14 +62,14 @@ fn row(node: String, collected: Result<CollectStoreResponse, Status>) -> StoreGa
         }
         Err(status) => {
             let failed = status::first_line(&status);
-            tracing::warn!(node, failed, "a store was not collected");
+            tracing::warn!(node, failed, "garbage collection failed on a node");
             StoreGarbage { node, failed, ..StoreGarbage::default() }
         }
     }
 }
 
-fn late() -> Status {
-    Status::deadline_exceeded(format!("no answer within {} min", TIMEOUT.as_secs() / 60))
+fn timed_out() -> Status {
+    Status::deadline_exceeded(format!("no response within {} min", GC_TIMEOUT.as_secs() / 60))
 }
 
 #[cfg(test)]
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_does_not_answer_is_a_row_that_says_why() {
+    fn failed_node_gets_row_with_reason() {
         let failed = row("b".to_owned(), Err(Status::unavailable("it is gone\nand more")));
         assert_eq!((failed.node.as_str(), failed.failed.as_str(), failed.paths), ("b", "it is gone", 0));
         let done = CollectStoreResponse { paths: 3, bytes: 9, roots_left: 1, uncounted: false };

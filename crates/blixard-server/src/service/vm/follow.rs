@@ -1,7 +1,7 @@
-//! A vm's console for who follows it, wherever the vm goes.
+//! Follows a VM's console across hosts.
 //!
-//! Where a vm has moved its next host begins another log. Owns: going on there, how long that is waited for when its host is
-//! gone, and a line that says so.
+//! Each host has its own log. When the VM moves or its host stops responding, this module inserts a notice, waits for a
+//! limited time, and continues on the next host.
 
 use std::time::Duration;
 
@@ -17,19 +17,18 @@ use super::{VmApi, unknown};
 use crate::replica::Changes;
 use crate::status;
 
-/// How long a vm may take to be placed on another host once its own is given up: the servers may have to find a leader first.
-const PLACED_WITHIN: Duration = Duration::from_secs(30);
-/// How long a host may take for what a vm said last: journald tells who follows it of new lines up to a quarter of a second
-/// late.
-const STDERR_TAIL: Duration = Duration::from_millis(500);
-/// Pause between two questions whether a host is back.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Time allowed for placing a VM elsewhere after its host is declared lost. It may include an election.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for the last lines from the previous host. journald delivers lines up to 250 ms late.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
+/// Delay between probes of an unresponsive host.
+const CONSOLE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl VmApi {
-    /// Passes on what the vm says on this host, and then on the next ones.
+    /// Forwards the VM's console from this host, and then from each following host.
     ///
     /// # Errors
-    /// When a console cannot be had any more, or the vm is deleted.
+    /// Fails if the console becomes unavailable or the VM is deleted.
     pub(super) async fn follow(
         self,
         vm: VmId,
@@ -47,46 +46,46 @@ impl VmApi {
                         send(&outgoing, line).await?;
                         continue;
                     }
-                    Some(Err(lost)) => self.elsewhere((&vm, host), lost, &mut changes, &outgoing).await?,
+                    Some(Err(lost)) => self.await_host((&vm, host), lost, &mut changes, &outgoing).await?,
                     None => return Ok(()),
                 },
                 next = self.moved(&vm, host, &mut changes) => next?,
             };
-            // It has yet to start there. What is there already is of an earlier stay.
+            // The VM has not started there yet, so existing lines belong to an earlier placement.
             let from_now = LogsRequest { tail: Some(0), ..request.clone() };
             let next = self.console_on(host, vm.clone(), from_now).await;
-            while let Ok(Some(Ok(line))) = timeout(STDERR_TAIL, console.next()).await {
+            while let Ok(Some(Ok(line))) = timeout(DRAIN_TIMEOUT, console.next()).await {
                 send(&outgoing, line).await?;
             }
             let name = self.server.replica.read(|state| state.name_of(host));
             let what = if host == before {
-                format!("-- {name} answers again --")
+                format!("-- reconnected to {name} --")
             } else {
-                format!("-- {vm} has moved to {name} --")
+                format!("-- {vm} moved to {name} --")
             };
-            self.say(&outgoing, what).await?;
+            self.send_notice(&outgoing, what).await?;
             console = next?;
         }
     }
 
-    /// Where a vm goes on whose console was lost: a host that dies is given up, and its vms start elsewhere. Mostly only
-    /// its daemon was started anew, and the vm is where it was.
-    async fn elsewhere(
+    /// After a connection loss, returns the host to continue on. Usually only the daemon restarted and the host is the
+    /// same. A dead host is declared lost, and the VM starts elsewhere.
+    async fn await_host(
         &self,
         (vm, host): (&VmId, NodeId),
         lost: Status,
         changes: &mut Changes,
         outgoing: &mpsc::Sender<LogLine>,
     ) -> Result<NodeId, Status> {
-        if status::was_said(&lost) {
+        if status::is_remote(&lost) {
             return Err(lost);
         }
         let (name, heartbeat_timeout_ms) =
             self.server.replica.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
-        self.say(outgoing, format!("-- {name} does not answer; waiting for it, or for {vm} elsewhere --"))
+        self.send_notice(outgoing, format!("-- {name} is not responding; waiting for it to return or for {vm} to move --"))
             .await?;
-        let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACED_WITHIN;
-        let goes_on = async {
+        let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACEMENT_TIMEOUT;
+        let resumed = async {
             loop {
                 let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), follow: false };
                 tokio::select! {
@@ -96,15 +95,15 @@ impl VmApi {
                         return Ok(host);
                     },
                 }
-                if let Ok(next) = timeout(ASK_AGAIN, self.moved(vm, host, changes)).await {
+                if let Ok(next) = timeout(CONSOLE_RETRY_DELAY, self.moved(vm, host, changes)).await {
                     return next;
                 }
             }
         };
-        timeout(wait_limit, goes_on).await.unwrap_or(Err(lost))
+        timeout(wait_limit, resumed).await.unwrap_or(Err(lost))
     }
 
-    /// Waits until the vm is placed on another host than this.
+    /// Waits until the VM is placed on a host other than `from`.
     async fn moved(&self, vm: &VmId, from: NodeId, changes: &mut Changes) -> Result<NodeId, Status> {
         loop {
             changes.mark_unchanged();
@@ -117,12 +116,12 @@ impl VmApi {
         }
     }
 
-    /// A line of ours between those of the vm.
-    async fn say(&self, outgoing: &mpsc::Sender<LogLine>, text: String) -> Result<(), Status> {
+    /// Inserts a notice between the console lines.
+    async fn send_notice(&self, outgoing: &mpsc::Sender<LogLine>, text: String) -> Result<(), Status> {
         send(outgoing, LogLine { at_ms: self.server.clock.wall().0, text }).await
     }
 }
 
 async fn send(outgoing: &mpsc::Sender<LogLine>, line: LogLine) -> Result<(), Status> {
-    outgoing.send(line).await.map_err(|_| Status::cancelled("nobody reads any more"))
+    outgoing.send(line).await.map_err(|_| Status::cancelled("the caller disconnected"))
 }
