@@ -107,16 +107,16 @@ pub(crate) async fn run(config: Config, token: Option<String>) -> Result<(), Run
         _ = terminate.recv() => return Ok(()),
         _ = interrupt.recv() => return Ok(()),
     };
-    let told_to_end = async {
+    let stop_signal = async {
         tokio::select! {
             _ = terminate.recv() => {}
             _ = interrupt.recv() => {}
         }
     };
     if config.node.roles.contains(&Role::Server) {
-        Box::pin(server::run(&config, member, told_to_end)).await
+        Box::pin(server::run(&config, member, stop_signal)).await
     } else {
-        host::run(&config, member.ok_or(IdentityError::Homeless)?, told_to_end).await
+        host::run(&config, member.ok_or(IdentityError::Homeless)?, stop_signal).await
     }
 }
 

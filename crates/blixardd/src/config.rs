@@ -1,4 +1,4 @@
-//! The daemon's configuration: every key, its default, and what is wrong with a value.
+//! The daemon's configuration: keys, defaults and validation.
 
 mod cache;
 mod cluster;
@@ -22,7 +22,7 @@ pub(crate) use fencing::Fencing;
 pub(crate) use limits::{Builder, Evaluation, Sources};
 pub(crate) use transfer::Transfer;
 
-/// The configuration. A key that is not here is refused.
+/// The configuration file. Unknown keys are rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Config {
@@ -41,19 +41,18 @@ pub(crate) struct Config {
     pub(crate) log: Log,
 }
 
-/// `[node]`: this machine.
+/// The `[node]` table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Node {
-    /// Its name in the cluster; the host name if absent.
+    /// Defaults to the host name.
     pub(crate) name: Option<NodeName>,
-    /// What it is for.
     pub(crate) roles: Roles,
-    /// What constraints of vms match on.
+    /// Labels that VM constraints match.
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// `[storage]`: what the daemon writes.
+/// The `[storage]` table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Storage {
@@ -61,71 +60,71 @@ pub(crate) struct Storage {
     pub(crate) data_dir: PathBuf,
 }
 
-/// `[api]`: how callers reach the daemon.
+/// The `[api]` table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Api {
     /// The Unix socket for local callers.
     pub(crate) socket: PathBuf,
-    /// The group whose members may use it, beside root.
+    /// The group whose members may use the socket, in addition to root.
     pub(crate) group: String,
 }
 
-/// `[host]`: where vms keep their files.
+/// The `[host]` table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Host {
-    /// What outlives a start of a vm, in `vms/<tenant>/<name>` below it.
+    /// Persistent VM files, in `vms/<tenant>/<name>`.
     pub(crate) state_dir: PathBuf,
-    /// Sockets of vms, in `<tenant>/<name>` below it; below /run.
+    /// VM sockets, in `<tenant>/<name>`. Must be below /run.
     pub(crate) runtime_dir: PathBuf,
-    /// The bridge that taps are put on whose interface names none.
+    /// The bridge for tap interfaces that do not name one.
     pub(crate) bridge: Option<String>,
-    /// The program `ip`, which makes taps.
+    /// The `ip` program, which creates tap devices.
     pub(crate) ip_command: PathBuf,
-    /// Virtual processors of vms per processor, at most.
+    /// Maximum number of vCPUs per CPU.
     pub(crate) cpu_overcommit: u32,
-    /// Space for volumes; what the file system of `state_dir` has for them if absent.
+    /// Capacity for volumes. Defaults to the space available on the file system of `state_dir`.
     pub(crate) disk_mib: Option<u64>,
-    /// Whose vms it takes; everybody's if empty.
+    /// The tenants whose VMs may run here. Empty means all.
     pub(crate) tenants: BTreeSet<TenantName>,
-    /// The hypervisors that may run there; any if empty.
+    /// The allowed hypervisors. Empty means all.
     pub(crate) hypervisors: BTreeSet<Hypervisor>,
-    /// Volumes that several hosts see, by name.
+    /// Volumes that several hosts can access, by name.
     pub(crate) shared_volumes: BTreeMap<VolumeName, SharedVolume>,
-    /// Directories that vms may share, by their absolute paths.
+    /// Directories that VMs may share, by absolute path.
     pub(crate) shared_directories: BTreeMap<String, SharedDirectory>,
-    /// PCI devices that vms may have, by their addresses.
+    /// Addresses of the PCI devices available for passthrough.
     pub(crate) devices: BTreeSet<String>,
-    /// The program `virtiofsd`, absolute; where it is usually installed if absent.
+    /// Absolute path of `virtiofsd`. By default the usual locations are searched.
     pub(crate) virtiofsd_command: Option<PathBuf>,
-    /// The program `blixard-lease`, absolute; the one beside the daemon's own program if absent.
+    /// Absolute path of `blixard-lease`. By default it is next to the daemon's binary.
     pub(crate) lease_command: Option<PathBuf>,
-    /// Secrets of vms, in `<tenant>/` below it, absolute.
+    /// Absolute path of the directory with VM secrets, in `<tenant>/`.
     pub(crate) credentials_dir: PathBuf,
     /// The accounts that specs may name.
     pub(crate) accounts: Vec<Account>,
 }
 
-/// `[host.shared_volumes]`: one that this host sees, as others do.
+/// An entry of `[host.shared_volumes]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SharedVolume {
-    /// The file or block device, absolute.
+    /// Absolute path of the file or block device.
     pub(crate) path: PathBuf,
-    /// Whether the storage takes no writes of a host that is lost.
+    /// Whether the storage rejects writes from a lost host.
     #[serde(default)]
     pub(crate) fenced: bool,
 }
 
 impl Host {
-    /// Where the shared volumes are.
+    /// The paths of the shared volumes.
     pub(crate) fn shared_paths(&self) -> BTreeMap<VolumeName, String> {
         let path = |volume: &SharedVolume| volume.path.display().to_string();
         self.shared_volumes.iter().map(|(name, volume)| (name.clone(), path(volume))).collect()
     }
 
-    /// What other nodes are told of the shared volumes.
+    /// The shared volumes as reported to the cluster.
     pub(crate) fn shared(&self) -> BTreeMap<VolumeName, SharedStorage> {
         let storage = |volume: &SharedVolume| {
             if volume.fenced { SharedStorage::Fenced } else { SharedStorage::Unfenced }
@@ -134,19 +133,18 @@ impl Host {
     }
 }
 
-/// `[nix]`: how Nix is run.
+/// The `[nix]` table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Nix {
-    /// The program `nix`.
     pub(crate) command: PathBuf,
-    /// The program `nix-store`.
+    /// The `nix-store` program.
     pub(crate) store_command: PathBuf,
-    /// The folder of our garbage collector roots.
+    /// The directory for Blixard's GC roots.
     pub(crate) gc_roots: PathBuf,
 }
 
-/// `[log]`: what is written to the journal.
+/// The `[log]` table.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Log {
@@ -205,46 +203,39 @@ impl Default for Nix {
 
 impl Default for Log {
     fn default() -> Self {
-        // openraft tells every heartbeat at info, and warns 30 times a second of a peer that is down; what
-        // an operator should know of peers is told by our own code, once.
+        // openraft logs every heartbeat at info level, and warns 30 times a second about a peer that is down. Our own
+        // code logs peer problems once.
         Self { filter: "info,openraft=error".to_owned() }
     }
 }
 
-/// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConfigError {
-    /// The file cannot be read.
     #[error("cannot read the configuration {}", .file.display())]
     Read {
-        /// The file.
         file: PathBuf,
-        /// Why.
         #[source]
         cause: std::io::Error,
     },
-    /// The file is not TOML.
+    /// The file is not valid TOML.
     #[error("{}: {reason}", .file.display())]
     Syntax {
-        /// The file.
         file: PathBuf,
-        /// Where and what, in the parser's words.
+        /// The parser's message.
         reason: String,
     },
-    /// A key is wrong.
+    /// A key is unknown or has an invalid value.
     #[error("{}: {key}: {reason}", .file.display())]
     Key {
-        /// The file.
         file: PathBuf,
-        /// The key, dotted.
+        /// The dotted key.
         key: String,
-        /// What is wrong with it.
         reason: String,
     },
 }
 
 impl Config {
-    /// Reads and checks a file.
+    /// Reads and validates a file.
     pub(crate) fn load(file: &Path) -> Result<Self, ConfigError> {
         let text = std::fs::read_to_string(file)
             .map_err(|cause| ConfigError::Read { file: file.to_owned(), cause })?;
@@ -259,17 +250,17 @@ impl Config {
         let wrong = |key: String, reason: String| ConfigError::Key { file: file.to_owned(), key, reason };
         let config: Self = serde_path_to_error::deserialize(toml::Value::Table(table)).map_err(|error| {
             let key = error.path().to_string();
-            wrong(key, in_words(error.into_inner().message().trim_end()))
+            wrong(key, describe_types(error.into_inner().message().trim_end()))
         })?;
-        let config = config.spelled_plainly();
+        let config = config.normalized();
         match config.problem() {
             Some((key, reason)) => Err(wrong(key.to_owned(), reason)),
             None => Ok(config),
         }
     }
 
-    /// Takes away slashes too many: systemd refuses a runtime directory that has them, and paths are compared as text.
-    fn spelled_plainly(mut self) -> Self {
+    /// Removes redundant slashes. systemd rejects them in a runtime directory, and paths are compared as text.
+    fn normalized(mut self) -> Self {
         let Host { state_dir, runtime_dir, credentials_dir, .. } = &mut self.host;
         for path in [&mut self.storage.data_dir, state_dir, runtime_dir, credentials_dir] {
             *path = path.components().collect();
@@ -277,7 +268,7 @@ impl Config {
         self
     }
 
-    /// What the types do not express.
+    /// Returns the first invalid key and the reason.
     fn problem(&self) -> Option<(&'static str, String)> {
         let absolute = [
             ("storage.data_dir", &self.storage.data_dir),
@@ -292,10 +283,10 @@ impl Config {
         }
         if !self.host.runtime_dir.starts_with("/run") || self.host.runtime_dir == Path::new("/run") {
             let path = self.host.runtime_dir.display();
-            return Some(("host.runtime_dir", format!("{path} is not below /run, where systemd makes it")));
+            return Some(("host.runtime_dir", format!("{path} must be below /run, because systemd creates it as a runtime directory")));
         }
         if self.api.socket.parent() == Some(self.host.runtime_dir.as_path()) {
-            let reason = "the daemon's socket is in it, and systemd empties that directory with the daemon";
+            let reason = "must not be the directory of `api.socket`, which systemd empties when the daemon stops";
             return Some(("host.runtime_dir", reason.to_owned()));
         }
         let limits = self.sources.problem().or_else(|| self.evaluation.problem());
@@ -315,20 +306,20 @@ impl Config {
         if let Some(device) = self.host.devices.iter().find(|device| !is_pci_address(device)) {
             return Some((
                 "host.devices",
-                format!("{device:?} is no address of a PCI device, as 0000:01:00.0 is"),
+                format!("{device:?} is not a PCI address such as 0000:01:00.0"),
             ));
         }
         if self.node.roles.is_empty() {
-            return Some(("node.roles", "a node without a role does nothing".to_owned()));
+            return Some(("node.roles", "must contain at least one role".to_owned()));
         }
         if !self.node.roles.contains(&Role::Server) && self.node.roles.contains(&Role::Builder) {
-            let reason = "a builder needs the role `server` too: deployments are sent to servers";
+            let reason = "the `builder` role requires the `server` role";
             return Some(("node.roles", reason.to_owned()));
         }
         if let Some(label) = self.node.labels.keys().find(|label| label.starts_with("blixard/")) {
             return Some((
                 "node.labels",
-                format!("{label}: labels that begin with blixard/ are Blixard's own"),
+                format!("{label}: the prefix blixard/ is reserved"),
             ));
         }
         if self.host.cpu_overcommit == 0 {
@@ -341,8 +332,8 @@ impl Config {
     }
 }
 
-/// A refusal without the names of Rust's types.
-fn in_words(refusal: &str) -> String {
+/// Replaces Rust type names in a serde error with descriptions.
+fn describe_types(refusal: &str) -> String {
     let names = [
         ("expected u16", "expected a whole number from 0 to 65535"),
         ("expected u32", "expected a whole number from 0 to 4294967295"),

@@ -1,4 +1,4 @@
-//! The disk that the log is on.
+//! Reports the free space on the disk that holds the log.
 
 use std::path::PathBuf;
 

@@ -128,7 +128,7 @@ pub(crate) enum IdentityError {
     /// The log is gone, and with it what this server has promised to others.
     #[error(
         "the log of this server is not in {} any more. Is its disk mounted? {}",
-        .data_dir.display(), cure_for_a_lost_log(*.node, .data_dir)
+        .data_dir.display(), lost_log_hint(*.node, .data_dir)
     )]
     LogLost {
         /// The server.
@@ -225,7 +225,7 @@ pub(crate) fn is_certified(node: NodeId, data_dir: &Path) -> Result<(), Identity
 }
 
 /// What can be done about a server whose log is lost.
-pub(crate) fn cure_for_a_lost_log(node: NodeId, data_dir: &Path) -> String {
+pub(crate) fn lost_log_hint(node: NodeId, data_dir: &Path) -> String {
     let data_dir = data_dir.display();
     format!(
         "If the cluster has other servers, take this one out there (`blixard node remove {node}`), move {data_dir} away, \

@@ -38,7 +38,7 @@ use crate::system::{KernelEntropy, SystemClock};
 pub(super) async fn run(
     config: &Config,
     member: NodeFile,
-    told_to_end: impl Future<Output = ()>,
+    stop_signal: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
     if log::is_below(&config.storage.data_dir) {
         return Err(IdentityError::JoinedAsServer.into());
@@ -51,7 +51,7 @@ pub(super) async fn run(
     }
     let ended = tokio::select! {
         ended = serve(config, member) => ended,
-        () = told_to_end => Ok(()),
+        () = stop_signal => Ok(()),
     };
     tracing::info!("shutting down; VMs keep running");
     ended

@@ -1,7 +1,7 @@
-//! What a machine has of a cluster that it is not in: guests, closures, volumes, keys.
+//! Detects leftovers of another cluster on this machine: guests, closures, volumes and keys.
 //!
-//! Owns: that a cluster is neither founded nor joined over them. The disk with the log may not be mounted, and a new
-//! cluster would end what runs, collect what is kept, or take a volume for its own.
+//! A node must not bootstrap or join a cluster on top of them. The disk with the log may just not be mounted, and a new
+//! cluster would stop the guests, collect the closures or reuse the volumes.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -16,33 +16,33 @@ use super::RunError;
 use crate::config::Config;
 use crate::identity::IdentityError;
 
-/// Refuses to begin in a cluster over any of them, the keys aside.
+/// Fails if there are leftover guests, volumes or closures.
 pub(super) async fn none(config: &Config) -> Result<(), RunError> {
     no_vms(config).await?;
     Ok(no_roots(&config.nix.gc_roots, &config.storage.data_dir)?)
 }
 
-/// Refuses to do so over guests and what is theirs. Closures do no harm where it is known that their cluster is over.
+/// Fails if there are leftover guests or volumes. Closures are harmless once their cluster is known to be gone.
 pub(super) async fn no_vms(config: &Config) -> Result<(), RunError> {
     let data_dir = &config.storage.data_dir;
     no_guests(data_dir).await?;
     Ok(no_volumes(&config.host.state_dir, data_dir)?)
 }
 
-/// Guests that run before this node is in a cluster are another's: it would take them for its own, or end them
-/// and tell the holder of their lease that nobody waits for it.
+/// Guests that run before this node is in a cluster belong to another cluster. This node would adopt or stop them, and
+/// disarm their lease watchdog.
 async fn no_guests(data_dir: &Path) -> Result<(), RunError> {
     let guests = Systemd::connect().await?.observe().await?;
     if guests.is_empty() {
         return Ok(());
     }
-    // systemd lists units as it likes.
+    // systemd lists units in no particular order.
     let mut guests: Vec<String> = guests.into_iter().map(|unit| unit.vm.to_string()).collect();
     guests.sort_unstable();
     Err(IdentityError::Guests { guests, data_dir: data_dir.to_owned() }.into())
 }
 
-/// Closures that are kept for vms, or were built for them, before there is a cluster are another's, whose log is not there.
+/// GC roots of VMs or builds that exist before the cluster does belong to another cluster, whose log is missing.
 fn no_roots(roots: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     let kept = ["vms", "builds"].map(|dir| roots.join(dir)).into_iter().find(|dir| has_files(dir));
     match kept {
@@ -51,7 +51,7 @@ fn no_roots(roots: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// So are volumes. Their lives are counted by the log that is not there.
+/// Existing volumes belong to another cluster too. Only its log knows their instance numbers.
 fn no_volumes(state_dir: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     let register = state_dir.join("volumes");
     if !has_files(&register) {
@@ -60,7 +60,7 @@ fn no_volumes(state_dir: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     Err(IdentityError::Volumes { register, images: state_dir.join("vms"), data_dir: data_dir.to_owned() })
 }
 
-/// A founder makes its keys once it has a log. With the keys of another cluster it would speak for that one.
+/// A bootstrap node creates its keys after its log. With older keys, it would impersonate another cluster.
 pub(super) fn no_keys(data_dir: &Path) -> Result<(), IdentityError> {
     let keys = KeyFiles::below(data_dir);
     if !keys.are_there() {
@@ -69,7 +69,7 @@ pub(super) fn no_keys(data_dir: &Path) -> Result<(), IdentityError> {
     Err(IdentityError::Keys { keys: keys.dir().to_owned(), data_dir: data_dir.to_owned() })
 }
 
-/// Whether there is anything but folders below it.
+/// Whether the directory tree contains anything other than directories.
 fn has_files(dir: &Path) -> bool {
     let below = fs::read_dir(dir).into_iter().flatten().flatten();
     below.into_iter().any(|entry| match entry.file_type() {
@@ -78,9 +78,9 @@ fn has_files(dir: &Path) -> bool {
     })
 }
 
-/// Another cluster's epochs say nothing of this one's, which begin anew. Only once it is certain that it begins: until then
-/// they may be of a cluster whose log comes back.
-pub(super) fn forget_epochs() -> std::io::Result<()> {
+/// Removes the epoch tombstones, because a new cluster numbers epochs from the start. Call this only once the node is
+/// certain to enter a new cluster: until then, the old log may come back.
+pub(super) fn clear_epoch_tombstones() -> std::io::Result<()> {
     let marks = match fs::read_dir(EPOCHS_DIR) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         marks => marks?,
@@ -98,10 +98,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_that_keeps_closures_of_vms_founds_no_cluster() {
+    fn leftover_gc_roots_prevent_bootstrap() {
         let (roots, data_dir) = (tempfile::tempdir().unwrap(), Path::new("/var/lib/blixard"));
         no_roots(roots.path(), data_dir).unwrap();
-        // What a vm that is gone, and an upload, leave.
+        // A deleted VM leaves an empty directory, and an upload leaves a root. Neither counts.
         fs::create_dir_all(roots.path().join("vms/default/web")).unwrap();
         fs::create_dir_all(roots.path().join("uploads/call")).unwrap();
         symlink("/nix/store/x", roots.path().join("uploads/call/x")).unwrap();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_has_volumes_of_vms_begins_in_no_cluster() {
+    fn leftover_volumes_prevent_bootstrap_and_join() {
         let (state_dir, data_dir) = (tempfile::tempdir().unwrap(), Path::new("/var/lib/blixard"));
         no_volumes(state_dir.path(), data_dir).unwrap();
         let entry = state_dir.path().join("volumes/default/web/data.json");
@@ -129,10 +129,10 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_the_keys_of_a_cluster_and_without_its_log_founds_none() {
+    fn leftover_keys_prevent_bootstrap() {
         let data_dir = tempfile::tempdir().unwrap();
         no_keys(data_dir.path()).unwrap();
-        // Asked for by a join that was refused: it is nobody's yet.
+        // A key from a rejected join belongs to no cluster.
         KeyFiles::below(data_dir.path()).next_key().unwrap();
         no_keys(data_dir.path()).unwrap();
         for file in ["node.pem", "ca.key"] {

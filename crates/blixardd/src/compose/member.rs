@@ -1,4 +1,4 @@
-//! Which cluster this node is in: the one it has joined, the one it is told to join, or its own.
+//! Decides at startup whether this node resumes its cluster, joins one, or bootstraps its own.
 
 use std::fs;
 use std::path::Path;
@@ -16,14 +16,14 @@ use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
 use crate::net::cluster::Addresses;
 use crate::net::join::{Applicant, join};
 
-/// What the folder begins with in which a cluster of one is put aside.
+/// Prefix of the directory to which an unused single-node cluster is moved.
 const ASIDE: &str = "founded-";
 
-/// Joins if that is to be done; none for a node that founds its cluster or has founded it.
+/// Joins a cluster if a token is given. Returns `None` for a node that bootstraps, or has bootstrapped, its cluster.
 pub(super) async fn membership(config: &Config, token: Option<String>) -> Result<Option<NodeFile>, RunError> {
     let data_dir = &config.storage.data_dir;
     let member = NodeFile::read(data_dir)?;
-    log::is_not_lost(data_dir, member.as_ref())?;
+    log::check_not_lost(data_dir, member.as_ref())?;
     if member.is_some() {
         return Ok(member);
     }
@@ -35,7 +35,7 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
             new_name(config)?;
             leftovers::no_keys(data_dir)?;
             leftovers::none(config).await?;
-            leftovers::forget_epochs()?;
+            leftovers::clear_epoch_tombstones()?;
         }
         return Ok(None);
     };
@@ -43,13 +43,13 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     let name = new_name(config)?;
     if log::is_below(data_dir) {
         leave_own_cluster(config).await?;
-    } else if has_given_up_own_cluster(data_dir) {
-        // The attempt before this one found no server that let it in.
+    } else if has_left_own_cluster(data_dir) {
+        // An earlier join moved the cluster aside and then failed.
         leftovers::no_vms(config).await?;
     } else {
         leftovers::none(config).await?;
     }
-    leftovers::forget_epochs()?;
+    leftovers::clear_epoch_tombstones()?;
     let applicant =
         Applicant { name, roles: config.node.roles.clone(), address: config.cluster.address().cloned() };
     let file = join(&token, &applicant, data_dir).await?;
@@ -57,7 +57,7 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     Ok(Some(file))
 }
 
-/// The name that this node comes with.
+/// The validated name for a node that enters a cluster.
 fn new_name(config: &Config) -> Result<NodeName, IdentityError> {
     let name = node_name(config.node.name.clone())?;
     if name.is_number() { Err(IdentityError::Number(name)) } else { Ok(name) }
@@ -71,13 +71,13 @@ fn token_of(config: &Config, token: Option<String>) -> Result<Option<String>, Ru
     fs::read_to_string(file).map(Some).map_err(failed)
 }
 
-/// A daemon that was started before it was told to join has founded a cluster of one. That is put aside,
-/// unless somebody uses it.
+/// Moves aside the single-node cluster that this daemon bootstrapped before it was given a token. Fails if that cluster
+/// is in use.
 async fn leave_own_cluster(config: &Config) -> Result<(), RunError> {
     let data_dir = &config.storage.data_dir;
     let replica = Arc::new(Replica::default());
     let raft = RaftNode::open(RaftOptions::new(FIRST_NODE, data_dir), replica.clone()).await?;
-    let in_use = if log::founds_alone(&raft, FIRST_NODE).await? {
+    let in_use = if log::bootstrap_raft(&raft, FIRST_NODE).await? {
         let recovered = log::lead(&raft).await;
         recovered.map(|()| replica.read(is_in_use))
     } else {
@@ -87,16 +87,16 @@ async fn leave_own_cluster(config: &Config) -> Result<(), RunError> {
     if in_use? {
         return Err(IdentityError::InUse(data_dir.clone()).into());
     }
-    // Also those of which its log does not know, or not any more: the next cluster would take a volume for its own.
+    // Also check for guests and volumes that the log does not list, because the next cluster would reuse such a volume.
     leftovers::no_vms(config).await?;
     let aside = data_dir.join(format!("{ASIDE}{}", replica.read(cluster_name)));
     fs::create_dir_all(&aside)?;
-    log::put_aside(data_dir, &aside)?;
-    tracing::info!(aside = %aside.display(), "the empty cluster of one is put aside");
+    log::move_aside(data_dir, &aside)?;
+    tracing::info!(aside = %aside.display(), "moved the empty single-node cluster aside");
     Ok(())
 }
 
-fn has_given_up_own_cluster(data_dir: &Path) -> bool {
+fn has_left_own_cluster(data_dir: &Path) -> bool {
     let there = fs::read_dir(data_dir).into_iter().flatten().flatten();
     there.into_iter().any(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE))
 }
@@ -110,8 +110,7 @@ fn cluster_name(state: &ClusterState) -> String {
     state.identity.map_or_else(|| "unnamed".to_owned(), |identity| identity.cluster.to_string())
 }
 
-/// Where nodes are: as this node's configuration says; else as the state says; and before there is one, as the servers said
-/// that let this node in.
+/// Resolves node addresses from `cluster.peers`, then from the state, then from the join response.
 pub(super) fn addresses(config: &Config, member: Option<&NodeFile>, replica: &Arc<Replica>) -> Addresses {
     let first = member.map(|member| member.servers.clone()).unwrap_or_default();
     let (peers, replica) = (config.cluster.peers.clone(), Arc::clone(replica));
@@ -137,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_of_one_is_in_use_as_long_as_it_has_a_volume() {
+    fn cluster_with_volume_is_in_use() {
         let volume = || Volume {
             node: FIRST_NODE,
             instance: Epoch(1),
@@ -157,15 +156,15 @@ mod tests {
     }
 
     #[test]
-    fn a_join_that_found_no_server_is_known_to_have_given_the_own_cluster_up() {
+    fn moved_aside_cluster_is_detected() {
         let data_dir = tempfile::tempdir().unwrap();
-        assert!(!has_given_up_own_cluster(data_dir.path()));
+        assert!(!has_left_own_cluster(data_dir.path()));
         fs::create_dir(data_dir.path().join("founded-0a")).unwrap();
-        assert!(has_given_up_own_cluster(data_dir.path()));
+        assert!(has_left_own_cluster(data_dir.path()));
     }
 
     #[test]
-    fn a_server_that_has_moved_is_reached_where_the_configuration_says() {
+    fn configured_peer_address_overrides_state() {
         let replica = Arc::new(Replica::default());
         let commands = [
             Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: SUPPORTED_VERSIONS.newest },

@@ -1,4 +1,4 @@
-//! Nix of this node.
+//! Composes this node's Nix adapter.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use blixard_systemd::{SandboxOptions, Systemd, SystemdSandbox};
 
 use crate::config::Config;
 
-/// Its command line, and with it the store.
+/// Creates the adapter for the Nix CLI and store.
 pub(super) fn nix(config: &Config, systemd: &Systemd) -> Arc<NixCli> {
     let sandbox: Arc<dyn Sandbox> = Arc::new(sandbox(config, systemd));
     let nix = NixCli::new(options(config), &sandbox);
@@ -30,13 +30,13 @@ fn options(config: &Config) -> NixCliOptions {
     }
 }
 
-/// Where flakes are evaluated: out of reach of everything that is the daemon's or the vms'.
+/// The evaluation sandbox, which hides all directories of the daemon and the VMs.
 fn sandbox(config: &Config, systemd: &Systemd) -> SystemdSandbox {
     let socket_dir = config.api.socket.parent().map(ToOwned::to_owned);
     let mut hidden =
         vec![config.storage.data_dir.clone(), config.host.state_dir.clone(), config.host.runtime_dir.clone()];
     hidden.push(config.host.credentials_dir.clone());
-    // A socket right below /run is hidden by itself.
+    // If the socket is directly in /run, hide only the socket.
     hidden.push(socket_dir.filter(|dir| dir != Path::new("/run")).unwrap_or(config.api.socket.clone()));
     SystemdSandbox::new(systemd, SandboxOptions { user: config.evaluation.user.clone(), hidden })
 }

@@ -1,4 +1,4 @@
-//! A node with the role server, whatever else it is: it holds the log and serves the API.
+//! A node with the `server` role, which holds the log and serves the API.
 
 use std::sync::Arc;
 
@@ -29,11 +29,11 @@ use crate::net::socket::listen;
 use crate::notify;
 use crate::system::{KernelEntropy, SystemClock};
 
-/// Runs it until it is told to end.
+/// Runs the node until shutdown.
 pub(super) async fn run(
     config: &Config,
     member: Option<NodeFile>,
-    told_to_end: impl Future<Output = ()>,
+    stop_signal: impl Future<Output = ()>,
 ) -> Result<(), RunError> {
     if NodeDirectoryCache::is_below(&config.storage.data_dir) {
         return Err(IdentityError::JoinedAsHost.into());
@@ -44,14 +44,14 @@ pub(super) async fn run(
     let raft = log::open(config, member.as_ref(), &replica, &mesh).await?;
     let ended = tokio::select! {
         ended = serve(config, &raft, replica, member, mesh, tls) => ended,
-        () = told_to_end => Ok(()),
+        () = stop_signal => Ok(()),
     };
-    tracing::info!("ending; guests go on");
+    tracing::info!("shutting down; VMs keep running");
     raft.shutdown().await;
     ended
 }
 
-/// Everything that runs at once. The first part to end, ends the daemon.
+/// Runs all tasks. The daemon stops when the first one ends.
 async fn serve(
     config: &Config,
     raft: &RaftNode,
@@ -67,7 +67,7 @@ async fn serve(
     let signer = Arc::new(FileSigner::open(&config.storage.data_dir, &KernelEntropy)?);
     let server = make_server(config, raft, replica, (node, &mesh), &nix, (&signer, leases))?;
     let (name, roles) = (node_name(config.node.name.clone())?, config.node.roles.clone());
-    // A cluster of one is whole before it answers; a member of a larger one may have to wait for others.
+    // A single-node cluster is initialised before it serves. In a larger cluster, that could block on other servers.
     if log::is_alone(raft, node) {
         bootstrap::found_cluster(&server, &name, &roles).await?;
         bootstrap::announce_key(&server).await?;
@@ -108,7 +108,7 @@ async fn serve(
     parts.spawn(background(keep_fresh(server.clone())));
     parts.spawn(background(fetch_authority(server.clone())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
-    // A node that is no builder has no roots to keep, and that is no reason to end.
+    // This returns immediately on a node that is not a builder, which must not stop the daemon.
     parts.spawn(background(roots::run(server, builds)));
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "ready");
@@ -148,19 +148,19 @@ fn make_server(
     })
 }
 
-/// Duties that end only with the consensus node.
+/// Runs a task that ends only when the Raft node stops.
 async fn run_until_stopped(duties: impl Future<Output = ()>) -> Result<(), RunError> {
     duties.await;
-    Err(NodeStopped { reason: "the journal says why".to_owned() }.into())
+    Err(NodeStopped { reason: "see `journalctl -u blixardd` for the cause".to_owned() }.into())
 }
 
-/// Ends when the consensus node has stopped.
+/// Returns once the Raft node has stopped.
 async fn stopped(log: blixard_core::ports::consensus::SharedConsensus) {
     use futures_util::StreamExt as _;
     let mut standings = log.standings();
     while let Some(raft_status) = standings.next().await {
         if let Some(reason) = raft_status.stopped {
-            tracing::error!(reason, "the consensus node has stopped");
+            tracing::error!(reason, "the Raft node stopped");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `[cluster]`: this node among others.
+//! `[cluster]`: how nodes reach each other.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -6,35 +6,36 @@ use std::path::PathBuf;
 use blixard_types::{NodeAddress, NodeName};
 use serde::Deserialize;
 
-/// `[cluster]`: how nodes reach each other. Empty: a cluster of one that does not listen.
+/// The default is a single-node cluster that does not listen.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Cluster {
-    /// Where this node listens for others.
+    /// The address on which this node listens for other nodes.
     pub(crate) listen: Option<NodeAddress>,
-    /// Where others reach it, if that is not where it listens.
+    /// The address that other nodes connect to. Defaults to `listen`.
     pub(crate) advertise: Option<NodeAddress>,
-    /// Where this node reaches others, by their names, whatever the cluster says: for when most servers have moved at once.
+    /// Overrides the addresses in the state, by node name. Needed when most servers change address at once.
     pub(crate) peers: BTreeMap<NodeName, NodeAddress>,
-    /// A file with the token of the cluster to join. Once joined, it is not read any more.
+    /// A file with the join token. Ignored once the node has joined.
     pub(crate) join_file: Option<PathBuf>,
 }
 
 impl Cluster {
-    /// Where others reach this node; absent if it does not listen.
+    /// The advertised address. `None` if this node does not listen.
     pub(crate) fn address(&self) -> Option<&NodeAddress> {
         self.listen.as_ref().map(|listen| self.advertise.as_ref().unwrap_or(listen))
     }
 
-    /// What the types do not express.
+    /// Returns the first invalid key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         if self.advertise.is_some() && self.listen.is_none() {
-            return Some(("cluster.advertise", "needs `cluster.listen`, or nobody is there".to_owned()));
+            return Some(("cluster.advertise", "requires `cluster.listen`".to_owned()));
         }
         if let Some(address) = self.address().filter(|address| address.is_unspecified()) {
             let key = if self.advertise.is_some() { "cluster.advertise" } else { "cluster.listen" };
             let reason = format!(
-                "others cannot reach this node at {address}; set cluster.advertise to a name or address of it"
+                "other nodes cannot connect to {address}; set cluster.advertise to this node's host name \
+                 or IP address and port"
             );
             return Some((key, reason));
         }

@@ -1,5 +1,5 @@
-//! `[host.shared_directories]`: what vms may share of this host, besides its store; and what that means for the files of
-//! `[host.shared_volumes]`.
+//! `[host.shared_directories]`: the host directories that VMs may share in addition to the Nix store. Also checks that
+//! VMs cannot replace the files of `[host.shared_volumes]`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,25 +11,24 @@ use serde::Deserialize;
 use super::{Config, Host, SharedVolume};
 
 const KEY: &str = "host.shared_directories";
-const SPELLING: &str = "is not an absolute path without `.`, `..` or a slash at its end";
-const EXPOSED: &str = "where vms may write: one of them could put a link in its place";
+const SPELLING: &str = "must be an absolute path without `.`, `..` or a trailing slash";
+const EXPOSED: &str = "which VMs can write to: a VM could replace it with a symlink";
 
-/// What vms may do with a directory.
+/// The access that VMs have to a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct SharedDirectory {
-    /// Whether they may write there.
     pub(crate) writable: bool,
 }
 
-/// The directories as other nodes are told of them.
+/// The directories as reported to the cluster.
 pub(crate) fn uses(directories: &BTreeMap<String, SharedDirectory>) -> BTreeMap<String, DirectoryUse> {
     let allowed =
         |shared: &SharedDirectory| if shared.writable { DirectoryUse::Write } else { DirectoryUse::Read };
     directories.iter().map(|(path, shared)| (path.clone(), allowed(shared))).collect()
 }
 
-/// What is wrong with them, or with the program that serves them.
+/// Validates the shared directories and volumes, and `virtiofsd_command`.
 pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
     let host = &config.host;
     if let Some(path) = host.virtiofsd_command.as_ref().filter(|path| !path.is_absolute()) {
@@ -42,11 +41,11 @@ pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
         }
         if let Some(own) = own.iter().find(|own| overlap(own, Path::new(path))) {
             return Some(format!(
-                "{path} and {}, which is Blixard's own, are one inside the other",
+                "{path} overlaps Blixard's own directory {}",
                 own.display()
             ));
         }
-        // Its own name is in the hands of those who write above it.
+        // A VM that can write to a parent directory could replace this one.
         let above = |(other, shared): &(&String, &SharedDirectory)| {
             shared.writable && *other != path && Path::new(path).starts_with(other)
         };
@@ -57,7 +56,7 @@ pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
     problem.or_else(|| volume_problem(host).map(|reason| ("host.shared_volumes", reason)))
 }
 
-/// The daemon gives the file of a volume to the vm that starts with it, and may give away any file.
+/// The daemon changes the owner of a volume's file to the VM's account, so a symlink would hand over any file.
 fn volume_problem(host: &Host) -> Option<String> {
     let homes = host.state_dir.join("vms");
     let shared = host.shared_directories.iter().filter(|(_, shared)| shared.writable);

@@ -1,4 +1,4 @@
-//! `[fencing]`: how long a host that is cut off may run its vms, and when they are started elsewhere.
+//! `[fencing]`: how long a partitioned host may run its VMs, and when they are started elsewhere.
 
 use std::time::Duration;
 
@@ -6,27 +6,27 @@ use blixard_core::fencing::{LeaseTimings, Profile};
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;
 
-/// `[fencing]`: a profile, or a profile with times of one's own. Empty: what the cluster has already.
+/// A profile and optional overrides. If the table is empty, the cluster keeps its current timings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Fencing {
-    /// Times that go together: fast, default or relaxed.
+    /// A consistent set of timings: fast, default or relaxed.
     pub(crate) profile: Option<Profile>,
-    /// Pause between two heartbeats of a host.
+    /// Interval between a host's heartbeats.
     pub(crate) heartbeat_ms: Option<u64>,
-    /// L: how long a host may run its vms after its last heartbeat that was answered.
+    /// L: how long a host may run its VMs after its last answered heartbeat.
     pub(crate) lease_ms: Option<u64>,
-    /// G: how long the kernel may take to end everything then.
+    /// G: how long the kernel may take to kill the VMs when the lease expires.
     pub(crate) grace_ms: Option<u64>,
-    /// W: how long a host is silent before its vms are started elsewhere.
+    /// W: how long after a host's last heartbeat its VMs are started elsewhere.
     #[serde(rename = "silence_ms")]
     pub(crate) heartbeat_timeout_ms: Option<u64>,
-    /// How often the leader looks.
+    /// How often the leader checks the heartbeat timeouts.
     pub(crate) tick_ms: Option<u64>,
 }
 
 impl Fencing {
-    /// The times that the cluster is to have; none if it keeps those that it has.
+    /// The configured timings, or `None` to keep the cluster's.
     pub(crate) fn timings(&self) -> Option<LeaseTimings> {
         if *self == Self::default() {
             return None;
@@ -42,7 +42,7 @@ impl Fencing {
         })
     }
 
-    /// How leaders are chosen and lost: servers that are far apart take their time.
+    /// Raft election timing. The relaxed profile is for servers that are far apart.
     pub(crate) fn elections(&self) -> ElectionTiming {
         match self.profile.unwrap_or_default() {
             Profile::Fast | Profile::Default => ElectionTiming::default(),
@@ -54,7 +54,7 @@ impl Fencing {
         }
     }
 
-    /// What the types do not express.
+    /// Returns the first invalid key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let timings = self.timings()?;
         timings.check().err().map(|error| ("fencing", error.to_string()))

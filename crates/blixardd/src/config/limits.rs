@@ -1,39 +1,37 @@
-//! `[sources]`, `[evaluation]` and `[builder]`: what flakes, their sources and their builds may take.
+//! `[sources]`, `[evaluation]` and `[builder]`: resource limits for sources, evaluations and builds.
 
 use std::path::PathBuf;
 
 use blixard_nix::{BuildLimits, EvaluationLimits, SourceLimits};
 use serde::Deserialize;
 
-/// Nix needs some to begin with.
+/// Nix needs this much to start.
 const MEMORY_MIN_MIB: u64 = 128;
 
-/// A number of MiB that still is a number of bytes.
+/// Upper bound that keeps the conversion to bytes from overflowing.
 const MIB_MAX: u64 = 1 << 40;
 
-/// `[sources]`: what the sources of a flake may take.
+/// `[sources]`: limits for a flake's sources.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Sources {
-    /// The size of one that a caller sends.
+    /// Maximum size of one uploaded source.
     pub(crate) upload_max_mib: u64,
     /// Time to fetch the inputs of one flake, in seconds.
     pub(crate) fetch_time_limit_s: u64,
-    /// Settings of Nix that inputs are fetched with, beside those of the system; absolute.
+    /// Absolute path of extra Nix settings for fetching inputs.
     pub(crate) nix_conf_file: Option<PathBuf>,
 }
 
-/// `[evaluation]`: what one evaluation of a flake may take.
+/// `[evaluation]`: limits for one flake evaluation.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Evaluation {
-    /// Time, in seconds.
     pub(crate) time_limit_s: u64,
-    /// Memory.
     pub(crate) memory_max_mib: u64,
-    /// What it prints: its result, and its messages.
+    /// Maximum size of the result and messages.
     pub(crate) output_max_mib: u64,
-    /// The system user that evaluates and asks for builds; if absent, one for each time.
+    /// The system user that evaluates and requests builds. By default each run gets a dynamic user.
     pub(crate) user: Option<String>,
     /// Whether an evaluation may build a derivation and read its output.
     pub(crate) allow_import_from_derivation: bool,
@@ -41,17 +39,17 @@ pub(crate) struct Evaluation {
     pub(crate) allow_network: bool,
 }
 
-/// `[builder]`: what builds may take.
+/// `[builder]`: limits for builds.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Builder {
-    /// Time of one derivation, in seconds; 0 for ever.
+    /// Timeout per derivation. 0 disables it.
     pub(crate) timeout_s: u64,
-    /// Silence of one derivation, in seconds; 0 for ever.
+    /// Timeout for a derivation that produces no output. 0 disables it.
     pub(crate) max_silent_s: u64,
-    /// The logs of one deployment's builds together.
+    /// Maximum total size of one deployment's build logs.
     pub(crate) log_max_mib: u64,
-    /// Derivations at once.
+    /// Maximum number of concurrent builds.
     pub(crate) max_jobs: Option<u64>,
     /// Cores that one derivation may use.
     pub(crate) cores: Option<u64>,
@@ -83,12 +81,11 @@ impl Default for Builder {
 }
 
 impl Sources {
-    /// As the Nix adapter takes it.
     pub(crate) fn limits(&self) -> SourceLimits {
         SourceLimits { upload_max: self.upload_max_mib << 20, fetch_s: self.fetch_time_limit_s }
     }
 
-    /// What the types do not express.
+    /// Returns the first invalid key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let at_least_one = || "must be at least 1".to_owned();
         if self.upload_max_mib == 0 {
@@ -105,7 +102,6 @@ impl Sources {
 }
 
 impl Evaluation {
-    /// As the Nix adapter takes it.
     pub(crate) fn limits(&self) -> EvaluationLimits {
         EvaluationLimits {
             time_s: self.time_limit_s,
@@ -116,7 +112,7 @@ impl Evaluation {
         }
     }
 
-    /// What the types do not express.
+    /// Returns the first invalid key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let at_least = |least: u64| format!("must be at least {least}");
         if self.time_limit_s == 0 {
@@ -129,7 +125,7 @@ impl Evaluation {
             return Some(("evaluation.output_max_mib", at_least(1)));
         }
         if self.user.as_deref() == Some("root") {
-            let reason = "evaluates what strangers wrote; it must be a user without rights";
+            let reason = "must be an unprivileged user, because it evaluates untrusted code";
             return Some(("evaluation.user", reason.to_owned()));
         }
         let mib = [
@@ -141,7 +137,6 @@ impl Evaluation {
 }
 
 impl Builder {
-    /// As the Nix adapter takes it.
     pub(crate) fn limits(&self) -> BuildLimits {
         BuildLimits {
             timeout_s: self.timeout_s,
@@ -152,13 +147,13 @@ impl Builder {
         }
     }
 
-    /// What the types do not express.
+    /// Returns the first invalid key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         if self.log_max_mib == 0 {
             return Some(("builder.log_max_mib", "must be at least 1".to_owned()));
         }
         if self.max_jobs == Some(0) {
-            let reason = "with no job nothing is built; leave it out for what nix-daemon is configured to";
+            let reason = "must be at least 1; omit it to use nix-daemon's setting";
             return Some(("builder.max_jobs", reason.to_owned()));
         }
         too_large("builder.log_max_mib", self.log_max_mib)

@@ -7,16 +7,16 @@ fn parse(text: &str) -> Result<Config, String> {
 }
 
 #[test]
-fn an_empty_file_is_a_cluster_of_one_with_every_role() {
+fn empty_file_gives_single_node_with_all_roles() {
     let config = parse("").unwrap();
     assert_eq!(config, Config::default());
     assert_eq!(config.node.roles.len(), 3);
 }
 
 #[test]
-fn the_documented_file_shows_every_key_with_its_default() {
+fn reference_file_shows_every_key_and_default() {
     let documented = include_str!("../../../../docs/reference/blixardd.toml");
-    // With the comment marks of its keys taken away, it is a configuration; its values are the defaults.
+    // With its keys uncommented, the file is a valid configuration. Its values are the defaults or the examples below.
     let uncomment = |line: &str| {
         let key =
             line.strip_prefix('#').filter(|key| key.starts_with(|first: char| first.is_ascii_lowercase()));
@@ -59,14 +59,14 @@ fn the_documented_file_shows_every_key_with_its_default() {
     expected.cache.token_file = Some("/etc/blixard/cache-token".into());
     assert_eq!(parse(&text).unwrap(), expected);
     assert_eq!(parse(documented).unwrap(), Config::default());
-    // Every key is there: a table with all of them has no other.
+    // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
     assert_eq!(keys, 58);
 }
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "one table")]
-fn a_wrong_key_or_value_is_refused_with_file_key_and_reason() {
+fn errors_name_file_key_and_reason() {
     let mut table = String::new();
     for text in [
         "[node]\nnaem = \"a\"",
@@ -144,13 +144,13 @@ fn a_wrong_key_or_value_is_refused_with_file_key_and_reason() {
         => blixardd.toml: node.roles[1]: unknown variant `cook`, expected one of `server`, `host`, `builder`
     [node]
     roles = []
-        => blixardd.toml: node.roles: a node without a role does nothing
+        => blixardd.toml: node.roles: must contain at least one role
     [node]
     roles = ["host", "builder"]
-        => blixardd.toml: node.roles: a builder needs the role `server` too: deployments are sent to servers
+        => blixardd.toml: node.roles: the `builder` role requires the `server` role
     [node]
     labels = { "blixard/node" = "a" }
-        => blixardd.toml: node.labels: blixard/node: labels that begin with blixard/ are Blixard's own
+        => blixardd.toml: node.labels: blixard/node: the prefix blixard/ is reserved
     [host]
     cpu_overcommit = 0
         => blixardd.toml: host.cpu_overcommit: must be at least 1
@@ -168,10 +168,10 @@ fn a_wrong_key_or_value_is_refused_with_file_key_and_reason() {
         => blixardd.toml: cluster.listen: "7440" is not an address: expected HOST:PORT, with a port
     [cluster]
     listen = "0.0.0.0:7440"
-        => blixardd.toml: cluster.listen: others cannot reach this node at 0.0.0.0:7440; set cluster.advertise to a name or address of it
+        => blixardd.toml: cluster.listen: other nodes cannot connect to 0.0.0.0:7440; set cluster.advertise to this node's host name or IP address and port
     [cluster]
     advertise = "alpha:7440"
-        => blixardd.toml: cluster.advertise: needs `cluster.listen`, or nobody is there
+        => blixardd.toml: cluster.advertise: requires `cluster.listen`
     [cluster]
     join_file = "token"
         => blixardd.toml: cluster.join_file: token is not an absolute path
@@ -180,10 +180,10 @@ fn a_wrong_key_or_value_is_refused_with_file_key_and_reason() {
         => blixardd.toml: storage.data_dir: var is not an absolute path
     [host]
     runtime_dir = "/tmp/vms"
-        => blixardd.toml: host.runtime_dir: /tmp/vms is not below /run, where systemd makes it
+        => blixardd.toml: host.runtime_dir: /tmp/vms must be below /run, because systemd creates it as a runtime directory
     [host]
     runtime_dir = "/run/blixard"
-        => blixardd.toml: host.runtime_dir: the daemon's socket is in it, and systemd empties that directory with the daemon
+        => blixardd.toml: host.runtime_dir: must not be the directory of `api.socket`, which systemd empties when the daemon stops
     [host]
     lease_command = "blixard-lease"
         => blixardd.toml: host.lease_command: blixard-lease is not an absolute path
@@ -192,23 +192,23 @@ fn a_wrong_key_or_value_is_refused_with_file_key_and_reason() {
         => blixardd.toml: host.virtiofsd_command: virtiofsd is not an absolute path
     [host]
     shared_directories = { "/srv/../etc" = {} }
-        => blixardd.toml: host.shared_directories: "/srv/../etc" is not an absolute path without `.`, `..` or a slash at its end
+        => blixardd.toml: host.shared_directories: "/srv/../etc" must be an absolute path without `.`, `..` or a trailing slash
     [host]
     shared_directories = { "/var/lib" = {} }
-        => blixardd.toml: host.shared_directories: /var/lib and /var/lib/blixard, which is Blixard's own, are one inside the other
+        => blixardd.toml: host.shared_directories: /var/lib overlaps Blixard's own directory /var/lib/blixard
     [host]
     shared_directories = { "/srv" = { writable = true }, "/srv/media" = {} }
-        => blixardd.toml: host.shared_directories: /srv/media is below /srv, where vms may write: one of them could put a link in its place
+        => blixardd.toml: host.shared_directories: /srv/media is below /srv, which VMs can write to: a VM could replace it with a symlink
     [host]
     shared_volumes = { media = { path = "/srv/../etc/passwd" } }
-        => blixardd.toml: host.shared_volumes: "/srv/../etc/passwd" is not an absolute path without `.`, `..` or a slash at its end
+        => blixardd.toml: host.shared_volumes: "/srv/../etc/passwd" must be an absolute path without `.`, `..` or a trailing slash
     [host]
     shared_volumes = { media = { path = "/srv/a.img" } }
     shared_directories = { "/srv" = { writable = true } }
-        => blixardd.toml: host.shared_volumes: /srv/a.img is below /srv, where vms may write: one of them could put a link in its place
+        => blixardd.toml: host.shared_volumes: /srv/a.img is below /srv, which VMs can write to: a VM could replace it with a symlink
     [host]
     devices = ["01:00.0"]
-        => blixardd.toml: host.devices: "01:00.0" is no address of a PCI device, as 0000:01:00.0 is
+        => blixardd.toml: host.devices: "01:00.0" is not a PCI address such as 0000:01:00.0
     [fencing]
     profile = "slow"
         => blixardd.toml: fencing.profile: unknown variant `slow`, expected one of `fast`, `default`, `relaxed`
@@ -243,46 +243,46 @@ fn a_wrong_key_or_value_is_refused_with_file_key_and_reason() {
         => blixardd.toml: evaluation.output_max_mib: must be at most 1099511627776
     [evaluation]
     user = "root"
-        => blixardd.toml: evaluation.user: evaluates what strangers wrote; it must be a user without rights
+        => blixardd.toml: evaluation.user: must be an unprivileged user, because it evaluates untrusted code
     [builder]
     log_max_mib = 0
         => blixardd.toml: builder.log_max_mib: must be at least 1
     [builder]
     max_jobs = 0
-        => blixardd.toml: builder.max_jobs: with no job nothing is built; leave it out for what nix-daemon is configured to
+        => blixardd.toml: builder.max_jobs: must be at least 1; omit it to use nix-daemon's setting
     [transfer]
     peers_max = 0
-        => blixardd.toml: transfer.peers_max: must be at least 1 and at most 16, and is 0
+        => blixardd.toml: transfer.peers_max: must be between 1 and 16, but is 0
     [transfer]
     peers_max = 17
-        => blixardd.toml: transfer.peers_max: must be at least 1 and at most 16, and is 17
+        => blixardd.toml: transfer.peers_max: must be between 1 and 16, but is 17
     [transfer]
     memory_max_mib = 5
-        => blixardd.toml: transfer.memory_max_mib: 5 MiB are not enough: each of the 3 nodes that are asked at once takes 2 MiB, so it must be at least 6
+        => blixardd.toml: transfer.memory_max_mib: must be at least 6 (2 MiB per peer, with transfer.peers_max = 3), but is 5
     [transfer]
     memory_max_mib = 4097
         => blixardd.toml: transfer.memory_max_mib: must be at most 4096
     [transfer]
     uploads_max = 0
-        => blixardd.toml: transfer.uploads_max: must be at least 1 and at most 256, and is 0
+        => blixardd.toml: transfer.uploads_max: must be between 1 and 256, but is 0
     [transfer]
     uploads_max = 257
-        => blixardd.toml: transfer.uploads_max: must be at least 1 and at most 256, and is 257
+        => blixardd.toml: transfer.uploads_max: must be between 1 and 256, but is 257
     [transfer]
     uploads_per_node_max = 17
-        => blixardd.toml: transfer.uploads_per_node_max: must be at least 1 and at most 16, and is 17
+        => blixardd.toml: transfer.uploads_per_node_max: must be between 1 and 16, but is 17
     [transfer]
     fetch_bytes_per_s = 1000
-        => blixardd.toml: transfer.fetch_bytes_per_s: 1000 bytes a second are too few: it must be at least 26215
+        => blixardd.toml: transfer.fetch_bytes_per_s: must be at least 26215, but is 1000
     [transfer]
     send_bytes_per_s = 500000
-        => blixardd.toml: transfer.send_bytes_per_s: 500000 bytes a second, shared by 16 uploads, let each look dead to who fetches: it must be at least 838861, or transfer.uploads_max smaller
+        => blixardd.toml: transfer.send_bytes_per_s: 500000 is so slow that uploads would time out with transfer.uploads_max = 16; set it to at least 838861, or lower transfer.uploads_max
     [cache]
     listen = "5000"
-        => blixardd.toml: cache.listen: "5000" is no address with a port, as 0.0.0.0:5000 is
+        => blixardd.toml: cache.listen: "5000" is not an IP address and port such as 0.0.0.0:5000
     [cache]
     key_name = "a:b"
-        => blixardd.toml: cache.key_name: "a:b" must have no colon and no space
+        => blixardd.toml: cache.key_name: "a:b" must be non-empty, without colons or whitespace
     [cache]
     token_file = "token"
         => blixardd.toml: cache.token_file: token is not an absolute path
@@ -300,23 +300,23 @@ fn a_wrong_key_or_value_is_refused_with_file_key_and_reason() {
 }
 
 #[test]
-fn a_slash_too_many_in_a_directory_is_no_part_of_its_name() {
+fn redundant_slashes_are_removed_from_directories() {
     let host =
         parse("[host]\nruntime_dir = \"/run//vms/\"\ncredentials_dir = \"/run/secrets/\"").unwrap().host;
-    // As text: paths themselves are equal with and without.
+    // Compare as text, because `Path` ignores redundant slashes.
     assert_eq!(host.runtime_dir.to_str(), Some("/run/vms"));
     assert_eq!(host.credentials_dir.to_str(), Some("/run/secrets"));
 }
 
 #[test]
-fn a_file_that_is_not_there_is_named() {
+fn missing_file_error_names_path() {
     let error = Config::load(Path::new("/nonexistent/blixardd.toml")).unwrap_err();
     assert_eq!(error.to_string(), "cannot read the configuration /nonexistent/blixardd.toml");
 }
 
-/// What `modules/blixard` makes; `cargo xtask nix` says whether it still does.
+/// Parses the snapshots of `modules/blixard`. `cargo xtask nix` checks that they are current.
 #[test]
-fn every_configuration_that_the_module_makes_is_read() {
+fn nixos_module_configurations_are_valid() {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../checks/offline/snapshots");
     let mut read = 0;
     for entry in std::fs::read_dir(dir).unwrap() {

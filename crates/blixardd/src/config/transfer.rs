@@ -1,26 +1,25 @@
-//! `[transfer]`: what closures between nodes may take.
+//! `[transfer]`: limits for closure transfers between nodes.
 
 use blixard_closure::{FetchLimits, ServeLimits};
 use serde::Deserialize;
 
-/// A number of MiB that is beyond any use.
+/// More memory than this has no benefit.
 const MEMORY_MAX_MIB: u64 = 4096;
 
-/// `[transfer]`: what closures between nodes may take.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Transfer {
-    /// Bytes a second that are fetched from all nodes together.
+    /// Total download rate from all nodes.
     pub(crate) fetch_bytes_per_s: Option<u64>,
-    /// Bytes a second that are sent to all nodes together.
+    /// Total upload rate to all nodes.
     pub(crate) send_bytes_per_s: Option<u64>,
-    /// Nodes that one closure is fetched from at once.
+    /// Number of nodes that one closure is fetched from concurrently.
     pub(crate) peers_max: usize,
-    /// Memory for what is on its way from all of them.
+    /// Memory for the data in flight from all of them.
     pub(crate) memory_max_mib: u64,
-    /// Streams that are sent to other nodes at once.
+    /// Maximum number of concurrent upload streams.
     pub(crate) uploads_max: usize,
-    /// Of them, streams to one node.
+    /// Maximum number of concurrent upload streams to one node.
     pub(crate) uploads_per_node_max: usize,
 }
 
@@ -39,22 +38,20 @@ impl Default for Transfer {
 }
 
 impl Transfer {
-    /// As who fetches takes it.
     pub(crate) fn fetch(&self) -> FetchLimits {
         let (peers, memory) = (self.peers_max, self.memory_max_mib << 20);
         FetchLimits { bytes_per_s: self.fetch_bytes_per_s, peers, memory }
     }
 
-    /// As who serves takes it.
     pub(crate) fn serve(&self) -> ServeLimits {
         let (uploads, uploads_per_node) = (self.uploads_max, self.uploads_per_node_max);
         ServeLimits { uploads, uploads_per_node, bytes_per_s: self.send_bytes_per_s }
     }
 
-    /// What the types do not express.
+    /// Returns the first invalid key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let within = |key, value: u64, least: u64, most: u64| {
-            let reason = || format!("must be at least {least} and at most {most}, and is {value}");
+            let reason = || format!("must be between {least} and {most}, but is {value}");
             (!(least..=most).contains(&value)).then(|| (key, reason()))
         };
         let peers = self.peers_max as u64;
@@ -77,8 +74,8 @@ impl Transfer {
         let least = for_each * peers;
         if memory < least {
             let reason = format!(
-                "{memory} MiB are not enough: each of the {peers} nodes that are asked at once takes \
-                 {for_each} MiB, so it must be at least {least}"
+                "must be at least {least} ({for_each} MiB per peer, with transfer.peers_max = {peers}), \
+                 but is {memory}"
             );
             return Some((key, reason));
         }
@@ -88,14 +85,14 @@ impl Transfer {
     fn speed_problem(&self) -> Option<(&'static str, String)> {
         let least = FetchLimits::BYTES_PER_S_MIN;
         if let Some(speed) = self.fetch_bytes_per_s.filter(|speed| *speed < least) {
-            let reason = format!("{speed} bytes a second are too few: it must be at least {least}");
+            let reason = format!("must be at least {least}, but is {speed}");
             return Some(("transfer.fetch_bytes_per_s", reason));
         }
         let (uploads, least) = (self.uploads_max, ServeLimits::bytes_per_s_min(self.uploads_max));
         self.send_bytes_per_s.filter(|speed| *speed < least).map(|speed| {
             let reason = format!(
-                "{speed} bytes a second, shared by {uploads} uploads, let each look dead to who fetches: it \
-                 must be at least {least}, or transfer.uploads_max smaller"
+                "{speed} is so slow that uploads would time out with transfer.uploads_max = {uploads}; set \
+                 it to at least {least}, or lower transfer.uploads_max"
             );
             ("transfer.send_bytes_per_s", reason)
         })

@@ -59,7 +59,7 @@ async fn prepare_volume(data_dir: &Path) -> Result<Vec<VolumeName>, VolumeError>
 }
 
 #[tokio::test]
-async fn log_and_checkpoint_give_the_state_that_the_release_had() {
+async fn released_log_and_checkpoint_restore_same_state() {
     let data_dir = copy_of("server");
     let member = NodeFile::read(data_dir.path()).unwrap().unwrap();
     assert_eq!((member.node, member.cluster.to_string().as_str()), (SERVER, CLUSTER));
