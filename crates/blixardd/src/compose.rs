@@ -25,7 +25,7 @@ use crate::config::Config;
 use crate::file::NEWER_DATA_HINT;
 use crate::identity::{IdentityError, prepare_data_dir};
 use crate::net::cluster::ClusterError;
-use crate::net::incoming::make_room;
+use crate::net::incoming::raise_open_file_limit;
 use crate::net::join::JoinError;
 use crate::net::servers::NodeDirectoryError;
 use crate::net::socket::SocketError;
@@ -100,7 +100,7 @@ impl RunError {
 pub(crate) async fn run(config: Config, token: Option<String>) -> Result<(), RunError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    make_room();
+    raise_open_file_limit();
     prepare_data_dir(&config.storage.data_dir)?;
     let member = tokio::select! {
         member = member::membership(&config, token) => member?,
@@ -116,7 +116,7 @@ pub(crate) async fn run(config: Config, token: Option<String>) -> Result<(), Run
     if config.node.roles.contains(&Role::Server) {
         Box::pin(server::run(&config, member, stop_signal)).await
     } else {
-        host::run(&config, member.ok_or(IdentityError::Homeless)?, stop_signal).await
+        host::run(&config, member.ok_or(IdentityError::NoCluster)?, stop_signal).await
     }
 }
 

@@ -1,8 +1,8 @@
-//! `blixardd drain`: what `blixard-drain.service` runs before the machine goes down.
+//! `blixardd drain`, which `blixard-drain.service` runs before the host shuts down.
 //!
-//! Owns: that every guest on this machine is asked to shut down, all at once, and that the daemon, which goes on
-//! meanwhile and renews the host's lease, takes no guest's end for a failure and starts none again. Refuses
-//! to know: the cluster. It needs no daemon: one that hangs is no reason to pull the plug of a guest.
+//! It asks all guests on this host to shut down concurrently. The daemon keeps renewing the lease meanwhile, and a
+//! marker file stops it from restarting the guests or reporting their exits as failures. The command does not call the
+//! daemon, so that a hung daemon cannot prevent a graceful shutdown.
 
 use std::io;
 use std::path::Path;
@@ -19,29 +19,25 @@ use futures_util::future::join_all;
 
 use crate::{fail, notify};
 
-/// What is to be done.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArguments {
-    /// The machine is up: guests may start.
+    /// Mark the host as up, so that guests may start
     #[arg(long)]
     up: bool,
 }
 
-/// Why guests were not asked.
 #[derive(Debug, thiserror::Error)]
 enum DrainError {
-    /// The daemon would start them again.
-    #[error("cannot tell the daemon that the machine goes down")]
+    /// Without the marker file, the daemon would restart the guests.
+    #[error("cannot update the shutdown marker file")]
     Mark(#[source] io::Error),
-    /// systemd.
-    #[error("cannot ask the guests of this machine to shut down")]
+    #[error("cannot shut down the guests on this host")]
     Units(#[from] UnitError),
-    /// No runtime.
-    #[error("cannot begin")]
-    Begin(#[source] io::Error),
+    #[error("cannot start the async runtime")]
+    Runtime(#[source] io::Error),
 }
 
-/// Shuts all guests of this machine down, or lets them start again.
+/// Shuts down all guests on this host, or allows them to start again.
 pub(crate) fn main(arguments: &DrainArguments) -> ExitCode {
     tracing_subscriber::fmt().with_ansi(false).without_time().init();
     let done = if arguments.up { mark(Machine::Up) } else { shut_down() };
@@ -51,10 +47,9 @@ pub(crate) fn main(arguments: &DrainArguments) -> ExitCode {
     }
 }
 
-/// What is left to do once the last guest has had its time.
+/// Extra time after the longest stop timeout.
 const MARGIN: Duration = Duration::from_secs(10);
 
-/// What the machine is about to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Machine {
     Up,
@@ -74,28 +69,28 @@ fn mark(machine: Machine) -> Result<(), DrainError> {
 }
 
 fn shut_down() -> Result<(), DrainError> {
-    // Before the first guest ends, so that no plan is made that takes it for a failure.
+    // Write the marker before any guest exits, so that the agent does not treat the exit as a failure.
     mark(Machine::GoesDown)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime.map_err(DrainError::Begin)?.block_on(ask_all())
+    runtime.map_err(DrainError::Runtime)?.block_on(stop_all())
 }
 
-async fn ask_all() -> Result<(), DrainError> {
+async fn stop_all() -> Result<(), DrainError> {
     let systemd = Systemd::connect().await?;
     let units = systemd.observe().await?;
-    let asks: Vec<GracefulStop> = units.iter().filter_map(graceful_stop).collect();
-    if let Some(longest) = longest(&asks) {
+    let stops: Vec<GracefulStop> = units.iter().filter_map(graceful_stop).collect();
+    if let Some(longest) = longest(&stops) {
         notify::needs(longest);
     }
-    let asked = asks.into_iter().map(|ask| {
+    let asked = stops.into_iter().map(|ask| {
         let systemd = &systemd;
         async move {
             let run = ask.run.as_str();
-            tracing::info!(unit = run, limit_ms = ask.timeout_ms, "asking the guest to shut down");
+            tracing::info!(unit = run, limit_ms = ask.timeout_ms, "shutting down guest");
             match systemd.shutdown_without_unit(&ask).await {
-                Ok(Asked::Ended) => tracing::info!(unit = run, "the guest has shut down"),
-                Ok(Asked::Runs { reason }) => tracing::warn!(unit = run, reason, "the guest is killed"),
-                Err(error) => tracing::warn!(unit = run, error = chain(&error), "the guest cannot be asked"),
+                Ok(Asked::Ended) => tracing::info!(unit = run, "guest shut down"),
+                Ok(Asked::Runs { reason }) => tracing::warn!(unit = run, reason, "guest did not shut down and will be killed"),
+                Err(error) => tracing::warn!(unit = run, error = chain(&error), "cannot request guest shutdown"),
             }
         }
     });
@@ -103,9 +98,9 @@ async fn ask_all() -> Result<(), DrainError> {
     Ok(())
 }
 
-/// What all of them may take together; they are asked at once. The unit's own limit is for guests that nobody has
-/// given more time.
-fn longest(asks: &[GracefulStop]) -> Option<Duration> {
-    let longest = asks.iter().map(|ask| ask.timeout_ms).max()?;
+/// The time needed to stop all guests concurrently. It extends the unit's own timeout, which covers only the default
+/// stop timeouts.
+fn longest(stops: &[GracefulStop]) -> Option<Duration> {
+    let longest = stops.iter().map(|ask| ask.timeout_ms).max()?;
     Some(Duration::from_millis(longest).saturating_add(MARGIN))
 }

@@ -1,6 +1,6 @@
-//! What this machine is, as far as placement cares.
+//! Collects the facts about this host that the scheduler uses.
 
-#![expect(clippy::disallowed_methods, reason = "asks this machine what it is, once")]
+#![expect(clippy::disallowed_methods, reason = "reads host facts once at startup")]
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,14 +19,13 @@ use blixard_types::spec::Hypervisor;
 use crate::config::{Config, uses};
 
 const MIB_IN_KIB: u64 = 1024;
-/// Where the guests' files are below the state directory, and how deep a volume can be in it.
-const DIRS_DEEP: usize = 8;
-/// Where NixOS has the programs that its configuration installs for all. The PATH of a unit is its own there.
+/// Maximum directory depth when measuring the disk usage of VMs.
+const DEPTH_MAX: usize = 8;
+/// NixOS's system-wide programs, which are not in a unit's PATH.
 const SYSTEM_PROGRAMS: &str = "/run/current-system/sw/bin";
-/// `st_blocks` counts in this many bytes, whatever the file system's blocks are (stat(3)).
+/// The unit of `st_blocks`, regardless of the file system's block size (stat(3)).
 const BLOCK_BYTES: u64 = 512;
 
-/// The facts of this machine.
 pub(crate) fn facts(config: &Config) -> NodeFacts {
     let uname = rustix::system::uname();
     let machine = uname.machine().to_string_lossy();
@@ -61,7 +60,7 @@ fn policy(config: &Config) -> HostPolicy {
     }
 }
 
-/// The program that serves directories by virtiofs, if it is there: distributions do not put it into PATH.
+/// Finds `virtiofsd`, which distributions install outside PATH.
 pub(crate) fn virtiofsd(config: &Config) -> Option<PathBuf> {
     if let Some(command) = &config.host.virtiofsd_command {
         return Some(command.clone()).filter(|command| is_program(command));
@@ -72,13 +71,13 @@ pub(crate) fn virtiofsd(config: &Config) -> Option<PathBuf> {
     dirs.map(|dir| dir.join("virtiofsd")).find(|program| is_program(program))
 }
 
-/// What measures the disk from now on; nothing where its size is configured.
+/// Returns a gauge for the disk capacity, or `None` if the capacity is configured.
 pub(crate) fn gauge(config: &Config) -> Option<Arc<dyn DiskGauge>> {
     let measured = config.host.disk_mib.is_none();
     measured.then(|| -> Arc<dyn DiskGauge> { Arc::new(FileSystem(config.host.state_dir.clone())) })
 }
 
-/// That of this folder.
+/// Measures the file system that holds this directory.
 struct FileSystem(PathBuf);
 
 impl DiskGauge for FileSystem {
@@ -88,13 +87,13 @@ impl DiskGauge for FileSystem {
     }
 }
 
-/// What volumes can have: what is free, and what they take already, but for a reserve.
+/// The capacity for volumes: the free space plus the space that they already use, minus a reserve.
 fn disk_mib(state_dir: &Path) -> Option<u64> {
     let existing = state_dir.ancestors().find(|dir| dir.exists())?;
     let fs = rustix::fs::statvfs(existing).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(fs.f_frsize);
     let space = Space { whole: bytes(fs.f_blocks), free: bytes(fs.f_bavail) };
-    let has = space.free.saturating_add(used(&state_dir.join("vms"), DIRS_DEEP));
+    let has = space.free.saturating_add(used(&state_dir.join("vms"), DEPTH_MAX));
     Some(has.saturating_sub(space.reserve_beside_volumes()) >> 20)
 }
 
@@ -110,7 +109,7 @@ fn used(dir: &Path, deep: usize) -> u64 {
     sizes.sum()
 }
 
-/// The hypervisors of which a program is in one of these folders, and under which vms run.
+/// The supported hypervisors whose programs are in `path`.
 fn hypervisors(path: &str, machine: &str) -> BTreeSet<Hypervisor> {
     let program = |hypervisor: Hypervisor| match hypervisor {
         Hypervisor::Qemu => format!("qemu-system-{machine}"),
@@ -128,7 +127,7 @@ fn is_program(file: &Path) -> bool {
     fs::metadata(file).is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
-/// The last word of `nix-store (Nix) 2.26.3`; empty where there is no Nix.
+/// The last word of `nix-store (Nix) 2.26.3`. Empty if Nix is not installed.
 fn nix_version(nix_store: &Path) -> String {
     let output = Command::new(nix_store).arg("--version").output();
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
@@ -152,20 +151,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_read_in_mib_and_is_none_where_it_is_not_told() {
+    fn memory_is_parsed_in_mib_or_zero() {
         assert_eq!(total_memory_mib("MemTotal:       24689764 kB\nMemFree: 1 kB\n"), 24111);
         assert_eq!(total_memory_mib("nothing"), 0);
     }
 
     #[test]
-    fn this_machine_has_processors_memory_and_a_platform() {
+    fn facts_include_cpus_memory_and_system() {
         let facts = facts(&Config::default());
         assert!(facts.cpus > 0 && facts.memory_mib > 0 && facts.system.ends_with("-linux"), "{facts:?}");
         assert!(facts.disk_mib.is_some(), "{facts:?}");
     }
 
     #[tokio::test]
-    async fn the_disk_is_measured_again_unless_its_size_is_configured() {
+    async fn disk_gauge_exists_unless_size_is_configured() {
         let mut config = Config::default();
         assert!(gauge(&config).unwrap().disk_mib().await.is_some());
         config.host.disk_mib = Some(1);
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_programs_count_as_hypervisors() {
+    fn only_executable_files_count_as_hypervisors() {
         let dir = tempfile::tempdir().unwrap();
         for (name, mode) in
             [("qemu-system-x86_64", 0o755), ("lkvm", 0o644), ("alioth", 0o755), ("crosvm", 0o755)]
@@ -190,35 +189,35 @@ mod tests {
     }
 
     #[test]
-    fn the_space_that_volumes_take_already_is_theirs() {
+    fn usage_counts_allocated_blocks_only() {
         let dir = tempfile::tempdir().unwrap();
         let state_dir = dir.path().join("vms/default/web/deep");
         fs::create_dir_all(&state_dir).unwrap();
         let image = state_dir.join("disk.img");
         fs::write(&image, vec![7; 3 << 20]).unwrap();
         if fs::metadata(&image).unwrap().blocks() < 3 << 11 {
-            // ZFS counts what it has written out, and that compressed.
+            // ZFS counts only flushed blocks, after compression.
             return;
         }
         fs::File::create(state_dir.join("sparse.img")).unwrap().set_len(1 << 40).unwrap();
-        let used = used(&dir.path().join("vms"), DIRS_DEEP) >> 20;
+        let used = used(&dir.path().join("vms"), DEPTH_MAX) >> 20;
         assert!((3..=4).contains(&used), "{used} MiB");
-        assert_eq!(super::used(&dir.path().join("nothing"), DIRS_DEEP), 0);
+        assert_eq!(super::used(&dir.path().join("nothing"), DEPTH_MAX), 0);
     }
 
     #[test]
-    fn a_part_of_the_file_system_is_no_room_for_volumes() {
+    fn volume_capacity_excludes_reserve() {
         let dir = tempfile::tempdir().unwrap();
         let fs = rustix::fs::statvfs(dir.path()).unwrap();
         let free = (fs.f_bavail * fs.f_frsize) >> 20;
         let reserved = disk_mib(dir.path()).unwrap();
         let kept = Space { whole: fs.f_blocks * fs.f_frsize, free: 0 }.reserve_beside_volumes() >> 20;
-        // Others write meanwhile: a quarter of what is kept is room enough for them.
-        assert!(reserved <= free.saturating_sub(kept / 4 * 3), "{reserved} of {free} MiB are promised");
+        // Allow a quarter of the reserve for concurrent writes by other processes.
+        assert!(reserved <= free.saturating_sub(kept / 4 * 3), "{reserved} of {free} MiB are offered");
     }
 
     #[test]
-    fn a_machine_without_nix_has_no_version_of_it() {
+    fn nix_version_is_empty_without_nix() {
         assert_eq!(nix_version(Path::new("/nowhere/nix-store")), "");
     }
 }

@@ -1,4 +1,4 @@
-//! Small files of the data directory: JSON, for root alone, whole or not there.
+//! Small JSON files in the data directory. They are written atomically and readable only by root.
 
 use std::cmp::Ordering;
 use std::fs::{self, File, OpenOptions};
@@ -33,11 +33,11 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path, version: u32) -> io::Result
             "it was written by a newer version of Blixard (format version {found}, this program reads {version}). \
              {NEWER_DATA_HINT}"
         ))),
-        Ordering::Less => Err(io::Error::other(format!("version {found} is unknown"))),
+        Ordering::Less => Err(io::Error::other(format!("unknown format version {found}"))),
     }
 }
 
-/// Writes one. Who sees it sees all of it, also after a crash.
+/// Writes the file atomically and durably.
 pub(crate) fn write(path: &Path, content: &impl Serialize) -> io::Result<()> {
     let new = path.with_extension("json.new");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&new)?;

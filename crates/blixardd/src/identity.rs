@@ -1,4 +1,4 @@
-//! Who this node is, kept beside its log.
+//! This node's identity, stored in the data directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,36 +9,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::file;
 
-/// The node of a cluster of one.
+/// The ID of the bootstrap node.
 pub(crate) const FIRST_NODE: NodeId = NodeId(1);
 
-/// Which node of which cluster this is, as `node.json` in the data directory says. A node that has founded
-/// its cluster has none: it is the first.
+/// The contents of `node.json` in the data directory. The bootstrap node has no such file, and is [`FIRST_NODE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct NodeFile {
     /// [`NodeFile::VERSION`].
     pub(crate) version: u32,
-    /// The node.
     pub(crate) node: NodeId,
-    /// Its cluster.
     pub(crate) cluster: ClusterId,
-    /// Servers, as they were when this was written; a first address to ask at.
+    /// The servers at the time of writing, used for the first connection.
     pub(crate) servers: Vec<(NodeId, NodeAddress)>,
 }
 
 impl NodeFile {
-    /// The version of the format.
+    /// The format version.
     pub(crate) const VERSION: u32 = 1;
 
-    /// Reads it, if it is there.
+    /// Returns `None` if the file does not exist.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(NODE_FILE);
         let found = file::read(&path, Self::VERSION);
         found.map_err(IdentityError::node_file("read", &path))
     }
 
-    /// Writes it.
     pub(crate) fn write(&self, data_dir: &Path) -> Result<(), IdentityError> {
         let path = data_dir.join(NODE_FILE);
         file::write(&path, self).map_err(IdentityError::node_file("write", &path))
@@ -47,145 +43,124 @@ impl NodeFile {
 
 const NODE_FILE: &str = "node.json";
 
-/// Why it is not known who this node is.
+/// Why this node cannot establish its identity.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum IdentityError {
-    /// The data directory cannot be made.
-    #[error("cannot make the data directory {}", .path.display())]
+    #[error("cannot create the data directory {}", .path.display())]
     DataDir {
-        /// The directory.
         path: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
-    /// The node's file.
     #[error("cannot {step} {}", .path.display())]
     NodeFile {
-        /// What was done.
+        /// The operation that failed.
         step: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
-    /// A cluster of its own that is in use.
+    /// The node was told to join, but its own cluster is in use.
     #[error(
-        "this node has a cluster of its own, with vms, volumes or other nodes: it cannot join another. To give that \
-         cluster up, start blixardd without the token (`cluster.join_file` in its configuration, on NixOS \
-         services.blixard.join.tokenFile, or --join), delete its vms and volumes, and join then. Or stop its vms and \
-         blixardd and move {} away, which also helps after `blixard cluster init`", .0.display()
+        "cannot join: this node already has its own cluster, with VMs, volumes or other nodes. To discard \
+         that cluster, start blixardd without the token (`cluster.join_file` in its configuration, \
+         services.blixard.join.tokenFile on NixOS, or --join), delete its VMs and volumes, and then join. \
+         Alternatively, and after `blixard cluster init`, stop its VMs and blixardd and move {} away", .0.display()
     )]
     InUse(PathBuf),
-    /// Guests of another cluster.
+    /// VMs of another cluster are running.
     #[error(
-        "microVMs run here that {} knows nothing of: {}. Is its disk mounted? If it is to begin anew, stop them first: \
-         systemctl stop 'blixard-vm-*-run.service'", .data_dir.display(), .guests.join(", ")
+        "{} has no record of these running VMs: {}. Check that its disk is mounted. To start from scratch, \
+         stop the VMs first: systemctl stop 'blixard-vm-*-run.service'", .data_dir.display(), .guests.join(", ")
     )]
     Guests {
-        /// Their vms.
         guests: Vec<String>,
-        /// Where the log and the node's file would be.
         data_dir: PathBuf,
     },
-    /// Closures that another log speaks of.
+    /// GC roots of another cluster exist.
     #[error(
-        "{} keeps closures of microVMs that {} knows nothing of. Is its disk mounted? If this machine is to begin anew, \
-         remove them first: rm -r {0}", .roots.display(), .data_dir.display()
+        "{} holds GC roots of VMs that {} has no record of. Check that the data directory's disk is \
+         mounted. To start from scratch, remove the roots first: rm -r {0}", .roots.display(), .data_dir.display()
     )]
     Roots {
-        /// The folder.
         roots: PathBuf,
-        /// Where the log would be.
         data_dir: PathBuf,
     },
-    /// Volumes that another log speaks of.
+    /// Volumes of another cluster exist.
     #[error(
-        "{} names volumes of microVMs that {} knows nothing of. Is its disk mounted? If this machine is to begin anew, \
-         move {0} and the images in {} away first", .register.display(), .data_dir.display(), .images.display()
+        "{} lists volumes that {} has no record of. Check that the data directory's disk is mounted. To \
+         start from scratch, first move away {0} and the images in {}", .register.display(), .data_dir.display(), .images.display()
     )]
     Volumes {
-        /// What says which volumes there are.
+        /// The directory of volume records.
         register: PathBuf,
-        /// Where they are.
         images: PathBuf,
-        /// Where the log would be.
         data_dir: PathBuf,
     },
-    /// Keys of a cluster whose log is not here.
+    /// Keys exist without the log of their cluster.
     #[error(
-        "{} has the keys of a cluster whose log is not in {}. Is its disk mounted? If a join was interrupted, start \
-         blixardd with the token again; if this is to be a new cluster, move {0} away first",
+        "{} holds the keys of a cluster whose log is not in {}. Check that the data directory's disk is \
+         mounted. If a join was interrupted, start blixardd with the token again. To create a new cluster, \
+         move {0} away first",
         .keys.display(), .data_dir.display()
     )]
     Keys {
-        /// Their folder.
         keys: PathBuf,
-        /// Where the log would be.
         data_dir: PathBuf,
     },
-    /// The log is gone, and with it what this server has promised to others.
+    /// The log is missing, and with it this server's votes and acknowledgements.
     #[error(
-        "the log of this server is not in {} any more. Is its disk mounted? {}",
+        "this server's log is missing from {}. Check that its disk is mounted. {}",
         .data_dir.display(), lost_log_hint(*.node, .data_dir)
     )]
     LogLost {
-        /// The server.
         node: NodeId,
-        /// Where it was.
         data_dir: PathBuf,
     },
-    /// A part of a copy, most likely.
+    /// The certificate names another node, usually after an incomplete restore.
     #[error(
-        "the certificate in {}/pki is that of node {certified}, and this would be node {node}, as `node.json` beside it says, or \
-         as there is none: put `node.json` back from the copy that `pki` is from", .data_dir.display()
+        "the certificate in {}/pki belongs to node {certified}, but `node.json` is missing or differs, \
+         which would make this node {node}; restore `node.json` from the same backup as `pki`", .data_dir.display()
     )]
     OtherNode {
-        /// Who this would be.
         node: NodeId,
-        /// Whom the certificate names.
         certified: NodeId,
-        /// Where both are.
         data_dir: PathBuf,
     },
     /// The certificate cannot be read.
     #[error(transparent)]
     Certificate(#[from] FileError),
-    /// Nothing to be here.
+    /// The node has neither a cluster nor the `server` role.
     #[error(
-        "this node is in no cluster, and without the role `server` it cannot found one: start it with \
+        "this node is not in a cluster and cannot create one without the `server` role; start it with \
          --join TOKEN, or add `server` to node.roles"
     )]
-    Homeless,
-    /// It was a server, and is configured to be none.
+    NoCluster,
+    /// The `server` role was removed from the configuration.
     #[error(
-        "this node has joined as a server and holds a copy of the log: to make it a host that is none, take it out \
-         with `blixard node remove`, move its data directory away, and let it join anew"
+        "this node joined as a server, but node.roles lacks `server`; to change its role, run `blixard \
+         node remove`, move its data directory away, and join again"
     )]
     JoinedAsServer,
-    /// It was none, and is configured to be one.
+    /// The `server` role was added to the configuration.
     #[error(
-        "this node has joined as a host that is no server: to make it one, take it out with `blixard node remove`, \
-         move its data directory away, and let it join anew with a token for servers"
+        "this node joined without the `server` role, but node.roles contains it; to change its role, run \
+         `blixard node remove`, move its data directory away, and join again with a token for servers"
     )]
     JoinedAsHost,
-    /// The host name cannot be read.
     #[error("cannot read the host name; set node.name in the configuration")]
     HostName(#[source] io::Error),
-    /// A name that would be taken for a number.
     #[error(
-        "{0} cannot be the name of a new node, because nodes are spoken of by their numbers, too; set node.name in the \
+        "invalid node name {0}: a number could be mistaken for a node ID; set node.name in the \
          configuration"
     )]
     Number(NodeName),
-    /// The host name is no name for a node.
-    #[error("the host name cannot be the node's name; set node.name in the configuration")]
+    #[error("the host name is not a valid node name; set node.name in the configuration")]
     BadHostName(#[source] blixard_types::NameError),
 }
 
 impl IdentityError {
-    /// Whether starting again cannot help before somebody has done something.
+    /// Whether a restart cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::InUse(_)
@@ -195,7 +170,7 @@ impl IdentityError {
             | Self::Keys { .. }
             | Self::LogLost { .. }
             | Self::OtherNode { .. }
-            | Self::Homeless
+            | Self::NoCluster
             | Self::Number(_)
             | Self::JoinedAsServer
             | Self::JoinedAsHost => true,
@@ -213,9 +188,9 @@ impl IdentityError {
     }
 }
 
-/// Refuses to take this server for a node that its certificate does not name: it would speak with the voice of another. Before
-/// `cluster init` there is no certificate.
-pub(crate) fn is_certified(node: NodeId, data_dir: &Path) -> Result<(), IdentityError> {
+/// Checks that the certificate names `node`, so that this server cannot act as another node. There is no certificate
+/// before `cluster init`.
+pub(crate) fn check_certificate(node: NodeId, data_dir: &Path) -> Result<(), IdentityError> {
     let credentials = KeyFiles::below(data_dir).credentials()?;
     let certified = credentials.map_or(node, |credentials| credentials.identity().node);
     if certified == node {
@@ -224,17 +199,18 @@ pub(crate) fn is_certified(node: NodeId, data_dir: &Path) -> Result<(), Identity
     Err(IdentityError::OtherNode { node, certified, data_dir: data_dir.to_owned() })
 }
 
-/// What can be done about a server whose log is lost.
+/// Recovery instructions for a server that lost its log.
 pub(crate) fn lost_log_hint(node: NodeId, data_dir: &Path) -> String {
     let data_dir = data_dir.display();
     format!(
-        "If the cluster has other servers, take this one out there (`blixard node remove {node}`), move {data_dir} away, \
-         and let it join anew with a token. If it has none, put `log`, `log.begun`, `checkpoints` and `pki` back, all from one copy \
-         of {data_dir}, and run `blixardd recover`. The disks of vms are in `vms` and `volumes`: do not put old ones back"
+        "If the cluster has other servers, run `blixard node remove {node}` on one of them, move \
+         {data_dir} away, and join again with a token. Otherwise restore `log`, `log.begun`, `checkpoints` \
+         and `pki` from a single backup of {data_dir}, and run `blixardd recover`. Do not restore `vms` \
+         and `volumes`, which hold the VMs' disks"
     )
 }
 
-/// Makes the data directory, for root alone: the log holds what every guest is.
+/// Creates the data directory, accessible only to root because the log holds every VM's spec.
 pub(crate) fn prepare_data_dir(path: &Path) -> Result<(), IdentityError> {
     use std::os::unix::fs::DirBuilderExt as _;
     let made = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
@@ -260,9 +236,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_without_its_node_file_is_not_taken_for_the_first_node() {
+    fn certificate_of_another_node_is_rejected() {
         let (dir, cluster, now) = (tempfile::tempdir().unwrap(), ClusterId([7; 16]), UnixMillis(1 << 40));
-        is_certified(FIRST_NODE, dir.path()).unwrap();
+        check_certificate(FIRST_NODE, dir.path()).unwrap();
         let files = KeyFiles::below(dir.path());
         let authority = Authority::create(cluster, now).unwrap();
         files.keep_authority(&authority).unwrap();
@@ -270,23 +246,23 @@ mod tests {
         let subject = Subject { node: NodeId(3), cluster, serial: CertificateSerial(1), server: true };
         let certificate = authority.issue(&key.signing_request().unwrap(), subject, now).unwrap();
         files.keep_credentials(&key, &certificate).unwrap();
-        is_certified(NodeId(3), dir.path()).unwrap();
-        let refused = is_certified(FIRST_NODE, dir.path()).unwrap_err();
+        check_certificate(NodeId(3), dir.path()).unwrap();
+        let refused = check_certificate(FIRST_NODE, dir.path()).unwrap_err();
         assert!(refused.is_final());
-        assert!(refused.to_string().contains("is that of node 3, and this would be node 1"), "{refused}");
+        assert!(refused.to_string().contains("belongs to node 3, but `node.json` is missing or differs"), "{refused}");
     }
 
-    /// With the token the daemon ends before anybody can tell it to delete something.
+    /// With the token, the daemon exits before the operator can delete anything.
     #[test]
-    fn a_cluster_of_its_own_is_given_up_without_the_token() {
+    fn in_use_error_says_to_remove_token_first() {
         let told = IdentityError::InUse("/var/lib/blixard".into()).to_string();
         let without = told.find("without the token (`cluster.join_file`").unwrap();
         assert!(told.contains("services.blixard.join.tokenFile"), "{told}");
-        assert!(without < told.find("delete its vms and volumes").unwrap(), "{told}");
+        assert!(without < told.find("delete its VMs and volumes").unwrap(), "{told}");
     }
 
     #[test]
-    fn a_node_file_reads_back_and_a_later_version_is_not_guessed_at() {
+    fn node_file_round_trips_and_rejects_newer_version() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(NodeFile::read(dir.path()).unwrap(), None);
         let file = NodeFile {

@@ -1,4 +1,4 @@
-//! The daemon's importer: what has to be root to put paths into the store, as a process of its own.
+//! The importer: a separate process that runs as root to import paths into the Nix store.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -8,13 +8,12 @@ use clap::Args;
 
 use crate::fail;
 
-/// What an importer is told.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArguments {
-    /// The program `nix-store`.
+    /// Path of `nix-store`
     #[arg(long, default_value = "nix-store")]
     nix_store: PathBuf,
-    /// The program `nix-daemon`.
+    /// Path of `nix-daemon`
     #[arg(long, default_value = "nix-daemon")]
     nix_daemon: PathBuf,
 }
@@ -31,7 +30,6 @@ pub(crate) fn command(blixardd: PathBuf, nix_store: &Path) -> ImporterCommand {
     ImporterCommand(argv)
 }
 
-/// Runs an importer to its end.
 pub(crate) fn main(arguments: &ImportArguments) -> ExitCode {
     if let Err(error) = isolate() {
         return fail(&error, 1);
@@ -54,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn nix_daemon_is_taken_from_the_directory_of_nix_store() {
+    fn nix_daemon_is_found_next_to_nix_store() {
         let directory = tempfile::tempdir().unwrap();
         let nix_daemon = directory.path().join("nix-daemon");
         std::fs::write(&nix_daemon, "").unwrap();

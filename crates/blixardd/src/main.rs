@@ -1,4 +1,5 @@
-//! `blixardd`: the daemon. Parses, composes, runs, maps to an exit code; all else is in the crates below.
+//! `blixardd`, the Blixard daemon. This crate parses the configuration, wires the other crates together, and maps
+//! errors to exit codes.
 
 mod binary_cache;
 mod compose;
@@ -24,39 +25,40 @@ use tracing_subscriber::EnvFilter;
 
 use crate::config::Config;
 
-/// The daemon of Blixard: evaluates, builds, places and runs microVMs.
+/// The Blixard daemon, which evaluates, builds, schedules and runs VMs
 #[derive(Debug, Parser)]
 #[command(version)]
 struct Arguments {
-    /// The configuration; docs/reference/blixardd.toml describes every key.
+    /// Configuration file (see docs/reference/blixardd.toml for all keys)
     #[arg(long, value_name = "FILE", default_value = "/etc/blixard/blixardd.toml")]
     config: PathBuf,
-    /// Join the cluster that has made this token, unless this node is in it already.
+    /// Join a cluster with this token, unless this node has already joined one
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
-    /// Read the configuration, say what is wrong with it, and end.
+    /// Validate the configuration and exit
     #[arg(long)]
     check_config: bool,
     #[command(subcommand)]
     part: Option<Part>,
 }
 
-/// Parts of the daemon that are processes of their own. The daemon starts those that are hidden, people do not.
+/// Subcommands. The hidden ones are run by the daemon and its units.
 #[derive(Debug, Subcommand)]
 enum Part {
-    /// Puts a closure into the store: orders on standard input, answers on standard output.
+    /// Import a closure into the Nix store, with requests on stdin and responses on stdout
     #[command(hide = true)]
     Import(importer::ImportArguments),
-    /// Asks all guests of this machine to shut down: what `blixard-drain.service` runs when it goes down.
+    /// Shut down all guests on this host (run by `blixard-drain.service`)
     #[command(hide = true)]
     Drain(drain::DrainArguments),
-    /// Lets this server go on alone when the others are lost for ever, or after its data was put back from a copy.
+    /// Make this server the only member of its cluster
     ///
-    /// The daemon must not run. Says what is lost and who is cut off; changes nothing without --confirm.
+    /// Use this when the other servers are permanently lost, or after restoring this server from a backup. Stop the
+    /// daemon first. Without --confirm, this only shows which data would be lost and which nodes would be removed.
     Recover(recover::RecoverArguments),
 }
 
-/// The exit code for a configuration that cannot be used: systemd need not try again.
+/// `EX_CONFIG`, for errors that a restart cannot fix. systemd does not restart the daemon after it.
 const EXIT_CONFIG: u8 = 78;
 
 fn main() -> ExitCode {
@@ -77,7 +79,7 @@ fn main() -> ExitCode {
         return recover::main(&config, &arguments);
     }
     let filter = EnvFilter::new(&config.log.filter);
-    // The journal adds time and level; colours would only be in the way there.
+    // The journal adds timestamps, and does not handle colours.
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -89,7 +91,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Says what is wrong, with its causes, once.
+/// Prints an error and its causes, and returns the exit code.
 fn fail(error: &dyn Error, code: u8) -> ExitCode {
     let mut out = std::io::stderr().lock();
     let _ = writeln!(out, "blixardd: error: {error}");

@@ -18,7 +18,7 @@ use clap::Args;
 
 use crate::config::Config;
 use crate::fail;
-use crate::identity::{FIRST_NODE, IdentityError, NodeFile, is_certified};
+use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate};
 use crate::system::{KernelEntropy, SystemClock};
 
 /// The exit code of what needs `--confirm` and has come without, as `blixard` has it. 2 is clap's.
@@ -66,7 +66,7 @@ pub(crate) fn main(config: &Config, arguments: &RecoverArguments) -> ExitCode {
 fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, RecoverError> {
     let data_dir = &config.storage.data_dir;
     let node = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
-    is_certified(node, data_dir)?;
+    check_certificate(node, data_dir)?;
     let replica = Replica::default();
     let now = SystemClock.wall();
     let mut planned = None;

@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 
 use super::RunError;
 use crate::config::Config;
-use crate::identity::{FIRST_NODE, IdentityError, NodeFile, lost_log_hint, is_certified};
+use crate::identity::{FIRST_NODE, IdentityError, NodeFile, lost_log_hint, check_certificate};
 use crate::net::cluster::Mesh;
 
 const LOG: &str = "log";
@@ -43,12 +43,12 @@ pub(super) fn check_not_lost(data_dir: &Path, member: Option<&NodeFile>) -> Resu
 
 /// Writes the marker file durably.
 fn write_marker(data_dir: &Path) -> io::Result<()> {
-    let write_marker = data_dir.join(MARKER);
-    if write_marker.exists() {
+    let marker = data_dir.join(MARKER);
+    if marker.exists() {
         return Ok(());
     }
-    fs::write(&write_marker, MARKER_TEXT)?;
-    File::open(write_marker)?.sync_all()?;
+    fs::write(&marker, MARKER_TEXT)?;
+    File::open(marker)?.sync_all()?;
     File::open(data_dir)?.sync_all()
 }
 
@@ -72,7 +72,7 @@ pub(super) async fn open(
     mesh: &Mesh,
 ) -> Result<RaftNode, RunError> {
     let node = member.map_or(FIRST_NODE, |member| member.node);
-    is_certified(node, &config.storage.data_dir)?;
+    check_certificate(node, &config.storage.data_dir)?;
     let machine = Arc::clone(replica);
     let mut options = RaftOptions::new(node, &config.storage.data_dir);
     options.transport = Arc::new(mesh.transport());

@@ -29,7 +29,7 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     }
     let Some(token) = token_of(config, token)? else {
         if !config.node.roles.contains(&Role::Server) {
-            return Err(IdentityError::Homeless.into());
+            return Err(IdentityError::NoCluster.into());
         }
         if !log::is_below(data_dir) {
             new_name(config)?;
@@ -53,7 +53,7 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     let applicant =
         Applicant { name, roles: config.node.roles.clone(), address: config.cluster.address().cloned() };
     let file = join(&token, &applicant, data_dir).await?;
-    tracing::info!(node = %file.node, cluster = %file.cluster, "joined");
+    tracing::info!(node = %file.node, cluster = %file.cluster, "joined the cluster");
     Ok(Some(file))
 }
 

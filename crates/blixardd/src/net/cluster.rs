@@ -1,6 +1,6 @@
-//! This node among others: the listener for them, and the way to them, both over mutual TLS.
+//! Inbound and outbound connections between nodes, over mutual TLS.
 //!
-//! Nothing listens before the node has a certificate: that is after `cluster init`, or after joining.
+//! A node listens only once it has a certificate, which is after `cluster init` or after joining.
 
 mod access;
 mod gate;
@@ -22,33 +22,27 @@ pub(crate) use gate::{StateGate, servers_only};
 pub(crate) use listener::{Incoming, caller, calling_node, incoming};
 pub(crate) use mesh::{Addresses, Mesh};
 
-/// TLS of this node; absent before it has a certificate.
+/// This node's TLS configuration. `None` until it has a certificate.
 pub(crate) type Tls = watch::Sender<Option<MutualTls>>;
 
-/// Why this node cannot speak to others.
+/// Why this node cannot communicate with other nodes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ClusterError {
-    /// The address is taken, say.
     #[error("cannot listen on {address} (`cluster.listen`)")]
     Listen {
-        /// The address.
         address: NodeAddress,
-        /// Why.
         #[source]
         cause: io::Error,
     },
-    /// The files.
     #[error(transparent)]
     Files(#[from] FileError),
-    /// The library.
     #[error(transparent)]
     Tls(#[from] TlsSetupError),
-    /// A certificate without its authority's.
-    #[error("the authority's certificate is missing")]
+    #[error("the CA certificate is missing")]
     NoRoot,
 }
 
-/// Waits until this node has a certificate, and makes TLS of it.
+/// Waits until this node has a certificate, and publishes the TLS configuration.
 pub(crate) async fn await_tls(
     keyring: &Keyring,
     gate: Arc<dyn PeerGate>,
@@ -69,7 +63,7 @@ pub(crate) async fn await_tls(
     Ok(made)
 }
 
-/// Shows a renewed certificate as soon as there is one; never ends.
+/// Installs each renewed certificate. Never returns.
 pub(crate) async fn follow_renewals(keyring: &Keyring, tls: &MutualTls) {
     let mut credentials = keyring.credentials();
     while credentials.changed().await.is_ok() {

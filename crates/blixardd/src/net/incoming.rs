@@ -1,7 +1,6 @@
-//! Connections as they come: so many at once, and each must begin to speak.
+//! Accepts connections on the local socket, with a connection limit and a timeout for the HTTP/2 preface.
 //!
-//! Owns: accepting, and what a connection may cost before it has said anything. Refuses to know: what is said, and who
-//! calls, but for this daemon itself; a limit that is reached closes the newest connection, not the daemon.
+//! At the limit, new connections are closed. The daemon's own connections are exempt.
 
 use std::io;
 use std::pin::Pin;
@@ -20,23 +19,22 @@ use tonic::transport::server::{Connected, UdsConnectInfo};
 
 use crate::net::write_passthrough::writes_through;
 
-/// Connections at once. One costs some tens of kilobytes once it speaks.
+/// An active connection costs some tens of kilobytes.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Every HTTP/2 connection begins with so many bytes that are always the same (RFC 9113 §3.4) …
+/// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
 const PREFACE_BYTES: usize = 24;
 
-/// … and has to have sent them by then.
-const PREFACE_LIMIT: Duration = Duration::from_secs(10);
+const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Pause after the kernel could not give us a connection, as when there are no file descriptors.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// Delay after `accept` fails, for example for lack of file descriptors.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Files that the daemon may need besides its connections: the log, pipes of Nix and journalctl.
+/// File descriptors reserved for the log and for the pipes of Nix and journalctl.
 const OTHER_FILES: u64 = 3072;
 
-/// Lets this process open as many files as its connections and its work may need, if it is allowed to.
-pub(crate) fn make_room() {
+/// Raises the soft limit of open files to what the daemon may need, up to the hard limit.
+pub(crate) fn raise_open_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let wanted = OTHER_FILES.saturating_add(CONNECTIONS_MAX as u64);
     let allowed = limit.maximum.map_or(wanted, |maximum| maximum.min(wanted));
@@ -48,47 +46,48 @@ pub(crate) fn make_room() {
     }
 }
 
-/// The connections of a listener. It never ends, and never fails.
+/// The listener's connections. The stream never ends or fails.
 pub(crate) fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<Connection>> {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    unfold((listener, room), |(listener, room)| async move {
-        let connection = next(&listener, &room, is_own).await;
-        Some((Ok(connection), (listener, room)))
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    unfold((listener, permits), |(listener, permits)| async move {
+        let connection = next(&listener, &permits, is_own).await;
+        Some((Ok(connection), (listener, permits)))
     })
 }
 
-/// The host agent of a leader sends its heartbeats here: without room for them it would lose its vms.
+/// Whether the peer is this process. The leader's own host agent sends heartbeats over this socket, and would lose its
+/// VMs if it were turned away.
 fn is_own(stream: &UnixStream) -> bool {
     let caller = stream.peer_cred().ok().and_then(|caller| caller.pid());
     caller.is_some_and(|caller| caller == rustix::process::getpid().as_raw_nonzero().get())
 }
 
-async fn next(listener: &UnixListener, room: &Arc<Semaphore>, is_own: fn(&UnixStream) -> bool) -> Connection {
+async fn next(listener: &UnixListener, permits: &Arc<Semaphore>, is_own: fn(&UnixStream) -> bool) -> Connection {
     loop {
-        match (listener.accept().await, Arc::clone(room).try_acquire_owned()) {
+        match (listener.accept().await, Arc::clone(permits).try_acquire_owned()) {
             (Ok((stream, _)), _) if is_own(&stream) => return Connection::new(stream, None),
             (Ok((stream, _)), Ok(permit)) => return Connection::new(stream, Some(permit)),
-            (Ok(_), Err(_)) => tracing::warn!(CONNECTIONS_MAX, "too many connections: one is closed"),
+            (Ok(_), Err(_)) => tracing::warn!(CONNECTIONS_MAX, "too many connections on the API socket; closing the new one"),
             (Err(error), _) => {
-                tracing::warn!(%error, "cannot accept a connection, trying again");
-                sleep(ACCEPT_AGAIN).await;
+                tracing::warn!(%error, "cannot accept a connection; retrying");
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// A connection that is closed when it does not begin to speak.
+/// A connection that is closed if it does not send the preface in time.
 pub(crate) struct Connection {
     stream: UnixStream,
-    /// Until the preface is there: how much is missing, and how long it may be.
-    silence: Option<(usize, Pin<Box<Sleep>>)>,
-    /// Absent where it takes no room.
+    /// The number of preface bytes still missing, and the timeout. `None` once the preface is complete.
+    preface: Option<(usize, Pin<Box<Sleep>>)>,
+    /// `None` for the daemon's own connections.
     _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Connection {
     fn new(stream: UnixStream, permit: Option<OwnedSemaphorePermit>) -> Self {
-        Self { stream, silence: Some((PREFACE_BYTES, Box::pin(sleep(PREFACE_LIMIT)))), _permit: permit }
+        Self { stream, preface: Some((PREFACE_BYTES, Box::pin(sleep(PREFACE_TIMEOUT)))), _permit: permit }
     }
 }
 
@@ -108,14 +107,14 @@ impl AsyncRead for Connection {
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, into);
-        let Some((missing, limit)) = &mut self.silence else { return read };
+        let Some((missing, limit)) = &mut self.preface else { return read };
         if read.is_pending() {
             ready!(limit.as_mut().poll(context));
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         *missing = missing.saturating_sub(into.filled().len().saturating_sub(before));
         if *missing == 0 {
-            self.silence = None;
+            self.preface = None;
         }
         read
     }
@@ -138,48 +137,48 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_never_speaks_or_stops_in_its_preface_is_closed() {
+    async fn incomplete_preface_times_out() {
         let (_dir, listener, path) = listener();
         let mut incoming = Box::pin(incoming(listener));
-        for said in [&b""[..], b"PRI * HTTP/2.0"] {
+        for sent in [&b""[..], b"PRI * HTTP/2.0"] {
             let mut client = UnixStream::connect(&path).await.unwrap();
             let mut server = incoming.next().await.unwrap().unwrap();
-            client.write_all(said).await.unwrap();
+            client.write_all(sent).await.unwrap();
             let mut read = Vec::new();
             let error = server.read_to_end(&mut read).await.unwrap_err();
-            assert_eq!((error.kind(), read.as_slice()), (io::ErrorKind::TimedOut, said));
+            assert_eq!((error.kind(), read.as_slice()), (io::ErrorKind::TimedOut, sent));
         }
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_has_begun_may_be_silent() {
+    async fn idle_connection_stays_open_after_preface() {
         let (_dir, listener, path) = listener();
         let mut incoming = Box::pin(incoming(listener));
         let mut client = UnixStream::connect(&path).await.unwrap();
         let mut server = incoming.next().await.unwrap().unwrap();
         client.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").await.unwrap();
         server.read_exact(&mut [0; PREFACE_BYTES]).await.unwrap();
-        let long = tokio::time::timeout(PREFACE_LIMIT * 9, server.read_u8()).await;
-        assert!(long.is_err(), "it was closed");
+        let long = tokio::time::timeout(PREFACE_TIMEOUT * 9, server.read_u8()).await;
+        assert!(long.is_err(), "the connection was closed");
     }
 
     #[tokio::test]
-    async fn a_connection_too_many_is_closed_and_a_later_one_is_taken() {
+    async fn connection_over_limit_is_closed_until_slot_frees() {
         let (_dir, listener, path) = listener();
-        let room = Arc::new(Semaphore::new(1));
+        let permits = Arc::new(Semaphore::new(1));
         let one = UnixStream::connect(&path).await.unwrap();
-        let first = next(&listener, &room, |_| false).await;
+        let first = next(&listener, &permits, |_| false).await;
         let mut two = UnixStream::connect(&path).await.unwrap();
         let three = UnixStream::connect(&path);
         let closed = async { two.read(&mut [0]).await.unwrap() };
         tokio::select! {
-            _ = next(&listener, &room, |_| false) => panic!("there is no room"),
+            _ = next(&listener, &permits, |_| false) => panic!("accepted a connection over the limit"),
             count = closed => assert_eq!(count, 0),
         }
         let own = UnixStream::connect(&path).await.unwrap();
-        drop((own, next(&listener, &room, is_own).await));
+        drop((own, next(&listener, &permits, is_own).await));
         drop((one, first));
         drop(three.await.unwrap());
-        next(&listener, &room, |_| false).await;
+        next(&listener, &permits, |_| false).await;
     }
 }

@@ -1,4 +1,4 @@
-//! The way of this node's own host agent to the leader and to closures, and of the API to consoles on any node.
+//! Connections from the host agent to the leader and to closure servers, and from the API to any node's consoles.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -19,10 +19,10 @@ use tonic::transport::{Channel, Endpoint};
 use super::Mesh;
 use crate::net::local::LocalNode;
 
-/// How long a leader is waited for: an election takes a third of a second, and who asks gives up after a second.
-const ELECTED_WITHIN: Duration = Duration::from_millis(800);
+/// How long to wait for a leader. An election takes a third of a second, and the caller times out after one second.
+const LEADER_TIMEOUT: Duration = Duration::from_millis(800);
 
-/// Local calls by the socket, others over TLS.
+/// Uses the local socket for this node, and TLS for other nodes.
 #[derive(Clone)]
 pub(crate) struct ClusterAccess {
     pub(crate) local: LocalNode,
@@ -31,11 +31,10 @@ pub(crate) struct ClusterAccess {
 }
 
 impl ServerAccess for ClusterAccess {
-    /// Grants are the leader's. It is asked anew each time, so that a lost leader is followed; over a new connection, which
-    /// nothing else fills, because a grant that is late costs this host its guests.
+    /// Connects to the current leader. The connection is new and dedicated, because a late grant kills this host's VMs.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
-            match timeout(ELECTED_WITHIN, leader_but(&*self.log, None)).await {
+            match timeout(LEADER_TIMEOUT, leader_but(&*self.log, None)).await {
                 Ok(leader) if leader == self.local.node => self.local.connect().await,
                 Ok(leader) => Ok(HostServiceClient::new(self.mesh.dial(leader, None))),
                 Err(_) => {
@@ -56,13 +55,13 @@ impl ConsoleAccess for ClusterAccess {
         if node == self.local.node {
             return self.local.of(node);
         }
-        let client = ConsoleServiceClient::new(self.mesh.apart(node));
+        let client = ConsoleServiceClient::new(self.mesh.dial_bulk(node));
         Box::pin(std::future::ready(Ok(client)))
     }
 }
 
-/// The way to the closures of other nodes: connections of their own, so that bulk holds up nothing else,
-/// least of all a heartbeat, and as wide as the memory for them allows.
+/// Channels for fetching closures. They are dedicated, so that bulk data cannot delay heartbeats, and their windows are
+/// as large as the memory limit allows.
 pub(crate) struct ClosureAccess {
     node: NodeId,
     mesh: Mesh,
@@ -89,7 +88,7 @@ fn windowed(endpoint: Endpoint, window: u32) -> Endpoint {
 impl PeerAccess for ClosureAccess {
     fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, String>> {
         let reached = if node == self.node {
-            Err("this node has no more than its store".to_owned())
+            Err("a node cannot fetch from itself".to_owned())
         } else {
             Ok(self.channel_to(node))
         };
@@ -111,14 +110,14 @@ mod tests {
 
     use super::*;
 
-    /// The log of a server that only hears who leads.
-    struct Hears(watch::Receiver<Option<NodeId>>);
+    /// A follower's log that only tracks the leader.
+    struct FollowerLog(watch::Receiver<Option<NodeId>>);
 
     fn raft_status(leader: Option<NodeId>) -> RaftStatus {
         RaftStatus { node: NodeId(2), leader, ..RaftStatus::default() }
     }
 
-    impl Consensus for Hears {
+    impl Consensus for FollowerLog {
         fn propose(&self, _: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>> {
             Box::pin(std::future::pending())
         }
@@ -141,21 +140,21 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_host_goes_to_the_next_leader_as_soon_as_there_is_one() {
-        let (leader, hears) = watch::channel(None);
+    async fn host_switches_to_new_leader_immediately() {
+        let (leader, leaders) = watch::channel(None);
         let (_, tls) = watch::channel(None);
         let mesh = Mesh::new(tls, Arc::new(|_| None));
         let local = LocalNode { node: NodeId(2), socket: PathBuf::new() };
-        let access = ClusterAccess { local, log: Arc::new(Hears(hears)), mesh };
-        let Err(nobody) = access.connect().await else { panic!("nobody leads") };
-        assert_eq!(nobody.reason, "no leader is known");
+        let access = ClusterAccess { local, log: Arc::new(FollowerLog(leaders)), mesh };
+        let Err(error) = access.connect().await else { panic!("connected without a leader") };
+        assert_eq!(error.reason, "no leader is known");
 
         let mut moved = access.moved();
         let (elected, ()) = tokio::join!(access.connect(), async {
             leader.send_replace(Some(NodeId(1)));
         });
         assert!(elected.is_ok());
-        assert!(poll!(&mut moved).is_pending(), "the winner of the election is the one that was waited for");
+        assert!(poll!(&mut moved).is_pending(), "the first elected leader is not a change of leader");
         leader.send_replace(None);
         leader.send_replace(Some(NodeId(3)));
         moved.await;

@@ -1,4 +1,4 @@
-//! Who is welcome, by this node's copy of the state.
+//! Authorises peers against this node's replica of the state.
 
 use std::sync::Arc;
 
@@ -9,7 +9,6 @@ use tonic::{Request, Status};
 
 use super::listener::CertifiedServer;
 
-/// Asks the state.
 #[derive(Debug)]
 pub(crate) struct StateGate(pub(crate) Arc<Replica>);
 
@@ -27,19 +26,19 @@ impl PeerGate for StateGate {
     }
 }
 
-/// Lets servers in. Of nodes that this copy of the state does not know yet their certificates say whether they are: a
-/// server that has just joined, or been away, knows few of those that bring it up to date.
+/// Admits only servers. For a node that is not in the local state yet, the certificate decides, because a new or
+/// lagging server may not know the servers that bring it up to date.
 pub(crate) fn servers_only(
     replica: Arc<Replica>,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |request| {
         let caller = request.extensions().get::<CallingNode>().copied();
-        let CallingNode(caller) = caller.ok_or_else(|| Status::unauthenticated("who calls is not known"))?;
+        let CallingNode(caller) = caller.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
         let certified = request.extensions().get().is_some_and(|&CertifiedServer(server)| server);
         let known =
             |state: &ClusterState| state.nodes.get(&caller).map(|node| node.roles.contains(&Role::Server));
         let server = replica.read(known).unwrap_or(certified);
-        if server { Ok(request) } else { Err(Status::permission_denied("this service is for servers")) }
+        if server { Ok(request) } else { Err(Status::permission_denied("only servers may call this service")) }
     }
 }
 
@@ -51,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_nobody_has_told_of_yet_is_a_server_where_its_certificate_says_so() {
+    fn certificate_decides_role_of_unknown_node() {
         let gate = servers_only(Arc::new(Replica::default()));
         for (certified, refused) in [
             (Some(true), None),

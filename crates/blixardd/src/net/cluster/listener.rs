@@ -1,5 +1,5 @@
-//! Connections of other nodes: a handshake each, then sorted. Who has shown a certificate reaches the
-//! services of the cluster; a stranger reaches a server that can do nothing but let it join.
+//! Accepts TLS connections and routes them. Peers with a certificate reach the cluster's services, and unauthenticated
+//! peers reach only the join service.
 
 mod limits;
 mod log_limiter;
@@ -26,50 +26,50 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::{Extensions, Request, Status};
 
-use limits::{ConnectionLimit, Crowd, Place, Size};
+use limits::{ConnectionLimit, Eviction, Slot, Size};
 use log_limiter::LogLimiter;
 
 use crate::net::write_passthrough::writes_through;
 
-/// Connections of members at once: up to three that last for each of some hundred hosts, and those for people, of which each node
-/// may open 512. An eighth of the files that the unit may have open.
+/// Maximum number of member connections. Each of some hundred hosts keeps up to three, and each node may open 512 for
+/// client streams. This is an eighth of the unit's open file limit.
 const MEMBERS_MAX: usize = 8192;
-/// Handshakes at once. Nobody has shown who it is yet: they are in the way of nobody else, and of each other as little as can be.
+/// Limits for concurrent handshakes. They are separate, so that unidentified peers cannot displace anything else.
 const HANDSHAKES: Size = Size { all: 1024, each: 64 };
-/// Connections of strangers at once: joining is rare, and takes a second.
+/// Limits for unauthenticated connections. Joining is rare and takes a second.
 const UNAUTHENTICATED: Size = Size { all: 64, each: 16 };
-/// A handshake takes two round trips; who needs longer has something else in mind.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
-/// How long a stranger may take to say what it wants.
+/// A handshake needs only two round trips.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum lifetime of an unauthenticated connection.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
-/// How often an open connection is held against the state: a node that is removed loses it by then.
-const REVIEW_EVERY: Duration = Duration::from_secs(1);
-/// Pause after the kernel could not give us a connection.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// How often an open connection is authorised again. A removed node is disconnected within this time.
+const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay after `accept` fails.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
-/// The connections of a listener, sorted.
+/// A listener's connections, split by authentication.
 pub(crate) struct Incoming {
     pub(crate) members: ReceiverStream<io::Result<PeerConnection>>,
     pub(crate) unauthenticated: ReceiverStream<io::Result<PeerConnection>>,
 }
 
-/// Begins to accept; the future accepts for as long as it is polled.
+/// Returns the connection streams, and the accept loop that feeds them.
 pub(crate) fn incoming(
     listener: TcpListener,
     tls: MutualTls,
     gate: Arc<dyn PeerGate>,
 ) -> (Incoming, impl Future<Output = ()> + Send) {
-    // The servers take connections as fast as they come.
+    // The gRPC servers take connections immediately, so no buffer is needed.
     let (to_members, members) = mpsc::channel(1);
     let (to_unauthenticated, unauthenticated) = mpsc::channel(1);
     let incoming = Incoming {
         members: ReceiverStream::new(members),
         unauthenticated: ReceiverStream::new(unauthenticated),
     };
-    let members_room = Arc::new(Semaphore::new(MEMBERS_MAX));
-    let (shaking, strange) = (ConnectionLimit::new(HANDSHAKES), ConnectionLimit::new(UNAUTHENTICATED));
+    let member_permits = Arc::new(Semaphore::new(MEMBERS_MAX));
+    let (handshake_limit, unauthenticated_limit) = (ConnectionLimit::new(HANDSHAKES), ConnectionLimit::new(UNAUTHENTICATED));
     let log_limiter = Arc::new(LogLimiter::default());
     let accept = async move {
         let mut handshakes = FuturesUnordered::new();
@@ -77,32 +77,32 @@ pub(crate) fn incoming(
             futures_util::select! {
                 accepted = listener.accept().fuse() => match accepted {
                     Ok((stream, from)) => {
-                        let place = enter(&shaking, from.ip(), "handshakes", &log_limiter);
+                        let slot = enter(&handshake_limit, from.ip(), "handshakes", &log_limiter);
                         let (tls, log_limiter) = (tls.clone(), Arc::clone(&log_limiter));
-                        handshakes.push(async move { (shake(&tls, stream, from, place, &log_limiter).await, from) });
+                        handshakes.push(async move { (handshake(&tls, stream, from, slot, &log_limiter).await, from) });
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept a connection, trying again");
-                        sleep(ACCEPT_AGAIN).await;
+                        tracing::warn!(%error, "cannot accept a connection; retrying");
+                        sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 },
                 (done, from) = handshakes.select_next_some() => {
                     let Some((stream, peer)) = done else { continue };
                     let sent = match peer {
                         None => {
-                            let place = enter(&strange, from.ip(), "strangers", &log_limiter);
-                            let over = Box::pin(until_displaced(place));
-                            to_unauthenticated.send(Ok(PeerConnection { stream, peer, over, _permit: None })).await
+                            let slot = enter(&unauthenticated_limit, from.ip(), "unauthenticated", &log_limiter);
+                            let expired = Box::pin(until_displaced(slot));
+                            to_unauthenticated.send(Ok(PeerConnection { stream, peer, expired, _permit: None })).await
                         }
                         Some(identity) => {
-                            let Ok(permit) = Arc::clone(&members_room).try_acquire_owned() else {
+                            let Ok(permit) = Arc::clone(&member_permits).try_acquire_owned() else {
                                 if log_limiter.is_due(identity.node, "members") {
-                                    tracing::warn!(node = %identity.node, "too many connections of members: it is closed");
+                                    tracing::warn!(node = %identity.node, "too many member connections; closing the new one");
                                 }
                                 continue;
                             };
-                            let over = Box::pin(until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter)));
-                            let connection = PeerConnection { stream, peer, over, _permit: Some(permit) };
+                            let expired = Box::pin(until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter)));
+                            let connection = PeerConnection { stream, peer, expired, _permit: Some(permit) };
                             to_members.send(Ok(connection)).await
                         }
                     };
@@ -116,68 +116,68 @@ pub(crate) fn incoming(
     (incoming, accept)
 }
 
-fn enter(room: &ConnectionLimit, from: IpAddr, of: &'static str, log_limiter: &LogLimiter) -> Place {
-    let (place, crowd) = room.enter(from);
-    if let Crowd::Full(address) = crowd
+fn enter(limit: &ConnectionLimit, from: IpAddr, of: &'static str, log_limiter: &LogLimiter) -> Slot {
+    let (slot, eviction) = limit.enter(from);
+    if let Eviction::Evicted(address) = eviction
         && log_limiter.is_due(address, of)
     {
-        tracing::warn!(%address, of, "too many connections at once: the oldest from there is closed");
+        tracing::warn!(%address, of, "too many connections; closing the oldest from this address");
     }
-    place
+    slot
 }
 
-async fn shake(
+async fn handshake(
     tls: &MutualTls,
     stream: TcpStream,
     from: SocketAddr,
-    mut place: Place,
+    mut slot: Slot,
     log_limiter: &LogLimiter,
 ) -> Option<(TlsStream, Option<PeerIdentity>)> {
-    // A delay of 40 ms for each small message would be most of a write's time.
+    // Nagle's algorithm would add 40 ms to each small message, which would dominate write latency.
     let _ = stream.set_nodelay(true);
-    let shaken = tokio::select! {
-        shaken = timeout(HANDSHAKE_LIMIT, tls.accept(stream)) => shaken.ok()?,
-        () = place.lost() => return None,
+    let connected = tokio::select! {
+        connected = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)) => connected.ok()?,
+        () = slot.evicted() => return None,
     };
-    match shaken {
+    match connected {
         Ok(done) => Some(done),
         Err(error) => {
             let reason = blixard_types::chain(&error);
             if log_limiter.is_due(from.ip(), &reason) {
-                tracing::warn!(%from, reason, "a connection is refused");
+                tracing::warn!(%from, reason, "rejected a connection");
             }
             None
         }
     }
 }
 
-/// A stranger says what it wants and goes.
-async fn until_displaced(mut place: Place) {
-    let _ = timeout(UNAUTHENTICATED_TIMEOUT, place.lost()).await;
+/// Returns when an unauthenticated connection is evicted or times out.
+async fn until_displaced(mut slot: Slot) {
+    let _ = timeout(UNAUTHENTICATED_TIMEOUT, slot.evicted()).await;
 }
 
 async fn until_refused(gate: Arc<dyn PeerGate>, peer: PeerIdentity, log_limiter: Arc<LogLimiter>) {
     loop {
-        sleep(REVIEW_EVERY).await;
+        sleep(REAUTHORIZE_INTERVAL).await;
         if let Err(refusal) = gate.admits(&peer) {
             if log_limiter.is_due(peer.node, &refusal) {
-                tracing::warn!(node = %peer.node, %refusal, "a connection is closed");
+                tracing::warn!(node = %peer.node, %refusal, "closing the connection of a node that is no longer authorised");
             }
             return;
         }
     }
 }
 
-/// A connection of another node.
+/// An inbound TLS connection.
 pub(crate) struct PeerConnection {
     stream: TlsStream,
     peer: Option<PeerIdentity>,
-    /// When it is over whatever is said.
-    over: Pin<Box<dyn Future<Output = ()> + Send>>,
+    /// Completes when the connection must be closed.
+    expired: Pin<Box<dyn Future<Output = ()> + Send>>,
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-/// Who is at the other end.
+/// The peer's identity, if it is authenticated.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PeerInfo(Option<PeerIdentity>);
 
@@ -189,10 +189,10 @@ impl Connected for PeerConnection {
     }
 }
 
-/// Says in the request who calls.
+/// Adds the caller's identity to the request's extensions.
 pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Status> {
     let info = request.extensions().get::<PeerInfo>().and_then(|PeerInfo(peer)| *peer);
-    let peer = info.ok_or_else(|| Status::unauthenticated("who calls is not known"))?;
+    let peer = info.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
     request.extensions_mut().insert(CallingNode(peer.node));
     request.extensions_mut().insert(ShownCertificate(peer.serial));
     request.extensions_mut().insert(CertifiedServer(peer.server));
@@ -203,7 +203,7 @@ pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Stat
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CertifiedServer(pub(super) bool);
 
-/// Who has called, for those who know nothing of this server.
+/// Extracts the calling node, for crates that do not depend on `blixard-server`.
 pub(crate) fn caller(extensions: &Extensions) -> Option<NodeId> {
     extensions.get::<CallingNode>().map(|CallingNode(node)| *node)
 }
@@ -214,9 +214,10 @@ impl AsyncRead for PeerConnection {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.over.as_mut().poll(context).is_ready() {
-            // It is not polled again: whoever gets this error drops the connection.
-            self.over = Box::pin(std::future::ready(()));
+        if self.expired.as_mut().poll(context).is_ready() {
+            // Replace the finished future, which must not be polled again. The reader drops the connection on this
+            // error.
+            self.expired = Box::pin(std::future::ready(()));
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         Pin::new(&mut self.stream).poll_read(context, into)

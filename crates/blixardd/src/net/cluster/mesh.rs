@@ -1,5 +1,5 @@
-//! Channels to other nodes. A channel is made once a node, connects when it is used, and connects again by
-//! itself; where the node is reached is asked at every connect, so that it may move.
+//! Channels to other nodes. A channel connects on first use and reconnects automatically. The address is resolved on
+//! every connection, so a node may move.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,18 +21,18 @@ use tokio_rustls::client::TlsStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::refusals::{Attentive, REFUSED, Refusals};
+use super::refusals::{RefusalDetector, REFUSED, Refusals};
 
-/// How long a connection may take to come up. Within a data centre it takes a millisecond.
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
-/// Connections at once for what people read and send, to all nodes together. A sixteenth of what a listener has room for:
-/// a host for whose heartbeats there is none loses its lease.
+/// Connecting takes about a millisecond within a data centre.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of connections for client streams, to all nodes together. This is a sixteenth of a listener's limit,
+/// because a host that cannot connect for heartbeats loses its lease.
 const APART_MAX: usize = 512;
 
-/// Where nodes are reached.
+/// Resolves a node's address.
 pub(crate) type Addresses = Arc<dyn Fn(NodeId) -> Option<NodeAddress> + Send + Sync>;
 
-/// The way to other nodes.
+/// Creates and caches channels to other nodes.
 #[derive(Clone)]
 pub(crate) struct Mesh(Arc<Inner>);
 
@@ -41,65 +41,65 @@ struct Inner {
     addresses: Addresses,
     channels: Mutex<BTreeMap<NodeId, Channel>>,
     refusals: Arc<Refusals>,
-    /// Places for the connections of [`Mesh::apart`].
-    apart: Arc<Semaphore>,
+    /// Permits for the connections of [`Mesh::dial_bulk`].
+    dial_bulk: Arc<Semaphore>,
 }
 
 impl Mesh {
     pub(crate) fn new(tls: watch::Receiver<Option<MutualTls>>, addresses: Addresses) -> Self {
         let (channels, refusals) = (Mutex::default(), Arc::default());
-        let apart = Arc::new(Semaphore::new(APART_MAX));
-        Self(Arc::new(Inner { tls, addresses, channels, refusals, apart }))
+        let dial_bulk = Arc::new(Semaphore::new(APART_MAX));
+        Self(Arc::new(Inner { tls, addresses, channels, refusals, dial_bulk }))
     }
 
-    /// A new channel, on a connection of its own, to a node that was last known to be at this address.
+    /// Creates a channel with a dedicated connection. `hint` is used if the node's address is unknown.
     pub(crate) fn dial(&self, node: NodeId, hint: Option<NodeAddress>) -> Channel {
         self.dial_with(node, hint, |endpoint| endpoint)
     }
 
-    /// The same, on a connection that differs in something.
+    /// Like `dial`, with custom endpoint settings.
     pub(crate) fn dial_with(
         &self,
         node: NodeId,
         hint: Option<NodeAddress>,
         change: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Channel {
-        self.lay((node, hint), None, change)
+        self.lazy_channel((node, hint), None, change)
     }
 
-    /// A new channel for what people read and send, on a connection of its own: what they leave unread fills the window of
-    /// a connection, and nothing else that comes over it arrives then.
-    pub(crate) fn apart(&self, node: NodeId) -> Channel {
-        self.lay((node, None), Some(Arc::clone(&self.0.apart)), |endpoint| endpoint)
+    /// Creates a channel for client streams. It has a dedicated connection, because unread data fills a connection's
+    /// window and blocks its other streams.
+    pub(crate) fn dial_bulk(&self, node: NodeId) -> Channel {
+        self.lazy_channel((node, None), Some(Arc::clone(&self.0.dial_bulk)), |endpoint| endpoint)
     }
 
-    fn lay(
+    fn lazy_channel(
         &self,
         (node, hint): (NodeId, Option<NodeAddress>),
-        room: Option<Arc<Semaphore>>,
+        permits: Option<Arc<Semaphore>>,
         change: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Channel {
         let inner = Arc::clone(&self.0);
         let connect = tower::service_fn(move |_: Uri| {
-            let (inner, hint, room) = (Arc::clone(&inner), hint.clone(), room.clone());
-            async move { inner.connect(node, hint, room).await.map(TokioIo::new) }
+            let (inner, hint, permits) = (Arc::clone(&inner), hint.clone(), permits.clone());
+            async move { inner.connect(node, hint, permits).await.map(TokioIo::new) }
         });
-        // The address is not used: the connector knows where to go, and TLS whom to expect.
+        // The URI is a placeholder. The connector resolves the address, and TLS verifies the node ID.
         change(blixard_peer::configure(Endpoint::from_static("http://node.blixard")))
             .connect_with_connector_lazy(connect)
     }
 
-    /// How the consensus reaches its peers.
+    /// The Raft transport.
     pub(crate) fn transport(&self) -> GrpcPeers {
         GrpcPeers::new(Channels::new(Arc::new(self.clone())))
     }
 
-    /// Why no other node can be asked, if they refuse this one: it was removed.
+    /// Returns an error message if other nodes recently rejected this node's certificate, as they do after its removal.
     pub(crate) fn refused(&self) -> Option<&'static str> {
-        self.0.refusals.lately().then_some(REFUSED)
+        self.0.refusals.recently().then_some(REFUSED)
     }
 
-    /// The channel for this node's own calls to another. Their answers are read at once, whatever people do.
+    /// The shared channel for this node's own calls, whose responses are always read promptly.
     pub(crate) fn channel_to(&self, node: NodeId) -> Channel {
         let mut channels = self.0.channels.lock().unwrap_or_else(PoisonError::into_inner);
         channels.entry(node).or_insert_with(|| self.dial(node, None)).clone()
@@ -111,29 +111,29 @@ impl Inner {
         &self,
         node: NodeId,
         hint: Option<NodeAddress>,
-        room: Option<Arc<Semaphore>>,
-    ) -> io::Result<Attentive<TlsStream<TcpStream>>> {
+        permits: Option<Arc<Semaphore>>,
+    ) -> io::Result<RefusalDetector<TlsStream<TcpStream>>> {
         self.refusals.check(node)?;
-        let place = room.map(enter).transpose()?;
+        let place = permits.map(enter).transpose()?;
         let tls = self.tls.borrow().clone();
         let tls = tls.ok_or_else(|| io::Error::other("this node has no certificate yet"))?;
         let address = (self.addresses)(node).or(hint);
         let address =
-            address.ok_or_else(|| io::Error::other(format!("it is not known where node {node} is")))?;
+            address.ok_or_else(|| io::Error::other(format!("the address of node {node} is unknown")))?;
         let connected = async {
             let stream = TcpStream::connect((address.host(), address.port())).await?;
             stream.set_nodelay(true)?;
             let stream = tls.connect(stream, node).await.map_err(io::Error::other)?;
-            Ok(Attentive { stream, node, refusals: Arc::clone(&self.refusals), _place: place })
+            Ok(RefusalDetector { stream, node, refusals: Arc::clone(&self.refusals), _bulk_permit: place })
         };
-        timeout(CONNECT_LIMIT, connected).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
+        timeout(CONNECT_TIMEOUT, connected).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
-fn enter(room: Arc<Semaphore>) -> io::Result<OwnedSemaphorePermit> {
+fn enter(permits: Arc<Semaphore>) -> io::Result<OwnedSemaphorePermit> {
     let full =
-        |_| io::Error::other(format!("{APART_MAX} connections are open for users of this node already"));
-    room.try_acquire_owned().map_err(full)
+        |_| io::Error::other(format!("this node has reached its limit of {APART_MAX} connections for client streams"));
+    permits.try_acquire_owned().map_err(full)
 }
 
 impl fmt::Debug for Mesh {
@@ -144,7 +144,7 @@ impl fmt::Debug for Mesh {
 
 impl Dialer for Mesh {
     fn channel(&self, peer: &PeerAddress) -> Result<Channel, DialError> {
-        // A cluster of one that has become a larger one may record none yet; the state knows better.
+        // The Raft membership may lack the bootstrap node's address. The address in the state takes precedence.
         Ok(self.dial(peer.node, peer.address.parse().ok()))
     }
 }
@@ -155,7 +155,7 @@ impl PeerChannels for Mesh {
     }
 
     fn channel_apart(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Ok(self.apart(node))))
+        Box::pin(std::future::ready(Ok(self.dial_bulk(node))))
     }
 }
 
@@ -164,11 +164,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_for_people_too_many_is_refused_until_another_has_ended() {
-        let room = Arc::new(Semaphore::new(1));
-        let first = enter(Arc::clone(&room)).unwrap();
-        enter(Arc::clone(&room)).unwrap_err();
+    fn bulk_connection_limit_is_released_on_drop() {
+        let permits = Arc::new(Semaphore::new(1));
+        let first = enter(Arc::clone(&permits)).unwrap();
+        enter(Arc::clone(&permits)).unwrap_err();
         drop(first);
-        drop(enter(room).unwrap());
+        drop(enter(permits).unwrap());
     }
 }

@@ -1,7 +1,7 @@
-//! Whether other nodes refuse this one for good, as they do once it was removed.
+//! Detects that other nodes reject this node's certificate, as they do after its removal.
 //!
-//! Owns: that it is said once, with what to do, and that who refuses is left in peace for a while. In TLS 1.3 a node is only told
-//! after its own side of the handshake has ended, by the first thing that it reads.
+//! The problem is logged once, and connections to the rejecting node pause for a while. In TLS 1.3 a client learns of
+//! the rejection on its first read, after its side of the handshake has finished.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use blixard_pki::is_refusal_for_good;
+use blixard_pki::is_certificate_revoked;
 use blixard_types::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
@@ -19,56 +19,57 @@ use tokio::time::Instant;
 
 use crate::net::write_passthrough::writes_through;
 
-/// How long who refuses is not asked again. It may be wrong: somebody put its data back from a copy, say.
-const REST: Duration = Duration::from_secs(30);
+/// Delay before reconnecting to a node that rejected this one. The rejection may be temporary, for example after that
+/// node was restored from a backup.
+const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// Who has refused this node, and when.
+/// The nodes that rejected this node, and when.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    said: AtomicBool,
+    logged: AtomicBool,
     by: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Refusals {
     fn note(&self, by: NodeId) {
         self.by.lock().unwrap_or_else(PoisonError::into_inner).insert(by, Instant::now());
-        if !self.said.swap(true, Ordering::Relaxed) {
+        if !self.logged.swap(true, Ordering::Relaxed) {
             tracing::error!(
                 %by,
-                "the other nodes refuse this one's certificate: it was removed from the cluster, or has joined anew from elsewhere. \
-                 To use this machine again, move its data directory away and let it join; otherwise stop blixardd here"
+                "other nodes reject this node's certificate: it was removed from the cluster or replaced. \
+                 Stop blixardd on this machine, or move its data directory away and join again"
             );
         }
     }
 
-    /// Whether one of them has refused this node a moment ago.
-    pub(super) fn lately(&self) -> bool {
-        self.by.lock().unwrap_or_else(PoisonError::into_inner).values().any(|at| at.elapsed() < REST)
+    /// Whether any node rejected this one recently.
+    pub(super) fn recently(&self) -> bool {
+        self.by.lock().unwrap_or_else(PoisonError::into_inner).values().any(|at| at.elapsed() < REJECTION_RETRY_DELAY)
     }
 
-    /// Refuses to bother a node that has refused this one a moment ago.
+    /// Fails if `node` rejected this one recently.
     pub(super) fn check(&self, node: NodeId) -> io::Result<()> {
         let by = self.by.lock().unwrap_or_else(PoisonError::into_inner);
         match by.get(&node) {
-            Some(at) if at.elapsed() < REST => Err(io::Error::other(REFUSED)),
+            Some(at) if at.elapsed() < REJECTION_RETRY_DELAY => Err(io::Error::other(REFUSED)),
             _ => Ok(()),
         }
     }
 }
 
-/// In the words of the alert, which callers look for.
-pub(super) const REFUSED: &str = "the other node refuses this one for good: CertificateRevoked";
+/// Includes the name of the TLS alert, which callers match on.
+pub(super) const REFUSED: &str = "the peer rejected this node's certificate: CertificateRevoked";
 
-/// A connection to a node, which hears it when that one refuses.
-pub(super) struct Attentive<S> {
+/// A connection that records when the peer rejects this node's certificate.
+pub(super) struct RefusalDetector<S> {
     pub(super) stream: S,
     pub(super) node: NodeId,
     pub(super) refusals: Arc<Refusals>,
-    /// Its place among those for people, if it has one.
-    pub(super) _place: Option<OwnedSemaphorePermit>,
+    /// Held by connections for client streams.
+    pub(super) _bulk_permit: Option<OwnedSemaphorePermit>,
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Attentive<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RefusalDetector<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -76,29 +77,29 @@ impl<S: AsyncRead + Unpin> AsyncRead for Attentive<S> {
     ) -> Poll<io::Result<()>> {
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, into));
         Poll::Ready(read.inspect_err(|error| {
-            if is_refusal_for_good(error) {
+            if is_certificate_revoked(error) {
                 self.refusals.note(self.node);
             }
         }))
     }
 }
 
-writes_through!([S: AsyncWrite + Unpin] Attentive<S>);
+writes_through!([S: AsyncWrite + Unpin] RefusalDetector<S>);
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_refuses_this_node_is_left_in_peace_for_a_while_and_the_others_are_not() {
+    async fn only_rejecting_node_is_backed_off() {
         let refusals = Refusals::default();
-        assert!(!refusals.lately());
+        assert!(!refusals.recently());
         refusals.note(NodeId(2));
-        assert!(refusals.lately());
+        assert!(refusals.recently());
         refusals.check(NodeId(2)).unwrap_err();
         refusals.check(NodeId(3)).unwrap();
-        tokio::time::advance(REST).await;
+        tokio::time::advance(REJECTION_RETRY_DELAY).await;
         refusals.check(NodeId(2)).unwrap();
-        assert!(!refusals.lately());
+        assert!(!refusals.recently());
     }
 }

@@ -70,7 +70,7 @@ fn tell_who_asks<B>(here: NodeId, request: &mut Request<B>) {
 /// A call is passed on once: what was under way when its server was lost may have been carried out.
 async fn pass_on(servers: Servers, request: Request<Body>) -> Result<Response<Body>, Status> {
     let server = servers.any().await?;
-    let mut channel = servers.mesh.apart(server);
+    let mut channel = servers.mesh.dial_bulk(server);
     let lost =
         |error| Status::unavailable(format!("server {server} was lost: {}", blixard_types::chain(&error)));
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(lost)?;

@@ -1,9 +1,7 @@
-//! Places for connections of those who have proven nothing yet.
+//! Limits unauthenticated connections, in total and per address.
 //!
-//! Owns: how many there are, all together and for one address. Refuses to know: what they do there.
-//!
-//! A room that is full does not turn away who comes: the connection that has been there longest goes. Who means well
-//! is done in a moment; who only holds a place is the first to lose it, and cannot keep others out.
+//! When a limit is reached, the oldest connection is evicted and the new one is accepted. Legitimate peers finish
+//! quickly, so idle connections are evicted first and cannot lock them out.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -11,16 +9,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
 
-/// How many places there are.
+/// Maximum numbers of connections.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Size {
-    /// All together.
+    /// In total.
     pub(super) all: usize,
-    /// For one address.
+    /// Per address.
     pub(super) each: usize,
 }
 
-/// A room of places.
 #[derive(Debug)]
 pub(super) struct ConnectionLimit {
     size: Size,
@@ -30,25 +27,24 @@ pub(super) struct ConnectionLimit {
 #[derive(Debug, Default)]
 struct Taken {
     next: u64,
-    /// By when they came. Who is told has lost its place: the sender goes.
-    places: BTreeMap<u64, (IpAddr, oneshot::Sender<()>)>,
+    /// The slots in order of arrival. Dropping the sender evicts the connection.
+    slots: BTreeMap<u64, (IpAddr, oneshot::Sender<()>)>,
 }
 
-/// A place, until it is dropped.
+/// A connection's slot, which is released on drop.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Slot {
     number: u64,
     taken: Arc<Mutex<Taken>>,
-    lost: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
-/// Whether somebody had to go.
+/// Whether a new connection evicted another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Crowd {
-    /// There was room.
-    ConnectionLimit,
-    /// Somebody from this address, who had been there longest.
-    Full(IpAddr),
+pub(super) enum Eviction {
+    NotNeeded,
+    /// The oldest connection from this address was evicted.
+    Evicted(IpAddr),
 }
 
 impl ConnectionLimit {
@@ -56,59 +52,59 @@ impl ConnectionLimit {
         Self { size, taken: Arc::default() }
     }
 
-    /// Gives a place to a connection from there.
-    pub(super) fn enter(&self, from: IpAddr) -> (Place, Crowd) {
-        let from = neighbourhood(from);
+    /// Allocates a slot for a connection from `from`.
+    pub(super) fn enter(&self, from: IpAddr) -> (Slot, Eviction) {
+        let from = address_group(from);
         let mut taken = lock(&self.taken);
-        let crowd = match taken.oldest(from, self.size) {
+        let eviction = match taken.oldest(from, self.size) {
             Some(oldest) => {
-                taken.places.remove(&oldest).map_or(Crowd::ConnectionLimit, |(from, _)| Crowd::Full(from))
+                taken.slots.remove(&oldest).map_or(Eviction::NotNeeded, |(from, _)| Eviction::Evicted(from))
             }
-            None => Crowd::ConnectionLimit,
+            None => Eviction::NotNeeded,
         };
         let number = taken.next;
         taken.next += 1;
-        let (stays, lost) = oneshot::channel();
-        taken.places.insert(number, (from, stays));
+        let (stays, evicted) = oneshot::channel();
+        taken.slots.insert(number, (from, stays));
         drop(taken);
-        (Place { number, taken: Arc::clone(&self.taken), lost }, crowd)
+        (Slot { number, taken: Arc::clone(&self.taken), evicted }, eviction)
     }
 }
 
 impl Taken {
-    /// Who has to go when one more comes from there.
+    /// The slot to evict for a new connection from `from`, if a limit is reached.
     fn oldest(&self, from: IpAddr, size: Size) -> Option<u64> {
         let mut of_it =
-            self.places.iter().filter(|(_, (address, _))| *address == from).map(|(&number, _)| number);
+            self.slots.iter().filter(|(_, (address, _))| *address == from).map(|(&number, _)| number);
         let first = of_it.next();
         if first.is_some() && 1 + of_it.count() >= size.each {
             return first;
         }
-        let full = self.places.len() >= size.all;
-        self.places.first_key_value().filter(|_| full).map(|(&number, _)| number)
+        let full = self.slots.len() >= size.all;
+        self.slots.first_key_value().filter(|_| full).map(|(&number, _)| number)
     }
 }
 
-impl Place {
-    /// Waits until the place is lost to another.
-    pub(super) async fn lost(&mut self) {
-        let _ = (&mut self.lost).await;
+impl Slot {
+    /// Waits until the slot is evicted.
+    pub(super) async fn evicted(&mut self) {
+        let _ = (&mut self.evicted).await;
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
-        lock(&self.taken).places.remove(&self.number);
+        lock(&self.taken).slots.remove(&self.number);
     }
 }
 
 fn lock(taken: &Mutex<Taken>) -> MutexGuard<'_, Taken> {
-    // Nothing in here panics half way through a change.
+    // No code panics in the middle of an update, so a poisoned lock is safe to use.
     taken.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An IPv6 network counts as one address: whoever has one has 2^64.
-fn neighbourhood(from: IpAddr) -> IpAddr {
+/// Treats an IPv6 /64 as one address, because one owner controls all of it.
+fn address_group(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V4(address) => address.into(),
         IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
@@ -125,41 +121,41 @@ mod tests {
         text.parse().unwrap()
     }
 
-    fn is_lost(place: &mut Place) -> bool {
-        place.lost().now_or_never().is_some()
+    fn is_evicted(slot: &mut Slot) -> bool {
+        slot.evicted().now_or_never().is_some()
     }
 
     #[test]
-    fn who_has_been_there_longest_goes_first_of_the_same_address() {
-        let room = ConnectionLimit::new(Size { all: 4, each: 2 });
-        let (mut other, _) = room.enter(ip("10.0.0.1"));
-        let (mut first, _) = room.enter(ip("10.0.0.2"));
-        let (mut second, crowd) = room.enter(ip("::ffff:10.0.0.2"));
-        assert_eq!(crowd, Crowd::ConnectionLimit);
-        let (mut third, crowd) = room.enter(ip("10.0.0.2"));
-        assert_eq!(crowd, Crowd::Full(ip("10.0.0.2")));
-        assert!(is_lost(&mut first) && !is_lost(&mut second) && !is_lost(&mut third) && !is_lost(&mut other));
+    fn per_address_limit_evicts_oldest_of_that_address() {
+        let limit = ConnectionLimit::new(Size { all: 4, each: 2 });
+        let (mut other, _) = limit.enter(ip("10.0.0.1"));
+        let (mut first, _) = limit.enter(ip("10.0.0.2"));
+        let (mut second, eviction) = limit.enter(ip("::ffff:10.0.0.2"));
+        assert_eq!(eviction, Eviction::NotNeeded);
+        let (mut third, eviction) = limit.enter(ip("10.0.0.2"));
+        assert_eq!(eviction, Eviction::Evicted(ip("10.0.0.2")));
+        assert!(is_evicted(&mut first) && !is_evicted(&mut second) && !is_evicted(&mut third) && !is_evicted(&mut other));
     }
 
     #[test]
-    fn a_room_that_many_addresses_have_filled_takes_the_next_and_loses_the_oldest() {
-        let room = ConnectionLimit::new(Size { all: 3, each: 2 });
-        let mut places: Vec<Place> =
-            ["10.0.0.1", "10.0.0.2", "fd00::1"].into_iter().map(|from| room.enter(ip(from)).0).collect();
-        let (mut next, crowd) = room.enter(ip("10.0.0.9"));
-        assert_eq!(crowd, Crowd::Full(ip("10.0.0.1")));
-        assert!(is_lost(&mut places[0]) && !is_lost(&mut places[1]) && !is_lost(&mut next));
+    fn total_limit_evicts_oldest_connection() {
+        let limit = ConnectionLimit::new(Size { all: 3, each: 2 });
+        let mut slots: Vec<Slot> =
+            ["10.0.0.1", "10.0.0.2", "fd00::1"].into_iter().map(|from| limit.enter(ip(from)).0).collect();
+        let (mut next, eviction) = limit.enter(ip("10.0.0.9"));
+        assert_eq!(eviction, Eviction::Evicted(ip("10.0.0.1")));
+        assert!(is_evicted(&mut slots[0]) && !is_evicted(&mut slots[1]) && !is_evicted(&mut next));
     }
 
     #[test]
-    fn a_place_that_is_left_is_free_again_and_one_network_is_one_address() {
-        let room = ConnectionLimit::new(Size { all: 8, each: 1 });
-        let (place, _) = room.enter(ip("fd00::1"));
-        drop(place);
-        let (mut place, crowd) = room.enter(ip("fd00::2"));
-        assert_eq!(crowd, Crowd::ConnectionLimit);
-        let (_next, crowd) = room.enter(ip("fd00::3"));
-        assert_eq!(crowd, Crowd::Full(ip("fd00::")));
-        assert!(is_lost(&mut place));
+    fn slots_are_reusable_and_counted_per_ipv6_network() {
+        let limit = ConnectionLimit::new(Size { all: 8, each: 1 });
+        let (slot, _) = limit.enter(ip("fd00::1"));
+        drop(slot);
+        let (mut slot, eviction) = limit.enter(ip("fd00::2"));
+        assert_eq!(eviction, Eviction::NotNeeded);
+        let (_next, eviction) = limit.enter(ip("fd00::3"));
+        assert_eq!(eviction, Eviction::Evicted(ip("fd00::")));
+        assert!(is_evicted(&mut slot));
     }
 }

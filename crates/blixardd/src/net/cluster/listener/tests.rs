@@ -1,4 +1,4 @@
-//! Real sockets: members come in whatever strangers do.
+//! Tests with real sockets that unauthenticated peers cannot lock members out.
 
 mod unread;
 
@@ -14,7 +14,7 @@ use crate::system::SystemClock;
 
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// Lets all in but these.
+/// Admits all nodes except these.
 #[derive(Debug, Default)]
 struct Gate(Mutex<Vec<NodeId>>);
 
@@ -41,65 +41,65 @@ fn node(authority: &Authority, id: u64) -> MutualTls {
     MutualTls::new(authority.root(), &credentials, Arc::new(Gate::default())).unwrap()
 }
 
-/// A server that listens, and what comes of it.
-struct Bed {
+/// A listener and its incoming connections.
+struct Fixture {
     authority: Authority,
     address: SocketAddr,
     incoming: Incoming,
     accept: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for Bed {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.accept.abort();
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the bed holds the handle, and ends it")]
-async fn bed() -> Bed {
+#[expect(clippy::disallowed_methods, reason = "the fixture holds the handle and aborts it")]
+async fn fixture() -> Fixture {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (incoming, accept) = incoming(listener, node(&authority, 1), Arc::new(Gate::default()));
-    Bed { authority, address, incoming, accept: tokio::spawn(accept) }
+    Fixture { authority, address, incoming, accept: tokio::spawn(accept) }
 }
 
-impl Bed {
-    /// Node 2 comes in.
-    async fn a_member_comes_in(&mut self) {
+impl Fixture {
+    /// Connects as node 2 and checks that it is accepted.
+    async fn connect_member(&mut self) {
         let tls = node(&self.authority, 2);
         let stream = TcpStream::connect(self.address).await.unwrap();
-        let shaken = tls.connect(stream, NodeId(1));
-        let (shaken, arrived) = tokio::join!(shaken, self.incoming.members.next());
-        shaken.unwrap();
+        let connected = tls.connect(stream, NodeId(1));
+        let (connected, arrived) = tokio::join!(connected, self.incoming.members.next());
+        connected.unwrap();
         let PeerInfo(peer) = arrived.unwrap().unwrap().connect_info();
         assert_eq!(peer.unwrap().node, NodeId(2));
     }
 }
 
 #[tokio::test]
-async fn connections_that_say_nothing_keep_no_member_out() {
-    let mut bed = bed().await;
+async fn idle_handshakes_do_not_block_members() {
+    let mut fixture = fixture().await;
     let mut silent = Vec::new();
     for _ in 0..HANDSHAKES.each + 10 {
-        silent.push(TcpStream::connect(bed.address).await.unwrap());
+        silent.push(TcpStream::connect(fixture.address).await.unwrap());
     }
-    bed.a_member_comes_in().await;
-    // Those that were there longest have made room.
+    fixture.connect_member().await;
+    // The oldest connection was evicted.
     assert_eq!(silent[0].read(&mut [0; 1]).await.unwrap_or_default(), 0);
 }
 
 #[tokio::test]
-async fn strangers_keep_no_member_out_and_no_stranger_either() {
-    let mut bed = bed().await;
+async fn unauthenticated_connections_do_not_block_new_peers() {
+    let mut fixture = fixture().await;
     let mut unauthenticated = Vec::new();
     for _ in 0..UNAUTHENTICATED.all + 10 {
-        let stream = TcpStream::connect(bed.address).await.unwrap();
-        let shaken = joining_client(bed.authority.root().fingerprint(), stream);
-        let (shaken, arrived) = tokio::join!(shaken, bed.incoming.unauthenticated.next());
-        unauthenticated.push((shaken.unwrap(), arrived.unwrap().unwrap()));
+        let stream = TcpStream::connect(fixture.address).await.unwrap();
+        let connected = joining_client(fixture.authority.root().fingerprint(), stream);
+        let (connected, arrived) = tokio::join!(connected, fixture.incoming.unauthenticated.next());
+        unauthenticated.push((connected.unwrap(), arrived.unwrap().unwrap()));
     }
-    bed.a_member_comes_in().await;
+    fixture.connect_member().await;
     let (_, first) = &mut unauthenticated[0];
-    assert!(first.read(&mut [0; 1]).await.is_err(), "the first has had to make room");
+    assert!(first.read(&mut [0; 1]).await.is_err(), "the first connection was not evicted");
 }

@@ -1,4 +1,4 @@
-//! What people leave unread holds up nothing that keeps guests running.
+//! Tests that unread client streams do not delay grants.
 
 use std::path::PathBuf;
 
@@ -20,19 +20,18 @@ use super::*;
 use crate::net::cluster::{ClusterAccess, Mesh};
 use crate::net::local::LocalNode;
 
-/// So many lines of this size are what one stream may have on its way unread (4 MiB), and two streams are what a connection
-/// may have.
+/// This many lines fill one stream's window (4 MiB). Two full streams fill a connection's window.
 const LINES: u32 = 64;
 const LINE_BYTES: usize = 64 << 10;
 
-/// Nothing here takes that long.
-const LIMIT: Duration = Duration::from_secs(30);
+/// A timeout that no step should reach.
+const TEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The leader, on whose console is more than fits on a connection, and which grants at once.
+/// A leader that grants immediately, and whose console is larger than a connection's window.
 #[derive(Clone)]
 struct Leader {
-    /// A permit for each line that was said.
-    said: Arc<Semaphore>,
+    /// One permit per line sent.
+    emitted: Arc<Semaphore>,
 }
 
 #[tonic::async_trait]
@@ -40,9 +39,9 @@ impl ConsoleService for Leader {
     type LinesStream = BoxStream<'static, Result<LogLine, Status>>;
 
     async fn lines(&self, _: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
-        let said = Arc::clone(&self.said);
+        let emitted = Arc::clone(&self.emitted);
         let lines = stream::iter(0..2 * LINES).map(move |_| {
-            said.add_permits(1);
+            emitted.add_permits(1);
             Ok(LogLine { at_ms: 1, text: "x".repeat(LINE_BYTES) })
         });
         Ok(Response::new(Box::pin(lines)))
@@ -62,7 +61,7 @@ impl HostService for Leader {
     }
 }
 
-/// The log of a server that follows node 1, and is asked for nothing else.
+/// A log that only reports node 1 as the leader.
 struct Follower;
 
 impl Consensus for Follower {
@@ -87,22 +86,22 @@ impl Consensus for Follower {
     }
 }
 
-/// The way of node 2 to the others, of which node 1 is at the bed.
-fn access(bed: &Bed) -> ClusterAccess {
-    let (_, tls) = watch::channel(Some(node(&bed.authority, 2)));
-    let address: NodeAddress = bed.address.to_string().parse().unwrap();
+/// Node 2's connections, with the fixture as node 1.
+fn access(fixture: &Fixture) -> ClusterAccess {
+    let (_, tls) = watch::channel(Some(node(&fixture.authority, 2)));
+    let address: NodeAddress = fixture.address.to_string().parse().unwrap();
     let mesh = Mesh::new(tls, Arc::new(move |_| Some(address.clone())));
     let local = LocalNode { node: NodeId(2), socket: PathBuf::new() };
     ClusterAccess { local, log: Arc::new(Follower), mesh }
 }
 
 #[tokio::test]
-async fn a_grant_arrives_while_nobody_reads_two_long_consoles() {
-    let mut bed = bed().await;
-    let access = access(&bed);
-    let said = Arc::new(Semaphore::new(0));
-    let leader = Leader { said: Arc::clone(&said) };
-    let members = std::mem::replace(&mut bed.incoming.members, ReceiverStream::new(mpsc::channel(1).1));
+async fn grant_arrives_despite_unread_console_streams() {
+    let mut fixture = fixture().await;
+    let access = access(&fixture);
+    let emitted = Arc::new(Semaphore::new(0));
+    let leader = Leader { emitted: Arc::clone(&emitted) };
+    let members = std::mem::replace(&mut fixture.incoming.members, ReceiverStream::new(mpsc::channel(1).1));
     let server = blixard_peer::configure_server(Server::builder())
         .add_service(ConsoleServiceServer::new(leader.clone()))
         .add_service(HostServiceServer::new(leader));
@@ -114,14 +113,14 @@ async fn a_grant_arrives_while_nobody_reads_two_long_consoles() {
         let mut console = access.of(NodeId(1)).await.unwrap();
         unread.push(console.lines(LogsRequest::default()).await.unwrap());
     }
-    // The next one is asked for once so many are on their way.
-    let full = timeout(LIMIT, said.acquire_many(2 * (LINES + 1))).await;
-    full.expect("less may be on its way than was thought here").unwrap().forget();
+    // The server requests one more line after filling each window.
+    let full = timeout(TEST_TIMEOUT, emitted.acquire_many(2 * (LINES + 1))).await;
+    full.expect("the window is smaller than this test assumes").unwrap().forget();
 
     let mut host = access.connect().await.unwrap();
-    let attended = timeout(LIMIT, host.attend(stream::pending::<HostMessage>())).await;
+    let attended = timeout(TEST_TIMEOUT, host.attend(stream::pending::<HostMessage>())).await;
     let mut answers = attended.expect("a stream").unwrap().into_inner();
-    let granted = timeout(LIMIT, answers.message()).await.expect("the grant waits for who reads consoles");
+    let granted = timeout(TEST_TIMEOUT, answers.message()).await.expect("the grant was blocked by unread consoles");
     assert_eq!(granted.unwrap(), Some(ServerMessage::default()));
     drop(unread);
 }
