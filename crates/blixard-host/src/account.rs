@@ -1,7 +1,6 @@
-//! The account that a vm is started under: the one that its spec names, or one of its own.
+//! Chooses the account that a VM runs under: the one in its spec, or a dedicated one.
 //!
-//! Owns: that specs name only accounts that this host gives to vms. Otherwise everybody who may deploy could be root
-//! here. Refuses to know: how a host finds its users.
+//! A spec may name only accounts that this host allows. Otherwise anyone who can deploy could become root here.
 
 use blixard_core::fencing::assignment::RunIntent;
 use blixard_core::ports::accounts::AccountError;
@@ -10,26 +9,25 @@ use blixard_types::{VmId, chain};
 
 use crate::Host;
 
-/// Why a vm has no account to start under.
+/// Why a VM has no account to run under.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoAccount {
-    /// Its spec names one that whoever runs the host has not listed.
+    /// The spec names an account that is not in `host.accounts`.
     #[error(
-        "its spec names the account {user}:{group}, which this host does not give to vms: leave `account` out of the \
-         spec, or add {{ user = \"{user}\", group = \"{group}\" }} to `accounts` below [host] in the host's blixardd.toml"
+        "this host does not allow the account {user}:{group} for VMs: remove `account` from the spec, or \
+         add {{ user = \"{user}\", group = \"{group}\" }} to `accounts` under [host] in the host's \
+         blixardd.toml"
     )]
-    NotGiven {
-        /// The user.
+    NotAllowed {
         user: String,
-        /// Its group.
         group: String,
     },
-    /// It cannot get one of its own.
+    /// A dedicated account cannot be created.
     #[error(transparent)]
     Own(#[from] AccountError),
 }
 
-/// The run with the account that it is under.
+/// Returns the run intent with its account filled in.
 pub(crate) async fn given(host: &Host, vm: &VmId, run: &RunIntent) -> Result<RunIntent, NoAccount> {
     if let Some(named) = &run.spec.account {
         check(named, &host.named_accounts)?;
@@ -40,13 +38,13 @@ pub(crate) async fn given(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Run
 
 fn check(named: &Account, given: &[Account]) -> Result<(), NoAccount> {
     let Account { user, group } = named.clone();
-    if given.contains(named) { Ok(()) } else { Err(NoAccount::NotGiven { user, group }) }
+    if given.contains(named) { Ok(()) } else { Err(NoAccount::NotAllowed { user, group }) }
 }
 
-/// Nobody is the vm any more. A record that stays does no harm: it is gone with the next boot.
+/// Removes the VM's dedicated account. A leftover record is harmless and disappears at the next boot.
 pub(crate) async fn close(host: &Host, vm: &VmId) {
     if let Err(error) = host.accounts.close(vm.clone()).await {
-        tracing::warn!(%vm, error = chain(&error), "the host goes on knowing the account of a vm that has ended");
+        tracing::warn!(%vm, error = chain(&error), "cannot remove the account of a stopped VM");
     }
 }
 
@@ -55,15 +53,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spec_gets_an_account_that_the_host_lists_and_hears_how_to_list_another() {
+    fn unlisted_account_is_rejected_with_hint() {
         let account = |user: &str, group: &str| Account { user: user.to_owned(), group: group.to_owned() };
         let given = [account("microvm", "kvm")];
         assert!(check(&account("microvm", "kvm"), &given).is_ok());
-        // A group gives rights, too.
+        // The group must match too, because it grants privileges.
         for (user, group) in [("root", "root"), ("microvm", "disk"), ("microvm", "root")] {
             let refused = check(&account(user, group), &given).unwrap_err().to_string();
-            let cure = format!("add {{ user = \"{user}\", group = \"{group}\" }} to `accounts`");
-            assert!(refused.contains(&cure), "{refused}");
+            let hint = format!("add {{ user = \"{user}\", group = \"{group}\" }} to `accounts`");
+            assert!(refused.contains(&hint), "{refused}");
         }
     }
 }

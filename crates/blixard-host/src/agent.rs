@@ -1,13 +1,12 @@
-//! The agent: one task that owns everything a host knows.
+//! The host agent: one task that owns all of a host's state.
 //!
 //! ```text
-//!  link ── grants, answers, news ──┐                    ┌── start, stop, probe, clean (beside it)
-//!  systemd ── something changed ───┼──▶ agent ── plan ──┤
-//!  work ── done ───────────────────┘   (core decides)   └── heartbeats, reports ──▶ link
+//!  server stream ── grants, responses, changes ──┐                    ┌── start, stop, probe, clean (as tasks)
+//!  systemd ── unit changes ──────────────────────┼──▶ agent ── plan ──┤
+//!  tasks ── outcomes ────────────────────────────┘   (core decides)   └── heartbeats, reports ──▶ server stream
 //! ```
-//! A vm is busy from the moment an action is begun until its outcome is in: for what changes units,
-//! until an observation that was begun afterwards. So no plan is made from a view older than the last
-//! action.
+//! A VM is busy from the start of an action until its outcome arrives. If the action changes units, the VM stays busy
+//! until a later observation completes. A plan is therefore never based on a view older than the last action.
 
 mod lease;
 mod messages;
@@ -43,44 +42,43 @@ use observe::Observation;
 use sleep_inhibitor::Wake;
 use sweep::Sweep;
 
-/// Longest time without a look at what is to be done.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Pause before something that did not work is tried again.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Link events that may wait; the link waits for the agent beyond that.
+/// Maximum interval between two plans.
+const PLAN_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Events buffered from the server stream, which waits when the buffer is full.
 const EVENTS_QUEUED: usize = 64;
 
-/// Why a host agent has ended.
+/// Why the host agent stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The roots that are there cannot be listed: without that the host could not keep them.
+    /// The existing GC roots cannot be listed, so the agent cannot manage them.
     #[error(transparent)]
     Roots(#[from] blixard_core::ports::nix::RootError),
-    /// The servers take another daemon for this node's, one that is dead. A new one is heard again.
-    #[error("another daemon of this node has taken its place")]
+    /// A dead daemon of this node holds the session. A restarted daemon gets a new one.
+    #[error("another daemon of this node has taken over its session")]
     Replaced,
 }
 
-/// Runs a host agent for as long as it is polled.
+/// Runs the host agent until dropped.
 ///
 /// # Errors
-/// When it cannot go on.
+/// Fails if the GC roots cannot be listed or another daemon takes over the session.
 pub async fn run(host: Host) -> Result<(), AgentError> {
     let found = sweep::look(&host).await?;
     let (sender, events) = mpsc::channel(EVENTS_QUEUED);
-    let homes = state_dir::all(host.files()).await;
+    let state_dirs = state_dir::all(host.files()).await;
     let reading = clocks::left(host.files()).await;
     let (mut link, lost) = (JoinSet::new(), Arc::new(Notify::new()));
     link.spawn(server_stream::run(host.clone(), sender, Arc::clone(&lost)));
-    let mut agent = Agent::new(host, homes, lost);
-    agent.take_in_found(found);
-    agent.lease.go_on_after(reading);
+    let mut agent = Agent::new(host, state_dirs, lost);
+    agent.apply_sweep(found);
+    agent.lease.resume_from(reading);
     agent.run(events).await
 }
 
-/// Guests end with the machine: that is no failure, and nothing is started on what will be off. The servers
-/// hear that the machine is silent, or that it is back.
-fn goes_down() -> bool {
+/// Whether the host is shutting down. Guest exits are then not failures, and nothing is started. The servers only see
+/// the heartbeats stop and resume.
+fn shutdown_marker_exists() -> bool {
     Path::new(GOING_DOWN).exists()
 }
 
@@ -90,38 +88,38 @@ struct Agent {
     units: BTreeMap<VmId, ObservedUnit>,
     memories: Memories,
     rooted: BTreeSet<(VmId, GenerationNumber)>,
-    /// The vms that have a directory here, or interfaces.
-    homes: BTreeSet<VmId>,
+    /// The VMs that have a state directory or network interfaces on this host.
+    state_dirs: BTreeSet<VmId>,
     sweep: Sweep,
     wake: Wake,
-    /// When the starts were begun of what runs since.
-    begun: BTreeMap<VmId, UnixMillis>,
+    /// When the start of each running VM began.
+    started_at: BTreeMap<VmId, UnixMillis>,
     server: Option<mpsc::Sender<HostMessage>>,
-    /// Tells the link to give its stream up.
+    /// Notifies the server stream to reconnect.
     lost: Arc<Notify>,
     lease: Lease,
     /// When the next heartbeat is due.
     heartbeat_at: Instant,
-    /// Since when heartbeats have gone without an answer.
+    /// When the oldest unanswered heartbeat was sent.
     unanswered: Option<Instant>,
     reports: Reports,
-    /// Vms whose last report was refused: they wait for the next grant.
+    /// VMs whose last report was rejected. They wait for the next grant.
     refused: BTreeSet<VmId>,
     work: JoinSet<Done>,
-    /// Fetches that go on, to give them up.
+    /// Running fetches, for cancellation.
     fetches: BTreeMap<VmId, AbortHandle>,
-    /// Preparations that go on, likewise.
+    /// Running preparations, for cancellation.
     preparations: BTreeMap<VmId, AbortHandle>,
-    /// Says to each start that is under way whether it is still wanted.
+    /// Signals to each running start whether it is still wanted.
     starts: BTreeMap<VmId, watch::Sender<Wanted>>,
     observation: Observation,
     observing: JoinSet<observe::Seen>,
     again_at: Option<Instant>,
-    /// Whether the machine was going down at the last plan.
+    /// Whether the host was shutting down at the last plan.
     down: bool,
 }
 
-/// Reports that have been sent and not answered.
+/// Reports that await a response.
 #[derive(Default)]
 struct Reports {
     sequence: u64,
@@ -129,17 +127,17 @@ struct Reports {
 }
 
 impl Agent {
-    fn new(host: Host, homes: BTreeSet<VmId>, lost: Arc<Notify>) -> Self {
+    fn new(host: Host, state_dirs: BTreeSet<VmId>, lost: Arc<Notify>) -> Self {
         Self {
             host,
             gate: GrantGate::default(),
             units: BTreeMap::new(),
             memories: Memories::new(),
             rooted: BTreeSet::new(),
-            homes,
+            state_dirs,
             sweep: Sweep::default(),
             wake: Wake::default(),
-            begun: BTreeMap::new(),
+            started_at: BTreeMap::new(),
             server: None,
             lost,
             lease: Lease::default(),
@@ -160,8 +158,8 @@ impl Agent {
 
     async fn run(mut self, mut events: mpsc::Receiver<LinkEvent>) -> Result<(), AgentError> {
         let mut changes = self.host.units.changes().fuse();
-        // Whether something has come that a plan may rest on. Of a unit that has changed nothing is known before it
-        // is seen, and with many vms there are many changes.
+        // Whether there is new input for a plan. A unit change alone is not: nothing is known until the unit is
+        // observed, and many VMs cause many changes.
         let mut due = true;
         loop {
             self.observe();
@@ -170,8 +168,8 @@ impl Agent {
                 self.stay_awake();
             }
             due = true;
-            let again_at = self.again_at.unwrap_or_else(|| Instant::now() + LOOK_EVERY);
-            // In this order: what keeps the lease first. None of these is always ready.
+            let again_at = self.again_at.unwrap_or_else(|| Instant::now() + PLAN_INTERVAL);
+            // Branches that keep the lease alive come first. No branch is always ready, so none starves.
             tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(self.heartbeat_at) => self.send_heartbeat(),
@@ -187,13 +185,13 @@ impl Agent {
                     due = false;
                 }
                 Some(kept) = self.wake.asking.join_next() => self.on_awake(kept),
-                found = self.sweep.next(&self.host) => self.take_in_found(found),
+                found = self.sweep.next(&self.host) => self.apply_sweep(found),
                 () = tokio::time::sleep_until(again_at).fuse() => {}
             }
         }
     }
 
-    /// Takes in what the link says, and whatever else it has said by now: one plan is made of all of it.
+    /// Handles all pending events from the server stream, so that one plan covers them.
     fn on_links(
         &mut self,
         event: LinkEvent,
@@ -210,30 +208,29 @@ impl Agent {
         Ok(())
     }
 
-    /// The same of actions.
+    /// Handles all finished actions.
     fn on_worked(&mut self, done: Result<Done, JoinError>) {
         let mut next = Some(done);
         while let Some(done) = next {
             match done {
                 Ok(done) => self.on_done(done),
                 Err(error) if error.is_cancelled() => self.on_cancelled(error.id()),
-                Err(error) => tracing::error!(%error, "an action of the host agent panicked"),
+                Err(error) => tracing::error!(%error, "a host agent action panicked"),
             }
             next = self.work.try_join_next();
         }
     }
 
-    /// Whether the machine goes down. Said once: on a machine that stays up nobody would know otherwise why
-    /// nothing happens.
+    /// Whether the host is shutting down. Logs this once, to explain why nothing happens if the host stays up.
     fn is_shutting_down(&mut self) -> bool {
-        let down = goes_down();
+        let down = shutdown_marker_exists();
         if down && !self.down {
             tracing::warn!(
-                "this machine goes down, so no vm is started or stopped; if it stays up, \
-                 `systemctl start blixard-drain` ends that"
+                "this host is shutting down, so no VMs are started or stopped; if it stays up, run \
+                 `systemctl start blixard-drain` to resume"
             );
         }
-        // Who was asked to shut down with the machine has not done what it was to do.
+        // The shutdown was cancelled. Guests that exited because of it have not completed their work.
         if self.down && !down {
             for (vm, unit) in self.units.iter().filter(|(_, unit)| unit.state == UnitState::Completed) {
                 self.memories.entry(vm.clone()).or_default().fenced = unit.epoch;
@@ -243,7 +240,7 @@ impl Agent {
         down
     }
 
-    /// Asks core what to do next, and begins it.
+    /// Computes the next actions with `blixard-core` and starts them.
     fn plan(&mut self) {
         self.again_at = None;
         if !self.observation.made || self.is_shutting_down() {
@@ -256,7 +253,7 @@ impl Agent {
         let plan = reconcile::plan(granted, &self.units, &self.memories, now);
         self.again_at = plan.again_at.map(|at| Instant::now() + Duration::from_millis(at.since(now)));
         let stale = reconcile::stale_generations(&self.rooted, granted, &self.units, &self.memories);
-        let orphaned = reconcile::orphaned(&self.homes, granted, &self.units, &self.memories);
+        let orphaned = reconcile::orphaned(&self.state_dirs, granted, &self.units, &self.memories);
         prune(&mut self.memories, granted, &self.units);
         let mut cleaning: BTreeMap<VmId, Leftovers> = BTreeMap::new();
         for (vm, generation) in stale {
@@ -301,8 +298,8 @@ impl Agent {
                 self.preparations.insert(vm, task);
             }
             Action::CancelFetch => {
-                // It may be done by now, and its outcome on the way: the work ends with either, or two
-                // operations on one vm could be under way.
+                // The fetch may already have finished. The VM stays busy until its outcome or cancellation arrives, or
+                // two operations on it could overlap.
                 if let Some(fetch) = self.fetches.get(&vm) {
                     fetch.abort();
                 }
@@ -310,11 +307,11 @@ impl Agent {
             Action::Start { epoch, run } => {
                 self.set_work(&vm, Work::Starting { epoch, generation: run.generation });
                 self.rooted.insert((vm.clone(), run.generation));
-                self.homes.insert(vm.clone());
-                self.begun.insert(vm.clone(), host.clock.wall());
+                self.state_dirs.insert(vm.clone());
+                self.started_at.insert(vm.clone(), host.clock.wall());
                 let lease = self.start_under(&vm, now);
-                let (say, wanted) = watch::channel(Wanted::Yes);
-                self.starts.insert(vm.clone(), say);
+                let (wanted_sender, wanted) = watch::channel(Wanted::Yes);
+                self.starts.insert(vm.clone(), wanted_sender);
                 let order = StartOrder { epoch, run: *run, lease, wanted };
                 self.work.spawn(execute::start(host, vm, order));
             }
@@ -349,19 +346,19 @@ impl Agent {
         }
     }
 
-    /// Since when a run of a vm goes on, by the wall clock; of one that was found running, since it was found.
+    /// The wall-clock time at which a VM was started, or was first seen if it was adopted.
     fn running_since(&self, vm: &VmId, now: BootMillis) -> UnixMillis {
         let started = self.memories.get(vm).and_then(|memory| memory.running);
         let ago = started.map_or(0, |started| now.since(started.at));
         let found = UnixMillis(self.host.clock.wall().0.saturating_sub(ago));
-        self.begun.get(vm).copied().unwrap_or(found)
+        self.started_at.get(vm).copied().unwrap_or(found)
     }
 
     fn set_work(&mut self, vm: &VmId, work: Work) {
         self.memories.entry(vm.clone()).or_default().work = work;
     }
 
-    /// A fetch or a preparation was given up.
+    /// Handles a cancelled fetch or preparation.
     fn on_cancelled(&mut self, task: tokio::task::Id) {
         let preparation = self.preparations.iter().find(|(_, one)| one.id() == task);
         if let Some(vm) = preparation.map(|(vm, _)| vm.clone()) {
@@ -395,12 +392,12 @@ impl Agent {
             }
             Done::NotFetched { vm, ended } => {
                 self.fetches.remove(&vm);
-                // A daemon before this one may have asked for a start that PID 1 has yet to carry out.
+                // An earlier daemon may have requested a start that PID 1 has not executed yet.
                 self.begin(vm, Action::Stop(StopCause::Ended(ended)), now);
             }
             Done::Prepared { vm, outcome } => {
                 self.preparations.remove(&vm);
-                // None if the vm was forgotten meanwhile, which it is not while this goes on.
+                // Always present, because a VM is not pruned during a preparation.
                 let preparation = self.memories.get_mut(&vm).and_then(|memory| memory.preparation.as_mut());
                 if let Some(preparation) = preparation {
                     preparation.outcome = Some(match outcome {
@@ -411,8 +408,8 @@ impl Agent {
                 }
             }
             Done::Ended { vm, mut ended } => {
-                self.begun.remove(&vm);
-                // Cut where it comes in, so that what is planned, said and acknowledged is the same text.
+                self.started_at.remove(&vm);
+                // Truncate here, so that the planned, reported and acknowledged reasons are identical.
                 ended.reason.truncate(cut_reason(&ended.reason).len());
                 let memory = self.memories.entry(vm.clone()).or_default();
                 memory.running = None;
@@ -421,7 +418,7 @@ impl Agent {
                 self.finish(vm);
             }
             Done::Stopped { vm } => {
-                self.begun.remove(&vm);
+                self.started_at.remove(&vm);
                 self.memories.entry(vm.clone()).or_default().running = None;
                 self.finish(vm);
             }
@@ -435,22 +432,23 @@ impl Agent {
                 };
             }
             Done::Discarded { vm, epoch } => {
-                self.homes.remove(&vm);
+                self.state_dirs.remove(&vm);
                 let memory = self.memories.entry(vm).or_default();
                 (memory.work, memory.discarded) = (Work::Idle, Some(epoch));
             }
             Done::VolumeDeleted { vm, volume, instance } => {
-                // Its directory may be empty now; of a vm that is gone it goes.
-                self.homes.insert(vm.clone());
+                // The state directory may be empty now, and is removed if the VM no longer exists.
+                self.state_dirs.insert(vm.clone());
                 let memory = self.memories.entry(vm).or_default();
                 memory.work = Work::Idle;
                 memory.deleted.insert((volume, instance));
             }
             Done::Cleaned { vm, generations, state_dir } => {
                 if state_dir {
-                    self.homes.remove(&vm);
+                    self.state_dirs.remove(&vm);
                 }
-                // A root that stays is forgotten, too: the next look around finds it, and until then the vm is free.
+                // Also forget roots that could not be removed, so that the VM is not blocked. The next sweep finds
+                // them.
                 for generation in generations {
                     self.rooted.remove(&(vm.clone(), generation));
                 }
@@ -459,7 +457,7 @@ impl Agent {
         }
     }
 
-    /// The vm may be planned again once it has been observed anew.
+    /// Ends an action. The VM can be planned again after its next observation.
     fn finish(&mut self, vm: VmId) {
         self.starts.remove(&vm);
         self.observation.finish(vm);

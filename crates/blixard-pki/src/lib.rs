@@ -27,7 +27,7 @@ pub use files::{FileError, KeyFiles};
 pub use name::node_dns_name;
 pub use peer::{PeerCertificateError, PeerIdentity};
 pub use tls::{
-    HandshakeError, JoiningError, MutualTls, PeerGate, PeerRefusal, TlsSetupError, is_refusal_for_good,
+    HandshakeError, JoiningError, MutualTls, PeerGate, PeerRefusal, TlsSetupError, is_certificate_revoked,
     joining_client,
 };
 pub use token::{JoinToken, JoinTokenError, TokenSecret};

@@ -144,7 +144,7 @@ async fn a_removed_node_is_refused_by_both_sides_and_told_why() {
         stream.read_exact(&mut [0; 4]).await.unwrap_err()
     };
     let (refused, _) = tokio::join!(ask, two.accept(far));
-    assert!(crate::is_refusal_for_good(&refused), "{refused:?}");
+    assert!(crate::is_certificate_revoked(&refused), "{refused:?}");
 }
 
 #[tokio::test]

@@ -161,7 +161,7 @@ impl fmt::Debug for MutualTls {
 
 /// Whether this, of a connection to a node, says that the certificate that was shown does not count any more.
 #[must_use]
-pub fn is_refusal_for_good(error: &std::io::Error) -> bool {
+pub fn is_certificate_revoked(error: &std::io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked)))
 }

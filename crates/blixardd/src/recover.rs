@@ -1,8 +1,7 @@
-//! `blixardd recover`: one server goes on without the others, which are lost for ever.
+//! `blixardd recover`: makes one server the only member of its cluster.
 //!
-//! Owns: that the person who decides is told what it means, and that nothing is changed before. For a server whose
-//! cluster has no majority any more, and for one whose data directory was put back from a copy. Refuses
-//! to run beside the daemon, which has the log open.
+//! Use it when the quorum is permanently lost, or after restoring the data directory from a backup. It shows the
+//! consequences, and changes nothing without `--confirm`. It fails while the daemon has the log open.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -21,40 +20,38 @@ use crate::fail;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate};
 use crate::system::{KernelEntropy, SystemClock};
 
-/// The exit code of what needs `--confirm` and has come without, as `blixard` has it. 2 is clap's.
+/// The exit code for a missing `--confirm`, as in `blixard`. clap uses 2.
 const EXIT_UNCONFIRMED: u8 = 6;
 
-/// What is to be done.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArguments {
-    /// Do it. Without this it is only said what it would mean.
+    /// Perform the recovery instead of only showing its effects
     #[arg(long)]
     confirm: bool,
 }
 
-/// Why a server cannot go on alone.
 #[derive(Debug, thiserror::Error)]
 enum RecoverError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("this server cannot go on alone; stop blixardd first if it runs")]
+    #[error("cannot recover this server; stop blixardd first if it is running")]
     Log(#[from] AloneError),
     #[error(transparent)]
     State(#[from] CannotRecover),
-    #[error("the command cannot be encoded")]
+    #[error("cannot encode the recovery command")]
     Encode(#[from] ConvertError),
 }
 
-/// Says what it means, and does it if that was confirmed.
+/// Prints the effects of a recovery, and performs it if confirmed.
 pub(crate) fn main(config: &Config, arguments: &RecoverArguments) -> ExitCode {
     match recover(config, arguments) {
-        Ok(told) => {
+        Ok(summary) => {
             let mut out = std::io::stdout().lock();
-            let _ = write!(out, "{told}");
+            let _ = write!(out, "{summary}");
             let last = if arguments.confirm {
-                "Done: start blixardd."
+                "Recovery complete. Start blixardd."
             } else {
-                "Nothing was changed. With --confirm this server goes on alone."
+                "Nothing was changed. Run again with --confirm to make this server the only member."
             };
             let _ = writeln!(out, "{last}");
             if arguments.confirm { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNCONFIRMED) }

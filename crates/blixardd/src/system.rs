@@ -1,4 +1,4 @@
-//! Time and randomness of the machine, behind the ports.
+//! The system's clocks and random numbers, as adapters for the ports.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -6,7 +6,6 @@ use blixard_core::ports::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
 
-/// The machine's clocks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SystemClock;
 
@@ -32,15 +31,14 @@ fn read(clock: ClockId) -> u64 {
     seconds.unwrap_or_default() * 1000 + nanos.unwrap_or_default() / 1_000_000
 }
 
-/// The kernel's random numbers.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct KernelEntropy;
 
 impl Entropy for KernelEntropy {
     fn id(&self) -> [u8; 16] {
         let mut id = [0; 16];
-        // 16 bytes from an initialised pool are given at once and whole (getrandom(2)); what can fail is
-        // the call before the pool is initialised, and that one waits.
+        // A read of 16 bytes from an initialised pool is never short (getrandom(2)). Before that the call blocks and
+        // may be interrupted, so retry.
         while getrandom(&mut id, GetRandomFlags::empty()).is_err() {}
         id
     }
@@ -51,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_boot_clock_does_not_go_back_and_ids_differ() {
+    fn boot_clock_is_monotonic_and_ids_differ() {
         let first = SystemClock.boot();
         assert!(SystemClock.boot() >= first && SystemClock.wall() > UnixMillis(1_700_000_000_000));
         assert_ne!(KernelEntropy.id(), KernelEntropy.id());

@@ -1,5 +1,5 @@
-//! The agent and the holder of the host's lease: every grant is an order to it, and what runs under a lease
-//! that is over has ended. The rules are those of [`blixard_core::fencing`].
+//! The agent's side of fencing: passes every grant to the lease watchdog, and treats VMs that ran under an expired
+//! lease as killed. The rules are in [`blixard_core::fencing`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,40 +20,40 @@ use super::Agent;
 use crate::clocks::{self, Reading};
 use crate::{Host, epoch_tombstone};
 
-/// What the agent keeps of its lease.
+/// The agent's lease state.
 #[derive(Default)]
 pub(super) struct Lease {
     pub(super) host: HostLease,
     pub(super) pace: Pace,
-    /// L of the newest grant, if it had an end.
+    /// The lease duration L of the newest grant, if it had a deadline.
     lasts_ms: Option<u64>,
     watch: ClockWatch,
     trust: Trust,
-    /// Whether the daemon before this one was granted a lease with an end.
+    /// Whether the previous daemon held a lease with a deadline.
     leased_before: bool,
-    /// The order that the holder is being given.
+    /// The watchdog update in flight.
     pub(super) feeding: JoinSet<Fed>,
-    /// Vms that were started without a lease, until a later observation shows their units.
+    /// VMs that were started without a lease, until a later observation shows their units.
     leaseless: BTreeSet<VmId>,
-    /// Whether it was said that there is no holder.
-    complained: bool,
+    /// Whether the watchdog failure has been logged.
+    warned: bool,
 }
 
-/// An order, and what came of it.
+/// The result of a watchdog update.
 pub(super) struct Fed {
     until: Until,
     held: Result<LeaseName, FeedError>,
-    /// Whether it is the first one of this boot that has an end.
+    /// Whether this was the first deadline since boot.
     first: bool,
 }
 
-/// Why nothing is known to hold an order.
+/// Why the lease may not be enforced.
 #[derive(Debug, thiserror::Error)]
 enum FeedError {
     #[error(transparent)]
     Watchdog(#[from] WatchdogError),
-    /// What was to start without a lease could start yet.
-    #[error("cannot write below {dir} that a lease is held")]
+    /// Without the marker file, a pending start without a lease could still run.
+    #[error("cannot update the lease marker in {dir}")]
     Mark {
         dir: String,
         #[source]
@@ -61,7 +61,7 @@ enum FeedError {
     },
 }
 
-/// Gives the holder an order. Before the first one that has an end, starts without a lease come to nothing.
+/// Sends a deadline to the lease watchdog. Before the first one, writes the marker that blocks starts without a lease.
 async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     let failed = |cause| FeedError::Mark { dir: host.layout.epochs_dir.clone(), cause };
     let first = match until {
@@ -81,19 +81,19 @@ async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     }
     let reading = reading.filter(|_| until != Until::Endless);
     if let Err(error) = clocks::leave(host.files(), reading).await {
-        // No reason to end what runs: the next daemon goes by an older one.
-        tracing::debug!(error = chain(&error), "the next daemon is not told of the clock");
+        // Not fatal: the next daemon uses an older reading.
+        tracing::debug!(error = chain(&error), "cannot save the clock reading for the next daemon");
     }
     Fed { until, held, first }
 }
 
 impl Lease {
-    /// What the daemon before this one has left about the clock.
-    pub(super) fn go_on_after(&mut self, reading: Option<Reading>) {
+    /// Restores the clock reading saved by the previous daemon.
+    pub(super) fn resume_from(&mut self, reading: Option<Reading>) {
         (self.watch, self.leased_before) = (ClockWatch::after(reading), reading.is_some());
     }
 
-    /// How long a heartbeat may go without an answer.
+    /// How long a heartbeat may remain unanswered.
     pub(super) fn wait_limit(&self) -> Duration {
         Duration::from_millis(timeout_ms(self.pace.heartbeat_ms, self.lasts_ms))
     }
@@ -108,10 +108,10 @@ impl Agent {
         let (now, pace, lasts_ms) = (self.host.clock.boot(), grant.pace, grant.lease_ms);
         match self.gate.take(grant, now) {
             Ok(term) => self.lease.host.granted(term, now),
-            Err(refusal) => return tracing::warn!(%refusal, "a grant is not taken"),
+            Err(refusal) => return tracing::warn!(%refusal, "rejected a grant"),
         }
         (self.lease.pace, self.lease.lasts_ms) = (pace, lasts_ms);
-        // The next heartbeat was planned before this pace was known, and may be half a short lease away.
+        // The next heartbeat was scheduled with the old interval, which may be too long for this lease.
         self.heartbeat_at = self.heartbeat_at.min(tokio::time::Instant::now() + self.lease.heartbeat_every());
         self.feed();
         let refused = std::mem::take(&mut self.refused);
@@ -120,7 +120,7 @@ impl Agent {
         }
     }
 
-    /// Gives the holder the newest order, one at a time.
+    /// Sends the newest deadline to the watchdog, unless an update is in flight.
     fn feed(&mut self) {
         let Some(until) = order(self.gate.term()).filter(|_| self.lease.feeding.is_empty()) else { return };
         self.lease.feeding.spawn(feed(self.host.clone(), until, self.lease.watch.reading()));
@@ -128,15 +128,15 @@ impl Agent {
 
     pub(super) fn on_fed(&mut self, fed: Option<Fed>) {
         if fed.as_ref().is_some_and(|fed| fed.first) {
-            // A start without a lease may have come before: what is seen from now on tells.
+            // A start without a lease may have preceded the marker, so only later observations count.
             self.observation.forget();
         }
         match fed {
             Some(Fed { until, held: Ok(lease), .. }) => {
                 let held = lease.to_string();
-                self.lease.complained = false;
+                self.lease.warned = false;
                 if let Some(over) = self.lease.host.held(until, lease) {
-                    tracing::warn!(%over, held, "the lease was over; what ran under it was ended");
+                    tracing::warn!(%over, held, "the previous lease expired and its VMs were killed");
                     self.end_runs();
                 }
                 if order(self.gate.term()) != Some(until) {
@@ -145,15 +145,15 @@ impl Agent {
             }
             Some(Fed { until, held: Err(error), .. }) => {
                 self.lease.host.not_held();
-                if !std::mem::replace(&mut self.lease.complained, true) {
-                    tracing::warn!(%until, error = chain(&error), "no lease is held");
+                if !std::mem::replace(&mut self.lease.warned, true) {
+                    tracing::warn!(%until, error = chain(&error), "the lease watchdog holds no lease");
                 }
             }
             None => self.lease.host.not_held(),
         }
     }
 
-    /// What has run under the lease before the one that is held now was ended with it.
+    /// Marks the VMs that ran under the previous lease as fenced.
     fn end_runs(&mut self) {
         for (vm, memory) in &mut self.memories {
             let kept = self.units.get(vm).is_some_and(|unit| !self.lease.host.has_ended(unit));
@@ -162,17 +162,17 @@ impl Agent {
                 memory.fenced = Some(started.epoch);
             }
         }
-        self.observation.look_at_all();
+        self.observation.observe_all();
     }
 
-    /// A daemon before this one may have started what has ended with its lease since.
+    /// Marks units that ran under an expired lease as fenced, including those that an earlier daemon started.
     pub(super) fn end_units_of_earlier_leases(&mut self) {
         for (vm, unit) in self.units.iter().filter(|(_, unit)| self.lease.host.has_ended(unit)) {
             self.memories.entry(vm.clone()).or_default().fenced = unit.epoch;
         }
     }
 
-    /// Under what a vm is started now; `None` outside if it cannot be.
+    /// The lease to start a VM under, or `None` to start it without one.
     pub(super) fn start_under(&mut self, vm: &VmId, now: BootMillis) -> Option<UnitLease> {
         match self.lease.host.lease_status(now) {
             LeaseStatus::Held(name) => {
@@ -185,7 +185,7 @@ impl Agent {
         }
     }
 
-    /// A start under one lease that has failed after its end was ended with it.
+    /// Marks a VM as fenced if its lease expired during the start.
     pub(super) fn end_start(&mut self, vm: &VmId, epoch: Epoch, under: Option<&LeaseName>) {
         let now = self.host.clock.boot();
         let Some(under) = under else { return };
@@ -194,19 +194,20 @@ impl Agent {
         }
     }
 
-    /// The vm was observed after all that was done about it.
-    pub(super) fn is_seen(&mut self, vm: &VmId) {
+    /// Records that the VM was observed after its last action.
+    pub(super) fn mark_observed(&mut self, vm: &VmId) {
         self.lease.leaseless.remove(vm);
     }
 
-    /// The grant whose end everything here that may stop obeys.
+    /// The revision of the grant whose deadline applies to all fenced VMs on this host.
     pub(super) fn fenced_by(&self) -> Option<Revision> {
         let leaseless = |vm: &VmId| self.lease.leaseless.contains(vm);
         let fences = self.observation.made && self.lease.host.fences(&self.units, &self.memories, leaseless);
         self.gate.holds().filter(|_| fences).map(|(_, revision)| revision)
     }
 
-    /// Whether the clock may be trusted with another lease: it runs on from when a heartbeat is sent.
+    /// Whether the clock is reliable enough to renew the lease, which counts from the time a heartbeat is sent (lease
+    /// rule R9).
     pub(super) fn clock_is_steady(&mut self) -> bool {
         let (boot, raw) = self.host.clock.boot_and_raw();
         let trust = self.lease.watch.observe(boot, raw);
@@ -214,9 +215,9 @@ impl Agent {
             self.lease.trust = trust;
             match trust {
                 Trust::Off => tracing::error!(
-                    "the clock is slewed by more than 1 %, or the machine has slept; no lease is renewed until it is \
-                     steady. Keep the time service below that: PollIntervalMinSec=256 for systemd-timesyncd, \
-                     maxslewrate 5000 for chrony"
+                    "the clock is slewed by more than 1% or the host was suspended; the lease is not \
+                     renewed until the clock is steady. Limit the slew rate with PollIntervalMinSec=256 \
+                     for systemd-timesyncd, or maxslewrate 5000 for chrony"
                 ),
                 Trust::Steady => tracing::info!("the clock is steady again"),
             }
@@ -228,7 +229,7 @@ impl Agent {
 fn may_stop(assignment: &blixard_core::fencing::assignment::Assignment) -> bool {
     match &assignment.intent {
         blixard_core::fencing::assignment::Intent::Run(run) => !run.spec.keeps_in_partition(),
-        // What runs has its own word on that in its unit; this is of what does not run any more.
+        // A running VM's unit records its own policy. This case covers VMs that no longer run.
         blixard_core::fencing::assignment::Intent::Stop
         | blixard_core::fencing::assignment::Intent::Unreadable(_) => true,
     }

@@ -10,7 +10,7 @@ use blixard_proto::{HostReport, decode_grant, encode_heartbeat, encode_host_repo
 use blixard_types::{Epoch, VmId};
 use tokio::time::Instant;
 
-use super::{Agent, RETRY_AFTER};
+use super::{Agent, RETRY_DELAY};
 use crate::server_stream::LinkEvent;
 
 impl Agent {
@@ -102,7 +102,7 @@ impl Agent {
         let Some(server) = &self.server else { return false };
         let sent = server.try_send(HostMessage { message: Some(message) }).is_ok();
         if !sent {
-            let soon = Instant::now() + RETRY_AFTER;
+            let soon = Instant::now() + RETRY_DELAY;
             self.again_at = Some(self.again_at.map_or(soon, |at| at.min(soon)));
         }
         sent

@@ -11,7 +11,7 @@ use blixard_core::host::reconcile::Work;
 use blixard_core::ports::units::{ObservedUnit, UnitChange, UnitError};
 use blixard_types::{VmId, chain};
 
-use super::{Agent, RETRY_AFTER};
+use super::{Agent, RETRY_DELAY};
 use crate::memory::take_in;
 
 /// What is to be seen.
@@ -66,7 +66,7 @@ impl Observation {
     }
 
     /// Everything may have changed, or was not seen.
-    pub(super) fn look_at_all(&mut self) {
+    pub(super) fn observe_all(&mut self) {
         self.all = true;
     }
 
@@ -140,7 +140,7 @@ impl Agent {
                 self.observation.made |= !self.observation.void;
                 for vm in std::mem::take(&mut self.observation.releasing) {
                     self.set_work(&vm, Work::Idle);
-                    self.is_seen(&vm);
+                    self.mark_observed(&vm);
                 }
                 self.end_units_of_earlier_leases();
             }
@@ -153,8 +153,8 @@ impl Agent {
     }
 
     fn observe_later(&mut self) {
-        self.observation.look_at_all();
-        self.observe_after(RETRY_AFTER);
+        self.observation.observe_all();
+        self.observe_after(RETRY_DELAY);
     }
 }
 
@@ -213,7 +213,7 @@ mod tests {
         observation.finish(vm("a"));
         observation.begin();
         observation.finish(vm("b"));
-        observation.look_at_all();
+        observation.observe_all();
         assert_eq!(observation.begin(), Some(Sight::All));
         assert_eq!(observation.releasing, [vm("a"), vm("b")].into());
         assert_eq!(observation.begin(), None, "one of all is under way");

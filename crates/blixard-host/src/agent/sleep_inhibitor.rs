@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::Agent;
 
 /// Pause before it is tried again on a machine that nobody could keep awake.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// What is held against sleep.
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ pub(super) struct Wake {
     held: Option<InhibitGuard>,
     pub(super) asking: JoinSet<Result<InhibitGuard, InhibitError>>,
     again_at: Option<Instant>,
-    complained: bool,
+    warned: bool,
 }
 
 impl Agent {
@@ -45,11 +45,11 @@ impl Agent {
     pub(super) fn on_awake(&mut self, kept: Result<Result<InhibitGuard, InhibitError>, JoinError>) {
         match kept {
             Ok(Ok(awake)) => {
-                (self.wake.held, self.wake.again_at, self.wake.complained) = (Some(awake), None, false);
+                (self.wake.held, self.wake.again_at, self.wake.warned) = (Some(awake), None, false);
             }
             Ok(Err(error)) => {
-                self.wake.again_at = Some(Instant::now() + RETRY_AFTER);
-                if !std::mem::replace(&mut self.wake.complained, true) {
+                self.wake.again_at = Some(Instant::now() + RETRY_DELAY);
+                if !std::mem::replace(&mut self.wake.warned, true) {
                     tracing::warn!(error = chain(&error), "this host must not be suspended while vms run");
                 }
             }

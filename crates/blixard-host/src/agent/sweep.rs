@@ -72,8 +72,8 @@ impl Sweep {
 
 impl Agent {
     /// What was found may be gone by now: then it is removed once more, which does nothing.
-    pub(super) fn take_in_found(&mut self, found: Found) {
+    pub(super) fn apply_sweep(&mut self, found: Found) {
         self.rooted.extend(found.rooted);
-        self.homes.extend(found.networked);
+        self.state_dirs.extend(found.networked);
     }
 }

@@ -1,7 +1,7 @@
-//! Becoming a member: a token, a connection to a server that its fingerprint names, a certificate.
+//! Joins a cluster: connects to a server that matches the token's CA fingerprint, and obtains a certificate.
 //!
-//! Everything is kept before the node counts as a member, and its own name last. An interruption leaves a
-//! key and a token that the cluster knows to belong together, and running it again goes on from there.
+//! `node.json` is written last, so the node counts as a member only when everything else is stored. An interrupted join
+//! can be repeated, because the cluster accepts the same token again with the same key.
 
 use std::path::Path;
 
@@ -22,69 +22,59 @@ use tonic::{Code, Response, Status};
 
 use crate::identity::{IdentityError, NodeFile};
 
-/// How long one server may take to answer.
-const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
+/// Timeout per server.
+const JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// Why this machine has not joined.
+/// Why joining failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    /// The cluster says no, and will say it again.
-    #[error("the cluster refuses this machine: {reason}{}", .hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
+    /// The cluster rejected the request, and a retry would not help.
+    #[error("the cluster rejected this machine: {reason}{}", .hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
     Refused {
-        /// What it says.
         reason: String,
-        /// What can be done.
         hint: Option<String>,
     },
-    /// None of the servers answers as one of this cluster, or none has room for the call; later one may.
-    #[error("no server has let this machine in yet: {}", .0.join("; "))]
+    /// No server of this cluster was reachable and able to handle the request. A retry may succeed.
+    #[error("no server could handle the request: {}", .0.join("; "))]
     NotYet(Vec<String>),
-    /// The keys.
     #[error(transparent)]
     Files(#[from] FileError),
-    /// The key.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
-    /// The answer.
-    #[error("the server's answer cannot be used")]
-    Answer(#[from] AnswerError),
-    /// The node's own file.
+    #[error("the server's response is invalid")]
+    Answer(#[from] ResponseError),
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
 
-/// What is wrong with a server's answer.
+/// Why a join response is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AnswerError {
-    /// The authority's certificate.
+pub(crate) enum ResponseError {
     #[error(transparent)]
     Root(#[from] RootError),
-    /// Not the authority of the token.
-    #[error("it is of another authority than the token")]
+    #[error("its CA does not match the join token")]
     OtherAuthority,
-    /// A field.
     #[error(transparent)]
     Field(#[from] blixard_proto::ConvertError),
-    /// The certificate is for another node.
-    #[error("its certificate is not the one of this node")]
+    #[error("its certificate was issued for another node")]
     OtherNode,
 }
 
 impl JoinError {
-    /// Whether trying again can help without anybody doing something first.
+    /// Whether a retry cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         matches!(self, Self::Refused { .. })
     }
 }
 
-/// What a machine says of itself.
+/// The details that a machine sends in its join request.
 pub(crate) struct Applicant {
     pub(crate) name: NodeName,
     pub(crate) roles: Roles,
     pub(crate) address: Option<NodeAddress>,
 }
 
-/// Joins the cluster of this token; on return the node is a member, on disk, too.
+/// Joins the token's cluster. On success the membership is stored on disk.
 pub(crate) async fn join(
     token: &JoinToken,
     applicant: &Applicant,
@@ -102,9 +92,9 @@ pub(crate) async fn join(
     let mut failures = Vec::new();
     for address in &token.addresses {
         match ask(token, address, request.clone()).await {
-            Ok(response) => return keep(token, &files, &key, &response, data_dir),
+            Ok(response) => return save_membership(token, &files, &key, &response, data_dir),
             Err(Failure::Refused(error)) => return Err(error),
-            Err(Failure::Elsewhere(reason)) => failures.push(format!("{address}: {reason}")),
+            Err(Failure::Transient(reason)) => failures.push(format!("{address}: {reason}")),
         }
     }
     Err(JoinError::NotYet(failures))
@@ -112,11 +102,11 @@ pub(crate) async fn join(
 
 enum Failure {
     Refused(JoinError),
-    Elsewhere(String),
+    Transient(String),
 }
 
 impl From<Status> for Failure {
-    /// What says nothing of this machine may be otherwise elsewhere, or later.
+    /// Errors that are not about this machine may not occur on another server, or later.
     fn from(status: Status) -> Self {
         match status.code() {
             Code::Unavailable
@@ -125,7 +115,7 @@ impl From<Status> for Failure {
             | Code::Aborted
             | Code::Cancelled
             | Code::ResourceExhausted
-            | Code::DeadlineExceeded => Self::Elsewhere(status.message().to_owned()),
+            | Code::DeadlineExceeded => Self::Transient(status.message().to_owned()),
             _ => {
                 let (reason, hint) = (status.message().to_owned(), hint_of(&status));
                 Self::Refused(JoinError::Refused { reason, hint })
@@ -141,51 +131,51 @@ async fn ask(
 ) -> Result<JoinResponse, Failure> {
     let asked = async {
         let stream = TcpStream::connect((address.host(), address.port())).await;
-        let stream = stream.map_err(|error| Failure::Elsewhere(error.to_string()))?;
+        let stream = stream.map_err(|error| Failure::Transient(error.to_string()))?;
         let stream = joining_client(token.fingerprint, stream).await;
-        let stream = stream.map_err(|error| Failure::Elsewhere(handshake(&error)))?;
+        let stream = stream.map_err(|error| Failure::Transient(handshake(&error)))?;
         let mut only = Some(TokioIo::new(stream));
         let connect = tower::service_fn(move |_: Uri| {
             let stream = only.take().ok_or(std::io::ErrorKind::ConnectionReset);
             std::future::ready(stream.map_err(std::io::Error::from))
         });
         let channel = Endpoint::from_static("http://blixard").connect_with_connector(connect).await;
-        let channel = channel.map_err(|error| Failure::Elsewhere(error.to_string()))?;
+        let channel = channel.map_err(|error| Failure::Transient(error.to_string()))?;
         let joined = JoinServiceClient::new(channel).join(request).await;
         joined.map(Response::into_inner).map_err(Failure::from)
     };
-    let late = || Failure::Elsewhere(format!("no answer within {} s", TIMEOUT.as_secs()));
-    tokio::time::timeout(TIMEOUT, asked).await.unwrap_or_else(|_| Err(late()))
+    let timed_out = || Failure::Transient(format!("no response within {} s", JOIN_TIMEOUT.as_secs()));
+    tokio::time::timeout(JOIN_TIMEOUT, asked).await.unwrap_or_else(|_| Err(timed_out()))
 }
 
 fn handshake(error: &JoiningError) -> String {
     let mut text = blixard_types::chain(error);
     if text.contains("UnknownIssuer") {
-        text += " (it is not of the cluster that made the token)";
+        text += " (the server does not belong to the token's cluster)";
     }
     text
 }
 
-fn keep(
+fn save_membership(
     token: &JoinToken,
     files: &KeyFiles,
     key: &NodeKey,
     response: &JoinResponse,
     data_dir: &Path,
 ) -> Result<NodeFile, JoinError> {
-    let root = Root::new(response.root.to_vec()).map_err(AnswerError::from)?;
+    let root = Root::new(response.root.to_vec()).map_err(ResponseError::from)?;
     if root.fingerprint() != token.fingerprint {
-        return Err(AnswerError::OtherAuthority.into());
+        return Err(ResponseError::OtherAuthority.into());
     }
-    let cluster = random_id("cluster_id", &response.cluster_id).map_err(AnswerError::from)?;
+    let cluster = random_id("cluster_id", &response.cluster_id).map_err(ResponseError::from)?;
     let (node, cluster) = (NodeId(response.node), ClusterId(cluster));
     let identity = Credentials::new(key, &response.certificate, &root)?.identity();
     if (identity.node, identity.cluster) != (node, cluster) {
-        return Err(AnswerError::OtherNode.into());
+        return Err(ResponseError::OtherNode.into());
     }
     let servers =
         response.servers.iter().map(|server| Ok((NodeId(server.node), node_address(&server.address)?)));
-    let servers = servers.collect::<Result<_, blixard_proto::ConvertError>>().map_err(AnswerError::from)?;
+    let servers = servers.collect::<Result<_, blixard_proto::ConvertError>>().map_err(ResponseError::from)?;
     files.keep_root(&root)?;
     files.keep_credentials(key, &response.certificate)?;
     let file = NodeFile { version: NodeFile::VERSION, node, cluster, servers };
@@ -199,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_is_refused_for_good_only_for_what_it_is() {
+    fn only_errors_about_this_machine_are_final() {
         let is_final =
             |status: Status| matches!(Failure::from(status), Failure::Refused(error) if error.is_final());
         assert!(!is_final(Status::resource_exhausted("too many calls are remembered")));

@@ -1,5 +1,5 @@
-//! The way to this node's own services, over its own socket: on one machine too, host and server speak
-//! the same messages.
+//! Connections to this node's own services over its Unix socket, so that a local host agent uses the same protocol as a
+//! remote one.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,6 @@ use tokio::net::UnixStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Error, Uri};
 
-/// This node.
 #[derive(Debug, Clone)]
 pub(crate) struct LocalNode {
     pub(crate) node: NodeId,
@@ -28,7 +27,7 @@ impl LocalNode {
             let socket = socket.clone();
             async move { UnixStream::connect(socket).await.map(TokioIo::new) }
         });
-        // The address is not used: the connector knows where to go.
+        // The URI is a placeholder that the connector ignores.
         Endpoint::from_static("http://localhost").connect_with_connector(connect).await
     }
 }
@@ -46,7 +45,7 @@ impl ConsoleAccess for LocalNode {
     fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
         Box::pin(async move {
             if node != self.node {
-                return Err(Status::unavailable(format!("node {node} cannot be reached from here")));
+                return Err(Status::unavailable(format!("node {node} is not reachable over the local socket")));
             }
             let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(ConsoleServiceClient::new(channel))

@@ -1,8 +1,8 @@
-//! The servers of the cluster, as a node reaches them that is none itself.
+//! How a node without the `server` role reaches the servers.
 //!
-//! Owns: which server is asked, and one clear error when none answers. Refuses to know: what is said to them. They
-//! are found in a list that they keep up to date ([`node_directory`]), of which a copy is on disk: a host that is started while
-//! some are down finds the others.
+//! This module picks a server, and returns one clear error if none responds. The servers come from the node directory
+//! ([`node_directory`]). It is cached on disk, so a host that starts while some servers are down still finds the
+//! others.
 
 mod forward;
 mod node_directory;
@@ -32,57 +32,57 @@ use crate::net::cluster::Mesh;
 pub(crate) use forward::Forwarded;
 pub(crate) use node_directory::{NodeDirectoryCache, NodeDirectoryError};
 
-/// How long a server may take to say who leads. Within a data centre it takes a millisecond.
-const ANSWER_LIMIT: Duration = Duration::from_millis(800);
-/// Once one has answered, the others are waited for no longer than this, unless a majority agrees before.
-const OTHERS_LIMIT: Duration = Duration::from_millis(150);
-/// How often the list is compared with the servers'. A node that was removed is refused here by then.
-const LIST_EVERY: Duration = Duration::from_secs(5);
-/// How long a server may take to send it.
-const LIST_LIMIT: Duration = Duration::from_secs(3);
-/// How long one may take to issue a certificate.
-const RENEWAL_LIMIT: Duration = Duration::from_secs(20);
+/// Timeout for asking a server who the leader is, which takes about a millisecond within a data centre.
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
+/// How long to wait for further responses after the first, unless a majority agrees earlier.
+const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
+/// How often the node directory is refreshed. A removed node is rejected here within this time.
+const DIRECTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
+/// Timeout for directory and announcement requests.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a certificate renewal.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// No server could be asked.
+/// Why no server is available.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoServer {
-    /// None is known, which cannot be of a node that has joined.
-    #[error("no server of the cluster is known")]
+    /// No server is known. This cannot happen to a node that has joined.
+    #[error("no server is known")]
     Unknown,
-    /// None answers.
-    #[error("no server of the cluster answers: {}", .0.iter().map(Unasked::to_string).collect::<Vec<_>>().join("; "))]
-    Silent(Vec<Unasked>),
-    /// They answer, and none leads.
-    #[error("no server of the cluster leads at the moment")]
+    #[error("no server responds: {}", .0.iter().map(ServerFailure::to_string).collect::<Vec<_>>().join("; "))]
+    Unresponsive(Vec<ServerFailure>),
+    /// Servers respond, but there is no leader.
+    #[error("the cluster has no leader")]
     NoLeader,
 }
 
 impl From<NoServer> for Status {
     fn from(error: NoServer) -> Self {
-        let hint = "this node is no server and only passes calls on; `systemctl status blixardd` on the servers says more";
+        let hint = "this node is not a server and only forwards calls; run `systemctl status blixardd` on the \
+             servers";
         with_hint(Self::unavailable(error.to_string()), hint)
     }
 }
 
-/// A server that says nothing.
+/// A server that did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{address}: {reason}")]
-pub(crate) struct Unasked {
+pub(crate) struct ServerFailure {
     server: NodeId,
     address: NodeAddress,
     reason: String,
 }
 
-/// What the servers say about who leads.
+/// The servers' responses to the question who the leader is.
 #[derive(Debug, Default)]
 struct Survey {
-    /// Who has said something, the first first.
+    /// The servers that responded, in order of arrival.
     answered: Vec<NodeId>,
-    sightings: Vec<LeaderHint>,
-    failures: Vec<Unasked>,
+    leader_hints: Vec<LeaderHint>,
+    failures: Vec<ServerFailure>,
 }
 
-/// How this node is configured.
+/// This node's configured name and address.
 #[derive(Debug)]
 pub(crate) struct Here {
     pub(crate) name: NodeName,
@@ -90,14 +90,14 @@ pub(crate) struct Here {
 }
 
 impl Here {
-    /// Whether it is listed so. An address that is configured no more is no reason to forget where it was.
+    /// Whether the directory entry matches. If no address is configured, the listed one is kept.
     fn is(&self, listed: &Listed) -> bool {
         let there = self.address.is_none() || self.address == listed.address;
         self.name == listed.name && there
     }
 }
 
-/// The way to the servers.
+/// Finds and connects to servers.
 #[derive(Clone)]
 pub(crate) struct Servers {
     node: NodeId,
@@ -110,7 +110,7 @@ impl Servers {
         Self { node, node_directory, mesh }
     }
 
-    /// Asks all of them who leads, until a majority agrees or there is nobody left to wait for.
+    /// Asks all servers for the leader, until a majority agrees or no more responses are expected.
     async fn survey(&self) -> Survey {
         let servers = self.node_directory.servers();
         let asked = servers
@@ -118,25 +118,25 @@ impl Servers {
             .map(|(node, address)| async move { (*node, address.clone(), self.ask(*node).await) });
         let mut asked: FuturesUnordered<_> = asked.collect();
         let mut survey = Survey::default();
-        let mut limit = ANSWER_LIMIT;
-        while let Ok(Some((node, address, said))) = tokio::time::timeout(limit, asked.next()).await {
-            match said {
+        let mut limit = FIRST_RESPONSE_TIMEOUT;
+        while let Ok(Some((node, address, response))) = tokio::time::timeout(limit, asked.next()).await {
+            match response {
                 Ok(leader_hint) => {
                     survey.answered.push(node);
-                    survey.sightings.push(leader_hint);
-                    limit = OTHERS_LIMIT;
+                    survey.leader_hints.push(leader_hint);
+                    limit = NEXT_RESPONSE_TIMEOUT;
                 }
-                Err(reason) => survey.failures.push(Unasked { server: node, address, reason }),
+                Err(reason) => survey.failures.push(ServerFailure { server: node, address, reason }),
             }
-            if agreed_leader(servers.len(), &survey.sightings).is_some() {
+            if agreed_leader(servers.len(), &survey.leader_hints).is_some() {
                 break;
             }
         }
         if survey.answered.is_empty() {
-            let told: BTreeSet<_> = survey.failures.iter().map(|failure| failure.server).collect();
-            let silent = servers.iter().filter(|(server, _)| !told.contains(server)).cloned();
-            let reason = "no answer in time";
-            survey.failures.extend(silent.map(|(server, address)| Unasked {
+            let reported: BTreeSet<_> = survey.failures.iter().map(|failure| failure.server).collect();
+            let silent = servers.iter().filter(|(server, _)| !reported.contains(server)).cloned();
+            let reason = "timed out";
+            survey.failures.extend(silent.map(|(server, address)| ServerFailure {
                 server,
                 address,
                 reason: reason.to_owned(),
@@ -147,43 +147,42 @@ impl Servers {
 
     async fn ask(&self, server: NodeId) -> Result<LeaderHint, String> {
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
-        let said = client.leader(LeaderRequest {}).await.map_err(|status| reason(&status))?.into_inner();
-        Ok(LeaderHint { term: said.term, leader: said.leader.map(NodeId) })
+        let response = client.leader(LeaderRequest {}).await.map_err(|status| reason(&status))?.into_inner();
+        Ok(LeaderHint { term: response.term, leader: response.leader.map(NodeId) })
     }
 
-    /// The leader.
     async fn leader(&self) -> Result<NodeId, NoServer> {
         let survey = self.survey().await;
-        likely_leader(&survey.sightings).ok_or_else(|| survey.why_not())
+        likely_leader(&survey.leader_hints).ok_or_else(|| survey.into_error())
     }
 
-    /// The leader, or whoever answers if there is none: it knows best what to say then.
+    /// The leader, or else the first server that responded, which can give the caller a precise error.
     async fn any(&self) -> Result<NodeId, NoServer> {
         let survey = self.survey().await;
         let answers = |leader: &NodeId| survey.answered.contains(leader);
-        let leader = likely_leader(&survey.sightings).filter(answers);
-        leader.or_else(|| survey.answered.first().copied()).ok_or_else(|| survey.why_not())
+        let leader = likely_leader(&survey.leader_hints).filter(answers);
+        leader.or_else(|| survey.answered.first().copied()).ok_or_else(|| survey.into_error())
     }
 
-    /// Keeps the list as the servers have it, and this node in it as it is configured; never ends.
+    /// Keeps the node directory current, and this node's entry in line with its configuration. Never returns.
     pub(crate) async fn follow(self, here: Here) {
-        let mut complained = false;
+        let mut warned = false;
         loop {
-            match self.agree(&here).await {
-                Ok(()) => complained = false,
-                Err(reason) if complained => {
-                    tracing::debug!(reason, "the list of nodes is not brought up to date");
+            match self.synchronize(&here).await {
+                Ok(()) => warned = false,
+                Err(reason) if warned => {
+                    tracing::debug!(reason, "cannot update the node directory");
                 }
                 Err(reason) => {
-                    complained = true;
-                    tracing::warn!(reason, "the list of nodes is not brought up to date");
+                    warned = true;
+                    tracing::warn!(reason, "cannot update the node directory");
                 }
             }
-            tokio::time::sleep(LIST_EVERY).await;
+            tokio::time::sleep(DIRECTORY_REFRESH_INTERVAL).await;
         }
     }
 
-    async fn agree(&self, here: &Here) -> Result<(), String> {
+    async fn synchronize(&self, here: &Here) -> Result<(), String> {
         let server = self.any().await.map_err(|error| error.to_string())?;
         self.update(server).await?;
         let listed = self.node_directory.listed(self.node);
@@ -193,8 +192,8 @@ impl Servers {
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
         let (name, address) = (here.name.to_string(), here.address.as_ref().map(ToString::to_string));
         let asked = client.announce(AnnounceRequest { name, address });
-        let late = |_| "no answer in time".to_owned();
-        let announced = tokio::time::timeout(LIST_LIMIT, asked).await.map_err(late)?;
+        let timed_out = |_| "the request timed out".to_owned();
+        let announced = tokio::time::timeout(DIRECTORY_TIMEOUT, asked).await.map_err(timed_out)?;
         announced.map_err(|status| reason(&status))?;
         self.update(server).await
     }
@@ -203,22 +202,22 @@ impl Servers {
         let known = self.node_directory.digest();
         let mut client = PeerServiceClient::new(self.mesh.channel_to(server));
         let asked = client.directory(DirectoryRequest { known: known.into() });
-        let late = |_| "no answer in time".to_owned();
-        let answer = tokio::time::timeout(LIST_LIMIT, asked).await.map_err(late)?;
+        let timed_out = |_| "the request timed out".to_owned();
+        let answer = tokio::time::timeout(DIRECTORY_TIMEOUT, asked).await.map_err(timed_out)?;
         let answer = answer.map_err(|status| reason(&status))?.into_inner();
         let DirectoryResponse { directory: Some(directory), digest } = answer else { return Ok(()) };
         let directory = directory_from(directory).map_err(|error: ConvertError| error.to_string())?;
         self.node_directory.keep(directory, digest.to_vec()).map_err(|error| blixard_types::chain(&error))
     }
 
-    /// Has this node's certificate renewed in time; never ends.
+    /// Renews this node's certificate before it expires. Never returns.
     pub(crate) async fn renew(self, keyring: Arc<Keyring>, clock: Arc<dyn Clock>) {
         let servers = &self;
         let issue = |request: SigningRequest| async move {
             let mut client = PeerServiceClient::new(servers.mesh.channel_to(servers.any().await?));
             let asked = client.renew(RenewRequest { signing_request: request.0.into() });
-            let late = |_| Status::deadline_exceeded("no answer in time");
-            let answer = tokio::time::timeout(RENEWAL_LIMIT, asked).await.map_err(late)??;
+            let timed_out = |_| Status::deadline_exceeded("the request timed out");
+            let answer = tokio::time::timeout(RENEWAL_TIMEOUT, asked).await.map_err(timed_out)??;
             Ok(answer.into_inner().certificate.to_vec())
         };
         keep_fresh_by(&keyring, clock.as_ref(), issue).await;
@@ -226,16 +225,16 @@ impl Servers {
 }
 
 impl Survey {
-    fn why_not(self) -> NoServer {
+    fn into_error(self) -> NoServer {
         match (self.answered.is_empty(), self.failures.is_empty()) {
             (false, _) => NoServer::NoLeader,
             (true, true) => NoServer::Unknown,
-            (true, false) => NoServer::Silent(self.failures),
+            (true, false) => NoServer::Unresponsive(self.failures),
         }
     }
 }
 
-/// The innermost cause: what is around it is tonic's.
+/// The innermost cause, without tonic's wrappers.
 fn reason(status: &Status) -> String {
     let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(status);
     let mut innermost = None;
@@ -247,8 +246,8 @@ fn reason(status: &Status) -> String {
 }
 
 impl ServerAccess for Servers {
-    /// Grants are the leader's. Who that is is asked anew each time, so that a lost leader is followed; over a new connection,
-    /// which nothing else fills, because a grant that is late costs this host its guests.
+    /// Looks up the current leader and connects to it. The connection is new and dedicated, because a late grant kills
+    /// this host's VMs.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
             let leader = self.leader().await.map_err(|error| AccessError { reason: error.to_string() })?;

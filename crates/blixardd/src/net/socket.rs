@@ -1,7 +1,7 @@
-//! The Unix socket for local callers: who may use it, and what for.
+//! The Unix socket for local callers, and its access control.
 //!
-//! The kernel keeps others out by the file's mode (0660, root and one group); the caller's credentials
-//! are checked besides, so that a mode that someone has changed opens nothing.
+//! The file mode (0660, root and one group) keeps other users out. The caller's credentials are checked as well, so
+//! that a changed mode grants no access.
 
 use std::fs;
 use std::io;
@@ -17,26 +17,21 @@ use tonic::{Request, Status};
 
 const GROUPS_FILE: &str = "/etc/group";
 
-/// Why the socket cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SocketError {
-    /// Another daemon listens there.
-    #[error("another daemon listens on {}", .0.display())]
+    #[error("another daemon is already listening on {}", .0.display())]
     InUse(PathBuf),
-    /// A step has failed.
     #[error("cannot {step} the socket {}", .path.display())]
     Step {
-        /// What was done.
+        /// The operation that failed.
         step: &'static str,
-        /// The socket.
         path: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
 }
 
-/// Who may call, beside root.
+/// The group that may use the socket in addition to root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SocketAccess {
     group: Option<u32>,
@@ -46,7 +41,7 @@ pub(crate) struct SocketAccess {
 pub(crate) fn listen(path: &Path, group: &str) -> Result<(UnixListener, SocketAccess), SocketError> {
     let step = |step| move |cause| SocketError::Step { step, path: path.to_owned(), cause };
     if let Some(dir) = path.parent() {
-        fs::create_dir_all(dir).map_err(step("make the directory of"))?;
+        fs::create_dir_all(dir).map_err(step("create the directory of"))?;
     }
     if UnixStream::connect(path).is_ok() {
         return Err(SocketError::InUse(path.to_owned()));
@@ -60,10 +55,10 @@ pub(crate) fn listen(path: &Path, group: &str) -> Result<(UnixListener, SocketAc
     let listener = UnixListener::bind(path).map_err(step("bind"))?;
     let gid = group_id(&fs::read_to_string(GROUPS_FILE).unwrap_or_default(), group);
     if gid.is_none() {
-        tracing::warn!(group, "there is no such group: only root may use the socket");
+        tracing::warn!(group, "the group in `api.group` does not exist; only root can use the socket");
     }
     if gid.is_some() {
-        std::os::unix::fs::chown(path, None, gid).map_err(step("give away"))?;
+        std::os::unix::fs::chown(path, None, gid).map_err(step("set the group of"))?;
     }
     let mode = if gid.is_some() { 0o660 } else { 0o600 };
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).map_err(step("set the mode of"))?;
@@ -78,7 +73,6 @@ fn group_id(groups: &str, name: &str) -> Option<u32> {
     })
 }
 
-/// Who calls.
 #[derive(Debug, Clone, Copy)]
 struct Caller {
     uid: u32,
@@ -89,12 +83,12 @@ struct Caller {
 fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     let info = request.extensions().get::<UdsConnectInfo>();
     let credentials = info.and_then(|info| info.peer_cred);
-    let credentials = credentials.ok_or_else(|| Status::unauthenticated("who calls is not known"))?;
+    let credentials = credentials.ok_or_else(|| Status::unauthenticated("cannot determine the caller's credentials"))?;
     Ok(Caller { uid: credentials.uid(), gid: credentials.gid(), pid: credentials.pid() })
 }
 
 impl SocketAccess {
-    /// Lets root and members of the group in, and says in the request who it is.
+    /// Admits root and members of the group, and adds the caller's uid to the request.
     pub(crate) fn admit(self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let caller = caller(&request)?;
         request.extensions_mut().insert(LocalUser(caller.uid));
@@ -103,15 +97,15 @@ impl SocketAccess {
             return Ok(request);
         }
         let status = Status::permission_denied("the caller is neither root nor in the daemon's group");
-        Err(with_hint(status, "run it as root, or join the group `blixard` and log in anew"))
+        Err(with_hint(status, "run the command as root, or join the group `blixard` and log in again"))
     }
 }
 
-/// Lets root in: what hosts and servers say to each other is not for users.
+/// Admits only root, for the services between hosts and servers.
 pub(crate) fn admit_root(request: Request<()>) -> Result<Request<()>, Status> {
     match caller(&request)?.uid {
         0 => Ok(request),
-        _ => Err(Status::permission_denied("this service is for the daemon itself")),
+        _ => Err(Status::permission_denied("only root may call this internal service")),
     }
 }
 
@@ -131,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_found_by_its_whole_name() {
+    fn group_lookup_matches_whole_name() {
         let groups = "root:x:0:\nblixard-x:x:7:\nblixard:x:997:alice,bob\n";
         assert_eq!(group_id(groups, "blixard"), Some(997));
         assert_eq!(group_id(groups, "blix"), None);
@@ -139,13 +133,13 @@ mod tests {
     }
 
     #[test]
-    fn supplementary_groups_are_read_from_the_process() {
+    fn supplementary_groups_are_parsed_from_status() {
         let status = "Name:\tblixard\nUid:\t1000\t1000\nGroups:\t27 997 1000 \n";
         assert!(has_group(status, 997) && !has_group(status, 99) && !has_group("", 997));
     }
 
     #[tokio::test]
-    async fn a_second_daemon_does_not_take_the_socket_and_a_stale_one_is_replaced() {
+    async fn only_stale_socket_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("run/blixardd.sock");
         let (listener, access) = listen(&path, "no-such-group").unwrap();

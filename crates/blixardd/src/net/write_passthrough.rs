@@ -1,6 +1,6 @@
-//! Streams that add something to reading and nothing to writing.
+//! Support for stream wrappers that change only reading.
 
-/// Writes to the field `stream` of the type, as it is.
+/// Implements `AsyncWrite` by delegating to the `stream` field.
 macro_rules! writes_through {
     ([$($generics:tt)*] $stream:ty) => {
         impl<$($generics)*> tokio::io::AsyncWrite for $stream {

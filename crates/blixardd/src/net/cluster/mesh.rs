@@ -27,7 +27,7 @@ use super::refusals::{RefusalDetector, REFUSED, Refusals};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of connections for client streams, to all nodes together. This is a sixteenth of a listener's limit,
 /// because a host that cannot connect for heartbeats loses its lease.
-const APART_MAX: usize = 512;
+const BULK_CONNECTIONS_MAX: usize = 512;
 
 /// Resolves a node's address.
 pub(crate) type Addresses = Arc<dyn Fn(NodeId) -> Option<NodeAddress> + Send + Sync>;
@@ -42,14 +42,14 @@ struct Inner {
     channels: Mutex<BTreeMap<NodeId, Channel>>,
     refusals: Arc<Refusals>,
     /// Permits for the connections of [`Mesh::dial_bulk`].
-    dial_bulk: Arc<Semaphore>,
+    bulk_permits: Arc<Semaphore>,
 }
 
 impl Mesh {
     pub(crate) fn new(tls: watch::Receiver<Option<MutualTls>>, addresses: Addresses) -> Self {
         let (channels, refusals) = (Mutex::default(), Arc::default());
-        let dial_bulk = Arc::new(Semaphore::new(APART_MAX));
-        Self(Arc::new(Inner { tls, addresses, channels, refusals, dial_bulk }))
+        let bulk_permits = Arc::new(Semaphore::new(BULK_CONNECTIONS_MAX));
+        Self(Arc::new(Inner { tls, addresses, channels, refusals, bulk_permits }))
     }
 
     /// Creates a channel with a dedicated connection. `hint` is used if the node's address is unknown.
@@ -70,7 +70,7 @@ impl Mesh {
     /// Creates a channel for client streams. It has a dedicated connection, because unread data fills a connection's
     /// window and blocks its other streams.
     pub(crate) fn dial_bulk(&self, node: NodeId) -> Channel {
-        self.lazy_channel((node, None), Some(Arc::clone(&self.0.dial_bulk)), |endpoint| endpoint)
+        self.lazy_channel((node, None), Some(Arc::clone(&self.0.bulk_permits)), |endpoint| endpoint)
     }
 
     fn lazy_channel(
@@ -132,7 +132,7 @@ impl Inner {
 
 fn enter(permits: Arc<Semaphore>) -> io::Result<OwnedSemaphorePermit> {
     let full =
-        |_| io::Error::other(format!("this node has reached its limit of {APART_MAX} connections for client streams"));
+        |_| io::Error::other(format!("this node has reached its limit of {BULK_CONNECTIONS_MAX} connections for client streams"));
     permits.try_acquire_owned().map_err(full)
 }
 

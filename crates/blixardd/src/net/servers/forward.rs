@@ -1,7 +1,6 @@
-//! Calls that come to this node's socket and are a server's to answer.
+//! Forwards calls from this node's socket to a server.
 //!
-//! They are passed on as they are, with the name of who asks, and so are their answers: what is said in them is between
-//! the caller and the server.
+//! Requests and responses pass through undecoded. Only the caller's principal is added.
 
 use std::convert::Infallible;
 use std::marker::PhantomData;
@@ -19,7 +18,7 @@ use tonic::server::NamedService;
 
 use super::Servers;
 
-/// A service that servers have, by the name of `S`.
+/// A proxy for the gRPC service `S`.
 pub(crate) struct Forwarded<S> {
     servers: Servers,
     service: PhantomData<fn() -> S>,
@@ -51,14 +50,14 @@ impl<S> Service<Request<Body>> for Forwarded<S> {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
-        tell_who_asks(self.servers.node, &mut request);
+        set_principal(self.servers.node, &mut request);
         let servers = self.servers.clone();
-        Box::pin(async move { Ok(pass_on(servers, request).await.unwrap_or_else(Status::into_http)) })
+        Box::pin(async move { Ok(forward_call(servers, request).await.unwrap_or_else(Status::into_http)) })
     }
 }
 
-/// Whatever the caller says of itself, it is who the kernel says.
-fn tell_who_asks<B>(here: NodeId, request: &mut Request<B>) {
+/// Replaces any principal that the caller claims with the uid reported by the kernel.
+fn set_principal<B>(here: NodeId, request: &mut Request<B>) {
     request.headers_mut().remove(PRINCIPAL);
     if let Some(&LocalUser(uid)) = request.extensions().get::<LocalUser>()
         && let Ok(user) = format!("{here}/{uid}").parse()
@@ -67,12 +66,12 @@ fn tell_who_asks<B>(here: NodeId, request: &mut Request<B>) {
     }
 }
 
-/// A call is passed on once: what was under way when its server was lost may have been carried out.
-async fn pass_on(servers: Servers, request: Request<Body>) -> Result<Response<Body>, Status> {
+/// Forwards a call without retrying, because a call that was in flight may have been executed.
+async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Response<Body>, Status> {
     let server = servers.any().await?;
     let mut channel = servers.mesh.dial_bulk(server);
     let lost =
-        |error| Status::unavailable(format!("server {server} was lost: {}", blixard_types::chain(&error)));
+        |error| Status::unavailable(format!("lost the connection to server {server}: {}", blixard_types::chain(&error)));
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(lost)?;
     channel.call(request).await.map_err(lost)
 }
@@ -81,8 +80,8 @@ async fn pass_on(servers: Servers, request: Request<Body>) -> Result<Response<Bo
 mod tests {
     use super::*;
 
-    /// Who that is for a server, if it comes to this node's socket with these claims.
-    fn told(user: Option<u32>, claims: &[&str]) -> Vec<String> {
+    /// The principal headers that are forwarded for a local user with these claims.
+    fn reported(user: Option<u32>, claims: &[&str]) -> Vec<String> {
         let mut request = Request::new(());
         for claim in claims {
             request.headers_mut().append(PRINCIPAL, claim.parse().unwrap());
@@ -90,21 +89,21 @@ mod tests {
         if let Some(uid) = user {
             request.extensions_mut().insert(LocalUser(uid));
         }
-        tell_who_asks(NodeId(3), &mut request);
-        let told = request.headers().get_all(PRINCIPAL).iter();
-        told.map(|value| value.to_str().unwrap().to_owned()).collect()
+        set_principal(NodeId(3), &mut request);
+        let reported = request.headers().get_all(PRINCIPAL).iter();
+        reported.map(|value| value.to_str().unwrap().to_owned()).collect()
     }
 
     #[test]
-    fn whoever_calls_over_this_nodes_socket_is_who_the_kernel_says() {
-        assert_eq!(told(Some(1000), &[]), ["3/1000"]);
-        assert_eq!(told(Some(1000), &["3/0"]), ["3/1000"], "another user of this node");
-        assert_eq!(told(Some(1000), &["1/0", "2/0"]), ["3/1000"], "users of other nodes");
+    fn claimed_principal_is_replaced_by_kernel_uid() {
+        assert_eq!(reported(Some(1000), &[]), ["3/1000"]);
+        assert_eq!(reported(Some(1000), &["3/0"]), ["3/1000"], "another user of this node");
+        assert_eq!(reported(Some(1000), &["1/0", "2/0"]), ["3/1000"], "users of other nodes");
     }
 
     #[test]
-    fn a_claim_is_removed_also_where_it_is_not_known_who_calls() {
-        assert_eq!(told(None, &["3/0"]), Vec::<String>::new());
-        assert_eq!(told(None, &["1/0", "2/0"]), Vec::<String>::new());
+    fn claim_is_removed_when_caller_is_unknown() {
+        assert_eq!(reported(None, &["3/0"]), Vec::<String>::new());
+        assert_eq!(reported(None, &["1/0", "2/0"]), Vec::<String>::new());
     }
 }

@@ -1,7 +1,7 @@
-//! The list of nodes in memory and on disk, and who is welcome by it.
+//! A host's cache of the node directory, which it uses to find and authorise peers.
 //!
 //! ```text
-//! node.json (as it was at joining) ─▶ the servers' list ─▶ directory.json ─▶ the same after a restart
+//! node.json (servers at join time) ─▶ directory from a server ─▶ directory.json ─▶ reloaded after a restart
 //! ```
 
 use std::collections::BTreeMap;
@@ -20,23 +20,20 @@ use tokio::sync::watch;
 use crate::file;
 use crate::identity::NodeFile;
 
-/// Its name below the data directory. Only a node that is no server has it.
+/// The cache file in the data directory. Only nodes without the `server` role have it.
 const FILE: &str = "directory.json";
 
-/// The version of the format.
+/// The format version.
 const VERSION: u32 = 1;
 
-/// Why the list cannot be kept or read.
+/// Why the cache file cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeDirectoryError {
-    /// The disk, or what is on it.
     #[error("cannot {step} {}", .path.display())]
     Step {
-        /// What was done.
+        /// The operation that failed.
         step: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
@@ -49,20 +46,20 @@ struct OnDisk {
     directory: Directory,
 }
 
-/// The list. Clones are the same one.
+/// The cached directory. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeDirectoryCache(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     path: PathBuf,
-    /// Servers, as they were when this node joined.
+    /// The servers at the time this node joined.
     first: Vec<(NodeId, NodeAddress)>,
     known: RwLock<Known>,
     there: watch::Sender<bool>,
 }
 
-/// Empty before the first list has come.
+/// Empty until the first directory arrives.
 #[derive(Debug, Default)]
 struct Known {
     directory: Option<Directory>,
@@ -70,12 +67,12 @@ struct Known {
 }
 
 impl NodeDirectoryCache {
-    /// Whether a node that was no server has left one.
+    /// Whether the cache file exists, which means that this node joined without the `server` role.
     pub(crate) fn is_below(data_dir: &Path) -> bool {
         data_dir.join(FILE).exists()
     }
 
-    /// Opens what is there.
+    /// Loads the cache file, if there is one.
     pub(crate) fn open(data_dir: &Path, member: &NodeFile) -> Result<Self, NodeDirectoryError> {
         let path = data_dir.join(FILE);
         let kept = file::read::<OnDisk>(&path, VERSION).map_err(step("read", &path))?;
@@ -87,32 +84,32 @@ impl NodeDirectoryCache {
         Ok(Self(Arc::new(Inner { path, first: member.servers.clone(), known, there })))
     }
 
-    fn look<T>(&self, look: impl FnOnce(&Known) -> T) -> T {
-        look(&self.0.known.read().unwrap_or_else(PoisonError::into_inner))
+    fn inspect<T>(&self, inspect: impl FnOnce(&Known) -> T) -> T {
+        inspect(&self.0.known.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The digest of the list; empty if there is none.
+    /// The directory's digest. Empty if there is no directory.
     pub(super) fn digest(&self) -> Vec<u8> {
-        self.look(|known| known.digest.clone())
+        self.inspect(|known| known.digest.clone())
     }
 
-    /// Where the servers are.
+    /// The servers and their addresses.
     pub(super) fn servers(&self) -> Vec<(NodeId, NodeAddress)> {
-        let listed = self.look(|known| {
+        let listed = self.inspect(|known| {
             let directory = known.directory.as_ref()?;
             Some(directory.servers().map(|(id, address)| (id, address.clone())).collect::<Vec<_>>())
         });
-        // A list without servers helps nobody.
+        // Fall back to the join-time servers if the directory lists none.
         listed.filter(|servers| !servers.is_empty()).unwrap_or_else(|| self.0.first.clone())
     }
 
-    /// Where a node is, unless one of these names is its own.
+    /// A node's address. An entry in `peers` overrides the directory.
     pub(crate) fn address(
         &self,
         node: NodeId,
         peers: &BTreeMap<NodeName, NodeAddress>,
     ) -> Option<NodeAddress> {
-        let listed = self.look(|known| {
+        let listed = self.inspect(|known| {
             let listed = known.directory.as_ref()?.nodes.get(&node)?;
             peers.get(&listed.name).or(listed.address.as_ref()).cloned()
         });
@@ -120,15 +117,14 @@ impl NodeDirectoryCache {
         listed.or_else(first)
     }
 
-    /// Whether a node is a server.
     pub(crate) fn is_server(&self, node: NodeId) -> bool {
         let role =
             |known: &Known| Some(known.directory.as_ref()?.nodes.get(&node)?.roles.contains(&Role::Server));
-        self.look(role).unwrap_or_default()
+        self.inspect(role).unwrap_or_default()
     }
 
-    /// Takes a list that a server has sent. On disk first: what was once refused stays refused after a restart. One
-    /// that cannot be written counts all the same, and is asked for again.
+    /// Stores a directory from a server. It is written to disk first, so that a rejected peer stays rejected after a
+    /// restart. If the write fails, the directory is still used and will be requested again.
     pub(super) fn keep(&self, directory: Directory, digest: Vec<u8>) -> Result<(), NodeDirectoryError> {
         let kept = OnDisk { version: VERSION, directory };
         let written = file::write(&self.0.path, &kept).map_err(step("write", &self.0.path));
@@ -139,14 +135,14 @@ impl NodeDirectoryCache {
         written
     }
 
-    /// How a node is listed, if there is a list.
+    /// A node's directory entry.
     pub(super) fn listed(&self, node: NodeId) -> Option<Listed> {
-        self.look(|known| known.directory.as_ref()?.nodes.get(&node).cloned())
+        self.inspect(|known| known.directory.as_ref()?.nodes.get(&node).cloned())
     }
 
-    /// Waits until there is one.
+    /// Waits until a directory is available.
     pub(crate) async fn await_list(&self) {
-        // The sender lives as long as this.
+        // This cannot fail, because `self` owns the sender.
         let _ = self.0.there.subscribe().wait_for(|there| *there).await;
     }
 }
@@ -155,8 +151,8 @@ impl PeerGate for NodeDirectoryCache {
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal> {
         let raft_status =
             |known: &Known| known.directory.as_ref().map(|list| list.raft_status(peer.node, peer.serial));
-        match self.look(raft_status) {
-            // Nobody comes before there is a list; those that this node goes to show who they are.
+        match self.inspect(raft_status) {
+            // The node does not listen until it has a directory, and outbound connections verify the node ID.
             None | Some(PeerStatus::Member | PeerStatus::Newer) => Ok(()),
             Some(PeerStatus::Removed) => Err(PeerRefusal::Removed(peer.node)),
             Some(PeerStatus::Replaced) => Err(PeerRefusal::Replaced(peer.node)),
@@ -165,7 +161,7 @@ impl PeerGate for NodeDirectoryCache {
 
     fn counts(&self, peer: &PeerIdentity) -> bool {
         let raft_status = |known: &Known| Some(known.directory.as_ref()?.raft_status(peer.node, peer.serial));
-        self.look(raft_status) == Some(PeerStatus::Member)
+        self.inspect(raft_status) == Some(PeerStatus::Member)
     }
 }
 
@@ -217,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_servers_of_the_newest_list_are_asked_and_found_again_after_a_restart() {
+    fn newest_directory_is_used_and_survives_restart() {
         let dir = tempfile::tempdir().unwrap();
         let node_directory = NodeDirectoryCache::open(dir.path(), &member()).unwrap();
         assert_eq!(node_directory.servers(), member().servers);
@@ -243,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_removed_is_refused_and_who_is_newer_than_the_list_is_not() {
+    fn gate_rejects_removed_and_admits_newer_nodes() {
         let dir = tempfile::tempdir().unwrap();
         let node_directory = NodeDirectoryCache::open(dir.path(), &member()).unwrap();
         node_directory.keep(directory(), Vec::new()).unwrap();
@@ -256,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_cannot_be_written_counts_and_is_asked_for_again() {
+    fn unwritable_directory_is_used_and_requested_again() {
         let dir = tempfile::tempdir().unwrap();
         let node_directory = NodeDirectoryCache::open(dir.path(), &member()).unwrap();
         fs::create_dir(dir.path().join(FILE)).unwrap();
@@ -266,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_a_later_program_or_a_torn_one_is_not_guessed_at() {
+    fn newer_or_truncated_file_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
         file::write(&path, &OnDisk { version: 2, directory: directory() }).unwrap();
