@@ -1,12 +1,13 @@
-//! A start that may be given up while it goes on: a guest that notifies may take all of its deadline to boot.
+//! A cancellable unit start. A guest that notifies systemd may take its whole deadline to boot.
 
 use std::time::Duration;
 
 use blixard_core::ports::units::{TransientUnit, UnitError, UnitManager};
 use tokio::sync::watch;
 
-/// How long a start may take to end once its unit was stopped. It may not have made the unit by then.
-const ENDS_WITHIN: Duration = Duration::from_secs(1);
+/// How long to wait for the start to end before stopping the unit again. The unit may not have existed at the first
+/// stop.
+const STOP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether a start is still wanted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,45 +16,45 @@ pub(crate) enum Wanted {
     NoMore,
 }
 
-/// What became of a start.
+/// The outcome of a start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Begun {
-    /// The unit runs.
+pub(crate) enum StartOutcome {
+    /// The unit is running.
     Yes,
-    /// It was given up. Something of it may be left.
+    /// The start was cancelled, and may have left something behind.
     Cancelled,
 }
 
-/// Starts a unit. When that is wanted no more the unit is stopped, which ends its job, and so the start.
+/// Starts a unit. On cancellation, stops the unit, which ends its start job.
 pub(crate) async fn start(
     units: &dyn UnitManager,
     unit: TransientUnit,
     mut wanted: watch::Receiver<Wanted>,
-) -> Result<Begun, UnitError> {
+) -> Result<StartOutcome, UnitError> {
     if *wanted.borrow() == Wanted::NoMore {
-        return Ok(Begun::Cancelled);
+        return Ok(StartOutcome::Cancelled);
     }
     let name = unit.name.clone();
     let mut starting = units.start(unit);
     let cancelled = async {
         if wanted.wait_for(|wanted| *wanted == Wanted::NoMore).await.is_err() {
-            // Nobody is there who could say so.
+            // The sender is gone, so the start can no longer be cancelled.
             std::future::pending::<()>().await;
         }
     };
     tokio::select! {
         biased;
-        started = &mut starting => return started.map(|()| Begun::Yes),
-        () = cancelled => tracing::info!(unit = name.as_str(), "its start is wanted no more"),
+        started = &mut starting => return started.map(|()| StartOutcome::Yes),
+        () = cancelled => tracing::info!(unit = name.as_str(), "cancelling the start of a unit"),
     }
     loop {
-        let ending = tokio::time::timeout(ENDS_WITHIN, &mut starting);
+        let ending = tokio::time::timeout(STOP_RETRY_DELAY, &mut starting);
         let (ended, stopped) = tokio::join!(ending, units.stop(name.clone()));
         if let Err(error) = stopped {
-            tracing::warn!(unit = name.as_str(), %error, "what is being started is not stopped");
+            tracing::warn!(unit = name.as_str(), %error, "cannot stop a starting unit");
         }
         if ended.is_ok() {
-            return Ok(Begun::Cancelled);
+            return Ok(StartOutcome::Cancelled);
         }
     }
 }
@@ -84,20 +85,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_guest_that_hangs_in_its_boot_holds_up_nobody_who_wants_something_else() {
+    async fn hanging_start_can_be_cancelled() {
         let vm: VmId = "acme/web".parse().unwrap();
         let units = FakeUnits::new();
         units.program("/bin/never-ready", FakeProgram::NeverReady);
-        let (say, wanted) = watch::channel(Wanted::Yes);
+        let (wanted_sender, wanted) = watch::channel(Wanted::Yes);
         let mut starting = Box::pin(start(&units, unit(&vm), wanted.clone()));
         assert!(futures_util::poll!(&mut starting).is_pending());
         assert_eq!(units.unit(&vm).unwrap().state, UnitState::Activating);
-        say.send(Wanted::NoMore).unwrap();
-        let begun = tokio::time::timeout(Duration::from_secs(30), starting).await.expect("it goes on");
-        assert_eq!(begun.unwrap(), Begun::Cancelled);
-        assert!(units.unit(&vm).is_none(), "its unit is left");
+        wanted_sender.send(Wanted::NoMore).unwrap();
+        let begun = tokio::time::timeout(Duration::from_secs(30), starting).await.expect("the start did not end");
+        assert_eq!(begun.unwrap(), StartOutcome::Cancelled);
+        assert!(units.unit(&vm).is_none(), "the unit still exists");
         let calls = units.calls().len();
-        assert_eq!(start(&units, unit(&vm), wanted).await.unwrap(), Begun::Cancelled);
-        assert_eq!(units.calls().len(), calls, "what is not wanted is not begun");
+        assert_eq!(start(&units, unit(&vm), wanted).await.unwrap(), StartOutcome::Cancelled);
+        assert_eq!(units.calls().len(), calls, "a cancelled start must not call systemd");
     }
 }

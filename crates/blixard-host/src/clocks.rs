@@ -1,7 +1,7 @@
-//! What one daemon leaves to the next about the machine's clock: a new one has seen too little of it to know that it is off.
+//! Passes the last clock reading to the next daemon, which has not run long enough to detect a slewed clock by itself.
 //!
-//! Owns: a file beside the epochs that are over, below `/run`, so that it is of this boot. It is there while what was
-//! granted last has an end. Refuses to know: when a clock is off.
+//! The file is next to the epoch tombstones under `/run`, so it never survives a reboot. It exists only while the last
+//! grant has a deadline.
 
 use std::io::{ErrorKind, Result};
 
@@ -9,13 +9,13 @@ use blixard_core::ports::{BootMillis, RawMillis};
 
 use crate::files::Files;
 
-/// Named like no unit.
+/// This name cannot collide with a tombstone, which is named after a unit.
 const FILE: &str = "clocks";
 
-/// Both clocks as a daemon has last compared them.
+/// Simultaneous readings of both clocks.
 pub(crate) type Reading = (BootMillis, RawMillis);
 
-/// What the daemon before this one has left. What cannot be read says nothing, as after a boot.
+/// Loads the previous daemon's reading. An unreadable file counts as no reading, as after a boot.
 pub(crate) async fn left(files: Files<'_>) -> Option<Reading> {
     let file = format!("{}/{FILE}", files.layout.epochs_dir);
     let text = files.blocking(move || std::fs::read_to_string(file)).await.ok()?;
@@ -23,7 +23,7 @@ pub(crate) async fn left(files: Files<'_>) -> Option<Reading> {
     Some((BootMillis(boot.parse().ok()?), RawMillis(raw.parse().ok()?)))
 }
 
-/// Leaves this to the next one; nothing while leases have no end.
+/// Saves the reading for the next daemon, or removes the file for `None`.
 pub(crate) async fn leave(files: Files<'_>, reading: Option<Reading>) -> Result<()> {
     let file = format!("{}/{FILE}", files.layout.epochs_dir);
     let leave = move || match reading {
@@ -44,7 +44,7 @@ mod tests {
     use crate::files::Offload;
 
     #[tokio::test]
-    async fn the_next_daemon_finds_what_was_left_while_leases_have_an_end() {
+    async fn reading_round_trips_and_can_be_removed() {
         let dir = tempfile::tempdir().unwrap();
         let epochs_dir = dir.path().to_str().unwrap().to_owned();
         let layout = HostLayout { epochs_dir, ..HostLayout::default() };
@@ -58,6 +58,6 @@ mod tests {
         leave(files, None).await.unwrap();
         assert_eq!(left(files).await, None);
         std::fs::write(dir.path().join(FILE), "7").unwrap();
-        assert_eq!(left(files).await, None, "half of it is nothing");
+        assert_eq!(left(files).await, None, "a truncated file is ignored");
     }
 }

@@ -1,4 +1,4 @@
-//! `ConsoleService`: the consoles of this host's vms, from its journal.
+//! `ConsoleService`: serves the consoles of this host's VMs from the journal.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,13 +11,11 @@ use blixard_types::unit::RunUnitName;
 use futures_util::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 
-/// The service over a journal.
 #[must_use]
 pub fn service(journal: Arc<dyn Journal>) -> ConsoleServiceServer<ConsoleApi> {
     ConsoleServiceServer::new(ConsoleApi { journal })
 }
 
-/// Serves consoles.
 pub struct ConsoleApi {
     journal: Arc<dyn Journal>,
 }

@@ -1,7 +1,6 @@
-//! What a guest's console said last, for the reason of its end.
+//! Appends the last lines of a guest's console to the reason for its exit.
 //!
-//! Owns: how much of it is told. Refuses to know: why it ended. A console is a guest's own word: whoever shows it
-//! leaves out what steers a terminal.
+//! The guest controls this text, so code that displays it must filter terminal control sequences.
 
 use std::time::Duration;
 
@@ -13,41 +12,40 @@ use futures_util::TryStreamExt;
 
 use crate::Host;
 
-/// Lines that are told.
+/// Number of lines appended.
 const LINES: usize = 8;
-/// Lines that are read: some are empty, or of a run before.
+/// Number of lines read. Some are empty or from an earlier run.
 const LINES_READ: u32 = 64;
-/// Most bytes of a line that are told: all of them stay well below what a reason may have.
+/// Maximum bytes per line, which keeps the total well below the limit for a reason.
 const LINE_MAX: usize = 200;
-/// How long the journal may take to tell them.
-const LIMIT: Duration = Duration::from_secs(5);
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The reason, with what was said since then below it, if anything was.
+/// Returns `reason` followed by the console's last lines since `since`, if there are any.
 pub(crate) async fn added_to(reason: String, host: &Host, vm: &VmId, since: UnixMillis) -> String {
-    let said = match tokio::time::timeout(LIMIT, said(host.journal.as_ref(), vm)).await {
-        Ok(Ok(said)) => said,
+    let output = match tokio::time::timeout(JOURNAL_TIMEOUT, output(host.journal.as_ref(), vm)).await {
+        Ok(Ok(output)) => output,
         Ok(Err(error)) => {
-            tracing::warn!(%vm, error = chain(&error), "cannot tell what its console said last");
+            tracing::warn!(%vm, error = chain(&error), "cannot read the VM's console output");
             return reason;
         }
         Err(_) => {
-            tracing::warn!(%vm, "the journal does not tell in time what its console said last");
+            tracing::warn!(%vm, "timed out reading the VM's console output");
             return reason;
         }
     };
-    with(reason, &said, since)
+    append_tail(reason, &output, since)
 }
 
-async fn said(journal: &dyn Journal, vm: &VmId) -> Result<Vec<LogLine>, JournalError> {
+async fn output(journal: &dyn Journal, vm: &VmId) -> Result<Vec<LogLine>, JournalError> {
     let query = LogQuery { tail: Some(LINES_READ), follow: false };
     journal.lines(RunUnitName::of(vm), query).await?.try_collect().await
 }
 
-fn with(reason: String, said: &[LogLine], since: UnixMillis) -> String {
-    let told = said.iter().filter(|line| line.at >= since && !line.text.trim().is_empty());
+fn append_tail(reason: String, output: &[LogLine], since: UnixMillis) -> String {
+    let told = output.iter().filter(|line| line.at >= since && !line.text.trim().is_empty());
     let told: Vec<&str> = told.map(|line| cut(line.text.trim_end())).collect();
     let told = told.get(told.len().saturating_sub(LINES)..).unwrap_or_default();
-    if told.is_empty() { reason } else { format!("{reason}; its console said last:\n{}", told.join("\n")) }
+    if told.is_empty() { reason } else { format!("{reason}; last console output:\n{}", told.join("\n")) }
 }
 
 fn cut(line: &str) -> &str {
@@ -63,25 +61,25 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_lines_of_this_run_are_told_and_no_others() {
-        let mut said = vec![line(9, "of a run before"), line(10, ""), line(10, "\r"), line(11, "first")];
-        said.extend((0..8).map(|n| line(12, &format!("line {n}"))));
-        let told = with("it ended".to_owned(), &said, UnixMillis(10));
+    fn only_newest_lines_of_current_run_are_appended() {
+        let mut output = vec![line(9, "earlier run"), line(10, ""), line(10, "\r"), line(11, "first")];
+        output.extend((0..8).map(|n| line(12, &format!("line {n}"))));
+        let told = append_tail("it ended".to_owned(), &output, UnixMillis(10));
         let lines: Vec<&str> = told.lines().collect();
         assert_eq!(lines.len(), 9);
-        assert_eq!((lines[0], lines[1]), ("it ended; its console said last:", "line 0"));
+        assert_eq!((lines[0], lines[1]), ("it ended; last console output:", "line 0"));
         assert_eq!(lines[8], "line 7");
     }
 
     #[test]
-    fn a_guest_that_said_nothing_has_no_last_words() {
-        let said = [line(9, "of a run before"), line(10, "  ")];
-        assert_eq!(with("it ended".to_owned(), &said, UnixMillis(10)), "it ended");
+    fn empty_console_leaves_reason_unchanged() {
+        let output = [line(9, "earlier run"), line(10, "  ")];
+        assert_eq!(append_tail("it ended".to_owned(), &output, UnixMillis(10)), "it ended");
     }
 
     #[test]
-    fn a_long_line_is_cut_between_characters() {
-        let told = with("it ended".to_owned(), &[line(10, &format!("x{}", "é".repeat(500)))], UnixMillis(10));
+    fn long_line_is_cut_at_character_boundary() {
+        let told = append_tail("it ended".to_owned(), &[line(10, &format!("x{}", "é".repeat(500)))], UnixMillis(10));
         let last = told.lines().last().unwrap();
         assert_eq!(last.len(), 199);
         assert!(told.len() < blixard_core::state_machine::state::REASON_MAX_BYTES / 2);

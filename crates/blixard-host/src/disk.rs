@@ -1,8 +1,10 @@
-//! What the servers know of this host's disk: people make room, and what waits for it is placed.
+//! Reports growth of this host's disk capacity, so that pending VMs are placed once the operator frees space.
 //!
-//! That others have written to it is told when the daemon starts, not here. Images are sparse: a vm that is started
-//! again would be refused the room that it had, on the word of a journal that has grown.
-//! It is said on the stream that is open: the lease must not wait for a log that has no room itself.
+//! Shrinkage is reported only at daemon startup. Images are sparse, so a growing journal could otherwise cost a
+//! restarting VM the capacity that it already had.
+//!
+//! The update is sent on the open stream. Opening a new one would make the lease depend on a write to the log, whose
+//! disk may be full.
 
 use std::time::Duration;
 
@@ -12,14 +14,13 @@ use tokio::sync::mpsc;
 
 use crate::DiskGauge;
 
-/// Pause between two looks.
-const EVERY: Duration = Duration::from_mins(10);
-/// The least gain that is told, in MiB. Each is an entry of the log, and builds and sweeps go on all the time.
+const MEASURE_INTERVAL: Duration = Duration::from_mins(10);
+/// Minimum reported growth. Each report is a log entry, and builds and sweeps change the free space constantly.
 const CHANGE_MIB: u64 = 1 << 10;
-/// The same as a part of what was told.
+/// Growth must also be at least 1/64 of the last reported capacity.
 const CHANGE_PART: u64 = 64;
 
-/// Tells the server when there is more, and keeps it for the next stream. Never ends.
+/// Reports growth to the server, and updates `hello` for the next stream. Never returns.
 pub(crate) async fn follow(
     gauge: Option<&dyn DiskGauge>,
     hello: &mut Hello,
@@ -27,18 +28,18 @@ pub(crate) async fn follow(
 ) {
     let Some(gauge) = gauge else { return std::future::pending().await };
     loop {
-        tokio::time::sleep(EVERY).await;
-        let told = hello.facts.disk_mib;
-        let Some(now) = gauge.disk_mib().await.filter(|&now| is_news(told, now)) else { continue };
+        tokio::time::sleep(MEASURE_INTERVAL).await;
+        let reported = hello.facts.disk_mib;
+        let Some(now) = gauge.disk_mib().await.filter(|&now| should_report(reported, now)) else { continue };
         hello.facts.disk_mib = Some(now);
         let hello = host_message::Message::Hello(encode_hello(hello));
-        // The stream after one that has ended begins with the same.
+        // If this stream has ended, the next one starts with the updated hello.
         let _ = server.send(HostMessage { message: Some(hello) }).await;
     }
 }
 
-fn is_news(told: Option<u64>, now: u64) -> bool {
-    told.is_none_or(|told| now.saturating_sub(told) >= CHANGE_MIB.max(told / CHANGE_PART))
+fn should_report(reported: Option<u64>, now: u64) -> bool {
+    reported.is_none_or(|reported| now.saturating_sub(reported) >= CHANGE_MIB.max(reported / CHANGE_PART))
 }
 
 #[cfg(test)]
@@ -46,8 +47,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_that_was_made_is_told_and_what_others_write_is_not() {
-        for (told, now, is_told) in [
+    fn only_significant_growth_is_reported() {
+        for (reported, now, expected) in [
             (None, 0, true),
             (Some(10_000), 10_000, false),
             (Some(10_000), 11_023, false),
@@ -57,7 +58,7 @@ mod tests {
             (Some(640_000), 649_999, false),
             (Some(640_000), 650_000, true),
         ] {
-            assert_eq!(is_news(told, now), is_told, "{told:?} {now}");
+            assert_eq!(should_report(reported, now), expected, "{reported:?} {now}");
         }
     }
 }

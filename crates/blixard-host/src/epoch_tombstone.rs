@@ -1,11 +1,11 @@
-//! Which epochs are over here: a file for each vm, which whatever starts one looks at.
+//! Epoch tombstones. One file per VM records the highest epoch that has ended on this host. `blixard-lease run` refuses
+//! to start that epoch or an older one.
 //!
-//! Owns: the folder of those files, below `/run`: it outlives the daemon, and is empty after a boot, when nothing
-//! runs. Refuses to know: when an epoch ends.
+//! The files are under `/run`, so they outlive the daemon and are gone after a reboot, when nothing runs.
 //!
-//! A file is written before the unit is stopped for the last time, and so before it is seen that no process is
-//! left, and before that is reported. A start that was asked for before, whoever asked and however late it comes,
-//! finds it and executes nothing. Files stay: epochs of a vm only grow, also over its deletion.
+//! A tombstone is written before the unit's final stop, and therefore before the VM is reported as stopped. A start
+//! that was requested earlier finds the tombstone and executes nothing, however late it runs. Tombstones are not
+//! removed, because a VM's epochs only increase, even across its deletion.
 
 use std::fs::Permissions;
 use std::io::{Error, ErrorKind, Result, Write};
@@ -18,10 +18,10 @@ use blixard_types::{Epoch, VmId};
 
 use crate::files::Files;
 
-/// Numbers what is half-made: several vms may end at once.
+/// Makes temporary file names unique, because several VMs may end concurrently.
 static NEXT: AtomicU64 = AtomicU64::new(0);
 
-/// Ends every epoch of the vm up to this one.
+/// Records that all epochs of the VM up to `epoch` have ended.
 pub(crate) async fn end(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()> {
     let mark = files.layout.epoch_mark(vm);
     files
@@ -29,23 +29,24 @@ pub(crate) async fn end(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()>
             if read(&mark)?.is_some_and(|over| epoch <= over) {
                 return Ok(());
             }
-            // Whole or not at all: what is cut off would be another epoch. A unit's name may be as long as a file's.
+            // Write atomically, because a truncated number would be another epoch. The temporary name cannot extend the
+            // unit's name, which may already have the maximum length.
             let next = format!(".next-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
             let next = Path::new(&mark).with_file_name(next);
             let made = write(&next, &epoch.to_string()).and_then(|()| std::fs::rename(&next, mark));
-            // On a file system that is full each try would leave one.
+            // Otherwise each attempt on a full file system would leave a temporary file.
             made.inspect_err(|_| drop(std::fs::remove_file(&next)))
         })
         .await
 }
 
-/// Whether this epoch of the vm is over.
+/// Whether this epoch of the VM has ended.
 pub(crate) async fn is_over(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<bool> {
     let mark = files.layout.epoch_mark(vm);
     files.blocking(move || Ok(read(&mark)?.is_some_and(|over| epoch <= over))).await
 }
 
-/// From now on nothing starts that was to start without a lease. Whether it could before.
+/// Creates the marker that blocks starts without a lease. Returns whether it is new.
 pub(crate) async fn leased(files: Files<'_>) -> Result<bool> {
     let mark = format!("{}/{EPOCHS_LEASED}", files.layout.epochs_dir);
     files
@@ -59,7 +60,7 @@ pub(crate) async fn leased(files: Files<'_>) -> Result<bool> {
         .await
 }
 
-/// The machine is alone, and nobody here could hold a lease.
+/// Removes the marker, for a single host that has no lease watchdog.
 pub(crate) async fn not_leased(files: Files<'_>) -> Result<()> {
     let mark = format!("{}/{EPOCHS_LEASED}", files.layout.epochs_dir);
     files
@@ -78,9 +79,9 @@ fn read(mark: &str) -> Result<Option<Epoch>> {
     }
 }
 
-/// Readable by the accounts of vms, whatever the daemon's umask: their programs look.
+/// Writes a world-readable file regardless of the umask, because `blixard-lease run` reads it as the VM's account.
 fn write(path: &Path, text: &str) -> Result<()> {
-    // systemd makes it for the daemon's unit.
+    // Normally systemd creates this directory for the daemon's unit.
     if let Some(dir) = path.parent().filter(|dir| !dir.is_dir()) {
         std::fs::create_dir_all(dir)?;
         std::fs::set_permissions(dir, Permissions::from_mode(0o755))?;
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_epoch_that_is_over_stays_over_and_those_before_it_are() {
+    async fn tombstone_covers_earlier_epochs_and_never_decreases() {
         let dir = tempfile::tempdir().unwrap();
         let (layout, vm): (_, VmId) = (layout(dir.path()), "a-b/web".parse().unwrap());
         assert!(!is_over(files(&layout), &vm, Epoch(1)).await.unwrap());
@@ -119,11 +120,11 @@ mod tests {
         assert!(!is_over(files(&layout), &vm, Epoch(4)).await.unwrap());
         assert!(!is_over(files(&layout), &"a-b/db".parse().unwrap(), Epoch(1)).await.unwrap());
         let found: Vec<_> = std::fs::read_dir(&layout.epochs_dir).unwrap().collect();
-        assert_eq!(found.len(), 1, "nothing half-made is left: {found:?}");
+        assert_eq!(found.len(), 1, "a temporary file remains: {found:?}");
     }
 
     #[tokio::test]
-    async fn a_vm_whose_unit_has_the_longest_name_has_a_mark() {
+    async fn tombstone_supports_longest_unit_name() {
         let dir = tempfile::tempdir().unwrap();
         let layout = layout(dir.path());
         let named = |dashes: usize| format!("t{}x/v", "-".repeat(dashes)).parse::<VmId>().ok();
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_mark_that_cannot_be_read_is_an_error_and_no_epoch() {
+    async fn corrupt_tombstone_is_error() {
         let dir = tempfile::tempdir().unwrap();
         let (layout, vm): (_, VmId) = (layout(dir.path()), "web".parse().unwrap());
         end(files(&layout), &vm, Epoch(3)).await.unwrap();
@@ -143,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_lease_is_told_from_the_next_ones() {
+    async fn leased_reports_whether_marker_is_new() {
         let dir = tempfile::tempdir().unwrap();
         let layout = layout(dir.path());
         not_leased(files(&layout)).await.unwrap();

@@ -1,4 +1,4 @@
-//! The effects: one function for each action of the plan, run beside the agent.
+//! Executes the actions of a plan. Each function runs as a task next to the agent.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -19,62 +19,61 @@ use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, StorePath, VmId, VolumeName, chain};
 use tokio::sync::watch;
 
-use crate::cancel_start::{self, Begun, Wanted};
+use crate::cancel_start::{self, StartOutcome, Wanted};
 use crate::{Host, account, console_tail, epoch_tombstone, state_dir};
 
-/// Pause before a stop that did not work is tried again.
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Delay after a failed action, before the VM is planned again.
+const ACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What an action came to.
+/// The outcome of an action.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// The unit runs, or is about to end with the lease that it was started under.
+    /// The unit is running, or is about to be killed because its lease expired.
     Started { vm: VmId, epoch: Epoch, generation: GenerationNumber, under: Option<LeaseName> },
-    /// The closure is not in the store; nothing was started.
+    /// The closure is not in the store, so nothing was started.
     Lacking { vm: VmId, epoch: Epoch, generation: GenerationNumber },
-    /// The closure is in the store, and rooted.
+    /// The closure is in the store and has a GC root.
     Fetched { vm: VmId },
-    /// It cannot be had. The epoch is not ended yet.
+    /// The fetch failed. The epoch has not been ended yet.
     NotFetched { vm: VmId, ended: Ended },
-    /// The closure of the generation that is to run next is there or not, or could not be had.
+    /// The outcome of prefetching the next generation's closure.
     Prepared { vm: VmId, outcome: Result<Rooted, String> },
-    /// The run has ended, or never began, and no process of it is left.
+    /// The run ended or never began, and no process remains.
     Ended { vm: VmId, ended: Ended },
-    /// No process is left, as was asked.
+    /// The VM was stopped as requested, and no process remains.
     Stopped { vm: VmId },
-    /// It did not work and may have left something: look, and plan anew.
+    /// The action failed and may have left something behind. The VM must be observed and planned again.
     Unknown { vm: VmId },
-    /// Checks: all passed, or why one did not.
+    /// The result of the health checks.
     Probed { vm: VmId, outcome: Result<(), String> },
-    /// Its files are removed.
+    /// The VM's files were removed.
     Discarded { vm: VmId, epoch: Epoch },
-    /// One of its volumes is removed.
     VolumeDeleted { vm: VmId, volume: VolumeName, instance: Epoch },
-    /// The roots of these generations were dropped, as far as that works, and the directory if it was to go.
+    /// Removal was attempted for the GC roots of these generations, and for the state directory if requested.
     Cleaned { vm: VmId, generations: BTreeSet<GenerationNumber>, state_dir: bool },
 }
 
-/// What is started.
+/// The parameters of a start.
 pub(crate) struct StartOrder {
     pub(crate) epoch: Epoch,
     pub(crate) run: RunIntent,
-    /// The lease that it runs under.
+    /// The lease that the VM runs under.
     pub(crate) lease: Option<UnitLease>,
     pub(crate) wanted: watch::Receiver<Wanted>,
 }
 
-/// Roots and starts one generation.
+/// Adds the GC root for a generation and starts it.
 pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
     let (epoch, generation, since) = (order.epoch, order.run.generation, host.clock.wall());
     match epoch_tombstone::is_over(host.files(), &vm, epoch).await {
         Ok(false) => {}
         Ok(true) => {
-            // A daemon before this one has ended it, and may have said so.
+            // An earlier daemon ended this epoch, and may already have reported that.
             return stop(host, vm, StopCause::Ended(Ended::before(epoch)), since).await;
         }
         Err(error) => {
-            tracing::warn!(%vm, %epoch, error = chain(&error), "cannot tell whether the epoch is over, trying again");
-            tokio::time::sleep(RETRY_AFTER).await;
+            tracing::warn!(%vm, %epoch, error = chain(&error), "cannot read the epoch tombstone; retrying");
+            tokio::time::sleep(ACTION_RETRY_DELAY).await;
             return Done::Unknown { vm };
         }
     }
@@ -84,57 +83,57 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
             return Done::Started { vm, epoch, generation, under };
         }
         Ok(Attempt::Lacking) => return Done::Lacking { vm, epoch, generation },
-        // The epoch goes on: what is wanted may be another generation.
+        // Do not end the epoch, because another generation may be wanted in it.
         Ok(Attempt::Cancelled) => return stop(host, vm, StopCause::Replaced, since).await,
         Err(failure) => failure,
     };
     let Failure { exit, reason, made } = failure;
-    tracing::warn!(%vm, %epoch, %generation, reason, "could not start");
-    // Whatever is left of the attempt goes before anyone is told that nothing runs. If that cannot be
-    // made sure of, the outcome is unknown, and what is then seen decides.
+    tracing::warn!(%vm, %epoch, %generation, reason, "cannot start VM");
+    // Clean up before reporting that nothing runs. If that fails, the outcome is unknown and the next observation
+    // decides.
     match end_epoch(&host, &vm, epoch).await {
         Ok(()) => {
             end_volumes(&host, &vm).await;
-            take_back(&host, &vm, epoch, made).await;
+            remove_new_volumes(&host, &vm, epoch, made).await;
             let reason = console_tail::added_to(reason, &host, &vm, since).await;
             Done::Ended { vm, ended: Ended { epoch, generation, exit, reason } }
         }
         Err(error) => {
-            tracing::warn!(%vm, error, "could not clean up after a failed start");
+            tracing::warn!(%vm, error, "cannot clean up after a failed start");
             Done::Unknown { vm }
         }
     }
 }
 
-/// A placement is over: what is ephemeral goes. What cannot go now does at the next start, or the next end.
+/// Removes a VM's ephemeral volumes. A failure is retried at its next start or stop.
 async fn end_volumes(host: &Host, vm: &VmId) {
     if let Err(error) = host.volumes.end(vm.clone()).await {
-        tracing::warn!(%vm, error = chain(&error), "an ephemeral volume stays");
+        tracing::warn!(%vm, error = chain(&error), "cannot remove an ephemeral volume");
     }
 }
 
-/// Removes the new disks of a vm that its host could not start. Its next placement makes others, and would keep these
-/// beside them, one more at each try.
-async fn take_back(host: &Host, vm: &VmId, epoch: Epoch, made: Vec<VolumeName>) {
+/// Removes the volumes created for a start that failed because of the host. The next placement creates new instances,
+/// so each attempt would otherwise leave an image behind.
+async fn remove_new_volumes(host: &Host, vm: &VmId, epoch: Epoch, made: Vec<VolumeName>) {
     for volume in made {
         if let Err(error) = host.volumes.delete(vm.clone(), volume.clone(), epoch).await {
-            tracing::error!(%vm, %volume, error = chain(&error), "a new disk stays, which nothing uses");
+            tracing::error!(%vm, %volume, error = chain(&error), "cannot remove the unused volume of a failed start");
         }
     }
 }
 
-/// Ends an epoch: nothing starts at it any more, and nothing of it is left. What cannot be marked is stopped all
-/// the same, and not called ended.
+/// Writes the epoch's tombstone and stops the VM. If the write fails, the VM is still stopped, but an error is
+/// returned.
 async fn end_epoch(host: &Host, vm: &VmId, epoch: Epoch) -> Result<(), String> {
     let marked = epoch_tombstone::end(host.files(), vm, epoch).await;
     end(host, vm).await?;
     marked.map_err(|error| {
         let (dir, error) = (&host.layout.epochs_dir, chain(&error));
-        format!("cannot write that epoch {epoch} is over, below {dir}: {error}")
+        format!("cannot write the tombstone for epoch {epoch} in {dir}: {error}")
     })
 }
 
-/// Stops the unit of a vm until no process is left, and then takes its devices, its interfaces and its account away.
+/// Stops a VM's unit until no process remains, then releases its devices, account and network interfaces.
 async fn end(host: &Host, vm: &VmId) -> Result<(), String> {
     host.units.stop(RunUnitName::of(vm)).await.map_err(|error| chain(&error))?;
     host.devices.release(vm.clone()).await.map_err(|error| chain(&error))?;
@@ -142,26 +141,26 @@ async fn end(host: &Host, vm: &VmId) -> Result<(), String> {
     host.networks.remove(vm.clone()).await.map_err(|error| chain(&error))
 }
 
-/// Why a start has not worked.
+/// Why a start failed.
 struct Failure {
-    /// Whose it is.
+    /// Whether the host or the VM is at fault.
     exit: Exit,
     reason: String,
-    /// The new disks that go with it: they were made for it, and nothing has run with them.
+    /// Volumes to remove, because they were created for this start and never used.
     made: Vec<VolumeName>,
 }
 
-/// The disks that a vm gets with this placement.
+/// The volumes that this placement reserved.
 struct NewDisks {
-    /// Those that were made for this start.
+    /// Created by this start.
     made: Vec<VolumeName>,
-    /// Those that were there: a start before it, of which nobody knows what it came to, has made them.
+    /// Created by an earlier start whose outcome is unknown.
     found: Vec<VolumeName>,
 }
 
 impl NewDisks {
     fn of(StartOrder { epoch, run, .. }: &StartOrder, made: &[VolumeName]) -> Self {
-        // What was promised by a placement before stays promised, whatever becomes of this one.
+        // Volumes reserved by an earlier placement stay reserved, whatever happens to this one.
         let new = run
             .volumes
             .iter()
@@ -180,26 +179,27 @@ impl Failure {
         Self { exit: Exit::HostFailed, reason, made: Vec::new() }
     }
 
-    /// Its configuration does not let vms have what this one wants.
+    /// The host's policy does not allow something that the VM requests.
     fn of_policy(error: &dyn Display) -> Self {
         Self::host_failed(format!("this host {error}"))
     }
 
-    /// Nothing of the vm has been tried yet.
+    /// The host failed before any of the VM's code ran.
     fn of_host(error: &(dyn std::error::Error + 'static)) -> Self {
         Self::host_failed(chain(error))
     }
 
-    /// The unit was not started, after the disks were made. The servers forget the new disks of what was hindered, and place
-    /// it anywhere. So where one stays, the start counts as failed, and the vm comes back to it.
+    /// The unit failed to start after the volumes were created. After a host failure, the servers forget the new
+    /// volumes and may place the VM anywhere. So if a new volume must be kept, this counts as a failure of the VM,
+    /// which keeps it on this host.
     fn of_unit(error: &UnitError, new: NewDisks) -> Self {
         let host_failed = Self::host_failed(chain(error));
         let fails = match error {
-            // Nobody knows what systemd did after it was last heard.
+            // It is unknown what systemd did after the connection was lost.
             UnitError::Unreachable { .. } => new.any(),
-            // It was not begun: what serves it directories of the host has failed, or its lease.
+            // The unit never started, because its shares or the lease watchdog failed.
             UnitError::Job { result, .. } if result == "dependency" => new.any(),
-            // Another job that ended without success has run something of the vm's.
+            // Any other failed job has run some of the VM's code.
             UnitError::Job { .. } => true,
             _ => !new.found.is_empty(),
         };
@@ -211,7 +211,7 @@ impl Failure {
     }
 }
 
-/// What a start came to that has not failed.
+/// The outcome of a start that did not fail.
 enum Attempt {
     Started,
     Lacking,
@@ -233,18 +233,18 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     let made = host.volumes.prepare(vm.clone(), run.spec.account.clone(), images).await;
     let new = NewDisks::of(order, &made.map_err(|error| Failure::of_host(&error))?);
     let begun = cancel_start::start(host.units.as_ref(), unit, wanted.clone()).await;
-    if begun.map_err(|error| Failure::of_unit(&error, new))? == Begun::Cancelled {
+    if begun.map_err(|error| Failure::of_unit(&error, new))? == StartOutcome::Cancelled {
         return Ok(Attempt::Cancelled);
     }
     tracing::info!(%vm, %epoch, generation = %run.generation, "started");
     Ok(Attempt::Started)
 }
 
-/// Makes the taps of a vm, and gives what removes each.
+/// Creates a VM's tap devices, and returns the command that removes each.
 async fn make_taps(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<Vec<String>>, Failure> {
     let taps = taps(&run.spec, host.layout.bridge.as_deref());
     if !taps.is_empty() {
-        // The units of a run that has ended by itself may still be about to remove taps of these names.
+        // The units of a run that exited may still be about to remove taps with these names.
         host.units.stop(RunUnitName::of(vm)).await.map_err(|error| Failure::of_host(&error))?;
     }
     let removals = taps.iter().map(|tap| host.networks.removal(tap)).collect();
@@ -252,7 +252,7 @@ async fn make_taps(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<Vec<St
     Ok(removals)
 }
 
-/// What the hypervisor opens for the devices of the host that the vm gets.
+/// Prepares the VM's passthrough devices, and returns the device files that the hypervisor opens.
 async fn devices(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<String>, Failure> {
     let (given, spec) = (&host.hello.facts.policy.devices, &run.spec);
     offers(given, &spec.devices).map_err(|error| Failure::of_policy(&error))?;
@@ -260,16 +260,16 @@ async fn devices(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<String>,
     handed.map_err(|error| Failure::of_host(&error))
 }
 
-/// Whether a closure could be rooted.
+/// Whether a closure got its GC root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rooted {
-    /// It is in the store for as long as the root is there.
+    /// The closure stays in the store while the root exists.
     Yes,
-    /// It is not in the store.
+    /// The closure is not in the store.
     NotThere,
 }
 
-/// Makes the root of a generation, whose path is then in the store for as long as the root is there.
+/// Adds the GC root of a generation, if its closure is in the store.
 pub(crate) async fn keep(
     host: &Host,
     vm: &VmId,
@@ -277,18 +277,18 @@ pub(crate) async fn keep(
     path: &StorePath,
 ) -> Result<Rooted, String> {
     let root = generation_root(vm, generation);
-    // It was kept before this daemon, or before a stop: with hundreds of vms a look at all roots for each is long.
+    // Fast path for a root that already exists. Listing all roots for each of hundreds of VMs is slow.
     let own = host.store.share_root(root.clone(), path.clone(), root.clone()).await;
     if own.map_err(|error| chain(&error))? == Sharing::Shared {
         return Ok(Rooted::Yes);
     }
-    for watchdog in watchdogs(host, vm, path).await? {
+    for watchdog in builder_roots(host, vm, path).await? {
         let shared = host.store.share_root(root.clone(), path.clone(), watchdog).await;
         if shared.map_err(|error| chain(&error))? == Sharing::Shared {
             return Ok(Rooted::Yes);
         }
     }
-    // Asked first, because it is the one failure that can be mended.
+    // Check this first, because a missing path is the only failure that a fetch can fix.
     let missing = host.store.missing(vec![path.clone()]).await.map_err(|error| chain(&error))?;
     if !missing.is_empty() {
         return Ok(Rooted::NotThere);
@@ -297,9 +297,9 @@ pub(crate) async fn keep(
     Ok(Rooted::Yes)
 }
 
-/// The builder's roots of this path for this vm, if it was built here. They were made before the
-/// generation was proposed, and stay for as long as it is kept.
-async fn watchdogs(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<RootName>, String> {
+/// The builder's GC roots for this path and VM, if it was built on this node. They exist from before the generation is
+/// proposed until it is forgotten.
+async fn builder_roots(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<RootName>, String> {
     let roots = host.store.roots().await.map_err(|error| chain(&error))?;
     let holds = |(root, target): (RootName, StorePath)| {
         let own = target == *path && build_of(&root).is_some_and(|(_, of)| of == *vm);
@@ -308,8 +308,8 @@ async fn watchdogs(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<RootN
     Ok(roots.into_iter().filter_map(holds).collect())
 }
 
-/// Asks a guest to shut down, gives it its time, and stops its unit. Should the daemon end meanwhile, the
-/// asking goes on in its own unit, and the next daemon begins here again.
+/// Asks a guest to shut down, waits up to its timeout, and stops its unit. The request runs in a separate unit, so it
+/// survives a daemon restart, and the next daemon resumes here.
 pub(crate) async fn shutdown(
     host: Host,
     vm: VmId,
@@ -317,31 +317,31 @@ pub(crate) async fn shutdown(
     cause: StopCause,
     since: UnixMillis,
 ) -> Done {
-    tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "asking the guest to shut down");
+    tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
     let kill_cause = match host.units.shutdown(ask).await {
         Ok(Asked::Ended) => None,
         Ok(Asked::Runs { reason }) => Some(reason),
         Err(error) => Some(chain(&error)),
     };
     let cause = if let Some(reason) = kill_cause {
-        tracing::warn!(%vm, reason, "the guest is killed");
+        tracing::warn!(%vm, reason, "guest did not shut down and will be killed");
         cause.killed(&reason)
     } else {
-        tracing::info!(%vm, "the guest has shut down");
+        tracing::info!(%vm, "guest shut down");
         cause
     };
     stop(host, vm, cause, since).await
 }
 
-/// Stops a vm, which has run since then, until no process and no interface of it is left.
+/// Stops a VM until none of its processes and network interfaces remain. `since` is when the run started.
 pub(crate) async fn stop(host: Host, vm: VmId, cause: StopCause, since: UnixMillis) -> Done {
     let gone = match &cause {
         StopCause::Ended(ended) => end_epoch(&host, &vm, ended.epoch).await,
         StopCause::Orphan | StopCause::Withdrawn | StopCause::Replaced => end(&host, &vm).await,
     };
     if let Err(error) = gone {
-        tracing::warn!(%vm, error, "could not stop, trying again");
-        tokio::time::sleep(RETRY_AFTER).await;
+        tracing::warn!(%vm, error, "cannot stop VM; retrying");
+        tokio::time::sleep(ACTION_RETRY_DELAY).await;
         return Done::Unknown { vm };
     }
     tracing::info!(%vm, cause = describe(&cause), "stopped");
@@ -362,14 +362,14 @@ pub(crate) async fn stop(host: Host, vm: VmId, cause: StopCause, since: UnixMill
 
 fn describe(cause: &StopCause) -> &str {
     match cause {
-        StopCause::Orphan => "nothing is assigned",
-        StopCause::Withdrawn => "it should not run",
-        StopCause::Replaced => "another generation or placement should run",
+        StopCause::Orphan => "the VM is not assigned to this host",
+        StopCause::Withdrawn => "the VM should not run",
+        StopCause::Replaced => "replaced by another generation or placement",
         StopCause::Ended(Ended { reason, .. }) => reason,
     }
 }
 
-/// Runs the checks of a vm, one after another.
+/// Runs a VM's health checks in order, until one fails.
 pub(crate) async fn probe(host: Host, vm: VmId, run: RunIntent) -> Done {
     let mut outcome = Ok(());
     for check in run.spec.health.checks {
@@ -381,18 +381,18 @@ pub(crate) async fn probe(host: Host, vm: VmId, run: RunIntent) -> Done {
     Done::Probed { vm, outcome }
 }
 
-/// Takes back what a daemon before this one may have left to a vm that is gone.
+/// Releases devices that an earlier daemon may have left assigned to a deleted VM.
 async fn release_devices(host: &Host, vm: &VmId) {
     if let Err(error) = host.devices.release(vm.clone()).await {
-        tracing::warn!(%vm, error = chain(&error), "the devices of a vm that is gone are not free");
+        tracing::warn!(%vm, error = chain(&error), "cannot release the devices of a deleted VM");
     }
 }
 
-/// Removes the files of a vm that goes away.
+/// Removes the files of a VM that is being deleted.
 pub(crate) async fn discard(host: Host, vm: VmId, epoch: Epoch) -> Done {
     release_devices(&host, &vm).await;
     if let Err(error) = host.networks.remove(vm.clone()).await {
-        tracing::warn!(%vm, error = chain(&error), "the interfaces of a vm that goes away stay");
+        tracing::warn!(%vm, error = chain(&error), "cannot remove the network interfaces of a deleted VM");
     }
     account::close(&host, &vm).await;
     let removed = match state_dir::remove(host.files(), &vm).await {
@@ -402,31 +402,32 @@ pub(crate) async fn discard(host: Host, vm: VmId, epoch: Epoch) -> Done {
     match removed {
         Ok(()) => Done::Discarded { vm, epoch },
         Err(error) => {
-            tracing::warn!(%vm, error, "the files of a vm that goes away stay, trying again");
-            tokio::time::sleep(RETRY_AFTER).await;
+            tracing::warn!(%vm, error, "cannot remove the files of a deleted VM; retrying");
+            tokio::time::sleep(ACTION_RETRY_DELAY).await;
             Done::Unknown { vm }
         }
     }
 }
 
-/// Removes a volume of a vm.
 pub(crate) async fn delete_volume(host: Host, vm: VmId, volume: VolumeName, instance: Epoch) -> Done {
     match host.volumes.delete(vm.clone(), volume.clone(), instance).await {
         Ok(()) => Done::VolumeDeleted { vm, volume, instance },
         Err(error) => {
-            tracing::warn!(%vm, %volume, error = chain(&error), "a volume stays, trying again");
-            tokio::time::sleep(RETRY_AFTER).await;
+            tracing::warn!(%vm, %volume, error = chain(&error), "cannot delete a volume; retrying");
+            tokio::time::sleep(ACTION_RETRY_DELAY).await;
             Done::Unknown { vm }
         }
     }
 }
 
-/// Drops roots, one that cannot be dropped is tried again when the next look around finds it; and of a vm that is gone what
-/// a daemon before this one may have left: its interfaces, and its directory unless its guest has left files there.
+/// Removes unneeded GC roots. The next sweep finds any that could not be removed.
+///
+/// For a VM that has left this host, also removes what an earlier daemon may have left: network interfaces, and the
+/// state directory if it holds no files.
 pub(crate) async fn clean(host: Host, vm: VmId, leftovers: Leftovers) -> Done {
     if leftovers.state_dir {
         if let Err(error) = host.networks.remove(vm.clone()).await {
-            tracing::warn!(%vm, error = chain(&error), "the interfaces of a vm that is gone stay");
+            tracing::warn!(%vm, error = chain(&error), "cannot remove the network interfaces of a VM that left this host");
         }
         release_devices(&host, &vm).await;
         end_volumes(&host, &vm).await;
@@ -436,18 +437,18 @@ pub(crate) async fn clean(host: Host, vm: VmId, leftovers: Leftovers) -> Done {
     let Leftovers { generations, state_dir } = leftovers;
     for &generation in &generations {
         if let Err(error) = host.store.remove_root(generation_root(&vm, generation)).await {
-            tracing::warn!(%vm, %generation, error = chain(&error), "a root stays, trying again later");
+            tracing::warn!(%vm, %generation, error = chain(&error), "cannot remove a GC root; will retry");
         }
     }
     Done::Cleaned { vm, generations, state_dir }
 }
 
-/// What a vm leaves behind on its host.
+/// What to clean up for a VM.
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
-    /// Generations that nothing needs.
+    /// Generations whose GC roots are no longer needed.
     pub(crate) generations: BTreeSet<GenerationNumber>,
-    /// Whether its directory goes, too.
+    /// Whether to clean up the state directory too.
     pub(crate) state_dir: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A closure that is not here: fetched from the nodes that have it, and rooted.
+//! Fetches missing closures from other nodes and adds their GC roots.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,22 +11,22 @@ use blixard_types::{Epoch, VmId, chain};
 use crate::Host;
 use crate::execute::{Done, Rooted, keep};
 
-/// Fetches what the store lacks of a generation's closure. Nothing runs meanwhile, and nothing has to
-/// be cleaned up when this is given up. So it does not end the epoch itself when that is in vain.
+/// Fetches the missing paths of a generation's closure. This may be cancelled at any point without cleanup, so on
+/// failure it leaves ending the epoch to the agent.
 pub(crate) async fn fetch(host: Host, vm: VmId, epoch: Epoch, run: RunIntent) -> Done {
     let generation = run.generation;
     match try_fetch(&host, &vm, &run.wanted()).await {
         Ok(()) => Done::Fetched { vm },
         Err(reason) => {
-            tracing::warn!(%vm, %epoch, %generation, reason, "could not fetch");
+            tracing::warn!(%vm, %epoch, %generation, reason, "cannot fetch closure");
             let reason = format!("fetching {}: {reason}", run.closure.root);
             Done::NotFetched { vm, ended: Ended::host_failed(epoch, generation, reason) }
         }
     }
 }
 
-/// Roots the closure of the generation that is to run next, or that may come here, and fetches it before where that is
-/// asked for. Nothing of what runs is touched.
+/// Adds the GC root for a VM's next generation or standby copy, and fetches the closure first if `fetches` is set. Does
+/// not affect the running VM.
 pub(crate) async fn prepare(host: Host, vm: VmId, wanted: WantedClosure, fetches: bool) -> Done {
     let (generation, root) = (wanted.generation, &wanted.closure.root);
     let outcome = match keep(&host, &vm, generation, root).await {
@@ -34,11 +34,11 @@ pub(crate) async fn prepare(host: Host, vm: VmId, wanted: WantedClosure, fetches
         rooted => rooted,
     };
     if let Ok(Rooted::Yes) = outcome {
-        tracing::info!(%vm, %generation, %root, "what may run next is here");
+        tracing::info!(%vm, %generation, %root, "prefetched closure");
     }
     let outcome = outcome.map_err(|reason| {
-        tracing::warn!(%vm, %generation, reason, "cannot have what may run next, trying again");
-        format!("{root} cannot be had: {reason}")
+        tracing::warn!(%vm, %generation, reason, "cannot prefetch closure; retrying");
+        format!("cannot prefetch {root}: {reason}")
     });
     Done::Prepared { vm, outcome }
 }
@@ -56,17 +56,17 @@ async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(),
             tracing::info!(%vm, %generation, root = %closure.root, took_ms, "fetched");
             Ok(())
         }
-        Rooted::NotThere => Err("it was fetched and is not in the store".to_owned()),
+        Rooted::NotThere => Err("the closure is missing from the store after the fetch".to_owned()),
     }
 }
 
-/// Says each tenth of the way.
+/// Logs progress in steps of 10%.
 fn progress(vm: &VmId) -> FetchProgress {
-    let (vm, told) = (vm.clone(), AtomicU64::new(0));
+    let (vm, logged) = (vm.clone(), AtomicU64::new(0));
     Arc::new(move |progress| {
         let (bytes, of) = progress.bytes;
         let tenth = bytes * 10 / of.max(1);
-        if told.fetch_max(tenth + 1, Ordering::Relaxed) <= tenth {
+        if logged.fetch_max(tenth + 1, Ordering::Relaxed) <= tenth {
             tracing::info!(%vm, %progress, "fetching");
         }
     })

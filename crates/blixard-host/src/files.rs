@@ -1,15 +1,15 @@
-//! The host's own files: where they are, and where the work on them is done.
+//! The host's file layout, and where blocking file I/O runs.
 
 use std::io::{Error, Result};
 
 use blixard_core::host::unit::HostLayout;
 
-/// Where work is done that may wait for a disk.
+/// Where blocking file I/O runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Offload {
-    /// On a thread that may wait.
+    /// On tokio's blocking threads.
     Threads,
-    /// In the task that asks: a simulation decides what comes first.
+    /// In the calling task, which keeps simulations deterministic.
     Inline,
 }
 

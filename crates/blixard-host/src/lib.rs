@@ -1,8 +1,9 @@
-//! The host agent: it runs what this node is granted, and nothing else.
+//! The host agent, which runs exactly the VMs that the leader assigns to this node.
 //!
-//! Owns: observing units, asking core for the next step of each vm, and carrying it out: root, start,
-//! stop, check, report; and telling the holder of the host's lease of every grant. Refuses to know: why a vm is placed here, how systemd and Nix are spoken to,
-//! and any rule of [`blixard_core::host::reconcile`].
+//! It observes systemd units, gets each VM's next action from [`blixard_core::host::reconcile`], and executes it: add
+//! GC roots, start, stop, check and report. It also passes every grant to the lease watchdog.
+//!
+//! Out of scope: scheduling, and the adapters for systemd and Nix.
 
 mod account;
 mod agent;
@@ -45,46 +46,33 @@ pub use agent::{AgentError, run};
 use files::Files;
 pub use files::Offload;
 
-/// What a host agent is made of.
+/// The dependencies of a host agent.
 #[derive(Clone)]
 pub struct Host {
-    /// Who it is.
+    /// The host's identity and facts.
     pub hello: Hello,
-    /// What people call it.
+    /// The node name.
     pub name: String,
-    /// Where vms keep their files.
+    /// Where VMs keep their files.
     pub layout: HostLayout,
-    /// The servers.
     pub servers: Arc<dyn ServerAccess>,
-    /// systemd.
     pub units: Arc<dyn UnitManager>,
-    /// What holds its lease.
     pub watchdog: Arc<dyn LeaseWatchdog>,
-    /// What keeps it from sleeping.
     pub sleep_inhibitor: Arc<dyn SleepInhibitor>,
-    /// Its users.
     pub accounts: Arc<dyn Accounts>,
     /// The accounts that specs may name here.
     pub named_accounts: Vec<Account>,
-    /// Its network.
     pub networks: Arc<dyn Networks>,
-    /// What is plugged into it.
     pub devices: Arc<dyn Devices>,
-    /// Its disk.
     pub volumes: Arc<dyn Volumes>,
-    /// What measures the room on it; nothing where that never changes.
+    /// Measures the disk capacity. `None` if the capacity is fixed.
     pub gauge: Option<Arc<dyn DiskGauge>>,
-    /// The local store.
     pub store: Arc<dyn NixStore>,
-    /// Closures that other nodes have.
     pub closures: Arc<dyn ClosureFetcher>,
-    /// What guests say.
+    /// The source of console output.
     pub journal: Arc<dyn Journal>,
-    /// Checks.
     pub probe: Arc<dyn HealthProbe>,
-    /// Time.
     pub clock: Arc<dyn Clock>,
-    /// Where work on its files is done.
     pub offload: Offload,
 }
 
@@ -98,16 +86,14 @@ impl Host {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot reach a server: {reason}")]
 pub struct AccessError {
-    /// Why.
     pub reason: String,
 }
 
-/// Connects to a server, to any that answers.
+/// Connects to the leader's host service.
 pub trait ServerAccess: Send + Sync + 'static {
-    /// A client of the host service.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>>;
 
-    /// Waits until another server is to be spoken to than now: the one that was connected to may be a machine that is off.
+    /// Waits until the leader changes. The connection to a leader that lost power does not close by itself.
     fn moved(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
@@ -115,6 +101,7 @@ pub trait ServerAccess: Send + Sync + 'static {
 
 /// Measures the disk of a host.
 pub trait DiskGauge: Send + Sync + 'static {
-    /// What volumes can have of it now, in MiB, as [`blixard_core::state_machine::state::NodeFacts`] has it; nothing if that cannot be told.
+    /// The current capacity for volumes in MiB, as in [`blixard_core::state_machine::state::NodeFacts`]. `None` if it
+    /// cannot be measured.
     fn disk_mib(&self) -> BoxFuture<'_, Option<u64>>;
 }

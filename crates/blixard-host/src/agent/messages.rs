@@ -1,4 +1,4 @@
-//! What the agent says to its server, and what it hears.
+//! The messages between the agent and the leader.
 
 use blixard_core::fencing::assignment::Intent;
 use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, RunningVm};
@@ -24,10 +24,10 @@ impl Agent {
                 self.unanswered = None;
                 match decode_grant(grant) {
                     Ok(mut grant) => {
-                        name_the_cure(&mut grant, &self.host.name);
+                        add_upgrade_hints(&mut grant, &self.host.name);
                         self.on_grant(grant);
                     }
-                    Err(error) => tracing::warn!(%error, "a grant cannot be read"),
+                    Err(error) => tracing::warn!(%error, "cannot decode a grant"),
                 }
             }
             LinkEvent::Message(server_message::Message::News(_)) => self.send_heartbeat(),
@@ -36,9 +36,8 @@ impl Agent {
                     return;
                 };
                 if !answer.refusal.is_empty() {
-                    // The state has moved on. What to do about it is in the next grant, not in the one
-                    // that this report came from.
-                    tracing::info!(%vm, %epoch, refusal = answer.refusal, "a report was refused");
+                    // The state has changed. Wait for the next grant, because the current one is stale.
+                    tracing::info!(%vm, %epoch, refusal = answer.refusal, "the server rejected a report");
                     self.refused.insert(vm);
                     return self.send_heartbeat();
                 }
@@ -46,11 +45,11 @@ impl Agent {
                 memory.work = Work::Idle;
                 memory.acknowledged = Some((epoch, report));
             }
-            // The agent ends with it, before it comes here.
+            // Handled by `on_links`.
             LinkEvent::Replaced => {}
             LinkEvent::Down => {
                 (self.server, self.unanswered) = (None, None);
-                // What was not answered is said again on the next stream.
+                // Unanswered reports are sent again on the next stream.
                 for (_, (vm, ..)) in std::mem::take(&mut self.reports.open) {
                     self.set_work(&vm, Work::Idle);
                 }
@@ -76,7 +75,7 @@ impl Agent {
         }
         let cancel_at = *self.unanswered.get_or_insert(now) + self.lease.wait_limit();
         if now >= cancel_at {
-            tracing::warn!("the server does not answer; another stream is opened");
+            tracing::warn!("the server does not answer heartbeats; reconnecting");
             return self.lost.notify_one();
         }
         self.heartbeat_at = self.heartbeat_at.min(cancel_at);
@@ -96,8 +95,7 @@ impl Agent {
         self.send(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
     }
 
-    /// Sends without waiting. What does not fit is said again: heartbeats by the clock, reports by the
-    /// next plan.
+    /// Sends without blocking. If the buffer is full, the next heartbeat or plan sends the message again.
     fn send(&mut self, message: host_message::Message) -> bool {
         let Some(server) = &self.server else { return false };
         let sent = server.try_send(HostMessage { message: Some(message) }).is_ok();
@@ -109,14 +107,14 @@ impl Agent {
     }
 }
 
-/// Has the servers told what helps a vm that a newer one of them has defined.
-fn name_the_cure(grant: &mut Grant, host: &str) {
+/// Replaces the reason of each undecodable assignment with an upgrade hint, which is reported to the servers.
+fn add_upgrade_hints(grant: &mut Grant, host: &str) {
     let GrantContent::Whole(set) = &mut grant.content else { return };
     for (vm, assignment) in &mut set.assignments {
         let Intent::Unreadable(what) = &mut assignment.intent else { continue };
-        let cure = format!("this host's version cannot read it: update blixardd on {host}");
-        let reason = std::mem::replace(&mut what.reason, cure);
-        tracing::warn!(%vm, reason, "what the servers say of a vm cannot be read, so it is left as it is");
+        let hint = format!("this host's version cannot read the assignment; upgrade blixardd on {host}");
+        let reason = std::mem::replace(&mut what.reason, hint);
+        tracing::warn!(%vm, reason, "cannot decode the VM's assignment; leaving the VM unchanged");
     }
 }
 
@@ -132,7 +130,7 @@ mod tests {
     use crate::execute::tests::idle_host;
 
     #[tokio::test(start_paused = true)]
-    async fn the_second_heartbeat_of_a_daemon_has_the_pace_of_its_first_grant() {
+    async fn first_grant_sets_next_heartbeat_interval() {
         let dir = tempfile::tempdir().unwrap();
         let mut agent = Agent::new(idle_host(dir.path()), [].into(), Arc::default());
         let (server, _heard) = tokio::sync::mpsc::channel(8);
@@ -152,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_is_too_old_for_a_vm_names_itself_and_the_cure() {
+    fn unreadable_assignment_gets_upgrade_hint() {
         let vm: VmId = "web".parse().unwrap();
         let intent = Intent::Unreadable(Unreadable { generation: None, reason: "spec: schema 9".to_owned() });
         let assignments = [(vm.clone(), Assignment { epoch: Epoch(1), intent })].into();
@@ -165,9 +163,9 @@ mod tests {
             pace: Pace::default(),
             content: GrantContent::Whole(AssignmentSet { assignments, ..AssignmentSet::default() }),
         };
-        name_the_cure(&mut grant, "n3");
+        add_upgrade_hints(&mut grant, "n3");
         let GrantContent::Whole(set) = grant.content else { panic!() };
         let Intent::Unreadable(what) = &set.assignments[&vm].intent else { panic!() };
-        assert_eq!(what.reason, "this host's version cannot read it: update blixardd on n3");
+        assert_eq!(what.reason, "this host's version cannot read the assignment; upgrade blixardd on n3");
     }
 }

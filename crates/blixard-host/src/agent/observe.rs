@@ -1,8 +1,7 @@
-//! Which view of the units the agent has, and what it looks at again.
+//! Tracks which systemd units the agent must observe again.
 //!
-//! Owns: that a vm is planned only once it was seen after the last that was done about it. Looks at all units at
-//! first, and when changes were lost; else at those that have changed: with many vms one that starts would
-//! otherwise cost a look at each of the others.
+//! A VM is planned only after it was observed following its last action. All units are observed at startup and when
+//! change events were lost. Otherwise only changed units are, so that one start does not cost a query per VM.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,49 +13,47 @@ use blixard_types::{VmId, chain};
 use super::{Agent, RETRY_DELAY};
 use crate::memory::take_in;
 
-/// What is to be seen.
+/// Pending and running observations.
 #[derive(Debug, Default)]
 pub(super) struct Observation {
-    /// Whether any unit may have changed since the last observation was begun.
+    /// Whether any unit may have changed since the last observation began.
     all: bool,
-    /// The vms whose units may have changed since.
+    /// The VMs whose units may have changed since then.
     changed: BTreeSet<VmId>,
-    /// Whether there has been one that counts.
+    /// Whether a valid observation has completed.
     pub(super) made: bool,
-    /// The running one does not count: it was begun too early.
-    void: bool,
-    /// Vms whose action was done before the running observation was begun.
+    /// The running observation began too early to be valid.
+    invalid: bool,
+    /// VMs whose action finished before the running observation began.
     releasing: BTreeSet<VmId>,
-    /// Vms whose action was done since.
+    /// VMs whose action finished after that.
     finished: BTreeSet<VmId>,
-    /// Vms whose units are being started or stopped. A start changes a unit ten times; what it comes to is looked at
-    /// when it is done.
+    /// VMs whose units are being started or stopped. A start changes a unit about ten times, so it is observed only at
+    /// the end.
     acting: BTreeSet<VmId>,
 }
 
-/// What is looked at.
+/// The units that an observation covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Sight {
-    /// All units.
+enum Scope {
     All,
-    /// Those of these vms.
     Of(BTreeSet<VmId>),
 }
 
-/// An observation.
+/// The result of an observation.
 #[derive(Debug)]
 pub(super) struct Seen {
-    sight: Sight,
+    scope: Scope,
     units: Result<Vec<ObservedUnit>, UnitError>,
 }
 
 impl Observation {
-    /// Nothing was seen yet.
+    /// The initial state, with a full observation due.
     pub(super) fn due() -> Self {
         Self { all: true, ..Self::default() }
     }
 
-    /// Something has changed.
+    /// Records a change event.
     pub(super) fn note(&mut self, change: UnitChange) {
         match change {
             UnitChange::Unit(vm) if self.acting.contains(&vm) => {}
@@ -65,47 +62,47 @@ impl Observation {
         }
     }
 
-    /// Everything may have changed, or was not seen.
+    /// Requests a full observation.
     pub(super) fn observe_all(&mut self) {
         self.all = true;
     }
 
-    /// What is seen counts only if it is looked for from now on.
+    /// Invalidates all observations that have begun so far.
     pub(super) fn forget(&mut self) {
-        (self.all, self.made, self.void) = (true, false, true);
+        (self.all, self.made, self.invalid) = (true, false, true);
     }
 
-    /// The unit of a vm is started or stopped from now on, until that is finished.
+    /// Records that a VM's unit is being started or stopped.
     pub(super) fn act(&mut self, vm: VmId) {
         self.acting.insert(vm);
     }
 
-    /// Whether any is.
+    /// Whether any unit is being started or stopped.
     pub(super) fn acts(&self) -> bool {
         !self.acting.is_empty()
     }
 
-    /// The vm may be planned again once it has been observed anew.
+    /// Ends an action. The VM can be planned again after its next observation.
     pub(super) fn finish(&mut self, vm: VmId) {
         self.acting.remove(&vm);
         self.changed.insert(vm.clone());
         self.finished.insert(vm);
     }
 
-    /// What the next observation is of, if one is due; it is begun now.
-    fn begin(&mut self) -> Option<Sight> {
+    /// Begins the next observation, if one is due, and returns its scope.
+    fn begin(&mut self) -> Option<Scope> {
         if !self.all && self.changed.is_empty() {
             return None;
         }
         let changed = std::mem::take(&mut self.changed);
         self.releasing.append(&mut self.finished);
-        self.void = false;
-        Some(if std::mem::take(&mut self.all) { Sight::All } else { Sight::Of(changed) })
+        self.invalid = false;
+        Some(if std::mem::take(&mut self.all) { Scope::All } else { Scope::Of(changed) })
     }
 }
 
 impl Agent {
-    /// Begins an observation where one is due and none is running.
+    /// Begins an observation if one is due and none is running.
     pub(super) fn observe(&mut self) {
         self.observe_after(Duration::ZERO);
     }
@@ -114,30 +111,30 @@ impl Agent {
         if !self.observing.is_empty() {
             return;
         }
-        let Some(sight) = self.observation.begin() else { return };
+        let Some(scope) = self.observation.begin() else { return };
         let units = self.host.units.clone();
         self.observing.spawn(async move {
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
-            let units = match sight.clone() {
-                Sight::All => units.observe().await,
-                Sight::Of(vms) => units.look(vms).await,
+            let units = match scope.clone() {
+                Scope::All => units.observe().await,
+                Scope::Of(vms) => units.look(vms).await,
             };
-            Seen { sight, units }
+            Seen { scope, units }
         });
     }
 
     pub(super) fn on_observed(&mut self, seen: Option<Seen>) {
         match seen {
-            Some(Seen { sight, units: Ok(units) }) => {
-                match sight {
-                    Sight::All => self.units.clear(),
-                    Sight::Of(vms) => self.units.retain(|vm, _| !vms.contains(vm)),
+            Some(Seen { scope, units: Ok(units) }) => {
+                match scope {
+                    Scope::All => self.units.clear(),
+                    Scope::Of(vms) => self.units.retain(|vm, _| !vms.contains(vm)),
                 }
                 self.units.extend(units.into_iter().map(|unit| (unit.vm.clone(), unit)));
                 take_in(&mut self.memories, &self.units, self.host.clock.boot());
-                self.observation.made |= !self.observation.void;
+                self.observation.made |= !self.observation.invalid;
                 for vm in std::mem::take(&mut self.observation.releasing) {
                     self.set_work(&vm, Work::Idle);
                     self.mark_observed(&vm);
@@ -145,7 +142,7 @@ impl Agent {
                 self.end_units_of_earlier_leases();
             }
             Some(Seen { units: Err(error), .. }) => {
-                tracing::warn!(error = chain(&error), "cannot observe units, trying again");
+                tracing::warn!(error = chain(&error), "cannot observe units; retrying");
                 self.observe_later();
             }
             None => self.observe_later(),
@@ -167,55 +164,55 @@ mod tests {
     }
 
     #[test]
-    fn only_what_has_changed_is_looked_at_unless_changes_were_lost() {
+    fn only_changed_units_are_observed_unless_events_lost() {
         let mut observation = Observation::due();
-        assert_eq!(observation.begin(), Some(Sight::All), "at first all");
+        assert_eq!(observation.begin(), Some(Scope::All), "the first observation is full");
         assert_eq!(observation.begin(), None);
         observation.note(UnitChange::Unit(vm("a")));
         observation.finish(vm("b"));
-        assert_eq!(observation.begin(), Some(Sight::Of([vm("a"), vm("b")].into())));
+        assert_eq!(observation.begin(), Some(Scope::Of([vm("a"), vm("b")].into())));
         assert_eq!(observation.releasing, [vm("b")].into());
         observation.note(UnitChange::Unit(vm("a")));
         observation.note(UnitChange::Any);
-        assert_eq!(observation.begin(), Some(Sight::All));
-        assert_eq!(observation.begin(), None, "what was seen with all is not looked at again");
+        assert_eq!(observation.begin(), Some(Scope::All));
+        assert_eq!(observation.begin(), None, "the full observation covered the change");
     }
 
     #[test]
-    fn a_unit_that_is_being_started_is_looked_at_when_that_is_done() {
+    fn starting_unit_is_observed_when_start_ends() {
         let mut observation = Observation::due();
         observation.begin();
         observation.act(vm("a"));
         for name in ["a", "b"] {
             observation.note(UnitChange::Unit(vm(name)));
         }
-        assert_eq!(observation.begin(), Some(Sight::Of([vm("b")].into())));
+        assert_eq!(observation.begin(), Some(Scope::Of([vm("b")].into())));
         observation.finish(vm("a"));
-        assert_eq!(observation.begin(), Some(Sight::Of([vm("a")].into())));
+        assert_eq!(observation.begin(), Some(Scope::Of([vm("a")].into())));
         observation.note(UnitChange::Unit(vm("a")));
-        assert_eq!(observation.begin(), Some(Sight::Of([vm("a")].into())), "as any other from then on");
+        assert_eq!(observation.begin(), Some(Scope::Of([vm("a")].into())), "later changes count again");
     }
 
     #[test]
-    fn what_was_looked_for_too_early_does_not_count() {
+    fn forget_invalidates_running_observation() {
         let mut observation = Observation::due();
         observation.begin();
         observation.forget();
-        assert!(observation.void, "the one under way");
-        assert_eq!(observation.begin(), Some(Sight::All));
-        assert!(!observation.void);
+        assert!(observation.invalid, "the running observation is invalid");
+        assert_eq!(observation.begin(), Some(Scope::All));
+        assert!(!observation.invalid);
     }
 
     #[test]
-    fn after_a_failure_all_is_looked_at() {
+    fn failed_observation_triggers_full_observation() {
         let mut observation = Observation::due();
         observation.begin();
         observation.finish(vm("a"));
         observation.begin();
         observation.finish(vm("b"));
         observation.observe_all();
-        assert_eq!(observation.begin(), Some(Sight::All));
+        assert_eq!(observation.begin(), Some(Scope::All));
         assert_eq!(observation.releasing, [vm("a"), vm("b")].into());
-        assert_eq!(observation.begin(), None, "one of all is under way");
+        assert_eq!(observation.begin(), None, "a full observation is running");
     }
 }

@@ -1,8 +1,8 @@
-//! A host does not sleep while it runs vms under a lease (rule R9 of leases).
+//! Inhibits system sleep while the host runs VMs under a lease (lease rule R9).
 //!
-//! A lease counts the time of a sleep, and its holder kills what is left when the machine wakes up; until that is
-//! scheduled a guest may run whose place is elsewhere by then. Owns: when the machine is kept awake. A machine on
-//! which nobody can do that goes on, and says so.
+//! The lease keeps counting during sleep, and the lease watchdog kills the VMs on resume. Until the watchdog is
+//! scheduled, a guest could run although it has already started elsewhere. If sleep cannot be inhibited, the host logs
+//! a warning and continues.
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use tokio::time::Instant;
 
 use super::Agent;
 
-/// Pause before it is tried again on a machine that nobody could keep awake.
+/// Delay before retrying to inhibit sleep.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// What is held against sleep.
+/// The state of the sleep inhibitor lock.
 #[derive(Debug, Default)]
 pub(super) struct Wake {
     held: Option<InhibitGuard>,
@@ -29,7 +29,7 @@ pub(super) struct Wake {
 }
 
 impl Agent {
-    /// Has the machine sleep, or not, as what runs on it allows.
+    /// Takes or releases the inhibitor lock, depending on the VMs that run.
     pub(super) fn stay_awake(&mut self) {
         if !must_stay_awake(self.gate.term(), self.observation.acts(), self.units.values()) {
             self.wake.held = None;
@@ -50,15 +50,15 @@ impl Agent {
             Ok(Err(error)) => {
                 self.wake.again_at = Some(Instant::now() + RETRY_DELAY);
                 if !std::mem::replace(&mut self.wake.warned, true) {
-                    tracing::warn!(error = chain(&error), "this host must not be suspended while vms run");
+                    tracing::warn!(error = chain(&error), "cannot inhibit sleep; do not suspend this host while it runs VMs");
                 }
             }
-            Err(error) => tracing::error!(%error, "keeping this machine awake panicked"),
+            Err(error) => tracing::error!(%error, "the sleep inhibitor task panicked"),
         }
     }
 }
 
-/// Whether something is here, or is being started, that the end of a lease stops.
+/// Whether a VM that lease expiry would kill is running or starting.
 fn must_stay_awake<'a>(
     term: LeaseDeadline,
     acts: bool,
@@ -91,19 +91,19 @@ mod tests {
     }
 
     #[test]
-    fn a_host_stays_awake_for_what_the_end_of_its_lease_stops() {
+    fn sleep_is_inhibited_only_for_fenced_vms() {
         let (leased, kept, stops) = (LeaseDeadline::Until(BootMillis(1)), unit(&[ENV_KEPT]), unit(&[]));
         assert!(must_stay_awake(leased, false, [&kept, &stops].into_iter()));
-        assert!(must_stay_awake(leased, true, [].into_iter()), "something is being started");
+        assert!(must_stay_awake(leased, true, [].into_iter()), "a VM is starting");
         assert!(
             !must_stay_awake(leased, false, [&kept].into_iter()),
-            "it may go on, whatever becomes of the lease"
+            "this VM keeps running when the lease expires"
         );
         assert!(!must_stay_awake(leased, false, [].into_iter()));
     }
 
     #[test]
-    fn a_host_alone_may_sleep() {
+    fn host_without_lease_deadline_may_sleep() {
         for term in [LeaseDeadline::Endless, LeaseDeadline::Nothing] {
             assert!(!must_stay_awake(term, true, [&unit(&[])].into_iter()));
         }

@@ -1,8 +1,7 @@
-//! Looking around on the host for what was made for vms: roots, and interfaces.
+//! Periodically scans the host for the GC roots and network interfaces of VMs.
 //!
-//! Owns: when that is done. Refuses to know: what of it may go, which the plan says by the newest grant. Units
-//! need no such look, since systemd tells of them; directories are looked for once, when the daemon starts,
-//! because those that stay are meant to.
+//! The plan decides what to remove, based on the newest grant. Units need no scan, because systemd reports their
+//! changes. State directories are scanned only at startup, because those that remain later are kept on purpose.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,29 +15,29 @@ use tokio::time::Instant;
 use super::Agent;
 use crate::Host;
 
-/// Pause between two looks. What somebody has put there, or what could not be removed, lies there that long.
-const EVERY: Duration = Duration::from_secs(30);
+/// Leftovers, including those whose removal failed, remain for up to this long.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// What was found.
+/// The result of a scan.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     rooted: BTreeSet<(VmId, GenerationNumber)>,
-    /// The vms that have interfaces.
+    /// The VMs that have network interfaces.
     networked: BTreeSet<VmId>,
 }
 
-/// Looks once.
+/// Scans once.
 pub(super) async fn look(host: &Host) -> Result<Found, RootError> {
     let roots = host.store.roots().await?;
     let rooted = roots.iter().filter_map(|(name, _)| generation_of(name)).collect();
     let networked = host.networks.vms().await.unwrap_or_else(|error| {
-        tracing::warn!(error = chain(&error), "cannot look for interfaces of vms");
+        tracing::warn!(error = chain(&error), "cannot list the network interfaces of VMs");
         BTreeSet::new()
     });
     Ok(Found { rooted, networked })
 }
 
-/// The looks, one after another.
+/// Schedules the scans.
 pub(super) struct Sweep {
     at: Instant,
     running: JoinSet<Result<Found, RootError>>,
@@ -46,24 +45,24 @@ pub(super) struct Sweep {
 
 impl Default for Sweep {
     fn default() -> Self {
-        Self { at: Instant::now() + EVERY, running: JoinSet::new() }
+        Self { at: Instant::now() + SWEEP_INTERVAL, running: JoinSet::new() }
     }
 }
 
 impl Sweep {
-    /// What the next look finds. Waiting may be given up at any time, and begun again.
+    /// Waits for the next scan's result. Cancel-safe.
     pub(super) async fn next(&mut self, host: &Host) -> Found {
         loop {
             if self.running.is_empty() {
                 tokio::time::sleep_until(self.at).await;
-                self.at = Instant::now() + EVERY;
+                self.at = Instant::now() + SWEEP_INTERVAL;
                 let host = host.clone();
                 self.running.spawn(async move { look(&host).await });
             }
             match self.running.join_next().await {
                 Some(Ok(Ok(found))) => return found,
-                Some(Ok(Err(error))) => tracing::warn!(error = chain(&error), "cannot look for roots of vms"),
-                Some(Err(error)) => tracing::error!(%error, "a look around on the host panicked"),
+                Some(Ok(Err(error))) => tracing::warn!(error = chain(&error), "cannot list the GC roots of VMs"),
+                Some(Err(error)) => tracing::error!(%error, "the sweep task panicked"),
                 None => {}
             }
         }
@@ -71,7 +70,7 @@ impl Sweep {
 }
 
 impl Agent {
-    /// What was found may be gone by now: then it is removed once more, which does nothing.
+    /// The result may be stale, which is harmless because removal is idempotent.
     pub(super) fn apply_sweep(&mut self, found: Found) {
         self.rooted.extend(found.rooted);
         self.state_dirs.extend(found.networked);

@@ -1,4 +1,4 @@
-//! Starts that their host refuses, on fakes of everything around it.
+//! Tests failed starts, with fakes for all ports.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,16 +29,16 @@ use tonic::transport::Channel;
 use super::*;
 use crate::{AccessError, Offload, ServerAccess};
 
-/// What nobody asks here, and time that stands still.
-struct Nobody;
+/// A stub for the unused ports, with a fixed clock.
+struct Stub;
 
-impl ServerAccess for Nobody {
+impl ServerAccess for Stub {
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(std::future::ready(Err(AccessError { reason: "there is none".to_owned() })))
     }
 }
 
-impl ClosureFetcher for Nobody {
+impl ClosureFetcher for Stub {
     fn fetch(
         &self,
         _: ClosureRef,
@@ -49,13 +49,13 @@ impl ClosureFetcher for Nobody {
     }
 }
 
-impl HealthProbe for Nobody {
+impl HealthProbe for Stub {
     fn check(&self, _: Check) -> BoxFuture<'_, Result<(), CheckFailure>> {
         Box::pin(std::future::ready(Ok(())))
     }
 }
 
-impl Clock for Nobody {
+impl Clock for Stub {
     fn wall(&self) -> UnixMillis {
         UnixMillis(1)
     }
@@ -89,7 +89,7 @@ pub(crate) fn hello() -> Hello {
     Hello { node: NodeId(1), daemon: DaemonId([1; 16]), boot: "boot".to_owned(), facts: facts() }
 }
 
-/// One that is given nothing to run.
+/// A host with default fakes.
 pub(crate) fn idle_host(dir: &Path) -> Host {
     host(dir, &FakeVolumes::default(), &FakeUnits::new())
 }
@@ -107,9 +107,9 @@ fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
             epochs_dir: below("epochs"),
             ..HostLayout::default()
         },
-        servers: Arc::new(Nobody),
+        servers: Arc::new(Stub),
         units: Arc::new(units.clone()),
-        watchdog: Arc::new(FakeWatchdog::new(Arc::new(Nobody))),
+        watchdog: Arc::new(FakeWatchdog::new(Arc::new(Stub))),
         sleep_inhibitor: Arc::new(FakeSleepInhibitor::default()),
         accounts: Arc::new(FakeAccounts::default()),
         named_accounts: Vec::new(),
@@ -118,15 +118,15 @@ fn host(dir: &Path, volumes: &FakeVolumes, units: &FakeUnits) -> Host {
         volumes: Arc::new(volumes.clone()),
         gauge: None,
         store: Arc::new(nix),
-        closures: Arc::new(Nobody),
+        closures: Arc::new(Stub),
         journal: Arc::new(FakeJournal::new()),
-        probe: Arc::new(Nobody),
-        clock: Arc::new(Nobody),
+        probe: Arc::new(Stub),
+        clock: Arc::new(Stub),
         offload: Offload::Inline,
     }
 }
 
-/// To start a vm at this epoch, with a volume that no host has made yet, promised by the placement `instance`.
+/// A start at `epoch`, with a volume that placement `instance` reserved and no host has created yet.
 fn order(epoch: u64, instance: u64) -> StartOrder {
     let nothing = Sha256Hash([0; 32]);
     let closure = ClosureRef {
@@ -150,7 +150,7 @@ fn no_credential() -> UnitError {
 }
 
 #[tokio::test]
-async fn a_vm_that_its_host_cannot_start_leaves_no_disk_there_however_often_it_is_tried() {
+async fn host_failure_leaves_no_new_volume() {
     let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
     let (host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
@@ -164,16 +164,16 @@ async fn a_vm_that_its_host_cannot_start_leaves_no_disk_there_however_often_it_i
 }
 
 #[tokio::test]
-async fn a_new_disk_that_may_be_asked_for_again_or_was_written_to_stays() {
+async fn possibly_used_volume_survives_failed_start() {
     let job =
         |result: &str| UnitError::Job { action: "start", unit: "db".to_owned(), result: result.to_owned() };
-    let unheard = || UnitError::Unreachable { reason: "the connection is closed".to_owned() };
-    // Promised by a placement before, which a start that was interrupted may have had; or run with. The servers would
-    // forget what is new with this placement, if that was hindered.
+    let unreachable_systemd = || UnitError::Unreachable { reason: "the connection is closed".to_owned() };
+    // The volume is kept if an earlier placement reserved it or the VM may have run. After a host failure, the servers
+    // would forget a volume that this placement reserved.
     for (error, instance, exit) in [
         (no_credential(), 1, Exit::HostFailed),
-        (unheard(), 1, Exit::HostFailed),
-        (unheard(), 2, Exit::Failed),
+        (unreachable_systemd(), 1, Exit::HostFailed),
+        (unreachable_systemd(), 2, Exit::Failed),
         (job("timeout"), 1, Exit::Failed),
         (job("timeout"), 2, Exit::Failed),
         (job("dependency"), 1, Exit::HostFailed),
@@ -191,7 +191,7 @@ async fn a_new_disk_that_may_be_asked_for_again_or_was_written_to_stays() {
 }
 
 #[tokio::test]
-async fn a_new_disk_that_an_earlier_start_has_left_is_not_forgotten() {
+async fn volume_of_cancelled_start_is_not_forgotten() {
     let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
     let (host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
@@ -205,7 +205,7 @@ async fn a_new_disk_that_an_earlier_start_has_left_is_not_forgotten() {
 }
 
 #[tokio::test]
-async fn a_fetch_in_vain_has_ended_nothing_when_it_is_given_up() {
+async fn failed_fetch_does_not_end_epoch() {
     let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
     let (host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
@@ -216,7 +216,7 @@ async fn a_fetch_in_vain_has_ended_nothing_when_it_is_given_up() {
 }
 
 #[tokio::test]
-async fn a_vm_may_open_the_devices_that_its_host_gives_to_vms_and_no_others() {
+async fn vm_gets_only_devices_that_host_allows() {
     let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
     let (mut host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
@@ -236,7 +236,7 @@ async fn a_vm_may_open_the_devices_that_its_host_gives_to_vms_and_no_others() {
 }
 
 #[tokio::test]
-async fn a_root_that_cannot_be_removed_is_left_to_the_next_look_around_and_holds_nobody_up() {
+async fn failed_root_removal_does_not_block_vm() {
     let dir = tempfile::tempdir().unwrap();
     let (volumes, units) = (FakeVolumes::default(), FakeUnits::new());
     let (mut host, vm): (_, VmId) = (host(dir.path(), &volumes, &units), "db".parse().unwrap());
@@ -245,6 +245,6 @@ async fn a_root_that_cannot_be_removed_is_left_to_the_next_look_around_and_holds
     host.store = Arc::new(nix);
     let leftovers = Leftovers { generations: [GenerationNumber(1)].into(), state_dir: false };
     let done = clean(host, vm, leftovers).now_or_never();
-    // What is named here is not planned again until it is found again.
+    // These generations are not planned again until a sweep finds them.
     assert!(matches!(&done, Some(Done::Cleaned { generations, .. }) if generations.len() == 1), "{done:?}");
 }
