@@ -236,7 +236,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
     if begun.map_err(|error| Failure::of_unit(&error, new))? == StartOutcome::Cancelled {
         return Ok(Attempt::Cancelled);
     }
-    tracing::info!(%vm, %epoch, generation = %run.generation, "started");
+    tracing::info!(%vm, %epoch, generation = %run.generation, "started VM");
     Ok(Attempt::Started)
 }
 
@@ -282,8 +282,8 @@ pub(crate) async fn keep(
     if own.map_err(|error| chain(&error))? == Sharing::Shared {
         return Ok(Rooted::Yes);
     }
-    for watchdog in builder_roots(host, vm, path).await? {
-        let shared = host.store.share_root(root.clone(), path.clone(), watchdog).await;
+    for existing in builder_roots(host, vm, path).await? {
+        let shared = host.store.share_root(root.clone(), path.clone(), existing).await;
         if shared.map_err(|error| chain(&error))? == Sharing::Shared {
             return Ok(Rooted::Yes);
         }
@@ -344,7 +344,7 @@ pub(crate) async fn stop(host: Host, vm: VmId, cause: StopCause, since: UnixMill
         tokio::time::sleep(ACTION_RETRY_DELAY).await;
         return Done::Unknown { vm };
     }
-    tracing::info!(%vm, cause = describe(&cause), "stopped");
+    tracing::info!(%vm, cause = describe(&cause), "stopped VM");
     if cause != StopCause::Replaced {
         end_volumes(&host, &vm).await;
     }

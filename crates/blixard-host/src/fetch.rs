@@ -53,7 +53,7 @@ async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(),
     drop(held);
     match rooted {
         Rooted::Yes => {
-            tracing::info!(%vm, %generation, root = %closure.root, took_ms, "fetched");
+            tracing::info!(%vm, %generation, root = %closure.root, took_ms, "fetched closure");
             Ok(())
         }
         Rooted::NotThere => Err("the closure is missing from the store after the fetch".to_owned()),
@@ -67,7 +67,7 @@ fn progress(vm: &VmId) -> FetchProgress {
         let (bytes, of) = progress.bytes;
         let tenth = bytes * 10 / of.max(1);
         if logged.fetch_max(tenth + 1, Ordering::Relaxed) <= tenth {
-            tracing::info!(%vm, %progress, "fetching");
+            tracing::info!(%vm, %progress, "fetching closure");
         }
     })
 }

@@ -1,4 +1,4 @@
-//! What the agent remembers of its vms, and how an observation changes it.
+//! The agent's in-memory state for each VM, and how observations update it.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +9,15 @@ use blixard_core::ports::units::{ObservedUnit, UnitState};
 use blixard_core::state_machine::state::{HealthStatus, VmReport};
 use blixard_types::VmId;
 
-/// The memory of every vm that is granted, seen or worked on.
+/// The state of every VM that is assigned, observed or busy.
 pub(crate) type Memories = BTreeMap<VmId, VmMemory>;
 
-/// Takes an observation in: adopts units that run, and notices where a hypervisor was started again.
-pub(crate) fn take_in(memories: &mut Memories, units: &BTreeMap<VmId, ObservedUnit>, now: BootMillis) {
+/// Applies an observation: adopts running units and detects hypervisor restarts.
+pub(crate) fn apply_observation(memories: &mut Memories, units: &BTreeMap<VmId, ObservedUnit>, now: BootMillis) {
     for (vm, unit) in units {
         let memory = memories.entry(vm.clone()).or_default();
         adopt(memory, unit, now);
-        notice_spell(memory, unit, now);
+        track_restarts(memory, unit, now);
     }
     for (vm, memory) in memories.iter_mut() {
         if !units.contains_key(vm) {
@@ -37,13 +37,13 @@ fn adopt(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
     }
 }
 
-fn notice_spell(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
+fn track_restarts(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
     let (main_pid, restarts, is_active) = (unit.main_pid, unit.restarts, unit.state == UnitState::Active);
     let same = |spell: ActiveSpell| (spell.main_pid, spell.restarts) == (main_pid, restarts);
     if is_active && memory.active.is_some_and(same) {
         return;
     }
-    // A guest that was healthy, and starts again, has its whole deadline for becoming so.
+    // A healthy guest that restarts gets its full health deadline again.
     if memory.active.is_some() && was_healthy(memory) {
         memory.running = memory.running.map(|started| Started { at: now, ..started });
     }
@@ -51,7 +51,7 @@ fn notice_spell(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
     memory.checks = Checks::NotAsked;
 }
 
-/// Whether that is the last that was said of what runs.
+/// Whether the last acknowledged report for this run was healthy.
 fn was_healthy(memory: &VmMemory) -> bool {
     let said = |started: Started| {
         let report = VmReport::Running { generation: started.generation, health: HealthStatus::Healthy };
@@ -60,7 +60,7 @@ fn was_healthy(memory: &VmMemory) -> bool {
     memory.running.is_some_and(said)
 }
 
-/// Forgets the vms that are neither granted nor seen nor worked on.
+/// Drops the state of VMs that are not assigned, observed or busy.
 pub(crate) fn prune(memories: &mut Memories, granted: &AssignmentSet, units: &BTreeMap<VmId, ObservedUnit>) {
     memories.retain(|vm, memory| memory.is_busy() || units.contains_key(vm) || granted.speaks_of(vm));
 }
@@ -85,11 +85,11 @@ mod tests {
 
     fn see(memories: &mut Memories, units: &[ObservedUnit], at: u64) {
         let units = units.iter().map(|unit| (unit.vm.clone(), unit.clone())).collect();
-        take_in(memories, &units, BootMillis(at));
+        apply_observation(memories, &units, BootMillis(at));
     }
 
     #[test]
-    fn a_unit_found_running_is_adopted_with_the_time_it_was_found() {
+    fn running_unit_is_adopted_at_first_observation() {
         let mut memories = Memories::new();
         see(&mut memories, &[unit(0, UnitState::Active)], 10);
         see(&mut memories, &[unit(0, UnitState::Active)], 20);
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_of_the_hypervisor_begins_a_new_spell_and_asks_the_checks_anew() {
+    fn hypervisor_restart_resets_uptime_and_checks() {
         let mut memories = Memories::new();
         see(&mut memories, &[unit(0, UnitState::Active)], 10);
         memories.get_mut(&"web".parse().unwrap()).unwrap().checks = Checks::Passed;
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_that_was_healthy_and_reboots_has_its_whole_deadline_again_and_only_once() {
+    fn health_deadline_restarts_only_after_being_healthy() {
         let mut memories = Memories::new();
         let say = |memories: &mut Memories, health| {
             let report = VmReport::Running { generation: GenerationNumber(1), health };
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_that_is_gone_is_remembered_as_started_but_not_as_active() {
+    fn vanished_unit_stays_started_but_not_active() {
         let mut memories = Memories::new();
         see(&mut memories, &[unit(0, UnitState::Active)], 10);
         see(&mut memories, &[], 20);

@@ -1,4 +1,4 @@
-//! The checks of a spec, asked over the host's network.
+//! Runs a spec's health checks over the host's network.
 
 use std::time::Duration;
 
@@ -8,13 +8,12 @@ use blixard_types::spec::Check;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// How long one check may take.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Enough of an answer to hold the status line, whatever comes after it.
+/// Enough bytes for the HTTP status line.
 const STATUS_LINE_MAX: usize = 256;
 
-/// Asks over TCP.
+/// Runs TCP and HTTP checks.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NetworkProbe;
 
@@ -26,9 +25,9 @@ impl HealthProbe for NetworkProbe {
                 Check::Http { address, path } => format!("http GET http://{address}{path}"),
             };
             let failed = |reason: String| CheckFailure { check: asked.clone(), reason };
-            match tokio::time::timeout(TIMEOUT, ask(&check)).await {
+            match tokio::time::timeout(CHECK_TIMEOUT, ask(&check)).await {
                 Ok(answer) => answer.map_err(failed),
-                Err(_) => Err(failed(format!("no answer within {} s", TIMEOUT.as_secs()))),
+                Err(_) => Err(failed(format!("no response within {} s", CHECK_TIMEOUT.as_secs()))),
             }
         })
     }
@@ -48,7 +47,7 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
     TcpStream::connect(address).await.map_err(|error| error.to_string())
 }
 
-/// The status of a GET. HTTP/1.0, because nothing but the status line is wanted.
+/// Returns the status of a GET request. HTTP/1.0 suffices, because only the status line is read.
 async fn get(address: &str, path: &str) -> Result<u16, String> {
     let mut stream = connect(address).await?;
     let request = format!("GET {path} HTTP/1.0\r\nHost: {address}\r\nUser-Agent: blixard\r\n\r\n");
@@ -60,7 +59,7 @@ async fn get(address: &str, path: &str) -> Result<u16, String> {
             break;
         }
     }
-    status_of(&answer).ok_or_else(|| "the answer is not HTTP".to_owned())
+    status_of(&answer).ok_or_else(|| "the response is not HTTP".to_owned())
 }
 
 fn status_of(answer: &[u8]) -> Option<u16> {
@@ -76,7 +75,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers one connection with these bytes and asks it.
+    /// Runs an HTTP check against a server that responds with these bytes.
     async fn ask_server(answer: &'static [u8]) -> Result<(), String> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
@@ -91,16 +90,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_http_check_looks_at_the_status_alone() {
+    async fn http_check_depends_only_on_status() {
         assert_eq!(ask_server(b"HTTP/1.1 204 No Content\r\n\r\n").await, Ok(()));
         assert_eq!(ask_server(b"HTTP/1.1 302 Found\r\n").await, Ok(()));
         assert_eq!(ask_server(b"HTTP/1.1 503 No\r\n\r\n").await, Err("status 503".into()));
-        assert_eq!(ask_server(b"SSH-2.0-OpenSSH\r\n").await, Err("the answer is not HTTP".into()));
-        assert_eq!(ask_server(b"").await, Err("the answer is not HTTP".into()));
+        assert_eq!(ask_server(b"SSH-2.0-OpenSSH\r\n").await, Err("the response is not HTTP".into()));
+        assert_eq!(ask_server(b"").await, Err("the response is not HTTP".into()));
     }
 
     #[tokio::test]
-    async fn a_tcp_check_wants_a_connection() {
+    async fn tcp_check_requires_connection() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let check = Check::Tcp { address };

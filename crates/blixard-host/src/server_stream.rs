@@ -1,4 +1,4 @@
-//! The stream to the server that leads: opened again, to whoever leads then, whenever it is lost.
+//! The host's stream to the leader. Reconnects to the current leader whenever the stream is lost.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,76 +16,75 @@ use tonic::transport::Channel;
 
 use crate::{DiskGauge, Host, ServerAccess, disk};
 
-/// Messages that may wait for the network: a heartbeat, and a report for each vm in a burst.
+/// Outgoing messages buffered: a heartbeat, and a burst of one report per VM.
 const MESSAGES_QUEUED: usize = 256;
 
-/// What a server may say at once. A grant has the specs of all vms of a host, of at most 32 KiB each; tonic takes 4 MiB if
-/// nothing is said, and a host whose grants do not arrive is fenced.
+/// Maximum size of an incoming message. A grant holds the specs of all of a host's VMs, up to 32 KiB each. With tonic's
+/// default of 4 MiB, a large host would receive no grants and be fenced.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-const RETRY_FIRST: Duration = Duration::from_millis(100);
-/// So many tries follow each other at that pace, two seconds of them: a pause that grows during an election would sleep
-/// through its end, and through the rest of a short lease.
-const EAGER_TRIES: u32 = 20;
-/// Well within a lease: a stream that is late is a host that is fenced.
-const RETRY_MAX: Duration = Duration::from_millis(500);
+const FAST_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Number of retries at the short delay, two seconds in total. A growing backoff could sleep past the end of an
+/// election, and past the rest of a short lease.
+const FAST_RETRIES: u32 = 20;
+/// Well below the lease duration, because a host that reconnects late is fenced.
+const SLOW_RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// The same once the servers have refused this node for good: they would do so twice a second for ever.
-const RETRY_REFUSED: Duration = Duration::from_secs(30);
-/// What TLS tells a node whose certificate counts no more (RFC 8446, section 6.2).
+/// Retry delay after the servers rejected this node's certificate, which is unlikely to change soon.
+const REVOKED_RETRY_DELAY: Duration = Duration::from_secs(30);
+/// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
 const REVOKED: &str = "CertificateRevoked";
 
-/// How long a stream may take to come up; its other end may be a machine that is off.
-const OPEN_LIMIT: Duration = Duration::from_secs(1);
+/// Timeout for opening a stream, because the server may have lost power.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the link tells the agent.
+/// Events from the stream to the agent.
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
-    /// A stream is open, and hello is sent; what goes into the sender goes to the server.
+    /// A stream is open and the hello is sent. The sender writes to the stream.
     Up(mpsc::Sender<HostMessage>),
-    /// The server says something.
     Message(server_message::Message),
-    /// The stream is lost; what was sent and not answered may not have arrived.
+    /// The stream was lost. Unanswered messages may not have arrived.
     Down,
-    /// The servers take another daemon for this node's.
+    /// Another daemon holds this node's session.
     Replaced,
 }
 
-/// Why there is no stream any more, or was none.
+/// Why a stream ended or failed to open.
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
-    /// It was there, and is lost; or the agent has gone.
+    /// The open stream was lost, or the agent stopped.
     Lost,
-    /// Another server leads by now.
+    /// The leader changed.
     Moved,
-    /// It never came up.
+    /// The stream could not be opened.
     NeverUp(String),
-    /// The servers refuse this node.
+    /// The servers rejected this node's certificate.
     Refused,
-    /// The servers take another daemon for this node's.
+    /// Another daemon holds this node's session.
     Replaced,
 }
 
-/// Keeps a stream to a server open for as long as the agent listens.
+/// Keeps a stream to the leader open until the agent stops.
 pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: Arc<Notify>) {
     let (mut tries, mut refused) = (0, false);
     while !events.is_closed() {
         match attend(&*host.servers, host.gauge.as_deref(), &mut host.hello, &events, &lost).await {
             Ended::Lost => (tries, refused) = (0, false),
             Ended::Moved => {
-                // Without a pause: the election has taken its part of the lease.
+                // Reconnect immediately, because the election has used up part of the lease.
                 tries = 0;
                 continue;
             }
-            Ended::NeverUp(reason) => tracing::warn!(%reason, "no stream to a server, trying again"),
+            Ended::NeverUp(reason) => tracing::warn!(%reason, "cannot connect to the leader; retrying"),
             Ended::Refused => {
                 if !std::mem::replace(&mut refused, true) {
                     tracing::error!(
-                        "the servers refuse this node's certificate: it was removed from the cluster, or has joined anew from \
-                         elsewhere; to use it again, move its data directory away and let it join"
+                        "the servers reject this node's certificate: it was removed from the cluster or \
+                         replaced; to use this machine again, move its data directory away and join again"
                     );
                 }
-                tokio::time::sleep(RETRY_REFUSED).await;
+                tokio::time::sleep(REVOKED_RETRY_DELAY).await;
             }
             Ended::Replaced => {
                 // A closed channel means that the agent is gone already.
@@ -93,12 +92,12 @@ pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: A
                 return;
             }
         }
-        tokio::time::sleep(if tries < EAGER_TRIES { RETRY_FIRST } else { RETRY_MAX }).await;
+        tokio::time::sleep(if tries < FAST_RETRIES { FAST_RETRY_DELAY } else { SLOW_RETRY_DELAY }).await;
         tries = tries.saturating_add(1);
     }
 }
 
-/// Runs one stream.
+/// Opens one stream and runs it until it ends.
 async fn attend(
     servers: &dyn ServerAccess,
     gauge: Option<&dyn DiskGauge>,
@@ -106,7 +105,7 @@ async fn attend(
     events: &mpsc::Sender<LinkEvent>,
     lost: &Notify,
 ) -> Ended {
-    // From before the server is chosen: a leader that is lost now is one that is lost.
+    // Subscribe before choosing the server, so that no leader change is missed.
     let mut moved = servers.moved();
     let opened = tokio::select! {
         biased;
@@ -118,7 +117,7 @@ async fn attend(
         Err(reason) if reason.contains(REVOKED) => return Ended::Refused,
         Err(reason) => return Ended::NeverUp(reason),
     };
-    // What the agent has given up so far is the stream before this one.
+    // Discard a pending reconnect request, which concerns the previous stream.
     lost.notified().now_or_never();
     if events.send(LinkEvent::Up(sender.clone())).await.is_err() {
         return Ended::Lost;
@@ -134,7 +133,7 @@ async fn attend(
     ended
 }
 
-/// Hands on what a server says, for as long as it does.
+/// Forwards the server's messages until the stream ends.
 async fn listen(mut answers: Streaming<ServerMessage>, events: &mpsc::Sender<LinkEvent>) -> Ended {
     while let Some(answer) = answers.next().await {
         match answer {
@@ -145,7 +144,7 @@ async fn listen(mut answers: Streaming<ServerMessage>, events: &mpsc::Sender<Lin
             }
             Ok(ServerMessage { message: None }) => {}
             Err(status) => {
-                tracing::warn!(reason = status.message(), "the stream to the server is lost");
+                tracing::warn!(reason = status.message(), "lost the stream to the leader");
                 return if status.code() == SESSION_TAKEN { Ended::Replaced } else { Ended::Lost };
             }
         }
@@ -160,7 +159,7 @@ async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, String
         let client = servers.connect().await.map_err(|error| error.to_string())?;
         greet(client, hello).await
     };
-    tokio::time::timeout(OPEN_LIMIT, greeted).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+    tokio::time::timeout(OPEN_TIMEOUT, greeted).await.unwrap_or_else(|_| Err("the connection timed out".to_owned()))
 }
 
 /// Opens a stream with a hello.
@@ -170,12 +169,12 @@ async fn greet(client: HostServiceClient<Channel>, hello: Hello) -> Result<Opene
     let hello = host_message::Message::Hello(hello);
     sender.send(HostMessage { message: Some(hello) }).await.map_err(|error| error.to_string())?;
     let answers = client.attend(ReceiverStream::new(receiver)).await;
-    let answers = answers.map_err(|status| why(&status))?.into_inner();
+    let answers = answers.map_err(|status| describe(&status))?.into_inner();
     Ok((sender, answers))
 }
 
-/// What was said, and, if this node is refused for good, that it was: TLS says it at the bottom of what tonic says.
-fn why(status: &tonic::Status) -> String {
+/// The status message, or the full error chain if it contains the TLS alert for a revoked certificate.
+fn describe(status: &tonic::Status) -> String {
     let text = chain(status);
     if text.contains(REVOKED) { text } else { status.message().to_owned() }
 }
@@ -195,7 +194,7 @@ mod tests {
     use super::*;
     use crate::AccessError;
 
-    /// A server that grants this at once.
+    /// A server that sends this grant immediately.
     struct Granting(Grant);
 
     #[tonic::async_trait]
@@ -212,7 +211,7 @@ mod tests {
         }
     }
 
-    /// A server that grants this and then says nothing, for as long as the set is there.
+    /// Starts a server that sends one grant. It runs until the returned set is dropped.
     async fn serve(granted: Grant) -> (JoinSet<Result<(), tonic::transport::Error>>, Channel) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
@@ -222,7 +221,7 @@ mod tests {
         (serving, Endpoint::from_shared(address).unwrap().connect().await.unwrap())
     }
 
-    /// A leader, whose machine is off unless there is a channel, and word of its successor.
+    /// A leader that hangs if there is no channel, and a signal for a leader change.
     struct Leader(Option<Channel>, Notify);
 
     impl ServerAccess for Leader {
@@ -238,7 +237,7 @@ mod tests {
         }
     }
 
-    /// Servers without a leader, which tell when they are asked.
+    /// Servers without a leader. Each connection attempt is sent to the channel.
     struct Electing(mpsc::Sender<()>);
 
     impl ServerAccess for Electing {
@@ -248,7 +247,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn servers_are_asked_often_for_as_long_as_a_short_lease_lasts_and_less_often_then() {
+    async fn reconnects_are_fast_for_two_seconds_then_slower() {
         let (dir, (asks, mut asked)) = (tempfile::tempdir().unwrap(), mpsc::channel(1));
         let host = Host { servers: Arc::new(Electing(asks)), ..crate::execute::tests::idle_host(dir.path()) };
         let ((events, _heard), mut link) = (mpsc::channel(1), JoinSet::new());
@@ -265,40 +264,40 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_that_is_off_is_not_waited_for_once_there_is_another() {
+    async fn leader_change_cancels_hanging_connect() {
         let leader = Leader(None, Notify::new());
         leader.1.notify_one();
         assert_eq!(attended(&leader, mpsc::channel(8).0).await, Ended::Moved);
     }
 
     #[tokio::test]
-    async fn a_leader_that_has_fallen_silent_is_left_once_there_is_another() {
+    async fn leader_change_ends_open_stream() {
         let (_serving, channel) = serve(Grant::default()).await;
-        let (leader, (events, mut heard)) = (Leader(Some(channel), Notify::new()), mpsc::channel(8));
+        let (leader, (events, mut received)) = (Leader(Some(channel), Notify::new()), mpsc::channel(8));
         let mut attending = Box::pin(attended(&leader, events));
         tokio::select! {
             ended = &mut attending => panic!("{ended:?}"),
-            up = heard.recv() => assert!(matches!(up, Some(LinkEvent::Up(_)))),
+            up = received.recv() => assert!(matches!(up, Some(LinkEvent::Up(_)))),
         }
         leader.1.notify_one();
         assert_eq!(attending.now_or_never(), Some(Ended::Moved));
     }
 
     #[tokio::test]
-    async fn the_grant_of_a_host_with_very_many_guests_arrives() {
+    async fn grant_larger_than_tonic_default_arrives() {
         let retained = Retained { vm: "x".repeat(5 << 20), generations: Vec::new() };
         let set = AssignmentSet { retained: vec![retained], ..AssignmentSet::default() };
         let granted = Grant { content: Some(grant::Content::Whole(set)), ..Grant::default() };
         let (_serving, channel) = serve(granted.clone()).await;
         let (_stays, mut answers) = greet(HostServiceClient::new(channel), Hello::default()).await.unwrap();
         let answer = answers.next().await.unwrap().unwrap();
-        assert!(answer.message == Some(server_message::Message::Grant(granted)), "another grant");
+        assert!(answer.message == Some(server_message::Message::Grant(granted)), "the grant differs");
     }
 
     #[test]
-    fn a_node_that_was_removed_is_told_so_at_the_bottom_of_an_error() {
+    fn revocation_is_found_in_error_chain() {
         let refused = std::io::Error::other("received fatal alert: CertificateRevoked");
-        assert!(why(&tonic::Status::from_error(Box::new(refused))).contains(REVOKED));
-        assert_eq!(why(&tonic::Status::unavailable("no leader")), "no leader");
+        assert!(describe(&tonic::Status::from_error(Box::new(refused))).contains(REVOKED));
+        assert_eq!(describe(&tonic::Status::unavailable("no leader")), "no leader");
     }
 }

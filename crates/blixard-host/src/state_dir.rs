@@ -1,7 +1,6 @@
-//! The directories of vms on their host: what is there, and what may go.
+//! The VM state directories under `<state>/vms`.
 //!
-//! Owns: the tree below `<state>/vms`. Refuses to know: when a vm is gone. What a guest has made is removed
-//! only where that was asked for; else only a directory that is empty goes.
+//! A guest's files are removed only on request. Otherwise only empty directories are removed.
 
 use std::collections::BTreeSet;
 use std::io::{Error, ErrorKind};
@@ -12,7 +11,7 @@ use blixard_types::{VmId, chain};
 
 use crate::files::Files;
 
-/// The vms that have a directory. One that cannot be read has none: it is looked for again by the next daemon.
+/// The VMs that have a state directory. Unreadable directories are skipped until the next daemon start.
 pub(crate) async fn all(files: Files<'_>) -> BTreeSet<VmId> {
     let dir = files.layout.vms_dir();
     let looked = files.blocking(move || {
@@ -25,10 +24,10 @@ pub(crate) async fn all(files: Files<'_>) -> BTreeSet<VmId> {
 fn names(dir: &Path) -> Vec<PathBuf> {
     match std::fs::read_dir(dir) {
         Ok(entries) => entries.map_while(Result::ok).map(|entry| entry.path()).collect(),
-        // Before the first vm there is none; and what lies between the directories is not ours.
+        // The directory does not exist before the first VM, and stray files are ignored.
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Vec::new(),
         Err(error) => {
-            tracing::warn!(dir = %dir.display(), error = chain(&error), "cannot look for vms");
+            tracing::warn!(dir = %dir.display(), error = chain(&error), "cannot list VM state directories");
             Vec::new()
         }
     }
@@ -40,7 +39,7 @@ fn vm_of(path: &Path) -> Option<VmId> {
     format!("{tenant}/{name}").parse().ok()
 }
 
-/// Removes the directory of a vm that is gone, if nothing is in it but sockets, at which nobody is.
+/// Removes a VM's state directory if it is empty except for stale sockets.
 pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
     let state_dir = files.layout.vm_state_dir(vm);
     let dir = state_dir.clone();
@@ -54,22 +53,22 @@ pub(crate) async fn remove_empty(files: Files<'_>, vm: &VmId) {
         std::fs::remove_dir(dir)
     };
     match files.blocking(remove).await {
-        Ok(()) => tracing::info!(%vm, state_dir, "the directory of a vm that is gone is removed"),
+        Ok(()) => tracing::info!(%vm, state_dir, "removed the VM's empty state directory"),
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
-            tracing::info!(%vm, state_dir, "a vm is gone, and the files of its guest are kept");
+            tracing::info!(%vm, state_dir, "keeping the state directory of a VM that left this host");
         }
-        Err(error) => stays(vm, &state_dir, &error),
+        Err(error) => warn_not_removed(vm, &state_dir, &error),
     }
 }
 
-/// Removes the directory of a vm with all that is in it.
+/// Removes a VM's state directory and its contents.
 pub(crate) async fn remove(files: Files<'_>, vm: &VmId) -> std::io::Result<()> {
     let state_dir = files.layout.vm_state_dir(vm);
     let dir = state_dir.clone();
     match files.blocking(move || std::fs::remove_dir_all(dir)).await {
         Ok(()) => {
-            tracing::info!(%vm, state_dir, "the files of a vm are removed, as was asked");
+            tracing::info!(%vm, state_dir, "removed the VM's files as requested");
             Ok(())
         }
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -77,8 +76,8 @@ pub(crate) async fn remove(files: Files<'_>, vm: &VmId) -> std::io::Result<()> {
     }
 }
 
-fn stays(vm: &VmId, state_dir: &str, error: &Error) {
-    tracing::warn!(%vm, state_dir, error = chain(error), "the directory of a vm that is gone stays");
+fn warn_not_removed(vm: &VmId, state_dir: &str, error: &Error) {
+    tracing::warn!(%vm, state_dir, error = chain(error), "cannot remove the VM's state directory");
 }
 
 #[cfg(test)]
@@ -97,7 +96,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_directories_tell_whose_they_are() {
+    async fn vm_ids_are_derived_from_directories() {
         let dir = tempfile::tempdir().unwrap();
         for path in ["vms/default/web", "vms/shop/db-1", "vms/shop/NO", "raft/1/2"] {
             std::fs::create_dir_all(dir.path().join(path)).unwrap();
@@ -109,7 +108,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_go_where_that_is_asked_for_and_no_link_leads_out() {
+    async fn remove_deletes_files_without_following_symlinks() {
         let dir = tempfile::tempdir().unwrap();
         let (layout, vm): (_, VmId) = (layout(dir.path()), "web".parse().unwrap());
         let state_dir = dir.path().join("vms/default/web");
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn files_of_a_guest_are_kept_and_an_empty_directory_is_not() {
+    async fn remove_empty_keeps_guest_files() {
         let dir = tempfile::tempdir().unwrap();
         let (layout, vm): (_, VmId) = (layout(dir.path()), "web".parse().unwrap());
         let state_dir = dir.path().join("vms/default/web");

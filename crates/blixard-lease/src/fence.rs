@@ -1,11 +1,10 @@
-//! The kill: one write, which the kernel carries out for every process below the cgroup, also for those
+//! Kills all fenced VMs with one write to `cgroup.kill`. The kernel kills every process in the subtree, including those
 //! that are being forked.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-/// The cgroup could not be killed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot kill {}: {cause}", .group.display())]
 pub(crate) struct FenceError {
@@ -13,8 +12,8 @@ pub(crate) struct FenceError {
     cause: io::Error,
 }
 
-/// Kills every process of a cgroup; one that is not there has none. One that has no such file is of a kernel
-/// or of a hierarchy that cannot do it: that is an error, not an empty group.
+/// Kills every process in a cgroup. A missing cgroup counts as empty. A cgroup without `cgroup.kill` is an error,
+/// because the kernel or hierarchy cannot fence.
 pub(crate) fn kill_all(group: &Path) -> Result<(), FenceError> {
     let killed = OpenOptions::new().write(true).open(group.join("cgroup.kill"));
     match killed.and_then(|mut file| file.write_all(b"1")) {
@@ -29,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_that_is_not_there_has_nothing_to_kill() {
+    fn missing_cgroup_has_nothing_to_kill() {
         let dir = tempfile::tempdir().unwrap();
         kill_all(&dir.path().join("gone")).unwrap();
         std::fs::write(dir.path().join("cgroup.kill"), "").unwrap();
@@ -38,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_cannot_be_killed_is_named() {
+    fn kill_error_names_cgroup() {
         let dir = tempfile::tempdir().unwrap();
         assert!(kill_all(dir.path()).unwrap_err().to_string().starts_with("cannot kill /"), "no such file");
         std::fs::create_dir(dir.path().join("cgroup.kill")).unwrap();

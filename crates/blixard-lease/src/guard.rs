@@ -1,11 +1,12 @@
-//! Whether a vm may still start, asked by a process that is in its unit and in its cgroup already.
+//! The last check before a VM starts, made by a process that is already in the VM's unit and cgroup.
 //!
-//! A start may be carried out long after it was decided: the daemon or PID 1 may have been stopped in
-//! between, and the daemon killed; the lease may have lapsed, and another may be held by now under which the
-//! vm belongs elsewhere; or the next daemon has ended the epoch and said so. So the process that becomes the
-//! hypervisor looks itself. Either it looks after the kill, and sees that its lease is over, or before it,
-//! and then the kill meets it. Either it looks after the mark of its epoch was made, or before it, and then
-//! whoever made the mark sees its unit and stops it before anything is said.
+//! A start may execute long after it was decided, for example if the daemon or PID 1 was stopped in between. By then
+//! the lease may have expired and the VM may belong elsewhere, or the next daemon may have ended the epoch and reported
+//! that. So the process that becomes the hypervisor checks both itself:
+//!
+//! - If it checks after the fence, it sees that its lease has expired. If it checks before, the fence kills it.
+//! - If it checks after the tombstone is written, it sees the tombstone. If it checks before, the daemon sees its unit
+//!   and stops it before reporting.
 
 use std::convert::Infallible;
 use std::ffi::{CString, NulError};
@@ -16,89 +17,73 @@ use blixard_types::lease_watchdog::{EPOCHS_LEASED, LeaseName, StartUnder, Watchd
 
 use crate::watchdog::now_ms;
 
-/// Why a program is not executed.
+/// Why the program was not executed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GuardError {
-    /// Nobody holds a lease.
+    /// The watchdog's status file is unreadable.
     #[error("no lease is held: cannot read {}: {cause}", .status.display())]
     NoStatus {
-        /// The holder's file.
         status: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// The file is not a holder's.
-    #[error("no lease is held: {text:?} is no status of a holder")]
+    #[error("no lease is held: invalid watchdog status {text:?}")]
     BadStatus {
-        /// What it holds.
         text: String,
     },
-    /// Another lease is held.
-    #[error("lease {wanted:?} is over; lease {held:?} is held now")]
-    Another {
-        /// The one of the start.
+    #[error("lease {wanted:?} has expired; the current lease is {held:?}")]
+    Superseded {
         wanted: String,
-        /// The one that is held.
         held: String,
     },
-    /// The lease is over.
-    #[error("lease {lease:?} is over")]
-    Over {
-        /// The lease.
+    #[error("lease {lease:?} has expired")]
+    Expired {
         lease: String,
     },
-    /// The epoch was ended.
-    #[error("epoch {epoch} is over, as is every one up to {over}")]
+    #[error("epoch {epoch} has ended (the highest ended epoch is {over})")]
     EpochEnded {
-        /// That of the start.
         epoch: u64,
-        /// The newest one that is over.
+        /// The highest epoch that has ended.
         over: u64,
     },
-    /// Which epochs are over is not known.
-    #[error("cannot tell which epochs are over from {}: {cause}", .mark.display())]
-    NoMark {
-        /// The file.
+    /// The tombstone or the lease marker is unreadable.
+    #[error("cannot read {} to check whether the VM may start: {cause}", .mark.display())]
+    Unreadable {
         mark: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// The machine is not alone any more.
-    #[error("it was to start without a lease, and this machine has held one since")]
+    /// The host has joined a cluster that uses leases.
+    #[error("this start was planned without a lease, but the host has acquired one since")]
     NotAlone,
-    /// An argument has a zero byte.
+    /// An argument contains a NUL byte.
     #[error(transparent)]
     Argument(#[from] NulError),
-    /// The program cannot be executed.
     #[error("cannot execute {program}: {cause}")]
     Execute {
-        /// The program.
         program: String,
-        /// Why.
         cause: nix::errno::Errno,
     },
 }
 
-/// A start, as its unit says it.
+/// The conditions of a start, from the unit's command line.
 pub(crate) struct Start<'a> {
     pub(crate) under: StartUnder,
-    /// The file with the newest epoch of the vm that is over.
+    /// The VM's epoch tombstone.
     pub(crate) mark: &'a Path,
     pub(crate) epoch: u64,
 }
 
-/// Whether this lease is held now.
+/// Checks that this lease is currently held.
 pub(crate) fn check(status: &Path, lease: &LeaseName) -> Result<(), GuardError> {
     let text = std::fs::read_to_string(status)
         .map_err(|cause| GuardError::NoStatus { status: status.to_owned(), cause })?;
     let held: WatchdogStatus = text.parse().map_err(|_| GuardError::BadStatus { text })?;
     if held.lease != lease.0 {
-        return Err(GuardError::Another { wanted: lease.0.clone(), held: held.lease });
+        return Err(GuardError::Superseded { wanted: lease.0.clone(), held: held.lease });
     }
-    if held.until.holds_at(now_ms()) { Ok(()) } else { Err(GuardError::Over { lease: held.lease }) }
+    if held.until.holds_at(now_ms()) { Ok(()) } else { Err(GuardError::Expired { lease: held.lease }) }
 }
 
-/// Whether something may still start.
+/// Checks the tombstone and the lease.
 fn may_start(status: &Path, start: &Start<'_>) -> Result<(), GuardError> {
     if let Some(over) = newest_ended(start.mark)?.filter(|&over| start.epoch <= over) {
         return Err(GuardError::EpochEnded { epoch: start.epoch, over });
@@ -110,9 +95,9 @@ fn may_start(status: &Path, start: &Start<'_>) -> Result<(), GuardError> {
     }
 }
 
-/// The newest epoch that is over, if one is. What cannot be read is not taken for none.
+/// The highest ended epoch, if any. An unreadable tombstone is an error.
 fn newest_ended(mark: &Path) -> Result<Option<u64>, GuardError> {
-    let unknown = |cause| GuardError::NoMark { mark: mark.to_owned(), cause };
+    let unknown = |cause| GuardError::Unreadable { mark: mark.to_owned(), cause };
     match std::fs::read_to_string(mark) {
         Ok(text) => match epoch_over(&text) {
             Ok(over) => Ok(Some(over.0)),
@@ -127,11 +112,11 @@ fn alone(leased: &Path) -> Result<(), GuardError> {
     match leased.try_exists() {
         Ok(false) => Ok(()),
         Ok(true) => Err(GuardError::NotAlone),
-        Err(cause) => Err(GuardError::NoMark { mark: leased.to_owned(), cause }),
+        Err(cause) => Err(GuardError::Unreadable { mark: leased.to_owned(), cause }),
     }
 }
 
-/// Becomes this program, if it may still start.
+/// Executes the program if the start is still allowed.
 pub(crate) fn run(
     status: &Path,
     start: &Start<'_>,
@@ -150,7 +135,7 @@ pub(crate) fn run(
 mod tests {
     use super::*;
 
-    fn said(status: &str, lease: &str) -> String {
+    fn outcome(status: &str, lease: &str) -> String {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), status).unwrap();
         let checked = check(file.path(), &LeaseName(lease.to_owned()));
@@ -158,20 +143,20 @@ mod tests {
     }
 
     #[test]
-    fn only_the_lease_that_is_held_now_counts() {
+    fn only_current_unexpired_lease_is_held() {
         let later = now_ms() + 60_000;
-        assert_eq!(said(&format!("7-1 until {later}"), "7-1"), "held");
-        assert_eq!(said("7-1 endless", "7-1"), "held");
+        assert_eq!(outcome(&format!("7-1 until {later}"), "7-1"), "held");
+        assert_eq!(outcome("7-1 endless", "7-1"), "held");
         assert_eq!(
-            said(&format!("8-2 until {later}"), "7-1"),
-            r#"lease "7-1" is over; lease "8-2" is held now"#
+            outcome(&format!("8-2 until {later}"), "7-1"),
+            r#"lease "7-1" has expired; the current lease is "8-2""#
         );
-        assert_eq!(said("7-1 until 1", "7-1"), r#"lease "7-1" is over"#);
-        assert_eq!(said("", ""), r#"no lease is held: "" is no status of a holder"#);
+        assert_eq!(outcome("7-1 until 1", "7-1"), r#"lease "7-1" has expired"#);
+        assert_eq!(outcome("", ""), r#"no lease is held: invalid watchdog status """#);
     }
 
     #[test]
-    fn a_program_is_not_executed_without_a_holder() {
+    fn program_is_not_executed_without_watchdog() {
         let dir = tempfile::tempdir().unwrap();
         let under = StartUnder::Lease(LeaseName("7-1".to_owned()));
         let start = Start { under, mark: &dir.path().join("web"), epoch: 1 };
@@ -180,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_that_is_over_starts_nothing_whatever_it_is_under() {
+    fn ended_epoch_never_starts() {
         let dir = tempfile::tempdir().unwrap();
         let (mark, status) = (dir.path().join("web"), dir.path().join("status"));
         std::fs::write(&status, "7-1 endless").unwrap();
@@ -196,12 +181,12 @@ mod tests {
             assert!(may_start(&status, &start(4)).is_ok());
             std::fs::write(&mark, "three").unwrap();
             let refused = may_start(&status, &start(4)).unwrap_err();
-            assert!(matches!(refused, GuardError::NoMark { .. }), "{refused}");
+            assert!(matches!(refused, GuardError::Unreadable { .. }), "{refused}");
         }
     }
 
     #[test]
-    fn what_was_to_start_on_a_machine_that_is_alone_does_not_once_a_lease_was_held() {
+    fn leaseless_start_is_blocked_after_first_lease() {
         let dir = tempfile::tempdir().unwrap();
         let start = Start { under: StartUnder::Alone, mark: &dir.path().join("web"), epoch: 1 };
         let status = Path::new("/nonexistent/status");

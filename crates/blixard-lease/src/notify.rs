@@ -1,17 +1,17 @@
-//! What systemd is told (sd_notify(3)). Failing to say it is for systemd to notice, by its timeouts.
+//! Sends status notifications to systemd (sd_notify(3)). If one is lost, systemd's timeouts apply.
 
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 
-/// Where systemd listens, if it has started this process.
+/// The notification socket, if systemd started this process.
 pub(crate) fn systemd() -> Option<PathBuf> {
     std::env::var_os("NOTIFY_SOCKET").map(PathBuf::from)
 }
 
-/// Says this, if systemd listens, and gives whether that is done with. A systemd that hangs takes nothing: it is not
-/// waited for, because the holder has to go on without it.
+/// Sends a message without blocking, because the watchdog must keep running when PID 1 hangs. Returns `false` if the
+/// send failed, and `true` if it succeeded or there is no socket.
 pub(crate) fn say(systemd: Option<&Path>, what: &str) -> bool {
     let Some(path) = systemd else { return true };
     let send = |address: SocketAddr| {
@@ -22,7 +22,7 @@ pub(crate) fn say(systemd: Option<&Path>, what: &str) -> bool {
     address_of(path).and_then(send).is_ok()
 }
 
-/// Says this, if systemd listens, however long it takes: for those whom nobody uses before it has heard it.
+/// Sends a message, blocking if necessary. For services that are not used until systemd has received it.
 pub(crate) fn say_and_wait(what: &str) {
     let Some(path) = systemd() else { return };
     let send = |address: SocketAddr| UnixDatagram::unbound()?.send_to_addr(what.as_bytes(), &address);

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_terminated_number_names_a_descriptor() {
+    fn descriptor_name_must_be_terminated_number() {
         assert_eq!(descriptor_number(*b"1048575\0"), Some(1_048_575));
         for name in [b"12345678", b"../3\0\0\0\0", &[0; 8]] {
             assert_eq!(descriptor_number(*name), None);

@@ -1,10 +1,12 @@
-//! Directories of the host, served to one hypervisor by virtiofs: a virtiofsd for each, and its socket.
+//! Serves host directories to one hypervisor over virtiofs, with one virtiofsd and one socket per directory.
 //!
-//! The sockets are made here and handed over, so that a hypervisor can connect as soon as this is said to be ready, and as often
-//! as it is started again: a virtiofsd serves one connection and ends with it, and the next one takes the same socket. One that
-//! ends in any other way ends this program, and with it the unit: the guest has lost a file system and is to start anew.
+//! This process creates the sockets and passes them to virtiofsd, so the hypervisor can connect as soon as the unit is
+//! ready, and again after each restart. A virtiofsd serves one connection and exits, and the next one reuses the
+//! socket. If a virtiofsd fails, this process exits and the unit fails, because the guest has lost a file system and
+//! must restart.
 //!
-//! A socket is in the vm's own directory, which only the vm's account may enter; whoever gets that far may connect.
+//! The sockets have no access control of their own. They are in the VM's directory, which only the VM's account can
+//! enter.
 
 use std::convert::Infallible;
 use std::fs;
@@ -20,47 +22,36 @@ use crate::notify;
 #[cfg(target_arch = "x86_64")]
 use crate::setgid::run as run_sandboxed;
 
-/// Why nothing is served, or nothing any more.
+/// Why serving failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServeError {
-    /// Not what the daemon says.
-    #[error("expected `read` or `write`, a socket and a directory, for each that is shared")]
-    Words,
-    /// The socket cannot be made.
-    #[error("cannot make the socket {socket}: {cause}")]
+    /// The arguments are malformed.
+    #[error("expected `read` or `write`, a socket and a directory for each share")]
+    Usage,
+    #[error("cannot create the socket {socket}: {cause}")]
     Socket {
-        /// Its name.
         socket: String,
-        /// Why.
         cause: io::Error,
     },
-    /// There is no such directory.
     #[error("cannot share {directory}: {cause}")]
     Directory {
-        /// The directory.
         directory: String,
-        /// Why.
         cause: io::Error,
     },
-    /// There is no virtiofsd.
     #[error("cannot execute {program}: {cause}")]
     Execute {
-        /// The program.
         program: String,
-        /// Why.
         cause: io::Error,
     },
-    /// Its virtiofsd has not ended with its hypervisor.
-    #[error("what served {directory} has failed: {status}")]
+    /// A virtiofsd exited unsuccessfully.
+    #[error("virtiofsd for {directory} failed: {status}")]
     Failed {
-        /// The directory.
         directory: String,
-        /// How.
         status: ExitStatus,
     },
 }
 
-/// A directory that is served.
+/// A shared directory and its socket.
 #[derive(Debug)]
 struct Served {
     directory: String,
@@ -79,9 +70,9 @@ fn run_directly(command: &mut Command, socket: OwnedFd) -> io::Result<ExitStatus
 #[cfg(not(target_arch = "x86_64"))]
 use run_directly as run_sandboxed;
 
-/// Serves until something goes wrong.
+/// Serves the shares until an error occurs.
 pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeError> {
-    let (shares, []) = words.as_chunks() else { return Err(ServeError::Words) };
+    let (shares, []) = words.as_chunks() else { return Err(ServeError::Usage) };
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;
     notify::say_and_wait("READY=1");
     // A unit with a writable share has no `RestrictSUIDSGID=` (blixard-systemd/src/files.rs).
@@ -91,12 +82,12 @@ pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeEr
         let (failed, program) = (failed.clone(), program.to_owned());
         std::thread::spawn(move || {
             let Err(error) = serve_one(&program, &one, run);
-            // Who listens is gone only when this process is.
+            // The receiver is dropped only when this process exits.
             let _ = failed.send(error);
         });
     }
     drop(failed);
-    Err(failure.recv().unwrap_or(ServeError::Words))
+    Err(failure.recv().unwrap_or(ServeError::Usage))
 }
 
 fn open(share: &[&str; 3]) -> Result<Served, ServeError> {
@@ -104,7 +95,7 @@ fn open(share: &[&str; 3]) -> Result<Served, ServeError> {
     let writable = match access {
         "read" => false,
         "write" => true,
-        _ => return Err(ServeError::Words),
+        _ => return Err(ServeError::Usage),
     };
     fs::read_dir(directory)
         .map_err(|cause| ServeError::Directory { directory: directory.to_owned(), cause })?;
@@ -113,7 +104,7 @@ fn open(share: &[&str; 3]) -> Result<Served, ServeError> {
     Ok(Served { directory: directory.to_owned(), writable, listener })
 }
 
-/// A socket that an earlier run has left is made anew; no other file is touched.
+/// Binds the socket. Replaces a stale socket, but no other kind of file.
 fn listen(socket: &Path) -> io::Result<UnixListener> {
     if fs::symlink_metadata(socket).is_ok_and(|found| found.file_type().is_socket()) {
         fs::remove_file(socket)?;
@@ -121,7 +112,7 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(socket)
 }
 
-/// One hypervisor after another.
+/// Runs one virtiofsd per hypervisor connection.
 fn serve_one(program: &str, served: &Served, run: Run) -> Result<Infallible, ServeError> {
     let failed = |cause| ServeError::Execute { program: program.to_owned(), cause };
     loop {
@@ -133,7 +124,7 @@ fn serve_one(program: &str, served: &Served, run: Run) -> Result<Infallible, Ser
     }
 }
 
-/// It gets its socket as standard input. It changes its root to the directory before it listens to anybody.
+/// The virtiofsd command. It gets its socket as standard input, and changes its root to the directory before serving.
 fn command(program: &str, served: &Served) -> Command {
     #[expect(clippy::disallowed_methods, reason = "this is the program that starts virtiofsd")]
     let mut command = Command::new(program);
@@ -143,15 +134,16 @@ fn command(program: &str, served: &Served) -> Command {
     } else if has_acls(&served.directory) {
         command.arg("--posix-acl");
     }
-    // A guest makes no device nodes, and no programs with capabilities, that others of the host could come upon.
+    // A guest must not create device nodes or file capabilities that users of the host could exploit.
     command.arg("--modcaps=-mknod:-setfcap");
-    // virtiofsd 1.14 prefers file handles, and ends without `CAP_DAC_READ_SEARCH`, by which it could open any file of the host.
+    // virtiofsd 1.14 prefers file handles and exits without `CAP_DAC_READ_SEARCH`, which would let it open any file of
+    // the host.
     command.arg("--inode-file-handles=never");
     command
 }
 
-/// Where a file system has no access control lists, as ZFS by default, a guest that was promised them is refused all
-/// files but its own.
+/// Whether the file system supports POSIX ACLs. If it does not, as ZFS by default, `--posix-acl` denies the guest
+/// access to all files but its own.
 fn has_acls(directory: &str) -> bool {
     rustix::fs::getxattr_query(directory, "system.posix_acl_access") != Err(rustix::io::Errno::OPNOTSUPP)
 }
@@ -163,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_of_an_earlier_run_is_made_anew_and_no_other_file_is_touched() {
+    fn listen_replaces_only_stale_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("store.sock");
         drop(listen(&socket).unwrap());
@@ -178,10 +170,10 @@ mod tests {
     }
 
     #[test]
-    fn what_serves_is_begun_anew_when_it_ends_well_and_ends_all_when_it_does_not() {
+    fn virtiofsd_is_restarted_until_it_fails() {
         let dir = tempfile::tempdir().unwrap();
         let (program, socket) = (dir.path().join("virtiofsd"), dir.path().join("a.sock"));
-        // Ends well, as with its hypervisor, until the third time.
+        // Exits successfully twice, and fails the third time.
         let script = "#!/bin/sh\necho \"$*\" >> \"$5/calls\"; test $(wc -l < \"$5/calls\") -lt 3\n";
         fs::write(&program, script).unwrap();
         fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
@@ -194,6 +186,6 @@ mod tests {
         assert!(calls.lines().all(|call| call.contains("--readonly")), "{calls}");
         let nowhere = serve(program, &["read", socket, "/nowhere"]).unwrap_err();
         assert_eq!(nowhere.to_string(), "cannot share /nowhere: No such file or directory (os error 2)");
-        assert!(matches!(serve(program, &["read", socket]), Err(ServeError::Words)));
+        assert!(matches!(serve(program, &["read", socket]), Err(ServeError::Usage)));
     }
 }

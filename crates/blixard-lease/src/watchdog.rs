@@ -1,10 +1,11 @@
-//! The holder: orders in, a deadline, and the kill.
+//! The watchdog loop: receives deadlines, and kills all fenced VMs when the latest one passes.
 //!
 //! ```text
-//! begin ─ first order ─▶ holding ─ deadline ─▶ kill, end
-//!   │                      │ ▲ later orders     (50 ms after it the kernel kills a holder that was stopped;
-//!   └ systemd gives up     └─┘                   its death makes PID 1 fence)
+//! start ─ first deadline ─▶ holding ─ deadline passes ─▶ kill VMs, exit
+//!   │                         │ ▲ later deadlines
+//!   └ systemd times out       └─┘
 //! ```
+//! If this process is stopped, the kernel kills it 50 ms after the deadline, and its death makes PID 1 run the fence.
 
 use std::fs;
 use std::io;
@@ -28,44 +29,39 @@ use rustix::time::{
 use crate::fence;
 use crate::notify::say;
 
-/// How long after the deadline the kernel ends a holder that has not ended by itself. In tests that would be the test.
+/// How long after the deadline the kernel kills a watchdog that has not exited. Long in tests, where it would kill the
+/// test process.
 const KERNEL_AFTER_MS: u64 = if cfg!(test) { 600_000 } else { 50 };
 
-/// How often systemd is told that the holder is alive; well within the unit's `WatchdogSec=`.
+/// Interval of keep-alive messages to systemd, well below the unit's `WatchdogSec=`.
 const ALIVE_EVERY: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
 
-/// Longest order.
+/// Maximum size of a deadline message.
 const ORDER_MAX_BYTES: usize = 64;
 
-/// The lease is over, and everything was killed.
+/// The lease expired and all fenced VMs were killed.
 #[derive(Debug)]
 pub(crate) struct Lapsed;
 
-/// What the holder works with.
 #[derive(Debug)]
 pub(crate) struct Paths<'a> {
     pub(crate) socket: &'a Path,
     pub(crate) status: &'a Path,
     pub(crate) fenced: &'a Path,
-    /// Where systemd listens, if it has started this.
+    /// The notification socket, if systemd started this process.
     pub(crate) systemd: Option<&'a Path>,
 }
 
-/// Why the holder could not begin, or could not go on.
+/// Why the watchdog failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HoldError {
-    /// A file or the socket.
     #[error("{}: {cause}", .path.display())]
     File {
-        /// Which.
         path: PathBuf,
-        /// Why.
         cause: io::Error,
     },
-    /// The kernel's timers.
-    #[error("the kernel gives no timer: {0}")]
+    #[error("timer operation failed: {0}")]
     Timer(io::Error),
-    /// The kill.
     #[error(transparent)]
     Fence(#[from] fence::FenceError),
 }
@@ -77,14 +73,14 @@ pub(crate) fn now_ms() -> u64 {
     seconds.saturating_mul(1000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or_default() / 1_000_000)
 }
 
-/// Gives a holder an order.
+/// Sends a deadline to the watchdog.
 pub(crate) fn tell(socket: &Path, order: Until) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to(order.to_string().as_bytes(), socket).map(drop)
 }
 
-/// Holds the lease until it is over.
+/// Enforces the lease until it expires.
 pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
-    // Without the right to lock memory it is less safe from a machine that swaps, and still of use.
+    // Without locked memory, swapping can delay the kill, but the watchdog is still useful.
     if let Err(error) = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE) {
         say(paths.systemd, &format!("STATUS=memory is not locked: {error}"));
     }
@@ -97,7 +93,7 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(HoldError::Timer(error.into())),
         }
-        // The deadline comes first, whatever else there is to do.
+        // Check the deadline before anything else.
         if watchdog.until.is_some_and(|until| !until.holds_at(now_ms())) {
             fence::kill_all(paths.fenced)?;
             return Ok(Lapsed);
@@ -106,7 +102,7 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
         let mut bytes = [0; ORDER_MAX_BYTES];
         while let Ok(length) = socket.recv(&mut bytes) {
             let text = bytes.get(..length).and_then(|bytes| std::str::from_utf8(bytes).ok());
-            // What is no order is none of ours.
+            // Malformed messages are ignored.
             if let Some(order) = text.and_then(|text| text.parse().ok()) {
                 watchdog.take(order)?;
             }
@@ -131,11 +127,11 @@ fn bind(path: &Path) -> Result<UnixDatagram, HoldError> {
 
 struct Watchdog<'a> {
     paths: &'a Paths<'a>,
-    /// Which lease this is: no other holder of this boot begins at the same instant as the same process.
+    /// The lease name: start time and PID, which together are unique within a boot.
     lease: String,
     until: Option<Until>,
     alarm: std::os::fd::OwnedFd,
-    /// Kills this process if it does not end by itself.
+    /// Kills this process if it does not exit in time.
     executioner: Timer,
 }
 
@@ -154,7 +150,7 @@ impl<'a> Watchdog<'a> {
         })
     }
 
-    /// Takes an order, unless its time is over already.
+    /// Applies a deadline, unless it has already passed.
     fn take(&mut self, order: Until) -> Result<(), HoldError> {
         if !order.holds_at(now_ms()) {
             return Ok(());
@@ -164,11 +160,11 @@ impl<'a> Watchdog<'a> {
         if self.until != Some(until) {
             self.arm(until)?;
             self.until = Some(until);
-            // Whoever reads the old word starts less than is allowed, or nothing. A holder that ended for the
-            // want of a page, which a guest may cause, would end every vm.
+            // A stale status file is not a safety problem, because the deadline is enforced anyway. Exiting would kill
+            // every VM, and a guest may be able to cause this failure by exhausting memory.
             match self.publish(until) {
                 Err(error) if !first => {
-                    let status = format!("STATUS=the lease is held, but nobody is told: {error}");
+                    let status = format!("STATUS=the lease is held, but the status file cannot be updated: {error}");
                     say(self.paths.systemd, &status);
                 }
                 published => {
@@ -179,13 +175,13 @@ impl<'a> Watchdog<'a> {
         Ok(())
     }
 
-    /// Sets both timers; a time of nothing unsets them.
+    /// Sets both timers. A time of zero disarms them.
     fn arm(&mut self, until: Until) -> Result<(), HoldError> {
         let (alarm, kill) = match until {
             Until::At(deadline) => (deadline, deadline.saturating_add(KERNEL_AFTER_MS)),
             Until::Endless => (0, 0),
         };
-        // The kernel's first: whatever happens between the two, one of them is armed.
+        // Set the kill timer first, so that one timer is armed whatever happens in between.
         let kill = TimeSpec::from_duration(Duration::from_millis(kill));
         let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME;
         let set = self.executioner.set(Expiration::OneShot(kill), flags);
@@ -201,7 +197,7 @@ impl<'a> Watchdog<'a> {
         set.map(drop).map_err(|error| HoldError::Timer(error.into()))
     }
 
-    /// Says which lease is held, and until when. Whoever reads the file sees the old word or the new one.
+    /// Atomically writes the lease name and deadline to the status file.
     fn publish(&self, until: Until) -> Result<(), HoldError> {
         let new = self.paths.status.with_extension("new");
         let file = |cause| HoldError::File { path: new.clone(), cause };

@@ -1,24 +1,23 @@
-//! Knowing when the parts that openraft owns are gone.
+//! Detects when openraft has dropped the log and the state machine.
 //!
-//! openraft's tasks own the log and the state machine and drop them some time after its `shutdown`
-//! has returned. Each holds an [`Alive`]; [`Gone`] waits until none is left, so that the files are
-//! free when a node says that it has shut down.
+//! openraft's tasks drop them some time after its `shutdown` returns. Each holds an [`Alive`], and [`Gone`] waits until
+//! none is left, so the files are closed when a node's shutdown completes.
 
 use std::convert::Infallible;
 
 use tokio::sync::mpsc;
 
-/// Held by what must be gone first; the last field of its holder.
+/// A drop guard. Make it the last field of its owner, so that it is dropped last.
 #[derive(Debug, Clone)]
 pub(crate) struct Alive {
     _sender: mpsc::Sender<Infallible>,
 }
 
-/// Waits for all holders.
+/// Waits for all guards to be dropped.
 #[derive(Debug)]
 pub(crate) struct Gone(mpsc::Receiver<Infallible>);
 
-/// The first holder, and who waits.
+/// Creates the first guard and the waiter.
 pub(crate) fn watch() -> (Alive, Gone) {
     // Nothing is ever sent.
     let (sender, receiver) = mpsc::channel(1);
@@ -26,7 +25,7 @@ pub(crate) fn watch() -> (Alive, Gone) {
 }
 
 impl Gone {
-    /// Returns once no holder is left.
+    /// Returns once all guards are dropped.
     pub(crate) async fn wait(mut self) {
         while self.0.recv().await.is_some() {}
     }

@@ -1,8 +1,8 @@
-//! Checkpoints of the state machine: a redb database each, whole or not there.
+//! Checkpoints of the state machine, stored in `checkpoints/` as one redb database each.
 //!
-//! Owns the files in `checkpoints/`. A temporary file, fsync, rename and fsync of the directory make one atomic. It
-//! shares its database with nothing: a disk that fills while it is written spoils neither the log nor the checkpoint
-//! before it, and the room of an old one is given back at once. Refuses to know what a state is.
+//! A checkpoint is written atomically: temporary file, fsync, rename, fsync of the directory. Because each has its own
+//! database, a disk that fills during a write corrupts neither the log nor the previous checkpoint, and deleting an old
+//! one frees its space immediately. The state itself is opaque here.
 
 mod body;
 mod error;
@@ -16,7 +16,7 @@ pub use error::CheckpointError;
 pub(crate) use incoming::receive;
 pub(crate) use store::CheckpointStore;
 
-/// Of the format of checkpoints and snapshots.
+/// The format version of checkpoints and snapshots.
 const VERSION: u8 = 1;
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use openraft::raft::WriteResult;
 use openraft::{LinearizerOption, Raft, ReadPolicy};
 
 use crate::alive::Gone;
-use crate::batch::Gatherer;
+use crate::batch::Batcher;
 use crate::checkpoint::CheckpointStore;
 use crate::disk::DiskFile;
 use crate::executor::RaftRuntime;
@@ -54,7 +54,7 @@ const LAST_WORDS_LIMIT: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct RaftNode(Arc<Inner>);
 
-type Proposals = Gatherer<Cmd, Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>;
+type Proposals = Batcher<Cmd, Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>>;
 
 struct Inner {
     proposals: Proposals,

@@ -11,7 +11,7 @@ use blixard_core::ports::units::{ObservedUnit, UnitChange, UnitError};
 use blixard_types::{VmId, chain};
 
 use super::{Agent, RETRY_DELAY};
-use crate::memory::take_in;
+use crate::memory::apply_observation;
 
 /// Pending and running observations.
 #[derive(Debug, Default)]
@@ -133,7 +133,7 @@ impl Agent {
                     Scope::Of(vms) => self.units.retain(|vm, _| !vms.contains(vm)),
                 }
                 self.units.extend(units.into_iter().map(|unit| (unit.vm.clone(), unit)));
-                take_in(&mut self.memories, &self.units, self.host.clock.boot());
+                apply_observation(&mut self.memories, &self.units, self.host.clock.boot());
                 self.observation.made |= !self.observation.invalid;
                 for vm in std::mem::take(&mut self.observation.releasing) {
                     self.set_work(&vm, Work::Idle);

@@ -1,32 +1,32 @@
-//! A holder in this process: what it takes, what it says, what it does when the time is over.
+//! Runs the watchdog in the test process, with a temporary directory as its cgroup.
 
 use super::*;
 
-struct Place {
+struct Fixture {
     dir: tempfile::TempDir,
-    /// Who listens as systemd does.
+    /// Stands in for systemd's notification socket.
     systemd: Option<UnixDatagram>,
 }
 
-impl Place {
+impl Fixture {
     fn new() -> Self {
         Self { dir: tempfile::tempdir().unwrap(), systemd: None }
     }
 
-    /// With a systemd that hangs: it takes nothing more.
-    fn with_a_systemd_that_hangs() -> Self {
-        let place = Self::new();
-        let path = place.path("systemd");
+    /// A fixture whose notification socket is full, as when PID 1 hangs.
+    fn with_hanging_systemd() -> Self {
+        let fixture = Self::new();
+        let path = fixture.path("systemd");
         let systemd = UnixDatagram::bind(&path).unwrap();
         while say(Some(&path), "WATCHDOG=1") {}
-        Self { systemd: Some(systemd), ..place }
+        Self { systemd: Some(systemd), ..fixture }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Holds with these orders already on their way.
+    /// Runs the watchdog while another thread sends these deadlines.
     fn hold(&self, orders: &[Until]) -> Result<Lapsed, HoldError> {
         let (socket, status, fenced) = (self.path("socket"), self.path("status"), self.path("fenced"));
         fs::create_dir(&fenced).unwrap();
@@ -51,41 +51,41 @@ impl Place {
 }
 
 #[test]
-fn everything_is_killed_at_the_deadline_and_not_before() {
-    let place = Place::new();
+fn kill_happens_at_deadline_and_not_before() {
+    let fixture = Fixture::new();
     let deadline = now_ms() + 2000;
-    place.hold(&[Until::At(1), Until::At(deadline)]).unwrap();
+    fixture.hold(&[Until::At(1), Until::At(deadline)]).unwrap();
     assert!(now_ms() >= deadline);
-    assert_eq!(fs::read_to_string(place.path("fenced/cgroup.kill")).unwrap(), "1");
-    let status: WatchdogStatus = fs::read_to_string(place.path("status")).unwrap().parse().unwrap();
+    assert_eq!(fs::read_to_string(fixture.path("fenced/cgroup.kill")).unwrap(), "1");
+    let status: WatchdogStatus = fs::read_to_string(fixture.path("status")).unwrap().parse().unwrap();
     assert_eq!(status.until, Until::At(deadline));
 }
 
 #[test]
-fn an_order_that_is_late_shortens_nothing() {
-    let place = Place::new();
+fn earlier_deadline_does_not_shorten_lease() {
+    let fixture = Fixture::new();
     let now = now_ms();
-    place.hold(&[Until::At(now + 2000), Until::At(now + 1000)]).unwrap();
+    fixture.hold(&[Until::At(now + 2000), Until::At(now + 1000)]).unwrap();
     assert!(now_ms() >= now + 2000);
 }
 
 #[test]
-fn a_lease_without_an_end_gets_one() {
-    let place = Place::new();
+fn deadline_replaces_endless_lease() {
+    let fixture = Fixture::new();
     let now = now_ms();
-    place.hold(&[Until::Endless, Until::At(now + 2000)]).unwrap();
+    fixture.hold(&[Until::Endless, Until::At(now + 2000)]).unwrap();
     assert!(now_ms() >= now + 2000);
 }
 
 #[test]
-fn a_holder_that_can_tell_nobody_any_more_holds_until_the_deadline() {
-    let place = Place::new();
-    let (socket, status) = (place.path("socket"), place.path("status"));
+fn lease_survives_unwritable_status_file() {
+    let fixture = Fixture::new();
+    let (socket, status) = (fixture.path("socket"), fixture.path("status"));
     let full = std::thread::spawn(move || {
         while tell(&socket, Until::Endless).is_err() || !status.exists() {
             std::thread::yield_now();
         }
-        // As on a file system without a page left.
+        // Simulates a full file system.
         fs::create_dir(status.with_extension("new")).unwrap();
         let last = now_ms() + 2000;
         for order in [last - 1000, last] {
@@ -93,26 +93,26 @@ fn a_holder_that_can_tell_nobody_any_more_holds_until_the_deadline() {
         }
         last
     });
-    place.hold(&[]).unwrap();
+    fixture.hold(&[]).unwrap();
     assert!(now_ms() >= full.join().unwrap());
-    assert_eq!(fs::read_to_string(place.path("fenced/cgroup.kill")).unwrap(), "1");
-    let status: WatchdogStatus = fs::read_to_string(place.path("status")).unwrap().parse().unwrap();
-    assert_eq!(status.until, Until::Endless, "the old word stays");
+    assert_eq!(fs::read_to_string(fixture.path("fenced/cgroup.kill")).unwrap(), "1");
+    let status: WatchdogStatus = fs::read_to_string(fixture.path("status")).unwrap().parse().unwrap();
+    assert_eq!(status.until, Until::Endless, "the old status remains");
 }
 
 #[test]
-fn a_systemd_that_hangs_keeps_nobody_from_the_kill() {
-    let place = Place::with_a_systemd_that_hangs();
+fn hanging_systemd_does_not_prevent_kill() {
+    let fixture = Fixture::with_hanging_systemd();
     let deadline = now_ms() + 2000;
-    place.hold(&[Until::At(deadline)]).unwrap();
-    assert_eq!(fs::read_to_string(place.path("fenced/cgroup.kill")).unwrap(), "1");
+    fixture.hold(&[Until::At(deadline)]).unwrap();
+    assert_eq!(fs::read_to_string(fixture.path("fenced/cgroup.kill")).unwrap(), "1");
 }
 
 #[test]
-fn a_systemd_that_has_hung_is_told_again_that_the_holder_is_ready() {
-    let place = Place::with_a_systemd_that_hangs();
-    let (socket, status) = (place.path("socket"), place.path("status"));
-    let systemd = place.systemd.as_ref().unwrap().try_clone().unwrap();
+fn ready_is_resent_after_systemd_hang() {
+    let fixture = Fixture::with_hanging_systemd();
+    let (socket, status) = (fixture.path("socket"), fixture.path("status"));
+    let systemd = fixture.systemd.as_ref().unwrap().try_clone().unwrap();
     let told = std::thread::spawn(move || {
         let heard = || {
             let mut bytes = [0; 64];
@@ -133,6 +133,6 @@ fn a_systemd_that_has_hung_is_told_again_that_the_holder_is_ready() {
             ready = heard().unwrap();
         }
     });
-    place.hold(&[]).unwrap();
+    fixture.hold(&[]).unwrap();
     told.join().unwrap();
 }
