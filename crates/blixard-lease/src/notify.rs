@@ -12,7 +12,7 @@ pub(crate) fn systemd() -> Option<PathBuf> {
 
 /// Sends a message without blocking, because the watchdog must keep running when PID 1 hangs. Returns `false` if the
 /// send failed, and `true` if it succeeded or there is no socket.
-pub(crate) fn say(systemd: Option<&Path>, what: &str) -> bool {
+pub(crate) fn try_notify(systemd: Option<&Path>, what: &str) -> bool {
     let Some(path) = systemd else { return true };
     let send = |address: SocketAddr| {
         let socket = UnixDatagram::unbound()?;
@@ -23,7 +23,7 @@ pub(crate) fn say(systemd: Option<&Path>, what: &str) -> bool {
 }
 
 /// Sends a message, blocking if necessary. For services that are not used until systemd has received it.
-pub(crate) fn say_and_wait(what: &str) {
+pub(crate) fn notify_blocking(what: &str) {
     let Some(path) = systemd() else { return };
     let send = |address: SocketAddr| UnixDatagram::unbound()?.send_to_addr(what.as_bytes(), &address);
     drop(address_of(&path).and_then(send));

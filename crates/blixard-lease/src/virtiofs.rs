@@ -74,7 +74,7 @@ use run_directly as run_sandboxed;
 pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeError> {
     let (shares, []) = words.as_chunks() else { return Err(ServeError::Usage) };
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;
-    notify::say_and_wait("READY=1");
+    notify::notify_blocking("READY=1");
     // A unit with a writable share has no `RestrictSUIDSGID=` (blixard-systemd/src/files.rs).
     let run: Run = if served.iter().any(|one| one.writable) { run_sandboxed } else { run_directly };
     let (failed, failure) = mpsc::channel();

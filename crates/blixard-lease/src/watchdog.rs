@@ -27,14 +27,14 @@ use rustix::time::{
 };
 
 use crate::fence;
-use crate::notify::say;
+use crate::notify::try_notify;
 
 /// How long after the deadline the kernel kills a watchdog that has not exited. Long in tests, where it would kill the
 /// test process.
-const KERNEL_AFTER_MS: u64 = if cfg!(test) { 600_000 } else { 50 };
+const SELF_KILL_DELAY_MS: u64 = if cfg!(test) { 600_000 } else { 50 };
 
 /// Interval of keep-alive messages to systemd, well below the unit's `WatchdogSec=`.
-const ALIVE_EVERY: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
+const KEEPALIVE_INTERVAL: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
 
 /// Maximum size of a deadline message.
 const ORDER_MAX_BYTES: usize = 64;
@@ -82,14 +82,14 @@ pub(crate) fn tell(socket: &Path, order: Until) -> io::Result<()> {
 pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
     // Without locked memory, swapping can delay the kill, but the watchdog is still useful.
     if let Err(error) = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE) {
-        say(paths.systemd, &format!("STATUS=memory is not locked: {error}"));
+        try_notify(paths.systemd, &format!("STATUS=memory is not locked: {error}"));
     }
     let socket = bind(paths.socket)?;
     let mut watchdog = Watchdog::new(paths)?;
     let mut ready = false;
     loop {
         let mut waited = [PollFd::new(&socket, PollFlags::IN), PollFd::new(&watchdog.alarm, PollFlags::IN)];
-        match poll(&mut waited, Some(&ALIVE_EVERY)) {
+        match poll(&mut waited, Some(&KEEPALIVE_INTERVAL)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(HoldError::Timer(error.into())),
         }
@@ -98,7 +98,7 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
             fence::kill_all(paths.fenced)?;
             return Ok(Lapsed);
         }
-        say(paths.systemd, "WATCHDOG=1");
+        try_notify(paths.systemd, "WATCHDOG=1");
         let mut bytes = [0; ORDER_MAX_BYTES];
         while let Ok(length) = socket.recv(&mut bytes) {
             let text = bytes.get(..length).and_then(|bytes| std::str::from_utf8(bytes).ok());
@@ -108,7 +108,7 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
             }
         }
         if !ready && watchdog.until.is_some() {
-            ready = say(paths.systemd, "READY=1");
+            ready = try_notify(paths.systemd, "READY=1");
         }
     }
 }
@@ -132,7 +132,7 @@ struct Watchdog<'a> {
     until: Option<Until>,
     alarm: std::os::fd::OwnedFd,
     /// Kills this process if it does not exit in time.
-    executioner: Timer,
+    kill_timer: Timer,
 }
 
 impl<'a> Watchdog<'a> {
@@ -140,13 +140,13 @@ impl<'a> Watchdog<'a> {
         let timer = |error: rustix::io::Errno| HoldError::Timer(error.into());
         let alarm = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC);
         let kill = SigevNotify::SigevSignal { signal: Signal::SIGKILL, si_value: 0 };
-        let executioner = Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(kill));
+        let kill_timer = Timer::new(ClockId::CLOCK_BOOTTIME, SigEvent::new(kill));
         Ok(Self {
             paths,
             lease: format!("{}-{}", now_ms(), std::process::id()),
             until: None,
             alarm: alarm.map_err(timer)?,
-            executioner: executioner.map_err(|error| HoldError::Timer(error.into()))?,
+            kill_timer: kill_timer.map_err(|error| HoldError::Timer(error.into()))?,
         })
     }
 
@@ -165,7 +165,7 @@ impl<'a> Watchdog<'a> {
             match self.publish(until) {
                 Err(error) if !first => {
                     let status = format!("STATUS=the lease is held, but the status file cannot be updated: {error}");
-                    say(self.paths.systemd, &status);
+                    try_notify(self.paths.systemd, &status);
                 }
                 published => {
                     published?;
@@ -178,13 +178,13 @@ impl<'a> Watchdog<'a> {
     /// Sets both timers. A time of zero disarms them.
     fn arm(&mut self, until: Until) -> Result<(), HoldError> {
         let (alarm, kill) = match until {
-            Until::At(deadline) => (deadline, deadline.saturating_add(KERNEL_AFTER_MS)),
+            Until::At(deadline) => (deadline, deadline.saturating_add(SELF_KILL_DELAY_MS)),
             Until::Endless => (0, 0),
         };
         // Set the kill timer first, so that one timer is armed whatever happens in between.
         let kill = TimeSpec::from_duration(Duration::from_millis(kill));
         let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME;
-        let set = self.executioner.set(Expiration::OneShot(kill), flags);
+        let set = self.kill_timer.set(Expiration::OneShot(kill), flags);
         set.map_err(|error| HoldError::Timer(error.into()))?;
         let alarm = Duration::from_millis(alarm);
         let value = Timespec {

@@ -1,8 +1,8 @@
-//! What keeps the log short: checkpoints when enough was applied, and how much of the log before one goes.
+//! Log compaction: when to take a checkpoint, and how much of the log to purge afterwards.
 //!
-//! Owns both numbers, in entries and in bytes: an entry has a hundred bytes or almost a mebibyte. Refuses to know how
-//! openraft does it, which it is asked to by [`follow`]. What is left of the log spares a follower that is a little
-//! behind the whole state; one that needs more is sent a checkpoint.
+//! Both are limited in entries and in bytes, because an entry ranges from a hundred bytes to almost a mebibyte. The
+//! entries that are kept let a slightly lagging follower catch up without a snapshot. [`follow`] passes the requests to
+//! openraft.
 
 use std::sync::Arc;
 
@@ -14,21 +14,21 @@ use crate::machine::Machine;
 use crate::options::RaftOptions;
 use crate::types::{LogId, TypeConfig};
 
-/// More is never under way: one checkpoint, and the purge after the one before.
-const ASKED_AT_ONCE: usize = 4;
+/// Enough for one checkpoint and the purge after the previous one.
+const QUEUE_CAPACITY: usize = 4;
 
-/// What the node is asked to do.
+/// A compaction request.
 #[derive(Debug)]
 pub(crate) enum Due {
     Checkpoint,
-    /// Nothing up to this entry is needed, now that a checkpoint covers the log up to that one.
+    /// Purge the log up to `upto`, now that a checkpoint covers it up to `covered`.
     Purge {
         upto: u64,
         covered: LogId,
     },
 }
 
-/// Counts what was applied since the last checkpoint, and says when that is too much.
+/// Counts the bytes applied since the last checkpoint, and requests one at the limit.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     limit: u64,
@@ -36,30 +36,30 @@ pub(crate) struct Compaction {
     purge: Purge,
 }
 
-/// Says after a checkpoint what of the log is to go.
+/// Requests the purge that follows a checkpoint.
 #[derive(Debug, Clone)]
 pub(crate) struct Purge {
     engine: Arc<dyn LogEngine>,
     keep_entries: u64,
     keep_bytes: u64,
-    said: mpsc::Sender<Due>,
+    requests: mpsc::Sender<Due>,
 }
 
 impl Compaction {
-    /// With the side that hears it.
+    /// Also returns the receiver of the requests.
     pub(crate) fn new(options: &RaftOptions, engine: Arc<dyn LogEngine>) -> (Self, mpsc::Receiver<Due>) {
-        let (said, heard) = mpsc::channel(ASKED_AT_ONCE);
+        let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let (keep_entries, keep_bytes) = (options.keep_entries, options.keep_bytes);
-        let purge = Purge { engine, keep_entries, keep_bytes, said };
-        (Self { limit: options.checkpoint_bytes, bytes: 0, purge }, heard)
+        let purge = Purge { engine, keep_entries, keep_bytes, requests };
+        (Self { limit: options.checkpoint_bytes, bytes: 0, purge }, receiver)
     }
 
     pub(crate) fn count(&mut self, bytes: usize) {
         self.bytes += bytes as u64;
         if self.bytes >= self.limit {
             self.bytes = 0;
-            // One that is not heard yet is enough.
-            self.purge.said.try_send(Due::Checkpoint).ok();
+            // If the queue is full, a request is already pending.
+            self.purge.requests.try_send(Due::Checkpoint).ok();
         }
     }
 
@@ -73,20 +73,22 @@ impl Compaction {
 }
 
 impl Purge {
-    /// A checkpoint covers the log up to this entry, and is durable.
+    /// Requests a purge, now that a durable checkpoint covers the log up to `covered`.
     pub(crate) fn after(&self, covered: Option<LogId>) {
         let Some(covered) = covered else { return };
         let end = covered.index + 1;
         let begin = self.engine.last_within(end.saturating_sub(self.keep_entries)..end, self.keep_bytes);
         if let Some(upto) = begin.checked_sub(1) {
-            // If it is not heard, the next one says more.
-            self.said.try_send(Due::Purge { upto, covered }).ok();
+            // If the queue is full, the next purge covers this one.
+            self.requests.try_send(Due::Purge { upto, covered }).ok();
         }
     }
 }
 
-/// Has it done, until the machine is gone. A checkpoint is also due when the last one is `unreadable`: a follower that
-/// needs it would wait until the next, which on a quiet cluster is months away.
+/// Executes compaction requests until the state machine is dropped.
+///
+/// Also takes a checkpoint when the current one is `unreadable`. A follower that needs it would otherwise wait for the
+/// next one, which may take months in a quiet cluster.
 pub(crate) async fn follow(
     raft: Raft<TypeConfig, Machine>,
     mut due: mpsc::Receiver<Due>,
@@ -97,11 +99,11 @@ pub(crate) async fn follow(
         due = due.recv() => due,
         () = unreadable.notified() => Some(Due::Checkpoint),
     } {
-        // Who has stopped needs neither.
+        // Errors mean that Raft has stopped, and can be ignored.
         match due {
             Due::Checkpoint => drop(raft.trigger().snapshot().await),
             Due::Purge { upto, covered } => {
-                // openraft purges nothing that is in no checkpoint, and hears of this one only now.
+                // openraft purges only entries that a checkpoint covers, and may not know about this one yet.
                 let known =
                     raft.wait(None).metrics(|now| now.snapshot >= Some(covered), "its checkpoint").await;
                 if known.is_ok() {

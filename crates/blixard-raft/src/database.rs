@@ -1,7 +1,6 @@
-//! redb on a [`DiskFile`], for the log and for checkpoints.
+//! Runs redb on a [`DiskFile`], for the log and for checkpoints.
 //!
-//! Owns how a database is opened, which is with every page checked, and which of redb's failures are damage.
-//! Refuses to know its tables.
+//! Every page is verified when a database is opened. This module also decides which redb errors mean corruption.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,27 +9,24 @@ use redb::{BackendError, Builder, Database, ReadOnlyDatabase, StorageBackend};
 
 use crate::disk::DiskFile;
 
-/// The newest entries and the state are in memory anyway; this is for the inner pages of a tree.
+/// The cache only needs to hold inner tree pages, because the newest entries and the state are in memory anyway.
 const CACHE_BYTES: usize = 4 << 20;
 
 /// Why a database cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DatabaseError {
-    /// The disk refuses.
     #[error(transparent)]
     Disk(#[from] io::Error),
-    /// It is not what was written.
-    #[error("it is damaged: {0}")]
+    /// The file is corrupt.
+    #[error("the database is damaged: {0}")]
     Damaged(String),
     /// A newer release wrote it.
     #[error("it has format version {found}, this program reads {supported}")]
     Newer {
-        /// The version in the file.
         found: u8,
-        /// The version that this program reads.
         supported: u8,
     },
-    /// It is of an older version, or has failed before.
+    /// The format is too old, or an earlier operation failed.
     #[error("{0}")]
     Unusable(String),
 }
@@ -48,26 +44,26 @@ impl DatabaseError {
             }
             redb::Error::Io(error) => Self::Disk(error),
             redb::Error::Corrupted(what) => Self::Damaged(what),
-            redb::Error::RepairAborted => Self::Damaged("it was not written to its end".to_owned()),
+            redb::Error::RepairAborted => Self::Damaged("the file was not written completely".to_owned()),
             other => Self::Unusable(other.to_string()),
         }
     }
 }
 
-/// Does something with redb, which may panic at a page that has changed since it was checked.
+/// Runs a redb operation and catches its panics, which a page that changed after verification can cause.
 pub(crate) fn guarded<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, DatabaseError> {
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(outcome) => outcome.map_err(DatabaseError::of),
-        Err(_) => Err(DatabaseError::Damaged("redb has panicked".to_owned())),
+        Err(_) => Err(DatabaseError::Damaged("redb panicked".to_owned())),
     }
 }
 
-/// Opens a database at its last whole commit, or makes one in an empty file.
+/// Opens a database at its last complete commit, or creates one in an empty file.
 pub(crate) fn open(file: Box<dyn DiskFile>) -> Result<Database, redb::Error> {
     Ok(builder().create_with_backend(Backend(file))?)
 }
 
-/// Opens one that was closed, and writes nothing.
+/// Opens a cleanly closed database without writing to it.
 pub(crate) fn open_to_read(file: Box<dyn DiskFile>) -> Result<ReadOnlyDatabase, redb::Error> {
     Ok(builder().open_read_only_with_backend(Backend(file))?)
 }

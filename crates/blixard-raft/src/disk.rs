@@ -1,7 +1,6 @@
-//! The file that a database is kept in, so that a simulation can lose and spoil it.
+//! The port for a database's file, and its real implementation. The simulation uses the port to inject faults.
 //!
-//! Owns the port and its real implementation. What was written survives a crash once it is synced; of
-//! what was not, a crash leaves any sectors of 512 bytes, each whole.
+//! Synced writes survive a crash. Of unsynced writes, any subset of whole 512-byte sectors may survive.
 
 use std::fmt::Debug;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -13,30 +12,29 @@ use rustix::fs::{Advice, fadvise};
 
 /// A file that is read and written at offsets.
 pub trait DiskFile: Debug + Send + Sync + 'static {
-    /// Bytes of the file.
+    /// The file's size in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Reads as much as `out` holds.
+    /// Fills `out`.
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
-    /// Writes all of it, within the file's size.
+    /// Writes all of `bytes`, which must fit within the file's size.
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Makes the file larger, with zeros, or smaller.
+    /// Truncates the file or extends it with zeros.
     fn set_size(&self, size: u64) -> io::Result<()>;
 
-    /// Makes what was written, and the size, survive a crash.
+    /// Makes the contents and the size durable.
     fn sync(&self) -> io::Result<()>;
 }
 
 /// Why the file cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskError {
-    /// Another process, or another node in this one, has it open.
-    #[error("it is in use")]
+    /// Another process, or another node in this process, has the file open.
+    #[error("the file is in use")]
     InUse,
-    /// The system says no.
-    #[error("the system does not open it")]
+    #[error("cannot open the file")]
     Open(#[source] io::Error),
 }
 
@@ -45,7 +43,7 @@ pub(crate) enum DiskError {
 pub(crate) struct RealFile(pub(crate) File);
 
 impl RealFile {
-    /// Opens the file, or makes it, and locks it for this process.
+    /// Opens or creates the file, and locks it.
     pub(crate) fn open(path: &Path) -> Result<Self, DiskError> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
@@ -76,8 +74,8 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        // Linux keeps pages that it failed to write, and calls them clean: whoever recovers next would take them for
-        // durable. Without them it reads what the disk has.
+        // Linux keeps pages that it failed to write and marks them clean, so the next recovery would mistake them for
+        // durable. Drop them from the page cache.
         self.0.sync_data().inspect_err(|_| {
             fadvise(&self.0, 0, None, Advice::DontNeed).ok();
         })

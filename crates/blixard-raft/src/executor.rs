@@ -1,6 +1,6 @@
-//! Where a node's tasks run: on the caller's threads, or on one of their own.
+//! Runs a node's tasks on the caller's runtime or on a dedicated thread.
 //!
-//! Owns that thread. What openraft spawns stays where its core runs.
+//! Tasks that openraft spawns stay on the runtime of its core task.
 
 use std::future::Future;
 use std::io;
@@ -13,14 +13,14 @@ use tokio::task::{JoinError, spawn_blocking};
 /// Where a node's tasks run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Place {
-    /// On the caller's runtime, with its clock: what a simulation needs.
+    /// On the caller's runtime and clock, as a simulation requires.
     #[default]
     Caller,
-    /// On a thread of their own: its hand-overs between tasks cost less than those between threads.
+    /// On a dedicated thread, where switching between tasks is cheaper than between threads.
     OwnThread,
 }
 
-/// The place of one node.
+/// The runtime of one node.
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(Option<OwnThread>);
 
@@ -39,7 +39,7 @@ impl RaftRuntime {
         }
     }
 
-    /// Runs this here; what it spawns stays here.
+    /// Runs `work` on this runtime, together with the tasks that it spawns.
     pub(crate) async fn run<T>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T, JoinError>
     where
         T: Send + 'static,
@@ -50,13 +50,13 @@ impl RaftRuntime {
         }
     }
 
-    /// Ends the thread, with what is left on it.
+    /// Stops the thread and drops its remaining tasks.
     pub(crate) async fn end(self) {
         let Some(OwnThread { stop, thread, .. }) = self.0 else { return };
         drop(stop);
         let joined = spawn_blocking(move || thread.join()).await;
         if !matches!(joined, Ok(Ok(()))) {
-            tracing::error!("the thread of the consensus has ended badly");
+            tracing::error!("the Raft thread did not stop cleanly");
         }
     }
 }
@@ -66,9 +66,9 @@ fn own_thread() -> io::Result<OwnThread> {
     let handle = runtime.handle().clone();
     let (stop, stopped) = oneshot::channel::<()>();
     let run = move || {
-        // Nothing is ever sent: this is the sender's end.
+        // Nothing is ever sent. This waits until the sender is dropped.
         runtime.block_on(stopped).ok();
-        // A task may wait for a disk that never answers.
+        // Do not wait for tasks, which may be blocked on a hung disk.
         runtime.shutdown_background();
     };
     let thread = thread::Builder::new().name("blixard-raft".to_owned()).spawn(run)?;

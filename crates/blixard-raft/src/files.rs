@@ -1,7 +1,8 @@
-//! The few operations on files that checkpoints need, so that a simulation can lose and spoil them.
+//! The port for the file operations of checkpoints, and its real implementation. The simulation uses the port to inject
+//! faults.
 //!
-//! Owns the port and its real implementation. What was written to a file survives a crash once it is
-//! synced; a name, new, changed or removed, once its directory is.
+//! A file's contents survive a crash once the file is synced. A created, renamed or removed name does once its
+//! directory is synced.
 
 use std::fmt::Debug;
 use std::fs::{self, File};
@@ -11,51 +12,49 @@ use std::sync::Arc;
 
 use crate::disk::{DiskFile, RealFile};
 
-/// Files in directories.
+/// A file system.
 pub trait Files: Debug + Send + Sync + 'static {
-    /// Makes a directory and those above it, unless they are there.
+    /// Creates a directory and its missing parents.
     fn make_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory survive a crash.
+    /// Makes a directory's entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 
-    /// What is in a directory, in any order.
+    /// Lists a directory, in no particular order.
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Makes a file, empty even if there was one.
+    /// Creates or truncates a file.
     fn create(&self, path: &Path) -> io::Result<Box<dyn NewFile>>;
 
-    /// Opens a file. It can be read to its end even if it is replaced or removed meanwhile.
+    /// Opens a file. It stays readable even if it is replaced or removed.
     fn open(&self, path: &Path) -> io::Result<Box<dyn Read + Send + Sync>>;
 
-    /// The same, to be read and written at offsets.
+    /// Like `open`, for reading and writing at offsets.
     fn open_at_offsets(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Bytes of a file.
+    /// A file's size in bytes.
     fn size(&self, path: &Path) -> io::Result<u64>;
 
-    /// Bytes that can still be written to the disk that a directory is on, if it can be filled.
+    /// Free bytes on a directory's file system. Unlimited by default.
     fn room(&self, _directory: &Path) -> io::Result<u64> {
         Ok(u64::MAX)
     }
 
-    /// Gives a file another name, over what had it.
+    /// Renames a file, replacing the target.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
 }
 
 /// A file that is being written.
 pub trait NewFile: Write + Send + Sync {
-    /// Makes what was written survive a crash.
+    /// Makes the contents durable.
     fn sync(&mut self) -> io::Result<()>;
 }
 
-/// A handle to files.
 pub type SharedFiles = Arc<dyn Files>;
 
-/// Files of the operating system.
+/// The operating system's file system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealFiles;
 

@@ -1,16 +1,15 @@
-//! Consensus: the port `blixard_core::ports::Consensus`, kept by openraft over redb.
+//! The replicated log: implements the `Consensus` port of `blixard-core` with openraft and redb.
 //!
-//! Owns how a command becomes durable, agreed and applied: the log on disk, elections, checkpoints
-//! of the state machine, and their recovery. Refuses to know what a command means: it sees bytes,
-//! and hands them to the [`ReplicatedMachine`](blixard_core::ports::consensus::ReplicatedMachine)
-//! it was opened with. Neither is visible outside this crate. Through [`DiskFile`] and [`Files`] a
-//! simulation takes the disk away.
+//! This crate makes commands durable, commits them and applies them. It contains the log on disk, elections,
+//! checkpoints and recovery. Commands are opaque bytes, which are passed to the
+//! [`ReplicatedMachine`](blixard_core::ports::consensus::ReplicatedMachine) that the node was opened with. openraft and
+//! redb are not visible outside this crate. A simulation replaces the disk through [`DiskFile`] and [`Files`].
 //!
 //! ```text
 //! propose ─► openraft ─► LogStore ─► writer thread ─► LogEngine (redb behind a write-ahead ring)
 //!               │                                          │
 //!               ├─► Machine ─► ReplicatedMachine ◄─ acknowledged
-//!               │      └─► CheckpointStore (redb, a database each)
+//!               │      └─► CheckpointStore (one redb database each)
 //!               └─► PeerNetwork ─► PeerTransport ~~~ PeerEndpoint (another RaftNode)
 //! ```
 

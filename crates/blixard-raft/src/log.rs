@@ -1,9 +1,8 @@
 //! The replicated log on disk.
 //!
-//! Owns the order of writes and when one is durable. [`LogStore`] is what openraft sees; it keeps
-//! the newest entries in memory ([`tail`]) and queues every write, votes and truncations included,
-//! to one [`writer`] thread, which makes many writes durable with one commit of a [`LogEngine`].
-//! Refuses to know what an entry means.
+//! [`LogStore`] is openraft's interface. It keeps the newest entries in memory ([`tail`]) and queues every write in
+//! order, including votes and truncations, to one [`writer`] thread. That thread makes many writes durable with one
+//! commit of a [`LogEngine`].
 
 mod engine;
 mod extend;

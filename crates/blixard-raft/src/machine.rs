@@ -169,7 +169,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
         let stop = self.stop.clone();
         let (purge, alive) = (self.purge.clone(), self.alive.clone());
         let build = move || {
-            let saved = checkpoints.save_if_room(meta, &encode());
+            let saved = checkpoints.save_if_space(meta, &encode());
             if let Ok(saved) = &saved {
                 purge.after(saved.meta.last_log_id);
             }

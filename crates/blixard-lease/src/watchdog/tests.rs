@@ -18,7 +18,7 @@ impl Fixture {
         let fixture = Self::new();
         let path = fixture.path("systemd");
         let systemd = UnixDatagram::bind(&path).unwrap();
-        while say(Some(&path), "WATCHDOG=1") {}
+        while try_notify(Some(&path), "WATCHDOG=1") {}
         Self { systemd: Some(systemd), ..fixture }
     }
 

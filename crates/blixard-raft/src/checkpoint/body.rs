@@ -1,7 +1,7 @@
-//! A checkpoint in openraft's hands: a file of the store, or one that was just received.
+//! The checkpoint handle that openraft passes around: a stored file, or a received snapshot.
 //!
-//! Owns the life of a received file: it is removed with this. Unread until it is
-//! installed or sent: openraft asks for a checkpoint oftener than it needs it.
+//! A received file is removed when its handle is dropped. Files are read only when they are installed or sent, because
+//! openraft requests checkpoints more often than it needs them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -17,8 +17,8 @@ use crate::files::SharedFiles;
 use crate::offload::Offload;
 use crate::types::SnapshotMeta;
 
-/// How much of a checkpoint is sent at once; a few are on their way at a time. Far below what a gRPC
-/// message may have, and long enough that the work for each does not count.
+/// Chunk size for sending a checkpoint. It is far below the gRPC message limit, and large enough to make the overhead
+/// per chunk negligible.
 const PIECE_BYTES: usize = 256 * 1024;
 
 /// A checkpoint file.
@@ -32,13 +32,13 @@ pub(crate) struct CheckpointBody {
 
 #[derive(Debug)]
 enum Origin {
-    /// A file of the store, and who hears if it cannot be read any more.
+    /// A stored checkpoint. `unreadable` is notified if it cannot be read.
     Store { unreadable: Arc<Notify> },
-    /// A snapshot.
+    /// A snapshot received from a peer.
     Peer { _removed: Received },
 }
 
-/// A file that goes when this goes.
+/// A file that is removed on drop.
 #[derive(Debug)]
 struct Received(SharedFiles, PathBuf);
 
@@ -48,14 +48,13 @@ impl Drop for Received {
         match files.remove(path) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // Removed at the next start.
-            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot remove a received file"),
+            // The next start removes it.
+            Err(error) => tracing::warn!(path = %path.display(), %error, "cannot remove a received snapshot"),
         }
     }
 }
 
 impl CheckpointBody {
-    /// A file of the store.
     pub(super) fn stored(
         files: SharedFiles,
         offload: Offload,
@@ -65,7 +64,7 @@ impl CheckpointBody {
         Self { files, offload, path, origin: Origin::Store { unreadable } }
     }
 
-    /// A file that is being received.
+    /// A temporary file for a snapshot that is being received.
     pub(super) fn received(files: SharedFiles, offload: Offload, path: PathBuf) -> Self {
         let received = Received(Arc::clone(&files), path.clone());
         Self { files, offload, path, origin: Origin::Peer { _removed: received } }
@@ -75,7 +74,7 @@ impl CheckpointBody {
         &self.path
     }
 
-    /// The state, checked.
+    /// Reads and verifies the state.
     pub(crate) fn read(&self) -> Result<Vec<u8>, CheckpointError> {
         self.load().map(|(_, state)| state)
     }
@@ -92,8 +91,10 @@ impl CheckpointBody {
         }
     }
 
-    /// As a snapshot, in pieces. It is read, whole, when the first is asked for: a peer that is down is tried many times
-    /// a second. Of one that cannot be read, or was replaced by then, there are none, which its receiver refuses.
+    /// Streams the checkpoint as snapshot chunks.
+    ///
+    /// The file is read only when the first chunk is polled, because a peer that is down is retried many times a
+    /// second. If it is unreadable or was replaced by then, the stream is empty and the receiver rejects it.
     pub(crate) fn pieces(self) -> BoxStream<'static, Bytes> {
         let offload = self.offload.clone();
         let load = move || {
@@ -106,7 +107,7 @@ impl CheckpointBody {
         };
         let loaded = async move {
             on_disk(&offload, load).await.unwrap_or_else(|error| {
-                tracing::warn!(error = blixard_types::chain(&error), "a checkpoint is not sent");
+                tracing::warn!(error = blixard_types::chain(&error), "cannot send a checkpoint");
                 Vec::new()
             })
         };
@@ -114,7 +115,7 @@ impl CheckpointBody {
     }
 }
 
-/// Does something that blocks.
+/// Runs blocking disk I/O.
 pub(super) async fn on_disk<T: Send + 'static>(
     offload: &Offload,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,

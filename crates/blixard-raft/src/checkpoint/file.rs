@@ -1,6 +1,6 @@
-//! One checkpoint, a redb database: writing it so that it is whole or absent, reading it so that damage is found.
+//! Writes one checkpoint atomically as a redb database, and reads it back.
 //!
-//! Owns its tables. redb has a checksum of every page, and all are compared before anything is read.
+//! redb has a checksum for every page, and all are verified before anything is read.
 
 use std::path::Path;
 
@@ -13,20 +13,20 @@ use crate::files::Files;
 use crate::json;
 use crate::types::SnapshotMeta;
 
-/// One row: the version of the format, and as JSON the last log id and the membership that the state covers.
+/// One row: the format version, and a JSON header with the last log ID and the membership.
 const META: TableDefinition<'_, u8, &[u8]> = TableDefinition::new("meta");
-/// The state, in numbered pieces.
+/// The state, in numbered chunks.
 const STATE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("state");
 /// redb rounds a row up to a power of two.
 const PIECE_BYTES: usize = 256 * 1024 - 64;
-/// The extension of a file that is not whole.
+/// The extension of an incomplete file.
 pub(super) const TEMPORARY: &str = "tmp";
 
-/// A database takes less than this besides its state: the rest of its last piece, and a few pages.
+/// Upper bound for a database's size beyond its state: the rest of the last chunk, and a few pages.
 pub(super) const OVERHEAD_BYTES: u64 = 1 << 20;
 
-/// Refuses unless so many bytes are free where this file is to be.
-pub(super) fn check_room(files: &dyn Files, path: &Path, needed: u64) -> Result<(), CheckpointError> {
+/// Fails unless the file system of `path` has `needed` bytes free.
+pub(super) fn check_free_space(files: &dyn Files, path: &Path, needed: u64) -> Result<(), CheckpointError> {
     match files.room(path.parent().unwrap_or(Path::new("."))) {
         Ok(free) if free >= needed => Ok(()),
         Ok(free) => Err(CheckpointError::DiskFull { path: path.to_owned(), needed, free }),
@@ -34,7 +34,7 @@ pub(super) fn check_room(files: &dyn Files, path: &Path, needed: u64) -> Result<
     }
 }
 
-/// Writes a checkpoint; when it returns, the file is whole and survives a crash. If it fails, nothing of it is left.
+/// Writes a checkpoint atomically and durably. On failure, the temporary file is removed.
 pub(super) fn write(
     files: &dyn Files,
     path: &Path,
@@ -51,7 +51,7 @@ pub(super) fn write(
             .map_err(|source| CheckpointError::Database { path: path.to_owned(), source })?;
         file.sync().and_then(|()| files.rename(&temporary, path)).map_err(failed)
     };
-    // What it takes is missing elsewhere. If that fails too, the next start removes it.
+    // Free the space now. If that fails too, the next start removes the file.
     write().inspect_err(|_| drop(files.remove(&temporary)))?;
     let synced = files.sync_directory(directory);
     synced.map_err(|source| CheckpointError::Directory { path: directory.to_owned(), source })
@@ -74,7 +74,7 @@ pub(super) fn fill(
     Ok(database.close()?)
 }
 
-/// Reads a checkpoint and checks all of it.
+/// Reads and verifies a checkpoint.
 pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Vec<u8>), CheckpointError> {
     let mut state = Vec::new();
     let found = guarded(|| {

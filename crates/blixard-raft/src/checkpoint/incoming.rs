@@ -1,7 +1,6 @@
-//! Receiving a checkpoint: to a temporary file, synced, then checked.
+//! Receives a snapshot into a temporary file, syncs it, and verifies it.
 //!
-//! Owns the rule that what is not whole is never loaded: a torn or damaged one is refused and removed.
-//! Holds one piece in memory.
+//! An incomplete or corrupt snapshot is rejected and removed. Only one chunk is in memory at a time.
 
 use std::io;
 
@@ -13,12 +12,11 @@ use super::store::CheckpointStore;
 use super::{file, snapshot};
 use crate::types::SnapshotMeta;
 
-/// Receives the file that these pieces make.
 pub(crate) async fn receive(
     store: &CheckpointStore,
     mut pieces: Arriving,
 ) -> Result<(SnapshotMeta, CheckpointBody), PeerRefusal> {
-    let body = store.landing();
+    let body = store.incoming_file();
     let offload = store.offload();
     let (files, path) = (store.files(), body.path().to_owned());
     let create = move || files.create(&path);
@@ -33,18 +31,18 @@ pub(crate) async fn receive(
     let checked = on_disk(offload, move || {
         file.sync()?;
         drop(file);
-        // Its checkpoint takes its room and a little more; a node that cannot write that stops.
-        let room = file::check_room(files.as_ref(), &path, file::OVERHEAD_BYTES);
+        // The checkpoint will need the snapshot's space plus some overhead, and failing to write it stops the node.
+        let room = file::check_free_space(files.as_ref(), &path, file::OVERHEAD_BYTES);
         Ok(room.and_then(|()| snapshot::check(files.as_ref(), &path)))
     });
     let meta = checked.await.map_err(|error| refused(&error))?.map_err(|bad| {
-        tracing::warn!(error = %bad, "a received snapshot is not taken");
+        tracing::warn!(error = %bad, "rejected a received snapshot");
         PeerRefusal::Snapshot { reason: bad.to_string() }
     })?;
     Ok((meta, body))
 }
 
 fn refused(error: &io::Error) -> PeerRefusal {
-    tracing::warn!(%error, "cannot keep a snapshot that is being received");
+    tracing::warn!(%error, "cannot store a received snapshot");
     PeerRefusal::Snapshot { reason: error.to_string() }
 }

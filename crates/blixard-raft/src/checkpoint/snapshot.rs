@@ -1,14 +1,13 @@
-//! A snapshot: a checkpoint on its way to a peer. Not the database itself, so that servers with different versions of
-//! redb understand each other, and no peer's bytes are taken for pages.
+//! The snapshot format, in which a checkpoint is sent to a peer.
 //!
-//! Owns its form, and finding damage in one that has arrived. Integers are big endian:
+//! The database file itself is not sent, so that servers can use different redb versions, and a peer's bytes are never
+//! interpreted as database pages. Integers are big endian:
 //!
 //! ```text
 //! magic (8) │ version (1) │ header length (4) │ state length (8) │ SHA-256 (32) │ header │ state
 //! ```
 //!
-//! The header is JSON: the last log id and the membership that the state covers. The digest is over
-//! everything but itself.
+//! The header is JSON with the last log ID and the membership. The digest covers all other fields.
 
 use std::io::{self, Read as _};
 use std::path::Path;
@@ -22,7 +21,7 @@ use crate::types::SnapshotMeta;
 
 const MAGIC: [u8; 8] = *b"BLXCKPT\n";
 const DIGEST_BYTES: usize = 32;
-/// How much of a file is in memory while it is only checked.
+/// Read buffer size.
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The fixed part before the digest.
@@ -44,7 +43,7 @@ impl Lengths {
     const PREFIX: usize = MAGIC.len() + 1 + 4 + 8 + DIGEST_BYTES;
 }
 
-/// All that is sent before the state.
+/// Encodes everything that precedes the state.
 pub(super) fn head(meta: &SnapshotMeta, state: &[u8]) -> io::Result<Vec<u8>> {
     let header = json::encode_header(meta)?;
     let header_length = u32::try_from(header.len()).map_err(io::Error::other)?;
@@ -52,20 +51,19 @@ pub(super) fn head(meta: &SnapshotMeta, state: &[u8]) -> io::Result<Vec<u8>> {
     Ok([lengths.as_slice(), &digest(&lengths, &header, state), &header].concat())
 }
 
-/// Reads a snapshot and checks all of it.
+/// Reads and verifies a snapshot.
 pub(super) fn read(files: &dyn Files, path: &Path) -> Result<(SnapshotMeta, Vec<u8>), CheckpointError> {
     let mut state = Vec::new();
     let meta = scan(files, path, |piece| state.extend_from_slice(piece))?;
     Ok((meta, state))
 }
 
-/// Checks all of a snapshot and keeps none of it.
+/// Verifies a snapshot without keeping the state in memory.
 pub(super) fn check(files: &dyn Files, path: &Path) -> Result<SnapshotMeta, CheckpointError> {
     scan(files, path, |_| {})
 }
 
-/// Reads a file from end to end and gives its state away piece by piece; what was given away counts
-/// only if this succeeds.
+/// Reads a snapshot and passes its state to `give` in chunks. The chunks are valid only if this succeeds.
 fn scan(
     files: &dyn Files,
     path: &Path,
@@ -77,7 +75,7 @@ fn scan(
     let mut start = Vec::with_capacity(Lengths::PREFIX);
     file.by_ref().take(Lengths::PREFIX as u64).read_to_end(&mut start).map_err(failed)?;
     let lengths = check_prefix(path, &start, found)?;
-    // As long as the file itself, which was just compared, at most.
+    // This allocation is bounded by the file's size, which was just checked.
     let mut header = vec![0; lengths.header as usize];
     file.read_exact(&mut header).map_err(failed)?;
     let (sealed, stated) = start.split_at(Lengths::PREFIX - DIGEST_BYTES);
@@ -98,7 +96,7 @@ fn scan(
     json::decode_header(&header).map_err(|source| CheckpointError::Header { path: path.to_owned(), source })
 }
 
-/// Checks what a file says of itself against how long it is.
+/// Checks the magic number, the version, and the stated lengths against the file's size.
 fn check_prefix(path: &Path, start: &[u8], found: u64) -> Result<Lengths, CheckpointError> {
     let path = path.to_owned();
     let Some((lengths, version)) = prefix(start) else {

@@ -1,8 +1,8 @@
-//! The directory of checkpoints: which one counts.
+//! The checkpoint directory.
 //!
-//! Owns the rule that only the newest counts, and that the one before it goes only when the newest is
-//! durable. A damaged newest one is an error, not a reason to take an older: the log before it may
-//! be gone. While the node runs it has the state in memory, and writes such a one anew.
+//! Only the newest checkpoint is used, and the previous one is removed once the newest is durable. A corrupt newest
+//! checkpoint is an error at startup. An older one is no fallback, because the log entries after it may be purged. A
+//! running node rewrites a corrupt checkpoint from its in-memory state.
 
 use std::cmp;
 use std::io;
@@ -19,13 +19,13 @@ use crate::files::{Files, SharedFiles};
 use crate::offload::Offload;
 use crate::types::SnapshotMeta;
 
-/// The extension of a checkpoint that is whole.
+/// The extension of a complete checkpoint.
 const EXTENSION: &str = "redb";
 
-/// What a checkpoint of our own leaves free: the log, without which the server stops, grows while it is written.
-const LEFT_FOR_THE_LOG: u64 = 4 << 20;
+/// Free space that a local checkpoint must leave. The log keeps growing meanwhile, and the server stops if it cannot.
+const LOG_RESERVE_BYTES: u64 = 4 << 20;
 
-/// What a checkpoint covers, and the state.
+/// A checkpoint's metadata and state.
 type Loaded = (SnapshotMeta, Vec<u8>);
 type CurrentSnapshot = openraft::alias::SnapshotOf<crate::types::TypeConfig, CheckpointBody>;
 
@@ -35,11 +35,11 @@ pub(crate) struct CheckpointStore {
     files: SharedFiles,
     offload: Offload,
     directory: PathBuf,
-    /// Held while a checkpoint is written, so that they are written one at a time.
+    /// Serialises checkpoint writes.
     writing: Mutex<()>,
-    /// Held for a moment only: the thread of the consensus asks for it.
+    /// Held only briefly, because the Raft thread takes it.
     current: Mutex<Option<Current>>,
-    /// How many were received, so that two at once do not share a name.
+    /// Counter for unique names of received files.
     received: AtomicU64,
     unreadable: Arc<Notify>,
 }
@@ -51,7 +51,7 @@ struct Current {
 }
 
 impl CheckpointStore {
-    /// Opens the directory, removes what a crash left half done, and loads the newest checkpoint.
+    /// Opens the directory, removes the leftovers of a crash, and loads the newest checkpoint.
     pub(crate) fn open(
         files: SharedFiles,
         offload: Offload,
@@ -65,7 +65,7 @@ impl CheckpointStore {
             Some(path) => Some((file::read(files.as_ref(), &path)?, path)),
         };
         if loaded.is_some() {
-            // A process that was killed may not have come to this, and the log is purged by what is found.
+            // A killed process may not have synced the rename, and the log will be purged based on this checkpoint.
             files.sync_directory(directory).map_err(failed)?;
         }
         for older in whole {
@@ -85,16 +85,16 @@ impl CheckpointStore {
         Ok((store, loaded.map(|(checkpoint, _)| checkpoint)))
     }
 
-    /// Makes a checkpoint durable and current, unless the current one covers as much already, and
-    /// removes the one before. Blocks for as long as the disk takes.
+    /// Writes a checkpoint durably, makes it current, and removes the previous one. Does nothing if the current one
+    /// covers at least as much. Blocks on disk I/O.
     pub(crate) fn save(&self, meta: SnapshotMeta, state: &[u8]) -> Result<CurrentSnapshot, CheckpointError> {
         let _one_at_a_time = self.begin_writing();
-        let will_do = |current: &CurrentSnapshot| match current.meta.last_log_id.cmp(&meta.last_log_id) {
+        let is_sufficient = |current: &CurrentSnapshot| match current.meta.last_log_id.cmp(&meta.last_log_id) {
             cmp::Ordering::Greater => true,
             cmp::Ordering::Equal => file::read(self.files.as_ref(), current.snapshot.path()).is_ok(),
             cmp::Ordering::Less => false,
         };
-        if let Some(current) = self.current().filter(will_do) {
+        if let Some(current) = self.current().filter(is_sufficient) {
             return Ok(current);
         }
         let path = self.directory.join(name(&meta));
@@ -102,25 +102,25 @@ impl CheckpointStore {
         Ok(self.replace(Current { meta, path }))
     }
 
-    /// The same, if that leaves room for the log.
-    pub(crate) fn save_if_room(
+    /// Like `save`, but fails if that would leave too little space for the log.
+    pub(crate) fn save_if_space(
         &self,
         meta: SnapshotMeta,
         state: &[u8],
     ) -> Result<CurrentSnapshot, CheckpointError> {
         let path = self.directory.join(name(&meta));
-        file::check_room(self.files.as_ref(), &path, state.len() as u64 + LEFT_FOR_THE_LOG)?;
+        file::check_free_space(self.files.as_ref(), &path, state.len() as u64 + LOG_RESERVE_BYTES)?;
         self.save(meta, state)
     }
 
-    /// Where the next one that is received is written. A crash leaves it to the next start.
-    pub(super) fn landing(&self) -> CheckpointBody {
+    /// Allocates a temporary file for a received snapshot. After a crash, the next start removes it.
+    pub(super) fn incoming_file(&self) -> CheckpointBody {
         let number = self.received.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("received-{number}.{}", file::TEMPORARY));
         CheckpointBody::received(Arc::clone(&self.files), self.offload.clone(), path)
     }
 
-    /// Is notified when the current one is needed and cannot be read.
+    /// Notified when the current checkpoint is needed but cannot be read.
     pub(crate) fn unreadable(&self) -> Arc<Notify> {
         Arc::clone(&self.unreadable)
     }
@@ -133,13 +133,13 @@ impl CheckpointStore {
         &self.offload
     }
 
-    /// Bytes of all files, half-written ones included.
+    /// Total size in bytes, including temporary files.
     pub(crate) fn size(&self) -> io::Result<u64> {
         let mut size = 0;
         for found in self.files.list(&self.directory)? {
             match self.files.size(&found) {
                 Ok(bytes) => size += bytes,
-                // Replaced meanwhile.
+                // The file was replaced meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -154,7 +154,7 @@ impl CheckpointStore {
             && before.path != snapshot.snapshot.path()
             && let Err(error) = self.files.remove(&before.path)
         {
-            // Removed at the next start.
+            // The next start removes it.
             tracing::warn!(path = %before.path.display(), %error, "cannot remove an old checkpoint");
         }
         snapshot
@@ -165,8 +165,8 @@ impl CheckpointStore {
         self.lock().as_ref().map(|current| self.snapshot(current))
     }
 
-    /// What openraft is told when no checkpoint could be written: the newest again, or one that covers nothing. It goes on
-    /// with either as before.
+    /// The result for openraft when no checkpoint could be written: the current one, or an empty one. Either leaves
+    /// openraft's state unchanged.
     pub(crate) fn unchanged(&self) -> CurrentSnapshot {
         let nothing = || Current { meta: SnapshotMeta::default(), path: self.directory.join("none") };
         self.current().unwrap_or_else(|| self.snapshot(&nothing()))
@@ -180,17 +180,17 @@ impl CheckpointStore {
     }
 
     fn begin_writing(&self) -> MutexGuard<'_, ()> {
-        // Who panicked while it wrote has left a file that no name counts.
+        // A panicking writer leaves only a temporary file, so a poisoned lock is safe to use.
         self.writing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Current>> {
-        // The value is replaced whole.
+        // The value is replaced atomically, so a poisoned lock is safe to use.
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// The checkpoints in a directory, oldest first. Removes half-written ones; leaves other files alone.
+/// The checkpoints in a directory, oldest first. Removes temporary files and ignores unrelated ones.
 fn sorted_files(files: &dyn Files, directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut whole = Vec::new();
     for path in files.list(directory)? {
@@ -204,7 +204,7 @@ fn sorted_files(files: &dyn Files, directory: &Path) -> io::Result<Vec<PathBuf>>
     Ok(whole)
 }
 
-/// A name that sorts by what it covers.
+/// A file name that sorts by term and index.
 fn name(meta: &SnapshotMeta) -> String {
     let (next, term) = meta.last_log_id.map_or((0, 0), |id| (id.index + 1, id.leader_id.term));
     format!("{term:020}-{next:020}.{EXTENSION}")

@@ -25,7 +25,7 @@ fn write(path: &Path, meta: &SnapshotMeta, state: &[u8]) -> Result<(), Checkpoin
     file::write(&RealFiles, path, meta, state)
 }
 
-/// A checkpoint as it would be sent.
+/// Encodes a checkpoint in the snapshot format.
 pub(crate) fn encoded(meta: &SnapshotMeta, state: &[u8]) -> Vec<u8> {
     [&snapshot::head(meta, state).unwrap(), state].concat()
 }
@@ -39,7 +39,7 @@ fn files(directory: &Path) -> usize {
 }
 
 #[test]
-fn a_checkpoint_is_read_as_it_was_written() {
+fn checkpoint_round_trips_through_file() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     let large: Vec<u8> = (0..250).cycle().take(600_000).collect();
@@ -51,7 +51,7 @@ fn a_checkpoint_is_read_as_it_was_written() {
 }
 
 #[test]
-fn a_checkpoint_cut_short_anywhere_is_damaged() {
+fn truncated_checkpoint_is_reported_as_damage() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     write(&path, &meta(2, 5), b"state").unwrap();
@@ -63,7 +63,7 @@ fn a_checkpoint_cut_short_anywhere_is_damaged() {
 }
 
 #[test]
-fn a_checkpoint_with_a_flipped_bit_anywhere_is_refused_or_unharmed() {
+fn bit_flip_is_detected_or_harmless() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     write(&path, &meta(2, 5), b"state").unwrap();
@@ -80,7 +80,7 @@ fn a_checkpoint_with_a_flipped_bit_anywhere_is_refused_or_unharmed() {
 }
 
 #[test]
-fn a_checkpoint_of_another_version_is_named_as_such() {
+fn unsupported_version_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     fs::write(&path, b"").unwrap();
@@ -94,7 +94,7 @@ fn a_checkpoint_of_another_version_is_named_as_such() {
 }
 
 #[test]
-fn only_the_newest_checkpoint_is_kept_and_loaded() {
+fn only_newest_checkpoint_is_kept() {
     let directory = tempfile::tempdir().unwrap();
     let (store, none) = open(directory.path());
     assert!(none.is_none());
@@ -110,7 +110,7 @@ fn only_the_newest_checkpoint_is_kept_and_loaded() {
 }
 
 #[test]
-fn a_crash_before_the_old_checkpoint_is_removed_leaves_the_newer_one() {
+fn newest_checkpoint_wins_after_crash() {
     let directory = tempfile::tempdir().unwrap();
     let (store, _) = open(directory.path());
     store.save(meta(2, 9), b"older").unwrap();
@@ -126,7 +126,7 @@ fn a_crash_before_the_old_checkpoint_is_removed_leaves_the_newer_one() {
 }
 
 #[test]
-fn a_half_written_checkpoint_is_removed() {
+fn temporary_file_is_removed_on_open() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("half.tmp"), b"BLX").unwrap();
 
@@ -136,9 +136,9 @@ fn a_half_written_checkpoint_is_removed() {
     assert_eq!(files(directory.path()), 0);
 }
 
-/// The thread of the consensus asks for it, and must not wait for a disk.
+/// The Raft thread calls `current`, and must not wait for the disk.
 #[test]
-fn the_newest_checkpoint_is_known_while_the_next_one_is_written() {
+fn current_does_not_block_during_write() {
     let directory = tempfile::tempdir().unwrap();
     let files = Files::default();
     let (store, _) =
@@ -148,7 +148,7 @@ fn the_newest_checkpoint_is_known_while_the_next_one_is_written() {
     let asked = Arc::clone(&store);
     files.at_the_next_sync(move || {
         thread::spawn(move || said.send(asked.current().map(|current| current.meta)));
-        let known = heard.recv_timeout(Duration::from_secs(10)).expect("it waits for the disk");
+        let known = heard.recv_timeout(Duration::from_secs(10)).expect("`current` blocked on the disk");
         assert_eq!(known, Some(meta(2, 9)));
     });
 
@@ -158,7 +158,7 @@ fn the_newest_checkpoint_is_known_while_the_next_one_is_written() {
 }
 
 #[test]
-fn a_checkpoint_that_comes_late_does_not_replace_a_newer_one() {
+fn older_checkpoint_does_not_replace_newer() {
     let directory = tempfile::tempdir().unwrap();
     let (store, _) = open(directory.path());
     store.save(meta(2, 10), b"newer").unwrap();

@@ -1,44 +1,44 @@
-//! What a log engine must do: keep numbered records and four notes, and make a batch durable at once.
+//! The storage interface of the log: indexed records, four metadata slots, and atomic batches.
 //!
-//! Narrow on purpose, so that a faster engine can come with evidence. Sees bytes.
+//! It is deliberately narrow, so that the engine can be replaced by a measurably faster one.
 
 use std::fmt::Debug;
 use std::ops::Range;
 
 use crate::database::DatabaseError;
 
-/// One change. Those of a batch are applied in order.
+/// One change. The changes of a batch are applied in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Write {
-    /// Keeps a record under its index, over what was there.
+    /// Stores a record at an index, replacing any existing one.
     Put { index: u64, record: Vec<u8> },
-    /// Forgets this index and all after it.
+    /// Removes this index and all later ones.
     TruncateFrom(u64),
-    /// Forgets this index and all before it.
+    /// Removes this index and all earlier ones.
     PurgeTo(u64),
-    /// Keeps a note.
+    /// Stores a metadata record.
     Note { slot: Slot, record: Vec<u8> },
 }
 
-/// The notes that are kept beside the entries.
+/// The metadata slots of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Slot {
-    /// Whose log this is.
+    /// The ID of the node that owns the log.
     Node,
     /// The last vote.
     Vote,
-    /// What is known to be committed.
+    /// The last entry known to be committed.
     Committed,
     /// The last entry that was purged.
     Purged,
 }
 
 impl Slot {
-    /// All, in the order of their numbers.
+    /// All slots, ordered by number.
     #[cfg(test)]
     pub(crate) const ALL: [Self; 4] = [Self::Node, Self::Vote, Self::Committed, Self::Purged];
 
-    /// Its name, which its record is sealed with.
+    /// The slot's name, which is part of its record's checksum.
     pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -48,7 +48,7 @@ impl Slot {
         }
     }
 
-    /// Its number on disk.
+    /// The slot's number on disk.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Node => 0,
@@ -59,34 +59,31 @@ impl Slot {
     }
 }
 
-/// A failing step of the engine. After any but `Read` it is never written again.
+/// A failure of the engine. After any variant but `Read`, the engine accepts no more writes.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// A change could not be made durable.
     #[error("cannot write to the log")]
     Write(#[source] DatabaseError),
-    /// The engine broke one of its own assumptions.
-    #[error("the log's engine has panicked")]
+    #[error("the log engine panicked")]
     Panicked,
-    /// The log could not be read.
     #[error("cannot read the log")]
     Read(#[source] DatabaseError),
 }
 
-/// Keeps records on disk.
+/// Stores records on disk.
 pub(crate) trait LogEngine: Debug + Send + Sync + 'static {
-    /// Makes the changes, in order; all are durable when it returns. If it fails, or if there is a
-    /// crash meanwhile, all of them are, or none.
+    /// Applies the changes in order, durably. The batch is atomic, even after an error or a crash.
     fn commit(&self, writes: &[Write]) -> Result<(), EngineError>;
 
-    /// Reads the records in the range, in order of index, at most `limit`.
+    /// Reads at most `limit` records in the range, in index order.
     fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError>;
 
-    /// Where the last of the entries in the range begin that have no more than so many bytes together.
+    /// The first index of the longest suffix of `range` whose records total at most `bytes`.
     fn last_within(&self, range: Range<u64>, bytes: u64) -> u64 {
         let mut sum = 0;
         for index in range.clone().rev() {
-            // What cannot be measured is kept.
+            // Keep entries that cannot be measured.
             let Some((_, record)) = self.read(index..index + 1, 1).ok().and_then(|mut one| one.pop()) else {
                 break;
             };
@@ -98,6 +95,6 @@ pub(crate) trait LogEngine: Debug + Send + Sync + 'static {
         range.start
     }
 
-    /// Reads a note.
+    /// Reads a metadata record.
     fn note(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError>;
 }

@@ -1,6 +1,4 @@
-//! Entries at the end of a log that no node has open.
-//!
-//! Owns the order in which they are written. Refuses to know why they are.
+//! Appends entries to a log while no node has it open, for recovery.
 
 use super::engine::{EngineError, Slot, Write};
 use super::store::{FoundLog, LogOpenError};
@@ -10,26 +8,24 @@ use crate::types::{Entry, LogId, Vote};
 /// Why a log cannot be extended.
 #[derive(Debug, thiserror::Error)]
 pub enum ExtendError {
-    /// An entry cannot be written as a record.
-    #[error("an entry cannot be encoded")]
+    #[error("cannot encode an entry")]
     Record(#[from] BadRecord),
-    /// It cannot be written.
-    #[error("the log's engine failed")]
+    #[error("the log engine failed")]
     Engine(#[from] EngineError),
 }
 
 impl FoundLog {
-    /// The vote that was cast last.
+    /// The last vote.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.ends.vote
     }
 
-    /// The last entry, or the last that was purged.
+    /// The last entry, or the last purged one if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.ends.last
     }
 
-    /// The entries after this one.
+    /// The entries after `after`.
     pub(crate) fn entries_after(&self, after: Option<LogId>) -> Result<Vec<Entry>, LogOpenError> {
         let from = after.map_or(0, |id| id.index + 1);
         let records = self.engine.read(from..u64::MAX, usize::MAX)?;
@@ -39,8 +35,8 @@ impl FoundLog {
         decoded.collect()
     }
 
-    /// Makes a vote and entries durable, all or none. `base` is what they follow; a
-    /// log that ends before it, because a checkpoint covers more, begins anew there.
+    /// Writes a vote and entries atomically and durably. The entries follow `base`. If the log ends before `base`,
+    /// because a checkpoint covers more, it is purged up to `base`.
     pub(crate) fn extend(
         &self,
         base: Option<LogId>,

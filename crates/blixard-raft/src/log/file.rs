@@ -1,9 +1,11 @@
-//! The log's engine: redb, with a small write-ahead ring before it.
+//! The log engine: redb behind a small write-ahead ring.
 //!
-//! Owns which of the two makes a batch durable. A commit of redb writes eight scattered pages and takes four times as
-//! long as an append. So entries and notes are appended to the [ring](super::wal); when it is full, and with every
-//! truncation and purge, all that it holds goes to the [table](super::table) in one transaction. The table counts its
-//! commits, and that count names the ring's lap: the transaction which takes frames over is the one that voids them.
+//! A redb commit writes eight scattered pages and takes four times as long as an append. Entries and metadata are
+//! therefore appended to the [ring](super::wal). When the ring is full, and on every truncation and purge, its contents
+//! move to the [table](super::table) in one transaction.
+//!
+//! The table's commit count identifies the ring's current lap, so the transaction that takes over the frames also
+//! invalidates them.
 
 mod layout;
 
@@ -22,29 +24,29 @@ use crate::disk::DiskFile;
 
 pub(crate) use layout::newer_version;
 
-/// 512 KiB: a thousand usual entries share a transaction, which is over in a few milliseconds.
+/// 512 KiB. About a thousand typical entries share one transaction, which takes a few milliseconds.
 pub(crate) const WAL_SECTORS: u32 = 1024;
 
-/// A file is compacted if it is larger than so many rings (32 MiB), and so many times what it holds: only what a backlog
-/// has left is worth the time of a daemon that starts, whose lease runs meanwhile.
+/// A file is compacted at startup only if it exceeds both this many ring sizes (32 MiB) and `SPARSE_FACTOR` times its
+/// contents. Compaction delays the daemon while its lease runs, which is worthwhile only after a large backlog.
 const SPARSE_FROM_RINGS: u64 = 64;
 const SPARSE_FACTOR: u64 = 8;
 
-/// Records, by the table's keys.
+/// Records by table key.
 type Records = BTreeMap<u64, Bytes>;
 
 /// A log in a file.
 #[derive(Debug)]
 pub(crate) struct LogFile {
-    /// Held for a whole commit.
+    /// Held for the duration of a commit.
     wal: Mutex<Wal>,
-    /// What the ring holds. Never held while the disk is waited for.
+    /// The ring's contents. Never held during disk I/O.
     recent: Mutex<Records>,
     table: LogTable,
 }
 
 impl LogFile {
-    /// Opens it, or makes it in an empty file, with a ring of so many sectors. All that is found is durable.
+    /// Opens the log, or creates it in an empty file with a ring of `sectors`. Everything recovered is durable.
     pub(crate) fn open(file: Box<dyn DiskFile>, sectors: u32) -> Result<Self, DatabaseError> {
         let file = Arc::from(file);
         let mut log = Self::recover(&file, sectors)?;
@@ -55,7 +57,7 @@ impl LogFile {
             return Ok(log);
         }
         match log.table.compact() {
-            // Moving pages needs room, too. redb is of no use after a write that failed.
+            // Compaction needs free space too, and redb is unusable after a failed write, so reopen it.
             Err(DatabaseError::Disk(error))
                 if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) =>
             {
@@ -67,13 +69,13 @@ impl LogFile {
     }
 
     fn recover(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Self, DatabaseError> {
-        // A process that was killed leaves writes that are whole to a reader and not yet on the disk.
+        // A killed process may leave writes that are readable but not yet on disk.
         file.sync()?;
         let layout::Parts { sectors, ring, table } = layout::open(file, sectors)?;
         let (wal, frames) = Wal::open(ring, sectors, table.commits()? + 1)?;
         let mut recent = Records::new();
         for frame in frames {
-            take_in(&mut recent, frame.into())?;
+            decode_frame(&mut recent, frame.into())?;
         }
         Ok(Self { wal: Mutex::new(wal), recent: Mutex::new(recent), table })
     }
@@ -88,7 +90,7 @@ impl LogEngine for LogFile {
         let mut wal = self.wal.lock().map_err(|_| EngineError::Panicked)?;
         if let Some(frame) = frame_of(writes).filter(|frame| wal.takes(frame)) {
             wal.append(&frame).map_err(|error| EngineError::Write(error.into()))?;
-            return take_in(&mut self.recent(), frame.into()).map_err(EngineError::Write);
+            return decode_frame(&mut self.recent(), frame.into()).map_err(EngineError::Write);
         }
         let recent = self.recent().clone();
         let taken_over = recent.iter().map(|(key, record)| Change::Keep(*key, record));
@@ -102,7 +104,7 @@ impl LogEngine for LogFile {
     fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError> {
         let end = range.end.min(NOTES);
         let range = range.start.min(end)..end;
-        // These first: what leaves them meanwhile is in the table by then.
+        // Read the ring first. Records that leave it meanwhile are then found in the table.
         let copy = |(index, record): (&u64, &Bytes)| (*index, record.to_vec());
         let recent: Vec<_> = self.recent().range(range.clone()).take(limit).map(copy).collect();
         let mut found = BTreeMap::from_iter(self.table.read(range, limit)?);
@@ -116,7 +118,7 @@ impl LogEngine for LogFile {
     }
 }
 
-/// For each record its key (8), its length (4) and itself; none for a batch that removes something.
+/// Encodes each record as key (8), length (4) and data. Returns `None` if the batch removes anything.
 fn frame_of(writes: &[Write]) -> Option<Vec<u8>> {
     let mut frame = Vec::new();
     for write in writes {
@@ -128,7 +130,7 @@ fn frame_of(writes: &[Write]) -> Option<Vec<u8>> {
     Some(frame)
 }
 
-fn take_in(records: &mut Records, mut frame: Bytes) -> Result<(), DatabaseError> {
+fn decode_frame(records: &mut Records, mut frame: Bytes) -> Result<(), DatabaseError> {
     while !frame.is_empty() {
         match (frame.try_get_u64(), frame.try_get_u32().map(|length| length as usize)) {
             (Ok(key), Ok(length)) if length <= frame.len() => records.insert(key, frame.split_to(length)),

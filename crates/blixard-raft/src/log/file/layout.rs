@@ -1,11 +1,11 @@
-//! The parts of a log's file, and making one so that a crash leaves nothing that looks like damage.
+//! The layout of the log file, and its crash-safe creation.
 //!
 //! ```text
 //! header (4096) │ write-ahead ring │ redb
-//! header: magic (7) │ version (1) │ sectors of the ring (4, big endian; 0 while the file is made) │ CRC-32 (4)
+//! header: magic (7) │ version (1) │ ring sectors (4, big endian; 0 during creation) │ CRC-32 (4)
 //! ```
 //!
-//! One file, so that no copy or loss can take one part without the other.
+//! Both parts share one file, so that one cannot be copied or lost without the other.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -19,25 +19,25 @@ const MAGIC: [u8; 7] = *b"blxlog\0";
 /// Also covers the file format of redb, here and in checkpoints: redb reports a newer format of its own as corruption.
 const VERSION: u8 = 3;
 const HEADER_BYTES: u64 = 4096;
-const BEING_MADE: u32 = 0;
+const BEING_CREATED: u32 = 0;
 
-/// A file that was made to its end.
+/// The parts of a completely created file.
 pub(super) struct Parts {
     pub(super) sectors: u32,
     pub(super) ring: Box<dyn DiskFile>,
     pub(super) table: LogTable,
 }
 
-/// Finds the parts, or makes them, with a ring of so many sectors.
+/// Opens the parts, or creates them with a ring of `sectors`.
 pub(super) fn open(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Parts, DatabaseError> {
     let failed = Arc::default();
-    let from = |begin| Box::new(Rest { file: Arc::clone(file), begin, failed: Arc::clone(&failed) });
+    let from = |begin| Box::new(FileSuffix { file: Arc::clone(file), begin, failed: Arc::clone(&failed) });
     let database_at = |sectors| HEADER_BYTES + wal::offset(sectors);
     let ring = from(HEADER_BYTES);
     match ring_sectors(file.as_ref())? {
-        BEING_MADE => {
+        BEING_CREATED => {
             file.set_size(HEADER_BYTES)?;
-            write_header(file.as_ref(), BEING_MADE)?;
+            write_header(file.as_ref(), BEING_CREATED)?;
             let sectors = sectors.max(1);
             file.set_size(database_at(sectors))?;
             wal::blank(ring.as_ref(), 0..sectors)?;
@@ -45,11 +45,11 @@ pub(super) fn open(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Parts, Data
             write_header(file.as_ref(), sectors)?;
             Ok(Parts { sectors, ring, table })
         }
-        // redb would make a new one.
-        sectors if file.size()? <= database_at(sectors) => Err(damaged("it ends before its database")),
+        // redb would silently create an empty database.
+        sectors if file.size()? <= database_at(sectors) => Err(damaged("the file ends before its database")),
         sectors => {
             let table = LogTable::open(from(database_at(sectors)))?;
-            // Its sync may have failed, and the disk still say that the file is being made.
+            // The header's last sync may have failed, so the disk may still mark the file as being created.
             write_header(file.as_ref(), sectors)?;
             Ok(Parts { sectors, ring, table })
         }
@@ -80,7 +80,7 @@ fn ring_sectors(file: &dyn DiskFile) -> Result<u32, DatabaseError> {
     } else if magic == MAGIC && version < VERSION {
         Err(DatabaseError::Unusable(format!("it has format version {version}, this program reads {VERSION}")))
     } else {
-        Err(damaged("it does not begin as a log does"))
+        Err(damaged("the file has no valid log header"))
     }
 }
 
@@ -93,20 +93,20 @@ fn damaged(what: &str) -> DatabaseError {
     DatabaseError::Damaged(what.to_owned())
 }
 
-/// A file from some byte on.
+/// The part of a file from offset `begin` on.
 #[derive(Debug)]
-struct Rest {
+struct FileSuffix {
     file: Arc<dyn DiskFile>,
     begin: u64,
-    /// Of all parts. Once the ring has failed redb writes no more either, as it would when it is closed.
-    /// With its kind: redb passes over a failed write-back, and reports the write after it.
+    /// The first write error of any part. After the ring fails, redb must not write either, not even on close. The kind
+    /// is kept because redb ignores a failed write-back and reports only the next write.
     failed: Arc<OnceLock<io::ErrorKind>>,
 }
 
-impl Rest {
+impl FileSuffix {
     fn change(&self, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         if let Some(kind) = self.failed.get() {
-            return Err(io::Error::new(*kind, "an earlier write has failed"));
+            return Err(io::Error::new(*kind, "an earlier write failed"));
         }
         change().inspect_err(|error| {
             self.failed.get_or_init(|| error.kind());
@@ -114,7 +114,7 @@ impl Rest {
     }
 }
 
-impl DiskFile for Rest {
+impl DiskFile for FileSuffix {
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.size()?.saturating_sub(self.begin))
     }
