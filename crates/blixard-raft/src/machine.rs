@@ -1,9 +1,8 @@
-//! The state machine as openraft sees it: a [`ReplicatedMachine`] and its checkpoints.
+//! Adapts a [`ReplicatedMachine`] and its checkpoints to openraft's state machine interface.
 //!
-//! Owns what was applied last and the order of apply, capture and install. Refuses to skip a command
-//! that the machine cannot apply, and to go on when a checkpoint cannot be written: the node stops. Unless it is
-//! only that the disk has no room for it: the log may have.
-//! The state itself is in memory, in the machine.
+//! Tracks the last applied entry, and orders applies, checkpoints and snapshot installs. The node stops if a command
+//! cannot be applied or a checkpoint cannot be written. A checkpoint that fails for lack of space is skipped, because
+//! the log may still fit.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,7 +23,7 @@ use crate::offload::Offload;
 use crate::stop::StopCause;
 use crate::types::{Entry, LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, position};
 
-/// The state machine and what it has applied.
+/// The state machine and its last applied entry.
 pub(crate) struct Machine {
     pub(crate) replicated: Arc<dyn ReplicatedMachine>,
     pub(crate) checkpoints: Arc<CheckpointStore>,
@@ -33,17 +32,17 @@ pub(crate) struct Machine {
     pub(crate) stop: StopCause,
     pub(crate) offload: Offload,
     pub(crate) compaction: Compaction,
-    /// Last, so that all else is gone when it goes.
+    /// Must be the last field, so that it is dropped last.
     pub(crate) alive: Alive,
 }
 
 impl Machine {
-    /// A panic is a halt. It would end only the task that applies, which openraft does not watch: the node would
-    /// go on leading with half a command in its state.
+    /// Converts a panic into a halt. openraft does not monitor the apply task, so the node would keep leading with a
+    /// partly applied command.
     fn apply_command(&self, id: LogId, command: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
         let position = position(id);
         catch_unwind(AssertUnwindSafe(|| self.replicated.apply(position, command))).unwrap_or_else(|_| {
-            Err(ApplyHalt { position, reason: "the state machine has panicked, which is a bug".to_owned() })
+            Err(ApplyHalt { position, reason: "the state machine panicked, which is a bug".to_owned() })
         })
     }
 
@@ -76,7 +75,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok((self.applied, self.membership.clone()))
     }
 
-    /// Applies all, then answers all: the proposers are not woken in between.
+    /// Applies all entries before responding, so that proposers are not woken in between.
     async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
@@ -95,7 +94,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
                 }
             }
         }
-        // What was applied before a halt was applied, and is answered.
+        // Entries applied before a halt still get their response.
         for (responder, reply) in answers {
             responder.send(reply);
         }
@@ -115,7 +114,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         }
     }
 
-    /// The machine first: when it cannot read the state, the disk still holds one that it can.
+    /// Restores the state before saving it, so that an unreadable snapshot does not replace a readable checkpoint.
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, body: CheckpointBody) -> Result<(), io::Error> {
         let replicated = Arc::clone(&self.replicated);
         let checkpoints = Arc::clone(&self.checkpoints);
@@ -125,7 +124,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let install = move || {
             let state = body.read().map_err(|e| stop.fail(&e))?;
             replicated.restore(&state).map_err(|e| stop.fail(&e))?;
-            // Its room is needed.
+            // Free the received file's space for the checkpoint.
             drop(body);
             checkpoints.save(saved_meta, &state).map_err(|e| stop.fail(&e))?;
             drop(alive);
@@ -162,7 +161,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, CheckpointBody>, io::Error> {
         let captured = self.captured.get_mut().unwrap_or_else(PoisonError::into_inner).take();
         let Some(encode) = captured else {
-            return Err(io::Error::other("the captured state was built already"));
+            return Err(io::Error::other("the checkpoint was already built"));
         };
         let meta = self.meta.clone();
         let checkpoints = Arc::clone(&self.checkpoints);
@@ -177,7 +176,7 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             match saved {
                 Err(error) if error.is_disk_full() => {
                     let error = chain(&error);
-                    tracing::warn!(error, "no checkpoint is made, and the log grows: free some space");
+                    tracing::warn!(error, "cannot write a checkpoint, so the log keeps growing; free some disk space");
                     Ok(checkpoints.unchanged())
                 }
                 saved => saved.map_err(|error| stop.fail(&error)),

@@ -1,7 +1,7 @@
-//! The log as openraft sees it.
+//! openraft's log storage interface.
 //!
-//! Owns opening (every record is read and checked, so a bad one is found before it matters), and the
-//! translation of openraft's calls into jobs of the writer and reads of the tail or the engine.
+//! Opening reads and verifies every record, so corruption is found early. openraft's calls become jobs for the writer,
+//! or reads of the tail or the engine.
 
 use std::fmt::Debug;
 use std::io;
@@ -21,54 +21,42 @@ use crate::stop::StopCause;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
 
-/// Records read per step: some may have almost a mebibyte each.
+/// Records read per step. Each may be almost a mebibyte.
 const STEP_RECORDS: usize = 32;
 
-/// How much one message to a follower holds, the last entry aside: far more than a batch of usual
-/// entries, and far less than what a gRPC message may have.
+/// Size of one message to a follower, excluding its last entry. This is far more than a typical batch, and far below
+/// the gRPC message limit.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
 /// Why a log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum LogOpenError {
-    /// The engine failed.
-    #[error("the log's engine failed")]
+    #[error("the log engine failed")]
     Engine(#[from] EngineError),
-    /// An entry is not what was written.
+    /// An entry is corrupt.
     #[error("cannot read log entry {index}")]
     BadEntry {
-        /// Its index.
         index: u64,
-        /// What is wrong with it.
         #[source]
         source: BadRecord,
     },
-    /// A note is not what was written.
+    /// A metadata record is corrupt.
     #[error("cannot read the log's `{slot}` record")]
     BadNote {
-        /// Which note.
         slot: &'static str,
-        /// What is wrong with it.
         #[source]
         source: BadRecord,
     },
-    /// An entry is missing.
-    #[error("the log lacks entry {expected}: the next one is {found}")]
+    #[error("log entry {expected} is missing; the next entry is {found}")]
     Hole {
-        /// The index that should be there.
         expected: u64,
-        /// The index that is.
         found: u64,
     },
-    /// The log belongs to another node.
     #[error("the log belongs to node {found}, not to node {expected}")]
     OtherNode {
-        /// Who opened it.
         expected: u64,
-        /// Whose it is.
         found: u64,
     },
-    /// The writer thread could not be started.
     #[error("cannot start the log's writer thread")]
     Thread(#[source] io::Error),
 }
@@ -83,7 +71,7 @@ impl LogOpenError {
     }
 }
 
-/// A log that was read from end to end and is whole.
+/// A log that was read and verified completely.
 #[derive(Debug)]
 pub(crate) struct FoundLog {
     pub(super) engine: Arc<dyn LogEngine>,
@@ -91,19 +79,17 @@ pub(crate) struct FoundLog {
 }
 
 impl FoundLog {
-    /// Checks the log of `node`.
+    /// Verifies the log and that it belongs to `node`.
     pub(crate) fn read(node: u64, engine: Arc<dyn LogEngine>) -> Result<Self, LogOpenError> {
         claim(engine.as_ref(), node)?;
         let ends = scan(engine.as_ref())?;
         Ok(Self { engine, ends })
     }
 
-    /// What it is kept in.
     pub(crate) fn engine(&self) -> Arc<dyn LogEngine> {
         Arc::clone(&self.engine)
     }
 
-    /// The last entry that was purged.
     pub(crate) fn purged(&self) -> Option<LogId> {
         self.ends.purged
     }
@@ -114,7 +100,7 @@ impl FoundLog {
 pub(crate) struct LogReader {
     tail: Arc<Tail>,
     engine: Arc<dyn LogEngine>,
-    /// Dropped last: tells whoever waits that the engine is let go of.
+    /// Dropped last, to signal that the engine was released.
     _alive: Alive,
 }
 
@@ -126,7 +112,7 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Starts the writer of a log that was found.
+    /// Starts the writer for a verified log.
     pub(crate) fn start(
         found: FoundLog,
         stop: StopCause,
@@ -140,7 +126,6 @@ impl LogStore {
         Ok((Self { jobs, reader: LogReader { tail, engine, _alive: alive } }, writer))
     }
 
-    /// The log in memory.
     pub(crate) fn tail(&self) -> Arc<Tail> {
         Arc::clone(&self.reader.tail)
     }
@@ -157,10 +142,10 @@ impl LogStore {
 }
 
 fn writer_gone() -> io::Error {
-    io::Error::other("the log's writer thread has ended")
+    io::Error::other("the log's writer thread has stopped")
 }
 
-/// Notes whose log this is, or finds that it is another's.
+/// Records `node` as the log's owner, or fails if it has another.
 fn claim(engine: &dyn LogEngine, node: u64) -> Result<(), LogOpenError> {
     let slot = Slot::Node;
     match note(engine, slot, record::decode_node)? {
@@ -173,7 +158,7 @@ fn claim(engine: &dyn LogEngine, node: u64) -> Result<(), LogOpenError> {
     }
 }
 
-/// Reads all that is there.
+/// Reads and verifies every record.
 fn scan(engine: &dyn LogEngine) -> Result<Ends, LogOpenError> {
     let purged = note(engine, Slot::Purged, record::decode_log_id)?;
     let mut last = purged;
@@ -222,16 +207,16 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 impl LogReader {
-    /// Entries of the range: all that are there, or, where more than `most` bytes are on disk, the first of them.
+    /// The entries of the range. Stops early after about `most` bytes from disk.
     fn entries(&self, range: Range<u64>, most: usize) -> Result<Vec<Entry>, io::Error> {
         loop {
-            // The tail first: what leaves it in between is on disk by then.
+            // Read the tail first. Entries that leave it meanwhile are on disk.
             let Readable { on_disk, held, cuts } = self.tail.read(range.clone());
             if on_disk.is_empty() {
                 return Ok(held);
             }
             let read = self.read_disk(on_disk.clone(), most);
-            // Entries went meanwhile, because the leadership did or they are old: what is left is read anew.
+            // A concurrent truncation or purge may have removed entries, so read again.
             if self.tail.cuts() != cuts {
                 continue;
             }
@@ -243,13 +228,13 @@ impl LogReader {
         }
     }
 
-    /// Entries that are on disk: all of them, or the first, that come to `most` bytes.
+    /// Reads entries from disk, up to about `most` bytes.
     fn read_disk(&self, range: Range<u64>, most: usize) -> Result<Vec<Entry>, io::Error> {
         let (mut entries, mut next, mut bytes) = (Vec::new(), range.start, 0);
         while next < range.end && bytes < most {
             let records = self.engine.read(next..range.end, STEP_RECORDS).map_err(io::Error::other)?;
             if records.first().is_none_or(|(index, _)| *index != next) {
-                return Err(io::Error::other(format!("the log lacks entry {next}")));
+                return Err(io::Error::other(format!("log entry {next} is missing")));
             }
             for (index, record) in records {
                 if index != next {
@@ -272,8 +257,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
         self.entries(half_open(&range), usize::MAX)
     }
 
-    /// Entries for a follower: what fits into one message, and one at least. None if the first of them is
-    /// gone: openraft says of what it gets that it follows what the follower has.
+    /// The entries for one message to a follower, at least one. Returns none if `start` was purged, because openraft
+    /// assumes that the result follows the follower's last entry.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
         let mut entries = self.entries(start..end, MESSAGE_BYTES)?;
         if entries.first().is_some_and(|first| first.log_id.index != start) {
@@ -314,8 +299,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Not worth an fsync of its own, nor waking the writer: it goes with the next write. What a crash
-    /// takes back is found again when the node hears a commit; see `RaftNode::recovered`.
+    /// Written with the next batch, because it is not worth an fsync. After a crash, the node learns the commit index
+    /// again; see `RaftNode::recovered`.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.reader.tail.set_committed(committed);
         Ok(())
@@ -351,8 +336,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// The space is given back with the next write: openraft purges only what a durable checkpoint
-    /// covers, and a purge that a crash takes back is done again.
+    /// Written with the next batch. openraft purges only entries that a durable checkpoint covers, and repeats a purge
+    /// that a crash has undone.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.reader.tail.purge_to(upto);
         let record = record::encode_log_id(Slot::Purged.key(), &upto);

@@ -1,12 +1,11 @@
-//! The log in redb.
+//! The log's tables in redb.
 //!
-//! Owns the tables. Entries that come together share a row (a *run*), which makes them cheaper to write and
-//! to purge. Refuses to know what a record means.
+//! Consecutive entries of a batch share a row (a *run*), which makes them cheaper to write and to purge.
 //!
 //! ```text
 //! log      index of a run's last entry ─► its records
-//! notes    NOTES + number of a slot ─► one record
-//! commits  how many there were
+//! notes    NOTES + slot number ─► one metadata record
+//! commits  number of commits
 //! ```
 
 use std::ops::Range;
@@ -26,12 +25,13 @@ type Rows<'t> = Table<'t, u64, Records>;
 const LOG: TableDefinition<'_, u64, Records> = TableDefinition::new("log");
 const NOTED: TableDefinition<'_, u64, Records> = TableDefinition::new("notes");
 const COMMITS: TableDefinition<'_, (), u64> = TableDefinition::new("commits");
-/// No index reaches it.
+/// The first key for metadata records. No log index reaches it.
 pub(super) const NOTES: u64 = u64::MAX - 255;
-/// A run is read whole. redb rounds a row up to a power of two; this leaves room for the lengths.
+/// Maximum size of a run, which is always read whole. redb rounds a row up to a power of two, and this leaves space for
+/// the lengths.
 pub(super) const RUN_BYTES: usize = 62 * 1024;
 
-/// A [`Write`], in terms of keys.
+/// A [`Write`] in terms of table keys.
 #[derive(Debug, Clone)]
 pub(super) enum Change<'w> {
     Keep(u64, &'w [u8]),
@@ -49,17 +49,16 @@ impl<'w> From<&'w Write> for Change<'w> {
     }
 }
 
-/// A log in a database.
 #[derive(Debug)]
 pub(super) struct LogTable(Database);
 
 impl LogTable {
-    /// Opens it, or makes it in an empty file.
+    /// Opens the database, or creates it in an empty file.
     pub(super) fn open(file: Box<dyn DiskFile>) -> Result<Self, DatabaseError> {
         guarded(|| database::open(file).map(Self))
     }
 
-    /// How many commits it has had.
+    /// Number of commits so far.
     pub(super) fn commits(&self) -> Result<u64, DatabaseError> {
         guarded(|| match self.0.begin_read()?.open_table(COMMITS) {
             Err(redb::TableError::TableDoesNotExist(_)) => Ok(0),
@@ -67,7 +66,8 @@ impl LogTable {
         })
     }
 
-    /// The bytes that it holds. Not its pages: after a crash those that the last commit has freed count as allocated.
+    /// The size of the stored data. Allocated pages would be misleading, because after a crash they include those that
+    /// the last commit freed.
     pub(super) fn used_bytes(&self) -> Result<u64, DatabaseError> {
         guarded(|| {
             let stats = self.0.begin_write()?.stats()?;
@@ -75,7 +75,7 @@ impl LogTable {
         })
     }
 
-    /// Moves its pages to the beginning of the file, and gives the rest back. Counts as no commit.
+    /// Shrinks the file. Does not change the commit count.
     pub(super) fn compact(&mut self) -> Result<(), DatabaseError> {
         guarded(|| Ok(self.0.compact(CompactionMode::Balanced).map(drop)?))
     }
@@ -92,12 +92,12 @@ impl LogTable {
         .map_err(EngineError::Read)
     }
 
-    /// Makes the changes, in order, durably, all or none.
+    /// Applies the changes in order, atomically and durably.
     pub(super) fn commit(&self, changes: &[Change<'_>]) -> Result<(), EngineError> {
         let commits = self.commits().map_err(EngineError::Write)?;
         guarded(|| {
             let mut transaction = self.0.begin_write()?;
-            // Otherwise redb takes a last commit that is damaged for a torn one, and goes back to the one before.
+            // Otherwise redb mistakes a corrupt last commit for a torn one, and silently rolls it back.
             transaction.set_two_phase_commit(true);
             transaction.open_table(COMMITS)?.insert((), commits + 1)?;
             change(&mut transaction.open_table(LOG)?, &mut transaction.open_table(NOTED)?, changes)?;
@@ -127,7 +127,7 @@ impl LogTable {
     }
 }
 
-/// Where a note is kept, among the same keys as the entries.
+/// The key of a metadata slot, which shares the key space with the entries.
 pub(super) fn key_of(slot: Slot) -> u64 {
     NOTES + u64::from(slot.number())
 }
@@ -155,7 +155,7 @@ fn change(rows: &mut Rows<'_>, notes: &mut Rows<'_>, mut changes: &[Change<'_>])
     Ok(())
 }
 
-/// The first records, as far as they follow each other and fit into a row; the very first always does.
+/// The leading consecutive records that fit into one row, at least one.
 fn run_from<'w>(first: u64, changes: &[Change<'w>]) -> Vec<&'w [u8]> {
     let mut bytes = 0;
     let run = (first..).zip(changes).map_while(|(next, change)| {
@@ -167,7 +167,7 @@ fn run_from<'w>(first: u64, changes: &[Change<'w>]) -> Vec<&'w [u8]> {
 }
 
 fn forget(rows: &mut Rows<'_>, range: Range<u64>) -> Result<(), redb::Error> {
-    // As with every append.
+    // Fast path for appends.
     if rows.range(range.start..)?.next().transpose()?.is_none() {
         return Ok(());
     }
@@ -176,7 +176,7 @@ fn forget(rows: &mut Rows<'_>, range: Range<u64>) -> Result<(), redb::Error> {
     Ok(rows.retain_in(range, |_, _| false)?)
 }
 
-/// Makes sure that no run holds both this entry and the one before it.
+/// Splits the run that contains both `index` and the previous entry, if there is one.
 fn split_before(rows: &mut Rows<'_>, index: u64) -> Result<(), redb::Error> {
     let row = rows.range(index..)?.next().transpose()?;
     let copied = row.map(|(last, run)| (last.value(), run.value().into_iter().map(Vec::from).collect()));

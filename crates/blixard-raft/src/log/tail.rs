@@ -1,7 +1,6 @@
-//! What is known of the log in memory: its ends, the vote, and its newest entries.
+//! The in-memory part of the log: its bounds, the vote, and the newest entries.
 //!
-//! Owns the answer to "can this entry be read now": an entry is held from the moment it is queued,
-//! and let go only once it is durable. Knows nothing of the disk.
+//! An entry is readable from the moment it is queued, and is evicted only once it is durable.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,18 +10,18 @@ use openraft::EntryPayload;
 
 use crate::types::{Entry, LogId, Vote};
 
-/// Entries that are durable stay in memory while they fit in this. Appliers and followers that keep
-/// up never read the disk; 8 MiB is about 20,000 entries of the usual size.
+/// Cache size for durable entries, so that the state machine and up-to-date followers never read the disk. 8 MiB is
+/// about 20,000 typical entries.
 const HELD_BYTES: usize = 8 * 1024 * 1024;
 
-/// What an entry costs besides its command.
+/// Memory overhead per entry.
 const ENTRY_BYTES: usize = 128;
 
 /// The log in memory, shared by the store, its readers and its writer.
 #[derive(Debug, Default)]
 pub(crate) struct Tail(Mutex<Inner>);
 
-/// Where the log begins and ends, and who was voted for.
+/// The log's bounds and the vote.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ends {
     pub(crate) vote: Option<Vote>,
@@ -35,35 +34,35 @@ pub(crate) struct Ends {
 #[derive(Debug, Default)]
 struct Inner {
     ends: Ends,
-    /// A suffix of the log, without holes.
+    /// A contiguous suffix of the log.
     held: BTreeMap<u64, Entry>,
     held_bytes: usize,
-    /// The index of the first entry: what is before was purged, or never was.
+    /// The index of the first entry. Earlier ones were purged or never existed.
     first: u64,
     /// The first index that is not durable yet.
     durable_end: u64,
     durable_commits: u64,
-    /// What is known to be committed was not written yet.
+    /// `ends.committed` has not been written yet.
     committed_is_new: bool,
-    /// The first index of those that are being truncated, and can no longer be read.
+    /// The first index of a truncation in progress. Entries from there on are not readable.
     truncating: Option<u64>,
-    /// How often entries were truncated or purged.
+    /// Number of truncations and purges.
     cuts: u64,
 }
 
-/// What of a range can be read, and where.
+/// The readable part of a range.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Readable {
-    /// The first part of it, which is on disk.
+    /// The first part, which must be read from disk.
     pub(crate) on_disk: Range<u64>,
-    /// What follows.
+    /// The rest, from memory.
     pub(crate) held: Vec<Entry>,
     /// As in [`Tail::cuts`].
     pub(crate) cuts: u64,
 }
 
 impl Tail {
-    /// A log that was found on disk.
+    /// Creates the tail for a log read from disk.
     pub(crate) fn found(ends: Ends) -> Self {
         let durable_end = ends.last.map_or(0, |last| last.index + 1);
         let first = ends.purged.map_or(0, |purged| purged.index + 1);
@@ -84,8 +83,8 @@ impl Tail {
         inner.ends.committed = committed;
     }
 
-    /// What is known to be committed, if it was not asked for since it changed. Not if it is after `last`:
-    /// on disk, an entry is there before it is said to be committed.
+    /// Returns the commit ID if it changed since the last call. An ID after `last` is held back, because an entry must
+    /// be on disk before it is recorded as committed.
     pub(crate) fn new_committed(&self, last: u64) -> Option<LogId> {
         let mut inner = self.lock();
         let last = last.max(inner.durable_end.saturating_sub(1));
@@ -109,7 +108,7 @@ impl Tail {
         }
     }
 
-    /// Notes that all up to `index` is on disk, and lets go of the oldest that no longer fit.
+    /// Records that all entries up to `index` are durable, and evicts the oldest ones above the cache size.
     pub(crate) fn durable_to(&self, index: u64) {
         let mut inner = self.lock();
         inner.durable_end = inner.durable_end.max(index + 1);
@@ -121,7 +120,7 @@ impl Tail {
         }
     }
 
-    /// Counts one commit of whatever was queued.
+    /// Counts one group commit.
     pub(crate) fn count_commit(&self) {
         self.lock().durable_commits += 1;
     }
@@ -130,19 +129,19 @@ impl Tail {
         self.lock().durable_commits
     }
 
-    /// How often entries were truncated or purged. What was read from disk meanwhile may lack some.
+    /// Number of truncations and purges. If it changes during a disk read, the result may be incomplete.
     pub(crate) fn cuts(&self) -> u64 {
         self.lock().cuts
     }
 
-    /// Lets nobody read what is after `keep`: it is about to go from the disk.
+    /// Hides the entries after `keep`, which are about to be removed from disk.
     pub(crate) fn begin_truncation(&self, keep: Option<LogId>) {
         let mut inner = self.lock();
         inner.truncating = Some(keep.map_or(0, |id| id.index + 1));
         inner.cuts += 1;
     }
 
-    /// Forgets all after `keep`, which is in the log (or nothing). To be called once that is durable.
+    /// Removes the entries after `keep`, or all for `None`. Call this once the truncation is durable.
     pub(crate) fn truncate_after(&self, keep: Option<LogId>) {
         let mut inner = self.lock();
         inner.truncating = None;
@@ -156,7 +155,7 @@ impl Tail {
         inner.ends.last = keep;
     }
 
-    /// Forgets all up to `upto`.
+    /// Removes all entries up to `upto`.
     pub(crate) fn purge_to(&self, upto: LogId) {
         let mut inner = self.lock();
         while inner.held.first_key_value().is_some_and(|(index, _)| *index <= upto.index) {
@@ -171,7 +170,7 @@ impl Tail {
         }
     }
 
-    /// The entries of the range that are held, and the part of the range before them that is on disk.
+    /// Returns the cached entries of the range, and the part before them that is only on disk.
     pub(crate) fn read(&self, range: Range<u64>) -> Readable {
         let inner = self.lock();
         let cuts = inner.cuts;
@@ -187,7 +186,7 @@ impl Tail {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // Nothing in here panics half way through a change.
+        // No code panics in the middle of an update, so a poisoned lock is safe to use.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,4 @@
-//! The log store, by openraft's own suite and by what the suite does not ask.
+//! Tests the log store with openraft's suite, and the cases that the suite does not cover.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, mpsc};
@@ -61,13 +61,13 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, TempDir> for Builder {
     }
 }
 
-// The suite sleeps while a purge might go on.
+// The suite sleeps to wait for purges.
 #[tokio::test(start_paused = true)]
-async fn the_store_passes_the_suite_of_openraft() {
+async fn store_passes_openraft_suite() {
     Suite::test_all(Builder).await.unwrap();
 }
 
-/// So few that a few hundred entries fill it.
+/// Small enough for a few hundred entries to fill the ring.
 const WAL_SECTORS: u32 = 16;
 
 fn engine_on(disk: &Disk) -> Result<LogFile, DatabaseError> {
@@ -88,7 +88,7 @@ fn open_as(
 }
 
 #[test]
-fn a_log_that_is_opened_again_and_again_does_not_grow() {
+fn reopening_does_not_grow_log() {
     let disk = Disk::new();
     let size_after = |times| {
         for _ in 0..times {
@@ -108,14 +108,14 @@ fn commands(count: u64) -> Vec<Entry> {
     (0..count).map(|index| command(index, index.to_be_bytes().to_vec())).collect()
 }
 
-/// Ends the store, so that all it has queued is written.
+/// Closes the store and waits for its queued writes.
 async fn close(log: LogStore, writer: WriterHandle) {
     drop(log);
     writer.ended().await;
 }
 
 #[tokio::test]
-async fn entries_can_be_read_before_they_are_durable() {
+async fn entries_are_readable_before_durable() {
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
     disk.break_down();
@@ -129,7 +129,7 @@ async fn entries_can_be_read_before_they_are_durable() {
 }
 
 #[tokio::test]
-async fn entries_that_no_longer_fit_in_memory_are_read_from_disk() {
+async fn evicted_entries_are_read_from_disk() {
     let (mut log, writer) = open(&Disk::new()).unwrap();
     let large: Vec<Entry> = (0..256).map(|index| command(index, vec![7; 64 * 1024])).collect();
     for entries in large.chunks(16) {
@@ -147,7 +147,7 @@ async fn entries_that_no_longer_fit_in_memory_are_read_from_disk() {
 }
 
 #[tokio::test]
-async fn a_log_is_found_again_as_it_was_left() {
+async fn log_state_survives_reopen() {
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
     log.save_vote(&Vote::new_committed(1, 1)).await.unwrap();
@@ -171,7 +171,7 @@ async fn a_log_is_found_again_as_it_was_left() {
 }
 
 #[tokio::test]
-async fn a_vote_and_entries_that_were_answered_survive_a_crash() {
+async fn acknowledged_vote_and_entries_survive_crash() {
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
     log.save_vote(&Vote::new(6, 1)).await.unwrap();
@@ -190,7 +190,7 @@ async fn a_vote_and_entries_that_were_answered_survive_a_crash() {
 }
 
 #[tokio::test]
-async fn after_a_failed_sync_every_write_is_refused() {
+async fn failed_sync_rejects_all_later_writes() {
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
     disk.break_down();
@@ -204,7 +204,7 @@ async fn after_a_failed_sync_every_write_is_refused() {
 }
 
 #[tokio::test]
-async fn writes_that_are_queued_behind_a_sync_share_the_next_one() {
+async fn queued_writes_share_one_sync() {
     const QUEUED: u64 = 50;
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
@@ -222,13 +222,13 @@ async fn writes_that_are_queued_behind_a_sync_share_the_next_one() {
         answer.await.unwrap().unwrap();
     }
 
-    // One for the first, if the writer took it alone, and one for all behind it.
+    // At most one sync for the first write, and one for the rest.
     let syncs = disk.syncs() - syncs_before;
     assert!(syncs <= 2, "{syncs} syncs for {QUEUED} writes");
     close(log, writer).await;
 }
 
-/// An engine that breaks one of its own assumptions when an entry is put.
+/// An engine that panics when an entry is written.
 #[derive(Debug)]
 struct Panics;
 
@@ -248,17 +248,17 @@ impl LogEngine for Panics {
 }
 
 #[tokio::test]
-async fn a_panic_of_the_engine_is_answered_as_a_failure() {
+async fn engine_panic_is_returned_as_error() {
     let stop = StopCause::default();
     let (mut log, writer) = open_as(1, Panics, stop.clone()).unwrap();
 
     log.blocking_append(commands(1)).await.unwrap_err();
 
-    assert_eq!(stop.or(&""), "the log's engine has panicked");
+    assert_eq!(stop.or(&""), "the log engine panicked");
     close(log, writer).await;
 }
 
-/// A log whose disk was written by `writes`.
+/// A disk with a log that contains `writes`.
 fn written(writes: &[Write]) -> Disk {
     let disk = Disk::new();
     engine_on(&disk).unwrap().commit(writes).unwrap();
@@ -270,7 +270,7 @@ fn put(entry: &Entry) -> Write {
 }
 
 #[test]
-fn a_bad_entry_is_found_when_the_log_is_opened() {
+fn corrupt_entry_is_detected_on_open() {
     let [first, second] = [put(&commands(2)[0]), Write::Put { index: 1, record: vec![1, 1, 0] }];
 
     let refused = open(&written(&[first, second])).unwrap_err();
@@ -279,7 +279,7 @@ fn a_bad_entry_is_found_when_the_log_is_opened() {
 }
 
 #[test]
-fn a_bad_note_is_found_when_the_log_is_opened() {
+fn corrupt_metadata_is_detected_on_open() {
     let vote = Write::Note { slot: Slot::Vote, record: vec![9] };
 
     let refused = open(&written(&[vote])).unwrap_err();
@@ -288,7 +288,7 @@ fn a_bad_note_is_found_when_the_log_is_opened() {
 }
 
 #[test]
-fn a_missing_entry_is_found_when_the_log_is_opened() {
+fn missing_entry_is_detected_on_open() {
     let entries = commands(3);
 
     let refused = open(&written(&[put(&entries[0]), put(&entries[2])])).unwrap_err();
@@ -297,7 +297,7 @@ fn a_missing_entry_is_found_when_the_log_is_opened() {
 }
 
 #[tokio::test]
-async fn damage_anywhere_in_the_file_is_refused_or_harmless() {
+async fn corruption_anywhere_is_detected_or_harmless() {
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
     log.save_vote(&Vote::new(7, 1)).await.unwrap();
@@ -327,7 +327,7 @@ async fn damage_anywhere_in_the_file_is_refused_or_harmless() {
 }
 
 #[tokio::test]
-async fn a_follower_is_sent_nothing_rather_than_entries_that_begin_later_than_asked() {
+async fn limited_read_is_empty_if_start_was_purged() {
     let (mut log, writer) = open(&Disk::new()).unwrap();
     log.blocking_append(commands(10)).await.unwrap();
     log.purge(log_id(1, 4)).await.unwrap();
@@ -365,7 +365,7 @@ impl LogEngine for Counts {
 }
 
 #[tokio::test]
-async fn for_a_message_to_a_follower_little_more_is_read_than_goes_into_it() {
+async fn limited_read_loads_little_more_than_needed() {
     const LARGE: usize = 100 << 10;
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
@@ -383,12 +383,12 @@ async fn for_a_message_to_a_follower_little_more_is_read_than_goes_into_it() {
     assert_eq!(sent.len(), 11);
     let read = read.load(std::sync::atomic::Ordering::Relaxed);
     assert!(read <= 40 * LARGE, "{read} bytes were read");
-    assert!(reader.try_get_log_entries(..).await.unwrap() == large, "what is asked for whole comes whole");
+    assert!(reader.try_get_log_entries(..).await.unwrap() == large, "an unlimited read returns every entry");
     drop(reader);
     close(log, writer).await;
 }
 
-/// An engine that has truncated, and says so only when it is let go.
+/// An engine that blocks after a truncation until the test releases it.
 #[derive(Debug)]
 struct Slow {
     engine: LogFile,
@@ -416,7 +416,7 @@ impl LogEngine for Slow {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_during_a_truncation_gives_what_is_left() {
+async fn read_during_truncation_returns_remaining_entries() {
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();
     log.blocking_append(commands(10)).await.unwrap();
@@ -444,7 +444,7 @@ async fn a_read_during_a_truncation_gives_what_is_left() {
 }
 
 #[tokio::test]
-async fn a_sector_that_a_log_has_lost_while_it_was_closed_is_noticed_or_harmless() {
+async fn zeroed_sector_in_closed_log_is_detected_or_harmless() {
     const SECTOR: usize = 512;
     let disk = Disk::new();
     let (mut log, writer) = open(&disk).unwrap();

@@ -1,11 +1,11 @@
-//! The write-ahead ring: frames of bytes, each durable with one write and one sync, on blocks that are there already.
+//! The write-ahead ring. Each frame becomes durable with one write and one sync, on preallocated blocks.
 //!
-//! Owns telling a torn frame from a damaged one. A disk writes a sector whole or not at all, and every sector of the
-//! ring always has a checksum: one that is not written yet is of an earlier lap, and all else is damage. Refuses to know
-//! what is in a frame, and where it goes when the next lap begins. A sector, integers big endian:
+//! A disk writes a sector atomically, and every sector of the ring always has a valid checksum. A sector from an
+//! earlier lap therefore marks a torn frame, and a bad checksum means corruption. The sector layout, with big-endian
+//! integers:
 //!
 //! ```text
-//! CRC-32 of its number and the rest (4) │ lap (8) │ first sector of its frame (4) │ bytes of the frame (4) │ some of them
+//! CRC-32 of sector number and the rest (4) │ lap (8) │ frame's first sector (4) │ frame length (4) │ data
 //! ```
 
 use std::io;
@@ -20,7 +20,7 @@ pub(super) const SECTOR: usize = 512;
 const CHECK: usize = 4;
 const CONTENT: usize = SECTOR - CHECK - 16;
 
-/// What all sectors of a frame say. Laps count from 1; the default is that of a blank sector.
+/// The header that all sectors of a frame share. Laps count from 1, and the default value marks a blank sector.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Head {
     lap: u64,
@@ -28,7 +28,6 @@ struct Head {
     bytes: u32,
 }
 
-/// A ring that is open.
 #[derive(Debug)]
 pub(super) struct Wal {
     file: Box<dyn DiskFile>,
@@ -38,7 +37,7 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    /// Opens it, with the frames of this lap. A last one that is torn was never acknowledged, and is blanked.
+    /// Opens the ring and returns the frames of `lap`. A torn last frame was never acknowledged, and is blanked.
     pub(super) fn open(
         file: Box<dyn DiskFile>,
         sectors: u32,
@@ -53,11 +52,11 @@ impl Wal {
                 |what| DatabaseError::Damaged(format!("sector {number} of its write-ahead ring {what}"));
             match decode(number, sector) {
                 None if !ended => return Err(damaged("does not match its checksum")),
-                // No frame reaches it, but a torn one might later.
+                // This sector is past the last frame. Blank it, because a torn frame could later end there.
                 None => written = number + 1,
                 Some((head, _)) if head.lap < lap => ended = true,
-                Some((head, _)) if head.lap > lap => return Err(damaged("is newer than its database")),
-                Some((head, _)) if head.first != next => return Err(damaged("follows a write that is lost")),
+                Some((head, _)) if head.lap > lap => return Err(damaged("is newer than its table")),
+                Some((head, _)) if head.first != next => return Err(damaged("follows a lost write")),
                 Some((head, content)) => {
                     written = number + 1;
                     frame.extend_from_slice(content);
@@ -69,7 +68,7 @@ impl Wal {
                 }
             }
         }
-        // After a sync that has failed, the kernel shows what the disk lacks and takes it for written.
+        // Rewrite the last frame. After a failed sync, the page cache may hold data that is not on disk.
         for (number, sector) in (0..next).zip(bytes.chunks(SECTOR)).skip(last as usize) {
             file.write(offset(number), sector)?;
         }
@@ -77,12 +76,12 @@ impl Wal {
         Ok((Self { file, sectors, lap, next }, frames))
     }
 
-    /// Whether this lap has room for a frame.
+    /// Whether the frame fits into the current lap.
     pub(super) fn takes(&self, frame: &[u8]) -> bool {
         frame.len().div_ceil(CONTENT) <= (self.sectors - self.next) as usize
     }
 
-    /// Makes a frame durable that it [takes](Self::takes).
+    /// Writes a frame durably. The frame must [fit](Self::fits).
     pub(super) fn append(&mut self, frame: &[u8]) -> io::Result<()> {
         let bytes = u32::try_from(frame.len()).map_err(io::Error::other)?;
         let head = Head { lap: self.lap, first: self.next, bytes };
@@ -95,23 +94,23 @@ impl Wal {
         self.file.sync()
     }
 
-    /// All frames so far are durable elsewhere, and so is the number of the next lap.
+    /// Starts the next lap. All frames so far, and the new lap number, must be durable elsewhere.
     pub(super) fn begin_lap(&mut self) {
         self.lap += 1;
         self.next = 0;
     }
 }
 
-/// Makes sectors blank, durably.
+/// Blanks sectors durably.
 pub(super) fn blank(file: &dyn DiskFile, sectors: Range<u32>) -> io::Result<()> {
-    // One by one: Linux keeps a large write in large folios, which every later sync then walks.
+    // Write them one by one. Linux caches a large write in large folios, which every later sync must walk.
     for number in sectors {
         file.write(offset(number), &encode(number, Head::default(), &[]))?;
     }
     file.sync()
 }
 
-/// Where a sector begins.
+/// A sector's byte offset.
 pub(super) fn offset(sector: u32) -> u64 {
     u64::from(sector) * SECTOR as u64
 }

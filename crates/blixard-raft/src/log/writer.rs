@@ -1,8 +1,8 @@
-//! The one thread that writes the log; in a simulation, a task.
+//! The log's writer thread, or a task in a simulation.
 //!
-//! Owns group commit: it drains its queue, makes all of it durable with one commit, and only then
-//! answers. Refuses to go on after a failure: an fsync that failed may have lost earlier writes
-//! without a trace, so it is never tried again, and all later writes are refused.
+//! It implements group commit: it drains its queue, makes all writes durable with one commit, and only then responds.
+//! After a failure it rejects all writes and never retries, because a failed fsync may have silently lost earlier
+//! writes.
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -19,21 +19,21 @@ use crate::record;
 use crate::stop::StopCause;
 use crate::types::TypeConfig;
 
-/// Jobs that may wait. openraft gathers up to 4,096 entries into one append, so a queue this long
-/// holds more than a second of the fastest disk; beyond it openraft's own task waits.
+/// Queue capacity. openraft puts up to 4,096 entries into one append, so this is more than a second of the fastest
+/// disk. When the queue is full, openraft waits.
 const QUEUE_JOBS: usize = 256;
 
-/// What the writer is asked for.
+/// A request to the writer.
 pub(crate) enum Job {
     /// Entries up to `last`; the callback is called once they are durable.
     Append { writes: Vec<Write>, last: u64, done: IOFlushed<TypeConfig> },
     /// One write that the caller waits for.
     Wait { write: Write, done: oneshot::Sender<Result<(), io::Error>> },
-    /// Writes that are in order with all others but not worth a commit: they go with the next one.
+    /// Writes that are ordered with the others, but deferred until the next commit.
     Later(Vec<Write>),
 }
 
-/// The running writer. It ends, after writing all that is queued, when the last sender is gone.
+/// The running writer. When the last sender is dropped, it writes what is queued and exits.
 #[derive(Debug)]
 pub(crate) enum WriterHandle {
     Thread(std::thread::JoinHandle<()>),
@@ -41,19 +41,19 @@ pub(crate) enum WriterHandle {
 }
 
 impl WriterHandle {
-    /// Waits for its end.
+    /// Waits for the writer to exit.
     pub(crate) async fn ended(self) {
         let well = match self {
             Self::Thread(thread) => spawn_blocking(move || thread.join().is_ok()).await.unwrap_or(false),
             Self::Task(task) => task.await.is_ok(),
         };
         if !well {
-            tracing::error!("the log writer has not ended well");
+            tracing::error!("the log writer did not exit cleanly");
         }
     }
 }
 
-/// Starts it.
+/// Starts the writer.
 pub(crate) fn start(
     engine: Arc<dyn LogEngine>,
     tail: Arc<Tail>,
@@ -80,14 +80,14 @@ struct Writer {
     engine: Arc<dyn LogEngine>,
     tail: Arc<Tail>,
     stop: StopCause,
-    /// What the next commit will hold.
+    /// The writes of the next commit.
     pending: Vec<Write>,
-    /// The last entry that is in it.
+    /// The last entry in `pending`.
     last: u64,
     failed: bool,
 }
 
-/// Who is told when a batch is durable.
+/// A caller to notify when a batch is durable.
 enum Waiter {
     Append { last: u64, done: IOFlushed<TypeConfig> },
     Write { done: oneshot::Sender<Result<(), io::Error>> },
@@ -102,7 +102,8 @@ impl Writer {
         self.finish();
     }
 
-    /// The same in a task. What waits meanwhile is queued, and lost in a crash, as with the thread.
+    /// Like `run`, as a task. Jobs queue up during the simulated disk delay and are lost in a crash, as with the
+    /// thread.
     async fn run_inline(mut self, mut jobs: mpsc::Receiver<Job>, pace: Arc<dyn Pace>) {
         let mut batch = Vec::with_capacity(QUEUE_JOBS);
         while jobs.recv_many(&mut batch, QUEUE_JOBS).await > 0 {
@@ -158,7 +159,7 @@ impl Writer {
 
     fn commit(&mut self) {
         if !self.failed {
-            // A panic that ended this thread would leave all who wait without an answer.
+            // A panic in this thread would leave all waiters without a response.
             let committed = catch_unwind(AssertUnwindSafe(|| self.engine.commit(&self.pending)));
             if let Err(error) = committed.unwrap_or(Err(EngineError::Panicked)) {
                 self.failed = true;
@@ -177,7 +178,7 @@ impl Writer {
                 }
                 done.io_completed(self.outcome());
             }
-            // Who no longer waits does not need the answer.
+            // The caller may have been cancelled.
             Waiter::Write { done } => drop(done.send(self.outcome())),
         }
     }

@@ -1,4 +1,4 @@
-//! Random writes against a model, with crashes at every step; and damage.
+//! Tests random writes against a model, with crashes at every step and with corruption.
 
 mod disk_full;
 
@@ -29,7 +29,7 @@ fn indexes(log: &LogFile) -> Vec<u64> {
     log.read(0..u64::MAX, usize::MAX).unwrap().into_iter().map(|(index, _)| index).collect()
 }
 
-/// What a log holds.
+/// The expected contents of a log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Model {
     entries: BTreeMap<u64, Vec<u8>>,
@@ -67,7 +67,7 @@ impl Model {
     }
 }
 
-/// Numbers that look random.
+/// A xorshift generator.
 struct Numbers(u64);
 
 impl Numbers {
@@ -82,7 +82,7 @@ impl Numbers {
         usize::try_from(1 + self.below(bound)).unwrap()
     }
 
-    /// What a consensus would write next, as it is kept by a model.
+    /// Generates a plausible batch of writes and applies it to the model.
     fn batch(&mut self, model: &mut Model) -> Vec<Write> {
         let mut batch = Vec::new();
         for _ in 0..=self.below(4) {
@@ -106,7 +106,7 @@ impl Numbers {
 }
 
 #[test]
-fn a_log_is_what_was_written_whatever_was_and_whenever_it_is_opened_again() {
+fn log_matches_model_across_reopens() {
     for seed in 1..30 {
         let mut numbers = Numbers(seed * 0x9e37_79b9);
         let disk = Disk::new();
@@ -127,7 +127,7 @@ fn a_log_is_what_was_written_whatever_was_and_whenever_it_is_opened_again() {
 }
 
 #[test]
-fn the_entries_that_fit_are_counted_from_the_last_one() {
+fn last_within_counts_back_from_last_entry() {
     let log = open(&Disk::new()).unwrap();
     let lengths = [10, 100, 10, 10];
     let writes: Vec<_> = (5..).zip(lengths).map(|(index, length)| put(index, length)).collect();
@@ -147,7 +147,7 @@ struct Failing {
 impl Failing {
     fn step(&self) -> io::Result<()> {
         let mut left = self.left.lock().unwrap();
-        *left = left.checked_sub(1).ok_or_else(|| io::Error::other("the power went"))?;
+        *left = left.checked_sub(1).ok_or_else(|| io::Error::other("power loss"))?;
         Ok(())
     }
 }
@@ -178,7 +178,7 @@ impl DiskFile for Failing {
 }
 
 #[test]
-fn what_was_found_after_a_kill_is_there_after_a_loss_of_power() {
+fn entries_recovered_after_kill_are_durable() {
     let mut unacknowledged = 0;
     for steps in 0..20 {
         let disk = Disk::new();
@@ -199,7 +199,7 @@ fn what_was_found_after_a_kill_is_there_after_a_loss_of_power() {
 }
 
 #[test]
-fn what_was_found_after_a_failed_sync_is_there_after_a_loss_of_power() {
+fn entries_recovered_after_failed_sync_are_durable() {
     let disk = Disk::new();
     let log = open(&disk).unwrap();
     log.commit(&[put(0, 700)]).unwrap();
@@ -212,8 +212,8 @@ fn what_was_found_after_a_failed_sync_is_there_after_a_loss_of_power() {
     assert_eq!(indexes(&open(&disk.after_a_crash(Keep::Nothing)).unwrap()), [0, 1]);
 }
 
-/// Writes until the power goes, again and again; each time what is found is what was acknowledged, with
-/// all of the batch that was not, or none of it.
+/// Repeatedly writes until the power fails. Each recovery must find all acknowledged writes, and all or none of the
+/// interrupted batch. Returns how many batches were lost.
 fn crashes(seed: u64) -> usize {
     let mut numbers = Numbers(seed * 0x9e37_79b9);
     let mut disk = Disk::new();
@@ -231,7 +231,7 @@ fn crashes(seed: u64) -> usize {
         }
         let keep = if numbers.below(4) == 0 { Keep::Nothing } else { Keep::Some(numbers.0) };
         disk = disk.after_a_crash(keep);
-        // Of a copy: the next round recovers, and may lose power while it does.
+        // Check a copy, so that the next round can lose power during its own recovery.
         let found = open(&disk.after_a_crash(Keep::Nothing));
         let found = Model::of(&found.unwrap_or_else(|error| panic!("seed {seed}, round {round}: {error}")));
         if found.same(&begun) {
@@ -245,12 +245,12 @@ fn crashes(seed: u64) -> usize {
 }
 
 #[test]
-fn a_crash_at_any_step_takes_nothing_that_was_acknowledged_and_leaves_a_log_that_opens() {
+fn crash_at_any_step_preserves_acknowledged_writes() {
     let torn: usize = (1..300).map(crashes).sum();
-    assert!(torn > 500, "only {torn} crashes took something");
+    assert!(torn > 500, "only {torn} crashes lost a batch");
 }
 
-/// A log as a loss of power leaves it, with pages and sectors that were used again.
+/// A log after a power loss, with reused pages and sectors.
 fn long_log() -> (Disk, Model) {
     let disk = Disk::new();
     let log = open(&disk).unwrap();
@@ -275,10 +275,10 @@ fn long_log() -> (Disk, Model) {
 }
 
 #[test]
-fn a_byte_that_was_changed_is_refused_or_harmless_wherever_it_is() {
+fn flipped_byte_is_detected_or_harmless() {
     let (disk, model) = long_log();
     let mut refused = 0;
-    // All of both headers, and of each sector some.
+    // Every byte of both headers, and some bytes of each sector.
     for offset in (0..16).chain(DATABASE..DATABASE + 320).chain((0..disk.size()).step_by(61)) {
         match open(&disk.with_a_flipped_byte(offset)) {
             Err(_) => refused += 1,
@@ -289,7 +289,7 @@ fn a_byte_that_was_changed_is_refused_or_harmless_wherever_it_is() {
 }
 
 #[test]
-fn zeros_in_place_of_a_sector_or_a_page_are_refused_or_harmless_also_in_the_last_write() {
+fn zeroed_sector_or_page_is_detected_or_harmless() {
     let (disk, model) = long_log();
     for length in [SECTOR, 4096] {
         for offset in (0..disk.size()).step_by(length) {
@@ -304,7 +304,7 @@ fn zeros_in_place_of_a_sector_or_a_page_are_refused_or_harmless_also_in_the_last
 }
 
 #[test]
-fn a_damaged_transaction_is_refused_also_when_nothing_was_written_after_it() {
+fn corrupt_last_transaction_is_not_rolled_back() {
     let disk = Disk::new();
     let log = open(&disk).unwrap();
     log.commit(&[put(0, 20_000)]).unwrap();
@@ -317,7 +317,7 @@ fn a_damaged_transaction_is_refused_also_when_nothing_was_written_after_it() {
 }
 
 #[test]
-fn a_file_that_was_cut_short_or_zeroed_is_not_taken_for_a_new_one() {
+fn truncated_or_zeroed_file_is_reported_as_damage() {
     for length in [1, RING, DATABASE, DATABASE + 4096] {
         let (disk, _) = long_log();
         disk.set_size(length as u64).unwrap();
@@ -328,7 +328,7 @@ fn a_file_that_was_cut_short_or_zeroed_is_not_taken_for_a_new_one() {
     assert!(open(&disk).unwrap_err().is_damage());
 }
 
-/// What is said of a log after these commits, if the disk has kept what it had in this place before.
+/// The error from opening a log after these commits, if the disk dropped the writes to the `forgotten` range.
 fn refusal(forgotten: impl Fn(&Disk) -> std::ops::Range<usize>, commits: &[Write]) -> String {
     let disk = Disk::new();
     let log = open(&disk).unwrap();
@@ -342,22 +342,22 @@ fn refusal(forgotten: impl Fn(&Disk) -> std::ops::Range<usize>, commits: &[Write
 }
 
 #[test]
-fn a_write_that_the_disk_forgot_is_found_by_the_next() {
+fn lost_write_is_detected_by_next_write() {
     let frame = refusal(|_| RING..RING + SECTOR, &[put(0, 9), put(1, 9)]);
-    assert_eq!(frame, "it is damaged: sector 1 of its write-ahead ring follows a write that is lost");
+    assert_eq!(frame, "the database is damaged: sector 1 of its write-ahead ring follows a lost write");
     let transaction = refusal(|disk| DATABASE..disk.size(), &[put(0, 9), Write::PurgeTo(0), put(1, 9)]);
-    assert_eq!(transaction, "it is damaged: sector 0 of its write-ahead ring is newer than its database");
+    assert_eq!(transaction, "the database is damaged: sector 0 of its write-ahead ring is newer than its table");
 }
 
 #[test]
-fn a_log_of_another_version_is_named_as_such() {
+fn older_format_version_is_reported() {
     let (disk, _) = long_log();
     disk.write(7, &[2]).unwrap();
     assert_eq!(open(&disk).unwrap_err().to_string(), "it has format version 2, this program reads 3");
 }
 
 #[test]
-fn a_small_batch_is_one_write_and_one_sync() {
+fn small_batch_costs_one_write_and_sync() {
     let disk = Disk::new();
     let log = open(&disk).unwrap();
     let before = (disk.writes(), disk.syncs());
@@ -366,7 +366,7 @@ fn a_small_batch_is_one_write_and_one_sync() {
 }
 
 #[test]
-fn a_batch_that_is_larger_than_a_row_is_read_from_anywhere() {
+fn batch_spanning_rows_is_readable_from_any_index() {
     let log = open(&Disk::new()).unwrap();
     let lengths = [RUN_BYTES / 2, 10, RUN_BYTES / 2, 3 * RUN_BYTES, 10, 10];
     let writes: Vec<_> = (0..).zip(lengths).map(|(index, length)| put(index, length)).collect();
@@ -380,7 +380,7 @@ fn a_batch_that_is_larger_than_a_row_is_read_from_anywhere() {
 }
 
 #[test]
-fn a_log_that_a_full_disk_has_stopped_opens_on_it_and_goes_on_when_there_is_room() {
+fn log_opens_on_full_disk_and_resumes() {
     for length in [100, 900, 5000] {
         let (disk, mut model) = long_log();
         let log = open(&disk).unwrap();

@@ -1,8 +1,8 @@
-//! What becomes of the room of purged entries.
+//! Tests that the space of purged entries is reclaimed.
 
 use super::*;
 
-/// A log that was long, and has two entries in its table and one in its ring; and the size that it had.
+/// A purged log with two entries in its table and one in its ring, and its peak size.
 fn after_a_backlog(last: u64) -> (Disk, usize) {
     let disk = Disk::new();
     let log = open(&disk).unwrap();
@@ -16,18 +16,18 @@ fn after_a_backlog(last: u64) -> (Disk, usize) {
 }
 
 #[test]
-fn the_room_of_purged_entries_is_used_again_and_given_back_by_the_next_start() {
+fn purged_space_is_reused_and_released_on_open() {
     let (disk, large) = after_a_backlog(1000);
-    assert!(disk.size() < large / 2, "{large} bytes have become {}", disk.size());
+    assert!(disk.size() < large / 2, "the file went from {large} to {} bytes", disk.size());
 
     assert_eq!(indexes(&open(&disk).unwrap()), [998, 999, 1000]);
 
-    assert!(disk.size() < large / 10, "{large} bytes have become {}", disk.size());
+    assert!(disk.size() < large / 10, "the file went from {large} to {} bytes", disk.size());
     assert_eq!(indexes(&open(&disk.after_a_crash(Keep::Nothing)).unwrap()), [998, 999, 1000]);
 }
 
 #[test]
-fn a_loss_of_power_at_any_step_of_giving_room_back_takes_nothing() {
+fn power_loss_during_compaction_loses_nothing() {
     let (sparse, large) = after_a_backlog(201);
     let model = Model::of(&open(&sparse.after_a_crash(Keep::Nothing)).unwrap());
     for steps in 0.. {
@@ -37,7 +37,7 @@ fn a_loss_of_power_at_any_step_of_giving_room_back_takes_nothing() {
             assert!(Model::of(&open(&disk.after_a_crash(keep)).unwrap()).same(&model), "step {steps}");
         }
         if done {
-            return assert!(disk.size() < large / 10, "nothing was given back");
+            return assert!(disk.size() < large / 10, "the file did not shrink");
         }
     }
 }
@@ -72,7 +72,7 @@ impl DiskFile for Holes {
 }
 
 #[test]
-fn a_log_without_room_to_move_its_pages_opens_as_it_is() {
+fn log_opens_when_compaction_lacks_space() {
     let (disk, _) = after_a_backlog(203);
     let log = open(&Holes(disk)).unwrap();
     log.commit(&[put(204, 100)]).unwrap();
