@@ -1,7 +1,7 @@
-//! Changing who is in the consensus group, by openraft.
+//! Implements the [`Membership`] port with openraft.
 //!
-//! Owns the translation of [`Membership`] and its errors. Every change of voters goes through a joint
-//! configuration and can be ended by another leader. Refuses to decide who should be in.
+//! Every change of voters goes through a joint configuration, which another leader can complete. The caller decides who
+//! should be a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,14 +18,14 @@ use crate::node::RaftNode;
 use crate::status::Metrics;
 use crate::types::{Peer, TypeConfig, node_id};
 
-/// A voter that lacks more entries than this is not handed the leadership.
+/// Leadership is not transferred to a voter that lags by more entries than this.
 const TRANSFER_LAG: u64 = 1_000;
 
-/// How many of the longest election timeouts a transfer may take: the one who takes over stands at
-/// once, but its vote has to be written on two disks.
+/// Timeout of a leadership transfer, in maximum election timeouts. The target campaigns immediately, but the vote must
+/// be written to two disks.
 const TRANSFER_TIMEOUTS: u32 = 10;
 
-/// How many of the longest election timeouts a change waits for the one before it.
+/// How long a change waits for the previous one to commit, in maximum election timeouts.
 const SETTLE_TIMEOUTS: u32 = 5;
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
@@ -73,7 +73,7 @@ impl Membership for RaftNode {
     }
 }
 
-/// Whether a voter that is one no longer stays as a learner.
+/// Whether a removed voter stays as a learner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Retain {
     Yes,
@@ -85,7 +85,7 @@ impl RaftNode {
         let me = BTreeMap::from([(self.number(), self.peer().clone())]);
         match self.raft().initialize(me).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            // This node is in the set it names.
+            // Cannot happen, because this node is in the set.
             Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
                 Err(MembershipError::Stopped { reason: error.to_string() })
             }
@@ -97,7 +97,7 @@ impl RaftNode {
 
     async fn change(&self, change: ChangeMembers<u64, Peer>, retain: Retain) -> Result<(), MembershipError> {
         let limit = self.longest_timeout() * SETTLE_TIMEOUTS;
-        // Whether it has settled or not is openraft's to say.
+        // Ignore a timeout here. openraft rejects the change if the previous one is still pending.
         drop(tokio::time::timeout(limit, self.last_change_committed()).await);
         match self.raft().change_membership(change, retain == Retain::Yes).await {
             Ok(_) => Ok(()),
@@ -105,8 +105,8 @@ impl RaftNode {
         }
     }
 
-    /// Waits until the last change is committed, or this node does not lead: a leader that has just been
-    /// elected or has just formed its cluster needs a moment before it can change anything.
+    /// Waits until the last change is committed or this node is not the leader. A new leader cannot change membership
+    /// right away.
     async fn last_change_committed(&self) {
         let mut metrics = self.standings_source().metrics;
         loop {
@@ -127,7 +127,7 @@ impl RaftNode {
                 MembershipError::NotLeader { leader: to.leader_id.map(node_id) }
             }
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
-                // The last: a leader that has not yet committed anything of its own term.
+                // `UncommittedLeaderLog`: the leader has not committed an entry of its own term yet.
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_) => {
                     MembershipError::InProgress
                 }
@@ -135,7 +135,7 @@ impl RaftNode {
                 ChangeMembershipError::LearnerNotFound(error) => {
                     MembershipError::NotAMember { node: node_id(error.node_id) }
                 }
-                // These answer requests that are never made here; "unknown" is always true.
+                // These cannot result from the requests made here. `OutcomeUnknown` is always a safe answer.
                 ChangeMembershipError::UnsupportedMembershipTransition(_)
                 | ChangeMembershipError::NodeMetadataChanged(_) => MembershipError::OutcomeUnknown,
             },
@@ -155,7 +155,7 @@ impl RaftNode {
         match role(&raft_status, node) {
             Some(MemberRole::Voter) => self.change(ChangeMembers::RemoveVoters(one), Retain::No).await,
             Some(MemberRole::Learner) => self.change(ChangeMembers::RemoveNodes(one), Retain::No).await,
-            // Only the leader knows that there is nothing to remove.
+            // Only the leader can be sure that there is nothing to remove.
             None if raft_status.leads() => Ok(()),
             None => Err(MembershipError::NotLeader { leader: raft_status.leader }),
         }
@@ -164,7 +164,7 @@ impl RaftNode {
     async fn wait_for(&self, node: NodeId, lag: u64) -> Result<(), MembershipError> {
         let mut metrics = self.standings_source().metrics;
         loop {
-            // A new value may come while this one is looked at; it is seen at the next turn.
+            // Mark the metrics as seen first, so that a concurrent update causes another iteration.
             drop(metrics.borrow_and_update());
             let Some(progress) = self.leader_progress() else {
                 let raft_status = self.raft_status();
@@ -179,7 +179,7 @@ impl RaftNode {
                 Some(_) => {}
             }
             if metrics.changed().await.is_err() {
-                let reason = "the consensus task has ended".to_owned();
+                let reason = "the Raft task has stopped".to_owned();
                 return Err(MembershipError::Stopped { reason });
             }
         }
@@ -199,7 +199,7 @@ impl RaftNode {
                 return Err(MembershipError::NotAVoter { node: to });
             }
             Some(found) if found.matched.is_none() || found.lag > TRANSFER_LAG => {
-                let reason = format!("it lacks {} entries of the log", found.lag);
+                let reason = format!("its replication lag is {}", found.lag);
                 return Err(MembershipError::NotTakenOver { node: to, reason });
             }
             Some(_) => {}
@@ -207,10 +207,10 @@ impl RaftNode {
         let stopped = |fatal| MembershipError::Stopped { reason: self.stopped(&fatal).reason };
         self.raft().trigger().transfer_leader(to.0).await.map_err(stopped)?;
         let limit = self.longest_timeout() * TRANSFER_TIMEOUTS;
-        // Once openraft has asked another to lead, it takes no more writes here and sends no heartbeats. If that one does
-        // not lead, the others soon choose somebody.
+        // During a transfer, openraft accepts no writes and sends no heartbeats. If the target does not take over, the
+        // others soon hold an election.
         tokio::time::timeout(limit, self.taken_over(to)).await.unwrap_or_else(|_| {
-            let reason = format!("it did not lead within {} ms", limit.as_millis());
+            let reason = format!("it did not become leader within {} ms", limit.as_millis());
             Err(MembershipError::NotTakenOver { node: to, reason })
         })
     }
@@ -232,7 +232,7 @@ impl RaftNode {
                 _ => {}
             }
         }
-        Err(MembershipError::Stopped { reason: "the consensus task has ended".to_owned() })
+        Err(MembershipError::Stopped { reason: "the Raft task has stopped".to_owned() })
     }
 
     fn leader_progress(&self) -> Option<Vec<Progress>> {

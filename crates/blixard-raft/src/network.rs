@@ -1,9 +1,8 @@
-//! openraft's calls to peers, over a [`PeerTransport`].
+//! Implements openraft's network interface over a [`PeerTransport`].
 //!
-//! Owns the translation of messages and errors, and how long a peer that cannot be reached is left
-//! alone. Refuses to grant a pre-vote that nobody gave: openraft's default does, which would make it
-//! void. Appended entries go on one stream per peer for as long as a leader leads and nothing
-//! fails; heartbeats and votes are calls of their own.
+//! Entries use one stream per peer, which lasts until the leader changes or an error occurs. Heartbeats and votes are
+//! separate calls. Pre-votes are really sent, because openraft's default implementation grants them all, which would
+//! disable the feature.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -33,15 +32,15 @@ use crate::checkpoint::CheckpointBody;
 use crate::types::{Peer, TypeConfig, Vote, node_id};
 use crate::wire::{self, Message, Route};
 
-/// How long a peer that cannot be reached is left alone at first, and at most: doubling in between.
-const BACKOFF_FIRST: Duration = Duration::from_millis(10);
-const BACKOFF_MOST: Duration = Duration::from_millis(500);
-/// Each try reads and hashes the whole state, and a disk that is full stays so for a while.
-const AFTER_A_REFUSED_SNAPSHOT: Duration = Duration::from_secs(2);
+/// Bounds of the exponential backoff for an unreachable peer.
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// Long, because each attempt reads and hashes the whole state, and a full disk tends to stay full.
+const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-/// Makes clients for peers.
+/// Creates clients for peers.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerNetwork {
     pub(crate) transport: SharedPeerTransport,
@@ -50,14 +49,14 @@ pub(crate) struct PeerNetwork {
     pub(crate) answer_limit: Duration,
 }
 
-/// What a client is for.
+/// The traffic that a client carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Heartbeat,
-    AllElse,
+    Replication,
 }
 
-/// One peer.
+/// A client for one peer.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
     transport: SharedPeerTransport,
@@ -83,7 +82,7 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetwork {
     type Network = PeerClient;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> PeerClient {
-        self.client(target, peer, Purpose::AllElse)
+        self.client(target, peer, Purpose::Replication)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> PeerClient {
@@ -109,7 +108,7 @@ impl PeerClient {
         }
     }
 
-    /// A heartbeat asks and is answered, apart from all streams.
+    /// Sends a heartbeat as a separate call, so that it does not queue behind entries.
     async fn beat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -124,11 +123,11 @@ fn decode<A: Message>(answer: Result<Bytes, PeerError>) -> Result<A, RPCError<Ty
     wire::read_answer(bytes).map_err(|error| NetworkError::new(&error).into())
 }
 
-/// What openraft does of an error: it leaves alone for a while who is unreachable, and tries again at
-/// once, at first, who is not.
+/// Maps a transport error. openraft backs off after `Unreachable`, and at first retries immediately after
+/// `NetworkError`.
 fn failed(error: &PeerError) -> RPCError<TypeConfig> {
     match error {
-        // Who refuses will refuse again.
+        // A peer that rejected a request would reject an immediate retry too.
         PeerError::Unreachable { .. } | PeerError::Refused { .. } => Unreachable::new(error).into(),
         PeerError::Broken { .. } => NetworkError::new(error).into(),
     }
@@ -136,7 +135,7 @@ fn failed(error: &PeerError) -> RPCError<TypeConfig> {
 
 impl NetBackoff<TypeConfig> for PeerClient {
     fn backoff(&self) -> Option<Backoff> {
-        let delays = std::iter::successors(Some(BACKOFF_FIRST), |delay| Some((*delay * 2).min(BACKOFF_MOST)));
+        let delays = std::iter::successors(Some(BACKOFF_MIN), |delay| Some((*delay * 2).min(BACKOFF_MAX)));
         Some(Backoff::new(delays))
     }
 }
@@ -152,7 +151,7 @@ impl NetStreamAppend<TypeConfig> for PeerClient {
     {
         match self.purpose {
             Purpose::Heartbeat => std::future::ready(Ok(self.beats(requests, option.hard_ttl()))).boxed(),
-            Purpose::AllElse => self.open_stream(requests).boxed(),
+            Purpose::Replication => self.open_stream(requests).boxed(),
         }
     }
 }
@@ -165,8 +164,8 @@ impl PeerClient {
         requests.then(move |request| self.beat(request, limit)).boxed()
     }
 
-    /// The first request is waited for before the stream is opened: it is there that openraft backs off.
-    /// Without it, a peer that refuses at once would be tried without a pause.
+    /// Waits for the first request before opening the stream, because that is where openraft applies its backoff.
+    /// Otherwise a peer that fails immediately would be retried in a busy loop.
     async fn open_stream<S>(&self, mut requests: S) -> Result<Answers<'_>, RPCError<TypeConfig>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
@@ -174,29 +173,29 @@ impl PeerClient {
         let route = self.route;
         let Some(first) = requests.next().await else { return Ok(stream::empty().boxed()) };
         let requests = stream::iter([first]).chain(requests);
-        let owed = Arc::new(AtomicU64::new(0));
-        let asked = Arc::clone(&owed);
-        let (leash, messages) = leashed(requests.map(move |request| {
+        let outstanding = Arc::new(AtomicU64::new(0));
+        let asked = Arc::clone(&outstanding);
+        let (guard, messages) = until_guard_dropped(requests.map(move |request| {
             asked.fetch_add(1, Ordering::Relaxed);
             wire::request(route, &request)
         }));
         let answers: Incoming =
             self.transport.append(&self.peer, messages).await.map_err(|error| failed(&error))?;
         let pending_appends =
-            PendingAppends { answers, owed, peer: self.peer.node, limit: self.answer_limit };
-        let answers = pending_appends.in_time().map(move |answer| {
-            let _held = &leash;
+            PendingAppends { answers, outstanding, peer: self.peer.node, limit: self.answer_limit };
+        let answers = pending_appends.with_timeout().map(move |answer| {
+            let _held = &guard;
             decode(answer)
         });
         Ok(answers.boxed())
     }
 }
 
-/// The answers to appended entries, of which so many are owed. While entries are under way to a peer, openraft purges
-/// none of them. Once the peer is given up it does, and sends a snapshot, which has no limit.
+/// The responses to appended entries, with a timeout. openraft does not purge entries that are in flight to a peer.
+/// After the timeout it does, and later sends a snapshot, which has no timeout.
 struct PendingAppends {
     answers: Incoming,
-    owed: Arc<AtomicU64>,
+    outstanding: Arc<AtomicU64>,
     peer: NodeId,
     limit: Duration,
 }
@@ -204,24 +203,24 @@ struct PendingAppends {
 impl PendingAppends {
     async fn answer(&mut self) -> Option<Result<Bytes, PeerError>> {
         loop {
-            let owes = self.owed.load(Ordering::Relaxed) > 0;
+            let is_waiting = self.outstanding.load(Ordering::Relaxed) > 0;
             match tokio::time::timeout(self.limit, self.answers.next()).await {
                 Ok(answer) => {
-                    self.owed.fetch_sub(1, Ordering::Relaxed);
+                    self.outstanding.fetch_sub(1, Ordering::Relaxed);
                     return answer;
                 }
-                Err(_) if owes => {
-                    let reason = format!("it has left entries without an answer for {:?}", self.limit);
+                Err(_) if is_waiting => {
+                    let reason = format!("it did not acknowledge entries within {:?}", self.limit);
                     return Some(Err(PeerError::Broken { node: self.peer, reason }));
                 }
-                // What it owes now, if anything, was asked since.
+                // Any outstanding request was sent during this interval, so wait another one.
                 Err(_) => {}
             }
         }
     }
 
-    /// The answers, until one is late.
-    fn in_time(self) -> Incoming {
+    /// The responses. The stream ends after the first error or timeout.
+    fn with_timeout(self) -> Incoming {
         let next = |pending_appends: Option<Self>| async move {
             let mut pending_appends = pending_appends?;
             let answer = pending_appends.answer().await?;
@@ -232,14 +231,14 @@ impl PendingAppends {
     }
 }
 
-/// The messages, until the leash is dropped. openraft waits for its requests to be dropped before it
-/// makes new ones, and a transport may keep them a while after the answers are gone.
-fn leashed<S, E>(messages: S) -> (oneshot::Sender<()>, Outgoing)
+/// Streams the messages until the returned guard is dropped. openraft waits for its request stream to be dropped before
+/// it creates a new one, and a transport may hold it after the responses have ended.
+fn until_guard_dropped<S, E>(messages: S) -> (oneshot::Sender<()>, Outgoing)
 where
     S: Stream<Item = Result<Bytes, E>> + Send + Unpin + 'static,
     E: std::error::Error + Send + 'static,
 {
-    let (leash, dropped) = oneshot::channel::<()>();
+    let (guard, dropped) = oneshot::channel::<()>();
     let held = stream::unfold((messages, dropped), |(mut messages, mut dropped)| async move {
         let next = tokio::select! {
             biased;
@@ -255,7 +254,7 @@ where
             }
         }
     });
-    (leash, held.boxed())
+    (guard, held.boxed())
 }
 
 impl NetVote<TypeConfig> for PeerClient {
@@ -289,8 +288,8 @@ impl NetTransferLeader<TypeConfig> for PeerClient {
 impl NetSnapshot<TypeConfig> for PeerClient {
     type SnapshotData = CheckpointBody;
 
-    /// No limit on the time as a whole: a state may be large and a link slow. The transport notices a
-    /// peer that takes nothing.
+    /// There is no overall timeout, because the state may be large and the link slow. The transport detects a stalled
+    /// peer.
     async fn full_snapshot(
         &mut self,
         vote: Vote,
@@ -300,7 +299,7 @@ impl NetSnapshot<TypeConfig> for PeerClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let head = self.encode(&vote)?;
         let pieces = stream::iter([head]).chain(snapshot.snapshot.pieces()).boxed();
-        let sent = self.transport.send_snapshot(&self.peer, pieces).then(rest_if_refused);
+        let sent = self.transport.send_snapshot(&self.peer, pieces).then(delay_if_refused);
         let answer = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
@@ -310,10 +309,10 @@ impl NetSnapshot<TypeConfig> for PeerClient {
     }
 }
 
-/// Holds a refusal back, and with it the next try.
-async fn rest_if_refused(answer: Result<Bytes, PeerError>) -> Result<Bytes, PeerError> {
+/// Delays a rejection, and with it the next attempt.
+async fn delay_if_refused(answer: Result<Bytes, PeerError>) -> Result<Bytes, PeerError> {
     if matches!(answer, Err(PeerError::Refused { .. })) {
-        tokio::time::sleep(AFTER_A_REFUSED_SNAPSHOT).await;
+        tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await;
     }
     answer
 }
@@ -324,10 +323,10 @@ mod tests {
     use crate::no_peers::NoPeers;
 
     #[tokio::test]
-    async fn a_peer_is_tried_only_when_there_is_a_request_which_is_where_openraft_backs_off() {
+    async fn stream_opens_only_after_first_request() {
         let answer_limit = Duration::from_secs(10);
         let network = PeerNetwork { transport: Arc::new(NoPeers), me: 1, answer_limit };
-        let mut client = network.client(2, &Peer::default(), Purpose::AllElse);
+        let mut client = network.client(2, &Peer::default(), Purpose::Replication);
         let option = || RPCOption::new(Duration::from_secs(1));
         let request = AppendEntriesRequest {
             vote: Vote::new(1, 1),
@@ -337,35 +336,35 @@ mod tests {
         };
 
         let waits = client.stream_append(stream::pending(), option()).now_or_never().is_none();
-        assert!(waits, "the peer is tried while openraft backs off");
+        assert!(waits, "the peer was contacted during openraft's backoff");
         let tried = client.stream_append(stream::iter([request]), option()).now_or_never();
         assert!(matches!(tried, Some(Err(RPCError::Unreachable(_)))));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_a_refused_snapshot_is_followed_by_a_rest() {
+    async fn only_rejected_snapshot_delays_retry() {
         let (node, begun) = (NodeId(2), tokio::time::Instant::now());
-        rest_if_refused(Ok(Bytes::new())).await.unwrap();
-        rest_if_refused(Err(PeerError::Broken { node, reason: String::new() })).await.unwrap_err();
+        delay_if_refused(Ok(Bytes::new())).await.unwrap();
+        delay_if_refused(Err(PeerError::Broken { node, reason: String::new() })).await.unwrap_err();
         assert_eq!(begun.elapsed(), Duration::ZERO);
-        rest_if_refused(Err(PeerError::Refused { node, reason: String::new() })).await.unwrap_err();
-        assert_eq!(begun.elapsed(), AFTER_A_REFUSED_SNAPSHOT);
+        delay_if_refused(Err(PeerError::Refused { node, reason: String::new() })).await.unwrap_err();
+        assert_eq!(begun.elapsed(), SNAPSHOT_RETRY_DELAY);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_peer_that_owes_an_answer_for_too_long_is_given_up_and_one_that_owes_none_is_not() {
-        let (limit, owed) = (Duration::from_secs(10), Arc::new(AtomicU64::new(0)));
+    async fn append_times_out_only_with_outstanding_requests() {
+        let (limit, outstanding) = (Duration::from_secs(10), Arc::new(AtomicU64::new(0)));
         let answers = stream::iter([Ok(Bytes::new())]).chain(stream::pending()).boxed();
-        owed.store(1, Ordering::Relaxed);
+        outstanding.store(1, Ordering::Relaxed);
         let mut answers =
-            PendingAppends { answers, owed: Arc::clone(&owed), peer: NodeId(2), limit }.in_time();
+            PendingAppends { answers, outstanding: Arc::clone(&outstanding), peer: NodeId(2), limit }.with_timeout();
         assert_eq!(answers.next().await, Some(Ok(Bytes::new())));
-        assert!(tokio::time::timeout(limit * 9, answers.next()).await.is_err(), "nothing was asked");
+        assert!(tokio::time::timeout(limit * 9, answers.next()).await.is_err(), "no request is outstanding");
 
-        owed.store(1, Ordering::Relaxed);
+        outstanding.store(1, Ordering::Relaxed);
 
-        let given_up = answers.next().await;
-        assert!(matches!(given_up, Some(Err(PeerError::Broken { node: NodeId(2), .. }))), "{given_up:?}");
+        let timed_out = answers.next().await;
+        assert!(matches!(timed_out, Some(Err(PeerError::Broken { node: NodeId(2), .. }))), "{timed_out:?}");
         assert_eq!(answers.next().await, None);
     }
 }

@@ -1,14 +1,14 @@
-//! The transport of a node that reaches nobody: a cluster of one that does not listen.
+//! The transport of a single-node cluster that does not listen.
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::{Incoming, Outgoing, PeerAddress, PeerCall, PeerError, PeerTransport};
 use bytes::Bytes;
 
-/// Reaches no peer.
+/// A transport on which every peer is unreachable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NoPeers;
 
-fn nobody<T: Send + 'static>(peer: &PeerAddress) -> BoxFuture<'static, Result<T, PeerError>> {
+fn unreachable_peer<T: Send + 'static>(peer: &PeerAddress) -> BoxFuture<'static, Result<T, PeerError>> {
     let reason = "this node has no transport".to_owned();
     let error = PeerError::Unreachable { node: peer.node, reason };
     Box::pin(std::future::ready(Err(error)))
@@ -16,7 +16,7 @@ fn nobody<T: Send + 'static>(peer: &PeerAddress) -> BoxFuture<'static, Result<T,
 
 impl PeerTransport for NoPeers {
     fn append(&self, peer: &PeerAddress, _: Outgoing) -> BoxFuture<'static, Result<Incoming, PeerError>> {
-        nobody(peer)
+        unreachable_peer(peer)
     }
 
     fn call(
@@ -25,10 +25,10 @@ impl PeerTransport for NoPeers {
         _: PeerCall,
         _: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        nobody(peer)
+        unreachable_peer(peer)
     }
 
     fn send_snapshot(&self, peer: &PeerAddress, _: Outgoing) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        nobody(peer)
+        unreachable_peer(peer)
     }
 }

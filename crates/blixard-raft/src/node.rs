@@ -1,11 +1,11 @@
-//! A consensus node: opening one, proposing to it, reading from it, shutting it down.
+//! A Raft node: opening, proposals, reads and shutdown.
 //!
-//! Owns the order of recovery (checkpoint, then the log after it) and the translation of openraft's
-//! answers. Runs openraft where [`Place`](crate::Place) says.
+//! Recovery loads the checkpoint and then applies the log after it. [`Place`](crate::Place) selects where openraft
+//! runs.
 //!
 //! ```text
-//! open ─► form (once in a cluster's life) or be added by a leader ─► leads, follows ─► shutdown
-//!                                                                          └─► stopped (disk or machine failed)
+//! open ─► form (once per cluster) or be added by a leader ─► lead or follow ─► shutdown
+//!                                                                  └─► stopped (disk or state machine failed)
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -41,16 +41,16 @@ mod recover;
 pub use open::OpenError;
 pub use recover::AloneError;
 
-/// For how long a read waits for the majority. openraft's default is the leader's lease of a few heartbeats, which
-/// servers that live and are busy for a moment exceed; hosts then lose their stream, and all dial anew at once.
-const ROUND_LIMIT: Duration = Duration::from_secs(1);
-/// For how long a node that has dropped a proposal may take to stop.
-const LAST_WORDS_LIMIT: Duration = Duration::from_secs(10);
+/// Timeout of a read's quorum round. openraft's default is the leader lease of a few heartbeats. Busy servers exceed
+/// that, and then all hosts lose their streams and reconnect at once.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long to wait for the stop reason after a proposal was dropped.
+const STOP_REASON_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A node of the consensus group. Cheap to clone; all clones are the same node.
+/// A Raft node. Clones are cheap and share the node.
 ///
-/// Call [`shutdown`](Self::shutdown) before the data directory is opened again: dropping the node
-/// does not stop it.
+/// Call [`shutdown`](Self::shutdown) before the data directory is opened again, because dropping the node does not stop
+/// it.
 #[derive(Clone)]
 pub struct RaftNode(Arc<Inner>);
 
@@ -66,18 +66,18 @@ struct Inner {
     files: SharedFiles,
     offload: Offload,
     longest_timeout: Duration,
-    /// What is left to wait for at shutdown.
-    rest: Mutex<Option<Rest>>,
+    /// The resources to wait for at shutdown.
+    teardown: Mutex<Option<Teardown>>,
 }
 
-struct Rest {
+struct Teardown {
     gone: Gone,
     writer: WriterHandle,
     executor: RaftRuntime,
 }
 
-impl Rest {
-    /// Waits until the files are closed and all threads have ended.
+impl Teardown {
+    /// Waits until the files are closed and all threads have exited.
     async fn wait(self) {
         let Self { gone, writer, executor } = self;
         gone.wait().await;
@@ -86,25 +86,24 @@ impl Rest {
     }
 }
 
-/// The node has stopped, by request or by a failure.
+/// The node stopped, on request or after a failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the consensus node has stopped: {reason}")]
+#[error("the Raft node stopped: {reason}")]
 pub struct NodeStopped {
-    /// Why.
     pub reason: String,
 }
 
 impl RaftNode {
-    /// Opens the node that keeps its data in `options.data_dir`, and brings `machine`, which must be
-    /// empty, to the state of the last checkpoint and what is known to be committed after it.
+    /// Opens the node in `options.data_dir`. Restores the empty `machine` from the last checkpoint, and applies the
+    /// later entries that are known to be committed.
     ///
-    /// A node that is the only voter of its cluster stands for election at once.
+    /// If the node is the only voter, it starts an election immediately.
     pub async fn open(options: RaftOptions, machine: Arc<dyn ReplicatedMachine>) -> Result<Self, OpenError> {
         Box::pin(open::open(options, machine, open::disk_at)).await
     }
 
-    /// Opens a node whose log is on `disk`, say one that forgets what was not synced.
-    /// Checkpoints are in `options.files` all the same.
+    /// Like `open`, with the log on `disk`, for example a fake that loses unsynced writes. Checkpoints still use
+    /// `options.files`.
     pub async fn open_on(
         options: RaftOptions,
         machine: Arc<dyn ReplicatedMachine>,
@@ -113,13 +112,13 @@ impl RaftNode {
         Box::pin(open::open(options, machine, move |_: &Path| Ok(disk))).await
     }
 
-    /// Makes this node the only voter of its group, which has lost its majority for ever, while no process has it
-    /// open. What is in its log counts, known to be committed or not: some of it was. Brings `machine`, which must be
-    /// empty, to that state; then `decide` gives the command that begins what follows, or none, and nothing
-    /// is changed. Blocks.
+    /// Makes this node the only voter after its quorum is permanently lost. No process may have the node open. Blocks.
+    ///
+    /// Applies the whole log to the empty `machine`, including entries that are not known to be committed, because some
+    /// of them may be. `decide` then returns the recovery command to append, or `None` to change nothing.
     ///
     /// # Errors
-    /// When there is no log of a member here, or it cannot be read or written.
+    /// Fails if there is no log, this node is not a member, or the log cannot be read or written.
     pub fn stand_alone(
         options: &RaftOptions,
         machine: &dyn ReplicatedMachine,
@@ -128,7 +127,7 @@ impl RaftNode {
         recover::stand_alone(options, machine, decide)
     }
 
-    /// Forms a cluster of one, this node. Does nothing when the node belongs to a cluster already.
+    /// Bootstraps a single-node cluster. Does nothing if the node already belongs to a cluster.
     pub async fn initialize_single(&self) -> Result<(), NodeStopped> {
         self.form().await.map_err(|error| match error {
             MembershipError::Stopped { reason } => NodeStopped { reason },
@@ -136,8 +135,8 @@ impl RaftNode {
         })
     }
 
-    /// Waits until the state covers everything that this node's log held when it was opened, so that
-    /// a read of the local state, linearizable or not, does not go back behind one before a restart.
+    /// Waits until the state covers everything that the log held when it was opened. After that, even a stale read is
+    /// not older than a read before the restart.
     pub async fn recovered(&self) -> Result<(), NodeStopped> {
         match self.0.raft.wait_for_recovery(None).await {
             Ok(_) => Ok(()),
@@ -148,11 +147,11 @@ impl RaftNode {
     /// Stops the node and waits until its files are closed. Idempotent.
     pub async fn shutdown(&self) {
         if let Err(error) = self.0.raft.shutdown().await {
-            tracing::error!(%error, "the consensus task has ended badly");
+            tracing::error!(%error, "the Raft task did not stop cleanly");
         }
-        let rest = self.0.rest.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(rest) = rest {
-            rest.wait().await;
+        let teardown = self.0.teardown.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(teardown) = teardown {
+            teardown.wait().await;
         }
     }
 
@@ -184,14 +183,14 @@ impl RaftNode {
         self.0.longest_timeout
     }
 
-    /// Looks at the files of this node; blocks.
+    /// Measures this node's disk usage. Blocks.
     pub(crate) fn files(&self) -> std::io::Result<StorageUse> {
         let ends = self.0.standings.tail.ends();
         let entries = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         Ok(StorageUse {
             log_bytes: match self.0.files.size(&self.0.log_file) {
                 Ok(size) => size,
-                // A log on a disk that the caller brought has no file.
+                // A log opened with `open_on` has no file.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => 0,
                 Err(error) => return Err(error),
             },
@@ -219,7 +218,7 @@ impl RaftNode {
             Err(ClientWriteError::ForwardToLeader(to)) => {
                 Err(ProposeError::NotLeader { leader: to.leader_id.map(node_id) })
             }
-            // The last two answer requests that are never made here; "unknown" is always true.
+            // The last two cannot result from the requests made here. `OutcomeUnknown` is always a safe answer.
             Err(
                 ClientWriteError::LogEntryDiscarded(_)
                 | ClientWriteError::ChangeMembershipError(_)
@@ -228,13 +227,13 @@ impl RaftNode {
         }
     }
 
-    /// Why a proposal was dropped. A node that stops does that a moment before it says why.
+    /// Finds out why a proposal was dropped. A stopping node drops proposals shortly before it publishes the reason.
     async fn unanswered(&self) -> ProposeError {
-        let wait = self.0.raft.wait(Some(LAST_WORDS_LIMIT));
+        let wait = self.0.raft.wait(Some(STOP_REASON_TIMEOUT));
         let fatal = match wait.metrics(|now| now.running_state.is_err(), "its end").await {
             Err(WaitError::Timeout(..)) => return ProposeError::OutcomeUnknown,
             Ok(last) => last.running_state.err(),
-            // A panic is in no metrics; every call is told of it.
+            // A panic does not appear in the metrics, but every call returns it.
             Err(WaitError::ShuttingDown) => self.0.raft.with_raft_state(|_| ()).await.err(),
         };
         ProposeError::Stopped { reason: self.stopped(&fatal.unwrap_or(Fatal::Stopped)).reason }
@@ -265,13 +264,13 @@ impl Consensus for RaftNode {
 
     fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
         Box::pin(
-            self.read_point(LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(ROUND_LIMIT)),
+            self.read_point(LinearizerOption::from(ReadPolicy::ReadIndex).with_wait_timeout(QUORUM_TIMEOUT)),
         )
     }
 
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>> {
-        // The oldest answer that counts: the leader's lease; and ask if it is older.
-        Box::pin(self.read_point(LinearizerOption::new(None, true).with_wait_timeout(ROUND_LIMIT)))
+        // Use the leader lease if it is valid, and a quorum round otherwise.
+        Box::pin(self.read_point(LinearizerOption::new(None, true).with_wait_timeout(QUORUM_TIMEOUT)))
     }
 
     fn raft_status(&self) -> RaftStatus {

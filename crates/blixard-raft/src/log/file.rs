@@ -88,7 +88,7 @@ impl LogFile {
 impl LogEngine for LogFile {
     fn commit(&self, writes: &[Write]) -> Result<(), EngineError> {
         let mut wal = self.wal.lock().map_err(|_| EngineError::Panicked)?;
-        if let Some(frame) = frame_of(writes).filter(|frame| wal.takes(frame)) {
+        if let Some(frame) = frame_of(writes).filter(|frame| wal.fits(frame)) {
             wal.append(&frame).map_err(|error| EngineError::Write(error.into()))?;
             return decode_frame(&mut self.recent(), frame.into()).map_err(EngineError::Write);
         }

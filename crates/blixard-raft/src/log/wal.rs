@@ -77,7 +77,7 @@ impl Wal {
     }
 
     /// Whether the frame fits into the current lap.
-    pub(super) fn takes(&self, frame: &[u8]) -> bool {
+    pub(super) fn fits(&self, frame: &[u8]) -> bool {
         frame.len().div_ceil(CONTENT) <= (self.sectors - self.next) as usize
     }
 

@@ -1,4 +1,4 @@
-//! Opening a node: the log, the newest checkpoint, and whether the two fit together.
+//! Opens a node: loads the log and the newest checkpoint, and checks that they are consistent.
 
 use std::error::Error;
 use std::io;
@@ -11,7 +11,7 @@ use openraft::Raft;
 use openraft::errors::Fatal;
 use tokio::sync::{Notify, mpsc};
 
-use super::{Inner, NodeStopped, Proposals, RaftNode, Rest};
+use super::{Inner, NodeStopped, Proposals, RaftNode, Teardown};
 use crate::alive;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
 use crate::compaction::{self, Compaction, Due};
@@ -29,65 +29,54 @@ use crate::types::{SnapshotMeta, TypeConfig, position};
 type Started = Raft<TypeConfig, Machine>;
 
 pub(super) const LOG_FILE: &str = "log";
-/// What programs before this one kept their log in.
+/// The log file of older versions.
 const OLD_LOG_FILE: &str = "log.redb";
 const CHECKPOINT_DIRECTORY: &str = "checkpoints";
 
 /// Why a node cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The options contradict each other.
-    #[error("the consensus settings are not valid")]
+    #[error("the Raft settings are invalid")]
     Options(#[source] Box<dyn Error + Send + Sync>),
-    /// The data directory cannot be made or synced.
+    /// The data directory cannot be created or synced.
     #[error("cannot use the data directory {}", path.display())]
     DataDir {
-        /// The directory.
         path: PathBuf,
-        /// What went wrong.
         #[source]
         source: io::Error,
     },
-    /// Another process, or another node in this one, has it open.
+    /// Another process, or another node in this process, has the log open.
     #[error("the log {} is in use by another process", path.display())]
     InUse {
-        /// The log's file.
         path: PathBuf,
     },
-    /// The log's file cannot be opened.
     #[error("cannot open the log {}", path.display())]
     File {
-        /// The log's file.
         path: PathBuf,
-        /// What went wrong.
         #[source]
         source: io::Error,
     },
-    /// The log's database is damaged, or cannot be read or recovered.
+    /// The log's database is corrupt, or cannot be read or recovered.
     #[error("cannot use the log {}", path.display())]
     Database {
-        /// The log's file.
         path: PathBuf,
-        /// What is wrong with it.
         #[source]
         source: DatabaseError,
     },
-    /// The log is of a program before this one.
-    #[error("the log {} is of an older version, which this program does not read", path.display())]
+    #[error("the log {} has an older format that this version cannot read", path.display())]
     Old {
-        /// The log's file.
         path: PathBuf,
     },
-    /// The log was opened, and what is in it is bad.
+    /// The log was opened, but its contents are invalid.
     #[error("cannot use the log")]
     Log(#[from] LogOpenError),
-    /// The newest checkpoint is damaged or cannot be read.
+    /// The newest checkpoint is corrupt or unreadable.
     #[error("cannot use the newest checkpoint")]
     Checkpoint(#[from] CheckpointError),
-    /// The machine cannot read the state in the checkpoint.
-    #[error("the checkpoint is whole, but its state cannot be restored")]
+    /// The state machine cannot decode the checkpoint.
+    #[error("the checkpoint is intact, but its state cannot be restored")]
     Restore(#[from] RestoreError),
-    /// The log was purged further than the checkpoint reaches.
+    /// The log was purged beyond the checkpoint.
     #[error("the log begins after entry {purged}, but {}: entries are missing between them", reach(*checkpoint))]
     Gap {
         /// The last entry that was purged.
@@ -98,19 +87,17 @@ pub enum OpenError {
     /// The committed entries after the checkpoint could not be applied, or the start failed otherwise.
     #[error("cannot recover the state from the log: {reason}")]
     Recover {
-        /// Why.
         reason: String,
     },
-    /// A thread for the node could not be started.
-    #[error("cannot start a thread for the consensus")]
+    #[error("cannot start the Raft thread")]
     Thread(#[source] io::Error),
-    /// The task that opened the files has panicked, or the runtime is shutting down.
-    #[error("the task that opened the log has not ended well")]
+    /// The task that opened the files panicked, or the runtime is shutting down.
+    #[error("the task that opens the log failed")]
     Task(#[source] tokio::task::JoinError),
 }
 
 impl OpenError {
-    /// Whether what is on disk is not what was written: no later start finds it otherwise.
+    /// Whether the data on disk is corrupt, so that a restart cannot help.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
@@ -154,14 +141,14 @@ pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
     }
 }
 
-/// Starts openraft, what hands it proposals, and what keeps its log short.
+/// Starts openraft, the proposal batcher and log compaction.
 async fn start(
     opening: impl Future<Output = Result<Started, Fatal<TypeConfig>>> + Send,
     due: mpsc::Receiver<Due>,
     unreadable: Arc<Notify>,
 ) -> Result<(Started, Proposals), Fatal<TypeConfig>> {
     let raft = opening.await?;
-    #[expect(clippy::disallowed_methods, reason = "it ends when the machine is gone")]
+    #[expect(clippy::disallowed_methods, reason = "it ends when the state machine is dropped")]
     tokio::task::spawn(compaction::follow(raft.clone(), due, unreadable));
     let core = raft.clone();
     let submit = move |commands| {
@@ -171,7 +158,7 @@ async fn start(
     Ok((raft, Proposals::start(submit)))
 }
 
-/// Opens a node whose log is on the disk that `disk` gives.
+/// Opens a node whose log file `disk` returns.
 pub(super) async fn open(
     options: RaftOptions,
     machine: Arc<dyn ReplicatedMachine>,
@@ -202,13 +189,13 @@ pub(super) async fn open(
     let (raft, proposals) = match executor.run(start).await.map_err(OpenError::Task)? {
         Ok(started) => started,
         Err(fatal) => {
-            // The files are closed before the error is told.
-            Rest { gone, writer, executor }.wait().await;
+            // Close the files before returning the error.
+            Teardown { gone, writer, executor }.wait().await;
             return Err(OpenError::Recover { reason: stop.or(&fatal) });
         }
     };
     let standings = Standings { metrics: raft.metrics(), tail, stop, members: Arc::default() };
-    let rest = Mutex::new(Some(Rest { gone, writer, executor }));
+    let teardown = Mutex::new(Some(Teardown { gone, writer, executor }));
     let inner = Inner {
         proposals,
         raft,
@@ -219,10 +206,10 @@ pub(super) async fn open(
         files,
         offload,
         longest_timeout,
-        rest,
+        teardown,
     };
     let opened = RaftNode(Arc::new(inner));
-    if let Err(error) = opened.stand_if_alone().await {
+    if let Err(error) = opened.campaign_if_only_voter().await {
         opened.shutdown().await;
         return Err(error);
     }
@@ -230,8 +217,8 @@ pub(super) async fn open(
 }
 
 impl RaftNode {
-    /// The only voter need not wait for a leader that cannot be.
-    async fn stand_if_alone(&self) -> Result<(), OpenError> {
+    /// Starts an election if this node is the only voter, because no other leader can exist.
+    async fn campaign_if_only_voter(&self) -> Result<(), OpenError> {
         let failed = |stopped: NodeStopped| OpenError::Recover { reason: stopped.reason };
         if self.is_only_voter().await.map_err(failed)? {
             let elected = self.0.raft.trigger().elect(false).await;
@@ -240,10 +227,7 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Whether this node is the only one that votes, by what is in its log.
-    ///
-    /// # Errors
-    /// When the node has stopped.
+    /// Whether this node is the only voter according to its log.
     pub async fn is_only_voter(&self) -> Result<bool, NodeStopped> {
         let raft = &self.0.raft;
         let me = *raft.node_id();
@@ -253,7 +237,7 @@ impl RaftNode {
     }
 }
 
-/// What is on disk, the state of the newest checkpoint aside, which the machine has got.
+/// The log and checkpoint metadata. The checkpoint's state has been restored into the state machine.
 pub(super) struct OnDisk {
     pub(super) found: FoundLog,
     pub(super) meta: SnapshotMeta,
@@ -270,7 +254,7 @@ impl OnDisk {
         let failed = |source| OpenError::DataDir { path: directory.clone(), source };
         let files = &options.files;
         files.make_directory(directory).map_err(failed)?;
-        // The log first: its lock keeps others from the checkpoints too.
+        // Open the log first, because its lock also protects the checkpoints.
         let path = directory.join(LOG_FILE);
         let file = disk(&path)?;
         let checkpoints = directory.join(CHECKPOINT_DIRECTORY);
@@ -282,10 +266,10 @@ impl OnDisk {
                     None => error.into(),
                 }
             })?;
-        // Only now: what a crash has left of a checkpoint may have taken all room.
+        // Only now, because the leftovers of a checkpoint may have filled the disk.
         let log = LogFile::open(file, options.wal_sectors);
         let engine = Arc::new(log.map_err(|source| OpenError::Database { path, source })?);
-        // The names of the new file and directory must survive a crash as what is in them does.
+        // Make the directory entries of the new file and directory durable.
         files.sync_directory(directory).map_err(failed)?;
         let meta = match newest {
             None => SnapshotMeta::default(),
@@ -295,7 +279,7 @@ impl OnDisk {
             }
         };
         let found = FoundLog::read(options.node.0, engine)?;
-        check_reach(&found, &meta)?;
+        check_no_gap(&found, &meta)?;
         Ok(Self { found, meta, checkpoints })
     }
 }
@@ -317,7 +301,7 @@ impl Parts {
     ) -> Result<Self, OpenError> {
         let OnDisk { found, meta, checkpoints } = OnDisk::read(options, machine.as_ref(), disk)?;
         let (compaction, due) = Compaction::new(options, found.engine());
-        // A crash may have taken the last purge back.
+        // A crash may have undone the last purge.
         compaction.purge().after(meta.last_log_id);
         let machine = Machine {
             replicated: machine,
@@ -333,8 +317,9 @@ impl Parts {
     }
 }
 
-/// Without this, openraft would take the empty state for the one that the purged entries made.
-fn check_reach(log: &FoundLog, meta: &SnapshotMeta) -> Result<(), OpenError> {
+/// Checks that the checkpoint covers all purged entries. Otherwise openraft would silently start from an incomplete
+/// state.
+fn check_no_gap(log: &FoundLog, meta: &SnapshotMeta) -> Result<(), OpenError> {
     let checkpoint = meta.last_log_id.map(|id| position(id).index);
     match log.purged().map(|id| position(id).index) {
         Some(purged) if checkpoint.is_none_or(|index| index < purged) => {

@@ -1,11 +1,10 @@
-//! A server that is left, when its group has lost its majority for ever.
+//! Recovers a server whose cluster has permanently lost its quorum.
 //!
-//! Owns: that it becomes the only voter, with all that its log holds, in one step that a crash does not halve.
-//! Refuses to know: what the state makes of that. The command that says so stands in the log before the new
-//! membership: without it nothing is committed.
+//! The server atomically becomes the only voter, and keeps everything in its log. The recovery command precedes the new
+//! membership entry, so nothing can be committed without it.
 //!
 //! ```text
-//! checkpoint + log ─▶ machine ─▶ command? ─▶ vote of a new term, command, membership of one ─▶ open
+//! checkpoint + log ─▶ state machine ─▶ command? ─▶ vote for a new term, command, single-voter membership ─▶ open
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,25 +21,21 @@ use crate::log::{ExtendError, LogOpenError};
 use crate::options::RaftOptions;
 use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id, position};
 
-/// Why a server cannot go on alone.
+/// Why a server cannot become the only voter.
 #[derive(Debug, thiserror::Error)]
 pub enum AloneError {
-    /// There is nothing to go on with.
     #[error("there is no log at {}", .0.display())]
     NoLog(PathBuf),
-    /// It cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It cannot be read.
     #[error("cannot use the log")]
     Read(#[from] LogOpenError),
-    /// An entry of it means nothing to this program.
+    /// An entry cannot be applied.
     #[error("cannot recover the state from the log")]
     Apply(#[from] ApplyHalt),
-    /// It was never a member, or is none any more.
-    #[error("by its own log this node is not in the consensus group")]
+    /// The node was never a member, or was removed.
+    #[error("this node is not a Raft member according to its own log")]
     NoMember,
-    /// It cannot be written.
     #[error("cannot write to the log")]
     Write(#[from] ExtendError),
 }
@@ -51,14 +46,14 @@ pub(super) fn stand_alone(
     decide: impl FnOnce() -> Option<Vec<u8>>,
 ) -> Result<(), AloneError> {
     let path = options.data_dir.join(LOG_FILE);
-    // Reading writes to it: an empty file would pass for a log from then on, and nobody would ask where the real one is.
+    // Opening would initialise an empty file as a log, which would hide that the real log is missing.
     if !std::fs::metadata(&path).is_ok_and(|log| log.len() > 0) {
         return Err(AloneError::NoLog(path));
     }
     stand_alone_on(options, machine, decide, disk_at)
 }
 
-/// The same on the disk that `disk` gives.
+/// Like `stand_alone`, with the log file that `disk` returns.
 pub(super) fn stand_alone_on(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,

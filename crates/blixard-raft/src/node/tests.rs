@@ -1,4 +1,4 @@
-//! A node as its users see it.
+//! Tests a node through its public interface.
 
 mod all_killed;
 mod changes;
@@ -24,7 +24,7 @@ fn options(directory: &Path) -> RaftOptions {
     RaftOptions::new(NodeId(1), directory)
 }
 
-/// Opens a node with an empty machine and waits until it leads.
+/// Opens a node with an empty state machine and waits until it leads.
 async fn leader(options: RaftOptions) -> (RaftNode, Arc<Recorder>) {
     let machine = Recorder::new();
     let node = RaftNode::open(options, Arc::clone(&machine) as _).await.unwrap();
@@ -58,7 +58,7 @@ async fn propose_many(node: &RaftNode, commands: impl Iterator<Item = String>) {
 }
 
 #[tokio::test]
-async fn a_proposal_is_applied_and_answered_with_its_outcome() {
+async fn proposal_returns_its_outcome() {
     let directory = tempfile::tempdir().unwrap();
     let (node, machine) = leader(options(directory.path())).await;
 
@@ -70,7 +70,7 @@ async fn a_proposal_is_applied_and_answered_with_its_outcome() {
 }
 
 #[tokio::test]
-async fn a_restarted_node_has_the_state_it_had() {
+async fn state_survives_restart() {
     let directory = tempfile::tempdir().unwrap();
     let (node, before) = leader(options(directory.path())).await;
     propose_many(&node, (0..100).map(|n| format!("command {n}"))).await;
@@ -84,7 +84,7 @@ async fn a_restarted_node_has_the_state_it_had() {
 }
 
 #[tokio::test]
-async fn forming_a_cluster_again_changes_nothing() {
+async fn forming_cluster_is_idempotent() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
     let before = node.raft_status();
@@ -97,7 +97,7 @@ async fn forming_a_cluster_again_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_restarted_leader_leads_in_a_new_term() {
+async fn restarted_leader_starts_new_term() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
     let before = node.raft_status().term;
@@ -110,7 +110,7 @@ async fn a_restarted_leader_leads_in_a_new_term() {
 }
 
 #[tokio::test]
-async fn a_read_sees_every_write_that_was_answered_before_it() {
+async fn read_sees_acknowledged_writes() {
     let directory = tempfile::tempdir().unwrap();
     let (node, machine) = leader(options(directory.path())).await;
     node.propose(b"a".to_vec()).await.unwrap();
@@ -123,7 +123,7 @@ async fn a_read_sees_every_write_that_was_answered_before_it() {
 }
 
 #[tokio::test]
-async fn a_node_without_a_cluster_names_no_leader() {
+async fn uninitialised_node_has_no_leader() {
     let directory = tempfile::tempdir().unwrap();
     let node = RaftNode::open(options(directory.path()), Recorder::new()).await.unwrap();
 
@@ -134,7 +134,7 @@ async fn a_node_without_a_cluster_names_no_leader() {
 }
 
 #[tokio::test]
-async fn a_command_over_the_limit_is_refused_before_it_is_appended() {
+async fn oversized_command_is_rejected_before_append() {
     let directory = tempfile::tempdir().unwrap();
     let (node, machine) = leader(options(directory.path())).await;
     let before = node.raft_status().last_log;
@@ -150,7 +150,7 @@ async fn a_command_over_the_limit_is_refused_before_it_is_appended() {
 }
 
 #[tokio::test]
-async fn concurrent_proposers_get_their_own_answers_and_share_syncs() {
+async fn concurrent_proposals_share_syncs_and_keep_outcomes() {
     const PROPOSALS: usize = 64 * 16;
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new();
@@ -169,7 +169,7 @@ async fn concurrent_proposers_get_their_own_answers_and_share_syncs() {
                 let answer = String::from_utf8(answer.outcome).unwrap();
                 let (number, applied) = answer.split_once(':').unwrap();
                 assert_eq!(applied, command);
-                // Nobody else writes to this log, so a command's number tells its place.
+                // There are no other writers, so a command's number determines its index.
                 assert_eq!(place.index, before.index + number.parse::<u64>().unwrap());
             }
         });
@@ -185,7 +185,7 @@ async fn concurrent_proposers_get_their_own_answers_and_share_syncs() {
 }
 
 #[tokio::test]
-async fn a_node_restarts_from_a_checkpoint_and_a_purged_log() {
+async fn node_restarts_from_checkpoint_and_purged_log() {
     let directory = tempfile::tempdir().unwrap();
     let often = RaftOptions { checkpoint_every: 50, keep_entries: 0, ..options(directory.path()) };
     let (node, before) = leader(often.clone()).await;
@@ -203,7 +203,7 @@ async fn a_node_restarts_from_a_checkpoint_and_a_purged_log() {
 }
 
 #[tokio::test]
-async fn a_data_directory_that_is_in_use_is_refused() {
+async fn data_directory_in_use_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
 
@@ -216,7 +216,7 @@ async fn a_data_directory_that_is_in_use_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_on_a_thread_of_its_own_does_the_same_and_can_be_opened_again() {
+async fn node_on_dedicated_thread_works_and_reopens() {
     let directory = tempfile::tempdir().unwrap();
     let apart = RaftOptions { place: Place::OwnThread, ..options(directory.path()) };
     let (node, before) = leader(apart.clone()).await;

@@ -1,4 +1,4 @@
-//! All nodes killed at one moment under load, on disks that lose what was not synced, and started again.
+//! Kills all nodes at once under load, on disks that lose unsynced writes, and restarts them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ const ANSWERS: usize = 150;
 
 type Answered = Arc<Mutex<Vec<Vec<u8>>>>;
 
-/// Each writer asks whichever node answers, as long as there is one.
+/// Starts writers that each try all nodes in turn, until they are aborted.
 fn write_on(cluster: &Cluster, round: u32) -> (JoinSet<()>, Answered) {
     let answered = Answered::default();
     let mut writers = JoinSet::new();
@@ -44,20 +44,20 @@ fn log(killed: &Killed) -> BTreeMap<u64, Vec<u8>> {
     engine.read(0..u64::MAX, usize::MAX).unwrap().into_iter().collect()
 }
 
-/// Logs are the same as far as everything was agreed to. One of three may lack an end that it had applied:
-/// what the others have made durable is committed before it has.
+/// Checks that the logs agree up to `agreed`. One of the three may lack entries that it had applied, because the other
+/// two can commit them before it syncs.
 fn assert_same(killed: &BTreeMap<u64, Killed>, agreed: u64) {
     let logs: Vec<_> = killed.values().map(log).collect();
     for index in 0..=agreed {
         let held: Vec<_> = logs.iter().filter_map(|log| log.get(&index)).collect();
         let distinct: BTreeSet<_> = held.iter().collect();
         assert_eq!(distinct.len(), 1, "the nodes hold different entries at {index}");
-        assert!(held.len() >= 2, "only {} of 3 hold what was agreed to at {index}", held.len());
+        assert!(held.len() >= 2, "only {} of 3 nodes hold committed entry {index}", held.len());
     }
 }
 
 #[tokio::test]
-async fn all_killed_under_load_come_back_with_the_same_log_and_lose_nothing_acknowledged() {
+async fn killing_all_nodes_loses_no_acknowledged_write() {
     let mut cluster = Cluster::of_three().await;
     let mut acknowledged = BTreeSet::new();
     for round in 0..5 {

@@ -1,4 +1,4 @@
-//! Changing who is in the group.
+//! Tests membership changes.
 
 use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_core::ports::members::{Change, MemberRole, Membership as _, MembershipError};
@@ -9,7 +9,7 @@ use crate::testing::{Cluster, until, voters};
 const ALL: [u64; 3] = [1, 2, 3];
 
 #[tokio::test]
-async fn a_cluster_grows_from_one_to_three_and_everyone_knows_the_members() {
+async fn all_nodes_learn_new_membership() {
     let cluster = Cluster::of_three().await;
 
     for number in ALL {
@@ -29,7 +29,7 @@ fn settled(raft_status: &RaftStatus) -> bool {
 }
 
 #[tokio::test]
-async fn a_voter_becomes_a_learner_and_can_be_removed() {
+async fn voter_can_be_demoted_and_removed() {
     let cluster = Cluster::of_three().await;
     let leader = cluster.node(1);
 
@@ -46,7 +46,7 @@ async fn a_voter_becomes_a_learner_and_can_be_removed() {
 }
 
 #[tokio::test]
-async fn a_voter_is_removed_in_one_step_and_the_rest_go_on() {
+async fn cluster_continues_after_voter_removal() {
     let cluster = Cluster::of_three().await;
 
     cluster.node(1).remove(NodeId(2)).await.unwrap();
@@ -58,7 +58,7 @@ async fn a_voter_is_removed_in_one_step_and_the_rest_go_on() {
 }
 
 #[tokio::test]
-async fn the_leadership_is_handed_to_a_voter() {
+async fn leadership_transfers_to_voter() {
     let cluster = Cluster::of_three().await;
     cluster.propose_many(&ALL, 0..10).await;
     let before = cluster.node(1).raft_status().term;
@@ -74,20 +74,20 @@ async fn the_leadership_is_handed_to_a_voter() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_is_refused_by_name() {
+async fn invalid_changes_return_specific_errors() {
     let cluster = Cluster::of_three().await;
     let (leader, follower) = (cluster.node(1), cluster.node(2));
     let not_leader = MembershipError::NotLeader { leader: Some(NodeId(1)) };
-    let stranger = NodeId(9);
+    let non_member = NodeId(9);
 
     assert_eq!(leader.remove(NodeId(1)).await, Err(MembershipError::Leads { node: NodeId(1) }));
     assert_eq!(leader.set_voters(voters([])).await, Err(MembershipError::NoVoters));
-    let unknown = Err(MembershipError::NotAMember { node: stranger });
+    let unknown = Err(MembershipError::NotAMember { node: non_member });
     assert_eq!(leader.set_voters(voters([1, 9])).await, unknown);
-    assert_eq!(leader.caught_up(stranger, 0).await, unknown);
-    assert_eq!(leader.transfer_leadership(stranger).await, unknown);
+    assert_eq!(leader.caught_up(non_member, 0).await, unknown);
+    assert_eq!(leader.transfer_leadership(non_member).await, unknown);
     assert_eq!(follower.remove(NodeId(3)).await, Err(not_leader.clone()));
-    assert_eq!(follower.remove(stranger).await, Err(not_leader.clone()));
+    assert_eq!(follower.remove(non_member).await, Err(not_leader.clone()));
     assert_eq!(follower.set_voters(voters([1])).await, Err(not_leader.clone()));
     assert_eq!(follower.transfer_leadership(NodeId(3)).await, Err(not_leader.clone()));
     assert_eq!(follower.caught_up(NodeId(3), 0).await, Err(not_leader));
@@ -100,7 +100,7 @@ async fn what_cannot_be_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_member_that_moved_gets_its_new_address_and_keeps_its_vote() {
+async fn address_change_keeps_voter_role() {
     let cluster = Cluster::of_three().await;
 
     cluster.node(1).add_learner(NodeId(3), "moved".to_owned(), "elsewhere".to_owned()).await.unwrap();
@@ -112,7 +112,7 @@ async fn a_member_that_moved_gets_its_new_address_and_keeps_its_vote() {
 }
 
 #[tokio::test]
-async fn the_leader_knows_how_far_each_member_is() {
+async fn leader_reports_member_progress() {
     let cluster = Cluster::of_three().await;
     cluster.cut_off(3);
     cluster.propose_many(&[1, 2], 0..30).await;
@@ -130,7 +130,7 @@ async fn the_leader_knows_how_far_each_member_is() {
 }
 
 #[tokio::test]
-async fn a_node_tells_what_it_keeps_on_disk() {
+async fn node_reports_disk_usage() {
     let cluster = Cluster::with(|options| options.checkpoint_every = 20).await;
     cluster.propose_many(&ALL, 0..50).await;
     until(cluster.node(1), |raft_status| raft_status.snapshot.is_some()).await;

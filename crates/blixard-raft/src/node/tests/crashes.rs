@@ -1,4 +1,4 @@
-//! What a crash may take, and what it may not.
+//! Tests that crashes lose only unacknowledged writes.
 
 use std::sync::{Arc, Mutex};
 
@@ -8,8 +8,8 @@ use tokio::task::JoinSet;
 use super::leader_on;
 use crate::testing::{Disk, Keep};
 
-/// Proposes from many tasks at once and takes the disk as a crash would leave it in the midst;
-/// returns it with the commands that had been answered by then.
+/// Proposes from many tasks and simulates a crash meanwhile. Returns the crashed disk and the commands acknowledged
+/// before the crash.
 async fn crash_under_load(keep: Keep) -> (Disk, Vec<Vec<u8>>) {
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new();
@@ -50,19 +50,19 @@ async fn assert_nothing_acknowledged_is_lost(keep: Keep) {
 }
 
 #[tokio::test]
-async fn acknowledged_commands_survive_a_crash_that_takes_all_unsynced_writes() {
+async fn acknowledged_commands_survive_losing_all_unsynced_writes() {
     assert_nothing_acknowledged_is_lost(Keep::Nothing).await;
 }
 
 #[tokio::test]
-async fn acknowledged_commands_survive_a_crash_that_takes_some_unsynced_writes() {
+async fn acknowledged_commands_survive_losing_some_unsynced_writes() {
     for seed in 1..=8 {
         assert_nothing_acknowledged_is_lost(Keep::Some(seed * 0x9e37_79b9)).await;
     }
 }
 
 #[tokio::test]
-async fn a_vote_survives_a_crash() {
+async fn vote_survives_crash() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new();
     let (node, _) = leader_on(disk.clone(), directory.path()).await;
@@ -73,7 +73,7 @@ async fn a_vote_survives_a_crash() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader_on(found, directory.path()).await;
 
-    // A forgotten vote would be given a second time in the same term.
+    // A node that forgot its vote could vote twice in one term.
     assert!(node.raft_status().term > term, "{:?}", node.raft_status());
     node.shutdown().await;
 }

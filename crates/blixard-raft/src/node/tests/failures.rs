@@ -1,4 +1,4 @@
-//! Failures that stop a node, and those that keep it from starting.
+//! Tests failures that stop a node or prevent its start.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use crate::node::OpenError;
 use crate::options::RaftOptions;
 use crate::testing::{Disk, Files, Full, Recorder, until};
 
-/// The reason of a refusal because the node has stopped.
+/// Extracts the reason from a `Stopped` error.
 fn reason<T: std::fmt::Debug>(refused: Result<T, ProposeError>) -> String {
     match refused {
         Err(ProposeError::Stopped { reason }) => reason,
@@ -26,7 +26,7 @@ fn reason<T: std::fmt::Debug>(refused: Result<T, ProposeError>) -> String {
 }
 
 #[tokio::test]
-async fn a_command_that_cannot_be_applied_stops_the_node_with_the_reason() {
+async fn unappliable_command_stops_node_with_reason() {
     let directory = tempfile::tempdir().unwrap();
     let (node, machine) = leader(options(directory.path())).await;
     node.propose(b"a".to_vec()).await.unwrap();
@@ -43,7 +43,7 @@ async fn a_command_that_cannot_be_applied_stops_the_node_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_panic_while_a_command_is_applied_stops_the_node_and_its_proposer_is_told() {
+async fn apply_panic_stops_node_and_fails_proposal() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
 
@@ -55,7 +55,7 @@ async fn a_panic_while_a_command_is_applied_stops_the_node_and_its_proposer_is_t
 }
 
 #[tokio::test]
-async fn a_node_does_not_start_over_a_command_that_cannot_be_applied() {
+async fn unappliable_command_prevents_restart() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
     node.propose(Recorder::UNKNOWN.to_vec()).await.unwrap_err();
@@ -68,7 +68,7 @@ async fn a_node_does_not_start_over_a_command_that_cannot_be_applied() {
 }
 
 #[tokio::test]
-async fn a_log_that_cannot_be_synced_stops_the_node_and_is_not_written_again() {
+async fn failed_sync_stops_node_and_further_writes() {
     let directory = tempfile::tempdir().unwrap();
     let disk = Disk::new();
     let (node, machine) = leader_on(disk.clone(), directory.path()).await;
@@ -87,7 +87,7 @@ async fn a_log_that_cannot_be_synced_stops_the_node_and_is_not_written_again() {
 }
 
 #[tokio::test]
-async fn the_standings_end_with_the_reason_of_the_stop() {
+async fn status_stream_ends_with_stop_reason() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
     let standings = node.standings();
@@ -100,7 +100,7 @@ async fn the_standings_end_with_the_reason_of_the_stop() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_shut_down_says_so() {
+async fn shut_down_node_reports_stopped() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
 
@@ -112,7 +112,7 @@ async fn a_node_that_was_shut_down_says_so() {
 }
 
 #[tokio::test]
-async fn a_log_of_another_node_is_refused() {
+async fn log_of_another_node_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
     node.shutdown().await;
@@ -125,7 +125,7 @@ async fn a_log_of_another_node_is_refused() {
 }
 
 #[tokio::test]
-async fn a_file_that_is_not_a_log_is_refused() {
+async fn foreign_file_is_rejected_as_log() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("log"), b"not a log").unwrap();
 
@@ -135,7 +135,7 @@ async fn a_file_that_is_not_a_log_is_refused() {
 }
 
 #[tokio::test]
-async fn a_log_of_an_older_version_is_not_taken_for_an_empty_one() {
+async fn old_log_file_is_not_ignored() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("log.redb"), b"").unwrap();
 
@@ -145,7 +145,7 @@ async fn a_log_of_an_older_version_is_not_taken_for_an_empty_one() {
 }
 
 #[tokio::test]
-async fn a_server_without_room_for_a_checkpoint_goes_on_and_makes_one_when_there_is() {
+async fn checkpoint_is_deferred_while_disk_is_full() {
     for full in [Full::ToAll, Full::ToWriters] {
         let directory = tempfile::tempdir().unwrap();
         let files = Files::default();
@@ -163,11 +163,11 @@ async fn a_server_without_room_for_a_checkpoint_goes_on_and_makes_one_when_there
         until(&node, |raft_status| raft_status.snapshot.is_some()).await;
         assert_eq!(machine.commands().len(), 200);
         node.shutdown().await;
-        assert_eq!(fs::read_dir(sees).unwrap().count(), 1, "nothing half written is left");
+        assert_eq!(fs::read_dir(sees).unwrap().count(), 1, "a temporary file remains");
     }
 }
 
-/// A data directory whose log begins after a checkpoint; returns the checkpoint.
+/// Creates a data directory with a checkpoint and a purged log. Returns the checkpoint's path.
 async fn checkpointed(directory: &Path) -> PathBuf {
     let often = RaftOptions { checkpoint_every: 20, keep_entries: 0, ..options(directory) };
     let (node, _) = leader(often).await;
@@ -182,7 +182,7 @@ async fn checkpointed(directory: &Path) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_damaged_checkpoint_is_refused() {
+async fn corrupt_checkpoint_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let file = checkpointed(directory.path()).await;
     let mut bytes = fs::read(&file).unwrap();
@@ -201,7 +201,7 @@ async fn a_damaged_checkpoint_is_refused() {
 }
 
 #[tokio::test]
-async fn a_torn_checkpoint_is_refused() {
+async fn truncated_checkpoint_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let file = checkpointed(directory.path()).await;
     let bytes = fs::read(&file).unwrap();
@@ -217,7 +217,7 @@ async fn a_torn_checkpoint_is_refused() {
 }
 
 #[tokio::test]
-async fn a_purged_log_without_its_checkpoint_is_not_taken_for_an_empty_state() {
+async fn purged_log_without_checkpoint_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let file = checkpointed(directory.path()).await;
     fs::remove_file(file).unwrap();
