@@ -108,7 +108,7 @@ impl RaftNode {
     /// Waits until the last change is committed or this node is not the leader. A new leader cannot change membership
     /// right away.
     async fn last_change_committed(&self) {
-        let mut metrics = self.standings_source().metrics;
+        let mut metrics = self.status_source().metrics;
         loop {
             let settled = {
                 let now = metrics.borrow_and_update();
@@ -162,7 +162,7 @@ impl RaftNode {
     }
 
     async fn wait_for(&self, node: NodeId, lag: u64) -> Result<(), MembershipError> {
-        let mut metrics = self.standings_source().metrics;
+        let mut metrics = self.status_source().metrics;
         loop {
             // Mark the metrics as seen first, so that a concurrent update causes another iteration.
             drop(metrics.borrow_and_update());
@@ -236,7 +236,7 @@ impl RaftNode {
     }
 
     fn leader_progress(&self) -> Option<Vec<Progress>> {
-        let source = self.standings_source();
+        let source = self.status_source();
         let metrics = source.metrics.borrow_watched().clone();
         let replication = metrics.replication.as_ref()?;
         let members = source.members(&metrics);

@@ -32,7 +32,7 @@ use crate::log::WriterHandle;
 use crate::machine::Machine;
 use crate::offload::Offload;
 use crate::options::{MAX_COMMAND_BYTES, RaftOptions};
-use crate::status::Standings;
+use crate::status::StatusSource;
 use crate::types::{Cmd, LogId, Peer, TypeConfig, node_id, position};
 
 mod open;
@@ -60,7 +60,7 @@ struct Inner {
     proposals: Proposals,
     raft: Raft<TypeConfig, Machine>,
     peer: Peer,
-    standings: Standings,
+    standings: StatusSource,
     checkpoints: Arc<CheckpointStore>,
     log_file: PathBuf,
     files: SharedFiles,
@@ -171,7 +171,7 @@ impl RaftNode {
         &self.0.checkpoints
     }
 
-    pub(crate) fn standings_source(&self) -> Standings {
+    pub(crate) fn status_source(&self) -> StatusSource {
         self.0.standings.clone()
     }
 

@@ -1,7 +1,6 @@
-//! Where work that blocks is done: the log's writer, checkpoints, opening.
+//! Where blocking work runs: the log writer, checkpoints and opening.
 //!
-//! Owns the choice between threads, which all real nodes use, and doing the work in the task that
-//! asks, which a simulation needs: a thread would run when it likes. Knows nothing of the work.
+//! Real nodes use threads. Simulations run the work inline, because thread scheduling is not deterministic.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -9,25 +8,24 @@ use std::time::Duration;
 
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Where work that blocks is done.
+/// Where blocking work runs.
 #[derive(Debug, Clone, Default)]
 pub enum Offload {
-    /// On threads, so that it holds nobody up.
+    /// On separate threads.
     #[default]
     Threads,
-    /// In the task that asks for it, after a while that stands for how long it takes: for simulations.
+    /// In the calling task, after a simulated delay.
     Inline(Arc<dyn Pace>),
 }
 
-/// How long pieces of work take in a simulation.
+/// The durations of blocking work in a simulation.
 pub trait Pace: Debug + Send + Sync + 'static {
-    /// How long the next one takes.
+    /// The duration of the next operation.
     fn next(&self) -> Duration;
 }
 
 impl Offload {
-    /// Does the work, and returns what it gives. Fails when it has panicked, or when the runtime is
-    /// shutting down.
+    /// Runs the work. Fails if it panics or the runtime is shutting down.
     pub(crate) async fn run<T, W>(&self, work: W) -> Result<T, JoinError>
     where
         T: Send + 'static,

@@ -1,6 +1,6 @@
-//! What a node is opened with, and the openraft settings that follow from it.
+//! A node's options, and the openraft configuration derived from them.
 //!
-//! Owns every number of consensus, and the measured reason for each that is not openraft's default.
+//! Every value that differs from openraft's default has its reason here.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,56 +17,51 @@ use crate::no_peers::NoPeers;
 use crate::offload::Offload;
 use crate::types::Peer;
 
-/// The largest command that is appended. References go through the log, not content.
+/// The maximum command size. The log carries references, not content.
 pub const MAX_COMMAND_BYTES: usize = blixard_core::state_machine::command::COMMAND_MAX_BYTES;
 
-/// A checkpoint writes the whole state, which may have tens of megabytes; at 24,000 writes a second, 10,000
-/// entries would be one more than twice a second.
+/// A checkpoint writes the whole state, which may be tens of megabytes. At 24,000 writes per second, an interval of
+/// 10,000 entries would mean more than two checkpoints per second.
 const CHECKPOINT_EVERY: u64 = 50_000;
-/// Fifty thousand entries of the usual size come to half of this, those of the largest to 1,500 times.
+/// 50,000 typical entries are half this size, and 50,000 of the largest are 1,500 times this size.
 const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
 
-/// What a consensus node is opened with.
+/// The options of a Raft node.
 #[derive(Debug, Clone)]
 pub struct RaftOptions {
-    /// This node.
     pub node: NodeId,
-    /// How the membership records this node when it forms a cluster of one.
+    /// This node's membership record, used when it bootstraps a cluster.
     pub peer: Peer,
-    /// How the others are reached.
     pub transport: SharedPeerTransport,
-    /// Where the log and the checkpoints are kept; created when missing. Of this node alone.
+    /// The directory for this node's log and checkpoints. Created if missing, and never shared.
     pub data_dir: PathBuf,
-    /// The files that checkpoints are kept in.
+    /// The file system for checkpoints.
     pub files: SharedFiles,
-    /// Where work that blocks is done.
+    /// Where blocking work runs.
     pub offload: Offload,
     /// The size of the write-ahead ring of a new log, in sectors of 512 bytes.
     pub wal_sectors: u32,
-    /// A checkpoint is taken each time this many entries were committed since the last, so that a start
-    /// does not take long.
+    /// Take a checkpoint after this many committed entries, which bounds the startup time.
     pub checkpoint_every: u64,
-    /// Also each time commands of so many bytes were applied, so that the log does not grow large.
+    /// Also take one after this many bytes of applied commands, which bounds the log's size.
     pub checkpoint_bytes: u64,
-    /// How many entries before a checkpoint stay in the log, so that a follower that is a little
-    /// behind is sent entries rather than the whole state.
+    /// Number of entries kept before a checkpoint, so that a slightly lagging follower does not need a snapshot.
     pub keep_entries: u64,
-    /// Fewer stay if they have more bytes than this.
+    /// Maximum total size of those entries.
     pub keep_bytes: u64,
-    /// How leaders are chosen and lost.
     pub elections: ElectionTiming,
-    /// For how long a peer may leave appended entries without an answer. It may speak and still have a disk that hangs.
-    /// Until it is given up, the log keeps all that it has not got.
+    /// How long a peer may leave appended entries unacknowledged. A peer with a hung disk still answers heartbeats, and
+    /// until this timeout the log keeps every entry that it lacks.
     pub answer_limit: Duration,
     /// Where the node's tasks run.
     pub place: Place,
-    /// Breaks a rule, so that a simulation can show that it would notice. Nothing else sets it.
+    /// Deliberately unsafe. Only simulations set it, to show that they detect the resulting divergence.
     #[doc(hidden)]
     pub restore_leadership: bool,
 }
 
 impl RaftOptions {
-    /// The defaults for a node that keeps its data in `data_dir` and reaches no peers.
+    /// The default options, without a transport.
     pub fn new(node: NodeId, data_dir: impl Into<PathBuf>) -> Self {
         Self {
             node,
@@ -93,25 +88,23 @@ impl RaftOptions {
             election_timeout_min: millis(self.elections.timeout_min),
             election_timeout_max: millis(self.elections.timeout_max),
             heartbeat_interval: millis(self.elections.heartbeat),
-            // Short timeouts only with pre-vote: a node that was cut off must not depose a leader.
+            // Short election timeouts need pre-vote, or a node that returns from a partition would depose the leader.
             enable_pre_vote: Some(true),
-            // The default, true, lets a restarted leader resume in its old term without an election,
-            // though followers may hold entries that its own disk lacks; it then gives the same
-            // (term, index) to other entries. Killing all three nodes under load left different
-            // data on them in 4 of 65 runs with true, in 0 of 35 with false.
+            // The default, true, lets a restarted leader resume its old term without an election. Followers may hold
+            // entries that its disk lacks, and it then reuses their (term, index) for other entries. Killing all three
+            // nodes under load left them with different data in 4 of 65 runs with true, and in 0 of 35 with false.
             enable_leader_restore: Some(self.restore_leadership),
-            // A follower whose log was put back from an older copy has broken its word, and what it had acknowledged may
-            // be lost with the next leader. With the default the leader asks it for ever for what it has no more;
-            // with this, it sends that again, which is the soonest that it is safe.
+            // A follower restored from an older backup has lost acknowledged entries, which the next leader may lack
+            // too. By default the leader never resends them. Resending restores safety as early as possible.
             allow_log_reversion: Some(true),
-            // At the default of 5,000 a follower that is a moment behind is sent the whole state.
+            // With the default of 5,000, a briefly lagging follower would get a snapshot.
             replication_lag_threshold: 100_000,
-            // The default of 200 ms does not carry a state of some size.
+            // The default of 200 ms is too short for a large state.
             install_snapshot_timeout: 60_000,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.checkpoint_every.max(1)),
-            // Without regard to their size openraft would keep gigabytes: what goes is ours to say.
+            // openraft counts entries regardless of size and could keep gigabytes, so `compaction` purges instead.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // The default of 200 ms keeps a peer waiting that is back already.
+            // The default of 200 ms delays a peer that is already back.
             backoff: "50ms".to_owned(),
             ..Config::default()
         }
@@ -119,19 +112,19 @@ impl RaftOptions {
     }
 }
 
-/// How leaders are chosen and lost.
+/// Raft's election timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ElectionTiming {
-    /// How often a leader shows that it lives.
+    /// The leader's heartbeat interval.
     pub heartbeat: Duration,
-    /// The shortest time without a leader after which a node stands, besides the leader's lease.
+    /// The minimum election timeout, which starts after the leader lease expires.
     pub timeout_min: Duration,
-    /// The longest such time, exclusive; also the leader's lease.
+    /// The maximum election timeout (exclusive), which is also the leader lease.
     pub timeout_max: Duration,
 }
 
 impl Default for ElectionTiming {
-    /// Measured on three nodes: the first write 326 ms after the leader was killed.
+    /// On three nodes, the first write succeeded 326 ms after the leader was killed.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(30),

@@ -1,14 +1,11 @@
-//! The bytes of one record of the log: entries, votes and log ids, sealed with version and checksum.
-//!
-//! Owns the on-disk form. Knows nothing of where records are kept. Layout, integers big endian:
+//! The on-disk encoding of log records: entries, votes and log IDs. Integers are big endian:
 //!
 //! ```text
 //! version (1) │ kind (1) │ body │ check (4)
 //! ```
 //!
-//! `check` is CRC-32 over the record's place (table slot or index) and all before it,
-//! so that a record that was damaged, or stands where it does not belong, is found, also when it is read
-//! long after the log was opened: redb checks its pages only then.
+//! `check` is a CRC-32 of the record's key (slot name or index) and all preceding bytes. It detects corrupt and
+//! misplaced records on every read, whereas redb verifies its pages only when the log is opened.
 
 use std::ops::Deref;
 
@@ -19,7 +16,7 @@ use openraft::vote::RaftLeaderId;
 use crate::json;
 use crate::types::{Cmd, Entry, LogId, Vote, log_id};
 
-/// The version of every record this program writes, and the only one it reads.
+/// The only record version that this binary reads and writes.
 const VERSION: u8 = 2;
 const CHECK_BYTES: usize = 4;
 const HEAD_BYTES: usize = 2;
@@ -32,32 +29,27 @@ const LOG_ID: u8 = 4;
 const NODE: u8 = 5;
 const LAST_KIND: u8 = NODE;
 
-/// A record that cannot be what this program wrote.
+/// Why a record cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BadRecord {
-    /// It ends before it is complete.
+    /// The record is truncated.
     #[error("the record has only {length} bytes")]
     Short {
-        /// Bytes found.
         length: usize,
     },
-    /// Another program wrote it.
+    /// The format version is not supported.
     #[error("the record has format version {found}, this program reads {VERSION}")]
     Version {
-        /// The version found.
         found: u8,
     },
-    /// Its bytes changed, or it stands in another record's place.
+    /// The record is corrupt or stored under the wrong key.
     #[error("the record does not match its checksum")]
     Checksum,
-    /// It is of a kind that does not belong here.
-    #[error("the record is of kind {found}, which does not belong here")]
+    #[error("the record has unexpected kind {found}")]
     Kind {
-        /// The kind found.
         found: u8,
     },
-    /// The membership it holds cannot be read.
-    #[error("the record's membership cannot be read")]
+    #[error("cannot decode the record's membership")]
     Membership(#[source] serde_json::Error),
 }
 
@@ -74,7 +66,7 @@ impl BadRecord {
     }
 }
 
-/// Encodes an entry for its index.
+/// Encodes an entry. The checksum covers its index.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, BadRecord> {
     let term = entry.log_id.leader_id.term;
     let place = entry.log_id.index.to_be_bytes();
@@ -88,7 +80,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, BadRecord> {
     }
 }
 
-/// Decodes the entry that was found at `index`.
+/// Decodes the entry stored at `index`.
 pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Entry, BadRecord> {
     let (kind, body) = unseal(&index.to_be_bytes(), record)?;
     let (term, payload) = split_u64(body)?;
@@ -103,14 +95,14 @@ pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Entry, BadRecord
     Ok(Entry { log_id: log_id(term, index), payload })
 }
 
-/// Encodes a vote for the slot it is kept in.
+/// Encodes a vote for `slot`.
 pub(crate) fn encode_vote(slot: &str, vote: &Vote) -> Vec<u8> {
     let term = vote.leader_id.term().to_be_bytes();
     let node = vote.leader_id.node_id().to_be_bytes();
     seal(slot.as_bytes(), VOTE, &[&term, &node, &[u8::from(vote.committed)]])
 }
 
-/// Decodes the vote that was found in `slot`.
+/// Decodes the vote stored in `slot`.
 pub(crate) fn decode_vote(slot: &str, record: &[u8]) -> Result<Vote, BadRecord> {
     let body = expect_kind(slot, VOTE, record)?;
     let (term, rest) = split_u64(body)?;
@@ -119,25 +111,25 @@ pub(crate) fn decode_vote(slot: &str, record: &[u8]) -> Result<Vote, BadRecord> 
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
-/// Encodes a log id for the slot it is kept in.
+/// Encodes a log ID for `slot`.
 pub(crate) fn encode_log_id(slot: &str, id: &LogId) -> Vec<u8> {
     let term = id.leader_id.deref().to_be_bytes();
     seal(slot.as_bytes(), LOG_ID, &[&term, &id.index.to_be_bytes()])
 }
 
-/// Decodes the log id that was found in `slot`.
+/// Decodes the log ID stored in `slot`.
 pub(crate) fn decode_log_id(slot: &str, record: &[u8]) -> Result<LogId, BadRecord> {
     let (term, rest) = split_u64(expect_kind(slot, LOG_ID, record)?)?;
     let (index, _) = split_u64(rest)?;
     Ok(log_id(term, index))
 }
 
-/// Encodes the number of the node that owns the log.
+/// Encodes the ID of the node that owns the log.
 pub(crate) fn encode_node(slot: &str, node: u64) -> Vec<u8> {
     seal(slot.as_bytes(), NODE, &[&node.to_be_bytes()])
 }
 
-/// Decodes the number of the node that owns the log.
+/// Decodes the ID of the node that owns the log.
 pub(crate) fn decode_node(slot: &str, record: &[u8]) -> Result<u64, BadRecord> {
     split_u64(expect_kind(slot, NODE, record)?).map(|(node, _)| node)
 }
@@ -161,7 +153,7 @@ fn seal(place: &[u8], kind: u8, body: &[&[u8]]) -> Vec<u8> {
 
 fn unseal<'r>(place: &[u8], record: &'r [u8]) -> Result<(u8, &'r [u8]), BadRecord> {
     let short = BadRecord::Short { length: record.len() };
-    // The version first: another version may be sealed in another way.
+    // Check the version first, because another version may use a different checksum.
     match record.first() {
         None => return Err(short),
         Some(&VERSION) => {}

@@ -1,10 +1,8 @@
-//! The runtime that openraft is given: tokio, but for random numbers, and an order of waking, that a
-//! simulation can repeat.
+//! openraft's async runtime: tokio, with random numbers and a wake order that a simulation can reproduce.
 //!
-//! openraft draws its election timeouts and the phase of its clock from a function of its runtime that
-//! has no argument, so a seed can only be left where that function looks: with the thread. A
-//! simulation runs all of its nodes on one. Nobody else calls [`draw_from_seed`], and the numbers are
-//! then those of the operating system.
+//! openraft gets its election timeouts and clock phase from a runtime function without arguments, so the seed must be
+//! thread-local. A simulation runs all nodes on one thread and calls [`draw_from_seed`]. Otherwise the numbers come
+//! from the operating system.
 
 // openraft deprecates its own re-export in favour of a crate that it depends on anyway.
 #![allow(deprecated)]
@@ -22,13 +20,13 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Lets all random numbers of consensus on this thread follow from a seed. For simulations, which
-/// run on one thread; not for anything whose elections have to differ from those of its peers.
+/// Seeds all of Raft's random numbers on this thread. Only for single-threaded simulations, because real peers need
+/// different election timeouts.
 pub fn draw_from_seed(seed: u64) {
     SEED.set(Some(seed));
 }
 
-/// tokio with these random numbers, and with a watch channel that draws none.
+/// tokio with seedable random numbers and a deterministic watch channel.
 #[derive(Debug)]
 pub(crate) struct Runtime(TokioRuntime);
 
@@ -79,7 +77,7 @@ impl AsyncRuntime for Runtime {
     fn thread_rng() -> SmallRng {
         let Some(seed) = SEED.get() else { return SmallRng::from_rng(&mut rand::rng()) };
         let mut numbers = SmallRng::seed_from_u64(seed);
-        // The next caller gets other numbers.
+        // Advance the seed, so that the next caller gets different numbers.
         SEED.set(Some(numbers.random()));
         numbers
     }
@@ -105,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_numbers_follow_from_the_seed_if_there_is_one() {
+    fn seed_makes_random_numbers_reproducible() {
         let unseeded = (three(), three());
         draw_from_seed(7);
         let first = three();

@@ -1,7 +1,6 @@
-//! What a node answers its peers: bytes in, bytes out.
+//! Serves Raft requests from peers: decodes them, calls openraft, and encodes the responses.
 //!
-//! Owns the translation between messages and openraft. Refuses a message that is meant for another
-//! node, or that it cannot read, and touches nothing then.
+//! A malformed message, or one addressed to another node, is rejected without side effects.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,7 +21,7 @@ impl PeerEndpoint for RaftNode {
     fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
         let node = self.clone();
         let this = self.number();
-        // The first message that is not taken ends the stream of requests, and this says why.
+        // The first invalid message ends the request stream. This holds the reason.
         let refusal = Arc::new(Mutex::new(None));
         let requests = {
             let refusal = Arc::clone(&refusal);
@@ -83,7 +82,7 @@ impl PeerEndpoint for RaftNode {
             let head = match pieces.next().await {
                 Some(Ok(head)) => head,
                 Some(Err(gone)) => return Err(gone.into()),
-                None => return Err(PeerRefusal::BadMessage { reason: "it is empty".to_owned() }),
+                None => return Err(PeerRefusal::BadMessage { reason: "the snapshot stream is empty".to_owned() }),
             };
             let vote: Vote = wire::read_request(node.number(), head)?;
             let (meta, body) = checkpoint::receive(node.checkpoints(), pieces).await?;

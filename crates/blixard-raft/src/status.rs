@@ -1,4 +1,4 @@
-//! How a node stands, from openraft's metrics.
+//! Derives a node's `RaftStatus` from openraft's metrics.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,28 +15,28 @@ use crate::types::{StoredMembership, TypeConfig, node_id, position};
 
 pub(crate) type Metrics = RaftMetrics<TypeConfig>;
 
-/// Where a node's standing is read.
+/// The sources of a node's status.
 #[derive(Clone)]
-pub(crate) struct Standings {
+pub(crate) struct StatusSource {
     pub(crate) metrics: WatchReceiverOf<TypeConfig, Metrics>,
-    /// openraft's metrics give the last index without its term.
+    /// Needed because openraft's metrics have the last index without its term.
     pub(crate) tail: Arc<Tail>,
     pub(crate) stop: StopCause,
-    /// The members of the newest membership that was looked at: it seldom changes, and all else often.
+    /// Caches the member list, which changes far less often than the other metrics.
     pub(crate) members: Arc<Mutex<Known>>,
 }
 
-/// A membership, and what it says in our words.
+/// A membership and the member list derived from it.
 #[derive(Debug, Default)]
 pub(crate) struct Known(Option<(Arc<StoredMembership>, Arc<[Member]>)>);
 
-impl Standings {
-    /// The standing now.
+impl StatusSource {
+    /// The current status.
     pub(crate) fn now(&self) -> RaftStatus {
         self.raft_status(&self.metrics.borrow_watched())
     }
 
-    /// The standing now and at each change; ends after the one that says that the node has stopped.
+    /// Streams the current status and every change. Ends after the status that reports a stop.
     pub(crate) fn stream(self) -> BoxStream<'static, RaftStatus> {
         let steps = stream::unfold((self, Step::First), |(mut this, step)| async move {
             let before = match step {
@@ -50,7 +50,7 @@ impl Standings {
         Box::pin(steps)
     }
 
-    /// The first standing that differs from `before`.
+    /// Waits for a status that differs from `before`.
     async fn next(&mut self, before: Option<&RaftStatus>) -> Option<RaftStatus> {
         loop {
             let metrics = self.metrics.borrow_and_update().clone();
@@ -62,7 +62,7 @@ impl Standings {
         }
     }
 
-    /// The members, by their node.
+    /// The members, ordered by node ID.
     pub(crate) fn members(&self, metrics: &Metrics) -> Arc<[Member]> {
         let mut known = self.members.lock().unwrap_or_else(PoisonError::into_inner);
         if let Known(Some((membership, members))) = &*known

@@ -1,4 +1,4 @@
-//! What the tests of this crate share: a machine that remembers, and a disk that forgets.
+//! Test support: a recording state machine, faulty disks, and an in-process cluster.
 
 mod cluster;
 mod disk;
@@ -16,7 +16,7 @@ pub(crate) use disk::{Disk, Keep};
 pub(crate) use files::{Files, Full};
 pub(crate) use machine::Recorder;
 
-/// Waits until the node stands as asked.
+/// Waits until the node's status satisfies `wanted`.
 pub(crate) async fn until(node: &RaftNode, wanted: impl Fn(&RaftStatus) -> bool) -> RaftStatus {
     let mut standings = node.standings();
     while let Some(raft_status) = standings.next().await {

@@ -1,6 +1,4 @@
-//! The types openraft is instantiated with, and their conversions to ours.
-//!
-//! Owns the shape of a command, an outcome and a peer inside the log. Knows nothing of storage.
+//! openraft's type configuration, and conversions to our types.
 
 use std::fmt;
 
@@ -11,8 +9,7 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// What openraft is instantiated with. A log id is (term, index), as in the Raft paper: at most
-    /// one leader per term.
+    /// A log ID is (term, index), as in the Raft paper, which allows at most one leader per term.
     pub(crate) TypeConfig:
         D = Cmd,
         R = Reply,
@@ -28,7 +25,7 @@ pub(crate) type Membership = openraft::Membership<u64, Peer>;
 pub(crate) type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 
-/// A command: bytes that only the replicated machine understands.
+/// An opaque command.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Cmd(pub(crate) Bytes);
@@ -45,17 +42,16 @@ impl fmt::Display for Cmd {
     }
 }
 
-/// The outcome of a command, for its proposer only; empty for entries that are not commands.
+/// A command's outcome, returned only to its proposer. Empty for entries that are not commands.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Reply(pub(crate) Vec<u8>);
 
-/// A member of the consensus group, as its membership records it.
+/// A node's record in the Raft membership.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
-    /// The node's name.
     pub name: String,
-    /// Where its consensus endpoint is reached; empty in a cluster of one.
+    /// The node's address. Empty in a single-node cluster.
     pub address: String,
 }
 

@@ -1,7 +1,7 @@
-//! The watch channel that openraft is given: who waits is woken in the order of waiting.
+//! A deterministic watch channel for openraft, which wakes receivers in the order in which they waited.
 //!
-//! tokio's spreads waiters over eight lists by a random number, to be quick with many of them; here there
-//! are a few, and a seed has to give the same order each time. Knows nothing of what is watched.
+//! tokio's channel spreads waiters randomly over eight lists to scale. There are few waiters here, and a simulation
+//! needs the same order for the same seed.
 
 use std::future::poll_fn;
 use std::ops::Deref;
@@ -10,48 +10,48 @@ use std::task::{Context, Poll, Waker};
 
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 
-/// The kind of channel.
+/// The channel's type marker.
 #[derive(Debug)]
 pub(crate) struct Watched;
 
 struct Shared<T> {
     value: RwLock<T>,
-    turns: Mutex<Turns>,
+    wait_state: Mutex<WaitState>,
 }
 
 #[derive(Default)]
-struct Turns {
-    /// Counts the values.
+struct WaitState {
+    /// Number of values sent.
     version: u64,
     senders: usize,
     receivers: usize,
-    /// Who waits, in order.
+    /// The waiters, in order.
     waiting: Vec<Waker>,
 }
 
 impl<T> Shared<T> {
-    fn turns(&self) -> MutexGuard<'_, Turns> {
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner)
+    fn wait_state(&self) -> MutexGuard<'_, WaitState> {
+        self.wait_state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn look(&self) -> Look<'_, T> {
-        Look(self.value.read().unwrap_or_else(PoisonError::into_inner))
+    fn look(&self) -> ValueRef<'_, T> {
+        ValueRef(self.value.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn wake(&self, change: impl FnOnce(&mut Turns)) {
+    fn wake(&self, change: impl FnOnce(&mut WaitState)) {
         let waiting = {
-            let mut turns = self.turns();
-            change(&mut turns);
-            std::mem::take(&mut turns.waiting)
+            let mut wait_state = self.wait_state();
+            change(&mut wait_state);
+            std::mem::take(&mut wait_state.waiting)
         };
         waiting.into_iter().for_each(Waker::wake);
     }
 }
 
-/// A look at the value. It does not change meanwhile.
-pub(crate) struct Look<'a, T>(RwLockReadGuard<'a, T>);
+/// A read guard for the value.
+pub(crate) struct ValueRef<'a, T>(RwLockReadGuard<'a, T>);
 
-impl<T> Deref for Look<'_, T> {
+impl<T> Deref for ValueRef<'_, T> {
     type Target = T;
 
     fn deref(&self) -> &T {
@@ -68,7 +68,7 @@ pub(crate) struct Receiver<T> {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        self.0.turns().senders += 1;
+        self.0.wait_state().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
@@ -76,9 +76,9 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let last = {
-            let mut turns = self.0.turns();
-            turns.senders -= 1;
-            turns.senders == 0
+            let mut wait_state = self.0.wait_state();
+            wait_state.senders -= 1;
+            wait_state.senders == 0
         };
         if last {
             self.0.wake(|_| ());
@@ -88,32 +88,32 @@ impl<T> Drop for Sender<T> {
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        self.shared.turns().receivers += 1;
+        self.shared.wait_state().receivers += 1;
         Self { shared: Arc::clone(&self.shared), seen: self.seen }
     }
 }
 
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
-        self.shared.turns().receivers -= 1;
+        self.shared.wait_state().receivers -= 1;
     }
 }
 
 impl Watch for Watched {
     type Sender<T: Send + Sync> = Sender<T>;
     type Receiver<T: Send + Sync> = Receiver<T>;
-    type Ref<'a, T: Send + 'a> = Look<'a, T>;
+    type Ref<'a, T: Send + 'a> = ValueRef<'a, T>;
 
     fn channel<T: Send + Sync>(init: T) -> (Sender<T>, Receiver<T>) {
-        let turns = Turns { senders: 1, receivers: 1, ..Turns::default() };
-        let shared = Arc::new(Shared { value: RwLock::new(init), turns: Mutex::new(turns) });
+        let wait_state = WaitState { senders: 1, receivers: 1, ..WaitState::default() };
+        let shared = Arc::new(Shared { value: RwLock::new(init), wait_state: Mutex::new(wait_state) });
         (Sender(Arc::clone(&shared)), Receiver { shared, seen: 0 })
     }
 }
 
 impl<T: Send + Sync> WatchSender<Watched, T> for Sender<T> {
     fn send(&self, value: T) -> Result<(), SendError<T>> {
-        if self.0.turns().receivers == 0 {
+        if self.0.wait_state().receivers == 0 {
             return Err(SendError(value));
         }
         self.send_if_modified(|current| {
@@ -130,8 +130,8 @@ impl<T: Send + Sync> WatchSender<Watched, T> for Sender<T> {
         let mut value = self.0.value.write().unwrap_or_else(PoisonError::into_inner);
         let modified = modify(&mut value);
         if modified {
-            // Counted before others see the value: who has seen it does not wait for it.
-            self.0.turns().version += 1;
+            // Increment under the write lock, so that a receiver that has seen the value does not wait for it.
+            self.0.wait_state().version += 1;
         }
         drop(value);
         if modified {
@@ -140,15 +140,15 @@ impl<T: Send + Sync> WatchSender<Watched, T> for Sender<T> {
         modified
     }
 
-    fn borrow_watched(&self) -> Look<'_, T> {
+    fn borrow_watched(&self) -> ValueRef<'_, T> {
         self.0.look()
     }
 
     fn subscribe(&self) -> Receiver<T> {
         let seen = {
-            let mut turns = self.0.turns();
-            turns.receivers += 1;
-            turns.version
+            let mut wait_state = self.0.wait_state();
+            wait_state.receivers += 1;
+            wait_state.version
         };
         Receiver { shared: Arc::clone(&self.0), seen }
     }
@@ -156,16 +156,16 @@ impl<T: Send + Sync> WatchSender<Watched, T> for Sender<T> {
 
 impl<T> Receiver<T> {
     fn poll_changed(&mut self, context: &Context<'_>) -> Poll<Result<(), RecvError>> {
-        let mut turns = self.shared.turns();
-        if turns.version != self.seen {
-            self.seen = turns.version;
+        let mut wait_state = self.shared.wait_state();
+        if wait_state.version != self.seen {
+            self.seen = wait_state.version;
             return Poll::Ready(Ok(()));
         }
-        if turns.senders == 0 {
+        if wait_state.senders == 0 {
             return Poll::Ready(Err(RecvError(())));
         }
-        if !turns.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
-            turns.waiting.push(context.waker().clone());
+        if !wait_state.waiting.iter().any(|waker| waker.will_wake(context.waker())) {
+            wait_state.waiting.push(context.waker().clone());
         }
         Poll::Pending
     }
@@ -176,13 +176,13 @@ impl<T: Send + Sync> WatchReceiver<Watched, T> for Receiver<T> {
         poll_fn(|context| self.poll_changed(context)).await
     }
 
-    fn borrow_watched(&self) -> Look<'_, T> {
+    fn borrow_watched(&self) -> ValueRef<'_, T> {
         self.shared.look()
     }
 
-    fn borrow_and_update(&mut self) -> Look<'_, T> {
+    fn borrow_and_update(&mut self) -> ValueRef<'_, T> {
         let look = self.shared.look();
-        self.seen = self.shared.turns().version;
+        self.seen = self.shared.wait_state().version;
         look
     }
 }
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_is_woken_in_the_order_of_waiting() {
+    fn waiters_wake_in_order() {
         let (sender, receiver) = Watched::channel(0);
         let woken = Arc::default();
         let mut receivers: Vec<_> = (0..20).map(|_| receiver.clone()).collect();
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_news_once_and_the_end_is_told() {
+    fn changes_are_seen_once_and_closing_is_reported() {
         let (sender, mut receiver) = Watched::channel(0);
         assert!(receiver.changed().now_or_never().is_none());
         sender.send_if_greater(5);

@@ -22,7 +22,7 @@ use crate::log::{FoundLog, LogFile, LogOpenError, LogStore};
 use crate::machine::Machine;
 use crate::network::PeerNetwork;
 use crate::options::RaftOptions;
-use crate::status::Standings;
+use crate::status::StatusSource;
 use crate::stop::StopCause;
 use crate::types::{SnapshotMeta, TypeConfig, position};
 
@@ -194,7 +194,7 @@ pub(super) async fn open(
             return Err(OpenError::Recover { reason: stop.or(&fatal) });
         }
     };
-    let standings = Standings { metrics: raft.metrics(), tail, stop, members: Arc::default() };
+    let standings = StatusSource { metrics: raft.metrics(), tail, stop, members: Arc::default() };
     let teardown = Mutex::new(Some(Teardown { gone, writer, executor }));
     let inner = Inner {
         proposals,

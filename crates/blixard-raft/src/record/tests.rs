@@ -16,7 +16,7 @@ fn entries() -> [Entry; 3] {
 }
 
 #[test]
-fn an_entry_is_read_as_it_was_written() {
+fn entries_round_trip_through_records() {
     for entry in entries() {
         let record = encode_entry(&entry).unwrap();
         assert_eq!(decode_entry(7, &record).unwrap(), entry);
@@ -24,7 +24,7 @@ fn an_entry_is_read_as_it_was_written() {
 }
 
 #[test]
-fn the_notes_are_read_as_they_were_written() {
+fn metadata_round_trips_through_records() {
     for vote in [Vote::new(4, 2), Vote::new_committed(4, 2)] {
         assert_eq!(decode_vote(SLOT, &encode_vote(SLOT, &vote)).unwrap(), vote);
     }
@@ -33,7 +33,7 @@ fn the_notes_are_read_as_they_were_written() {
 }
 
 #[test]
-fn every_flipped_bit_is_found() {
+fn every_bit_flip_is_detected() {
     for entry in entries() {
         let record = encode_entry(&entry).unwrap();
         for bit in 0..record.len() * 8 {
@@ -45,7 +45,7 @@ fn every_flipped_bit_is_found() {
 }
 
 #[test]
-fn every_missing_end_is_found() {
+fn every_truncation_is_detected() {
     for entry in entries() {
         let record = encode_entry(&entry).unwrap();
         for length in 0..record.len() {
@@ -55,7 +55,7 @@ fn every_missing_end_is_found() {
 }
 
 #[test]
-fn a_record_in_the_place_of_another_is_found() {
+fn misplaced_record_is_detected() {
     let [_, entry, _] = entries();
     let record = encode_entry(&entry).unwrap();
     assert!(matches!(decode_entry(8, &record), Err(BadRecord::Checksum)));
@@ -65,7 +65,7 @@ fn a_record_in_the_place_of_another_is_found() {
 }
 
 #[test]
-fn a_record_of_another_version_is_named_as_such() {
+fn unsupported_record_version_is_reported() {
     let mut record = encode_node(SLOT, 3);
     record[0] = VERSION + 1;
     let refused = decode_node(SLOT, &record).unwrap_err();
@@ -73,7 +73,7 @@ fn a_record_of_another_version_is_named_as_such() {
 }
 
 #[test]
-fn records_of_a_newer_release_are_not_damage() {
+fn newer_records_are_not_reported_as_damage() {
     let place = 7_u64.to_be_bytes();
     let term = 1_u64.to_be_bytes();
     let mut newer_version = seal(&place, BLANK, &[&term]);

@@ -1,4 +1,4 @@
-//! A few nodes in one process, on a hub and on disks in memory.
+//! An in-process cluster with a fake network and in-memory disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::{Disk, Keep, Recorder, until};
 use crate::{ElectionTiming, Peer, RaftNode, RaftOptions};
 
-/// Long enough for a busy machine: a test that counts terms must not see an election without a reason.
+/// Long enough that a busy machine causes no spurious elections in tests that count terms.
 const TIMING: ElectionTiming = ElectionTiming {
     heartbeat: Duration::from_millis(50),
     timeout_min: Duration::from_millis(400),
@@ -37,12 +37,12 @@ struct Running {
 }
 
 impl Cluster {
-    /// Three voters, the first of which leads.
+    /// Three voters, with node 1 as the leader.
     pub(crate) async fn of_three() -> Self {
         Self::with(|_| ()).await
     }
 
-    /// The same with other options.
+    /// Like `of_three`, with modified options.
     pub(crate) async fn with(change: fn(&mut RaftOptions)) -> Self {
         let mut cluster = Self { hub: PeerHub::default(), nodes: BTreeMap::new(), change };
         for number in 1..=3 {
@@ -65,7 +65,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node that knows nothing.
+    /// Starts a node with an empty disk.
     pub(crate) async fn start_new(&mut self, number: u64) {
         self.start(number, Disk::new(), Arc::new(tempfile::tempdir().unwrap())).await;
     }
@@ -104,7 +104,7 @@ impl Cluster {
         self.nodes.keys().copied().collect()
     }
 
-    /// Kills a node: what its disk has not synced is gone, or some of it.
+    /// Kills a node. `keep` selects which unsynced writes survive.
     pub(crate) async fn kill(&mut self, number: u64, keep: Keep) -> Killed {
         self.hub.unplug(NodeId(number));
         let Running { node, disk, directory, .. } = self.nodes.remove(&number).unwrap();
@@ -113,7 +113,7 @@ impl Cluster {
         Killed { disk, directory }
     }
 
-    /// Kills all of them at one moment.
+    /// Kills all nodes at the same instant.
     pub(crate) async fn kill_all(&mut self, keep: Keep) -> BTreeMap<u64, Killed> {
         let numbers = self.numbers();
         for number in &numbers {
@@ -129,12 +129,12 @@ impl Cluster {
         killed
     }
 
-    /// Starts a node on what a kill has left.
+    /// Restarts a killed node.
     pub(crate) async fn restart(&mut self, number: u64, killed: Killed) {
         self.start(number, killed.disk, killed.directory).await;
     }
 
-    /// Shuts one down as it should be, and starts it again.
+    /// Shuts a node down cleanly and restarts it.
     pub(crate) async fn bounce(&mut self, number: u64) {
         self.hub.unplug(NodeId(number));
         let Running { node, disk, directory, .. } = self.nodes.remove(&number).unwrap();
@@ -158,7 +158,7 @@ impl Cluster {
         self.nodes.keys().copied().filter(move |other| *other != number).map(NodeId)
     }
 
-    /// Waits until one of these leads and the others follow it; returns its number.
+    /// Waits until these nodes agree on a leader among them, and returns its ID.
     pub(crate) async fn leader_among(&self, numbers: &[u64]) -> u64 {
         let leads = |number: &u64| self.node(*number).raft_status().leads();
         let agreed = |leader: u64| {
@@ -173,11 +173,11 @@ impl Cluster {
             {
                 return leader;
             }
-            changes.next().await.expect("they do not stop");
+            changes.next().await.expect("the nodes are running");
         }
     }
 
-    /// Proposes to whoever leads among these, until it is applied.
+    /// Proposes to the leader among these nodes, retrying until the command is applied.
     pub(crate) async fn propose(&self, numbers: &[u64], command: &str) {
         loop {
             let leader = self.leader_among(numbers).await;
@@ -197,7 +197,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until these have applied as much as their leader, and checks that they agree.
+    /// Waits until these nodes have caught up with their leader, and checks that their states are equal.
     pub(crate) async fn agree(&self, numbers: &[u64]) -> Vec<Vec<u8>> {
         let leader = self.leader_among(numbers).await;
         let reached = self.node(leader).linearize().await.unwrap();
@@ -219,7 +219,7 @@ impl Cluster {
     }
 }
 
-/// What is left of a node.
+/// The disk and directory of a killed node.
 pub(crate) struct Killed {
     pub(crate) disk: Disk,
     pub(crate) directory: Arc<TempDir>,

@@ -1,30 +1,30 @@
-//! A disk in memory that forgets what was not synced, counts its syncs, and can break.
+//! An in-memory disk that loses unsynced writes, counts syncs, and can fail.
 
 use std::io;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use crate::DiskFile;
 
-/// What is written whole or not at all.
+/// The unit of atomic writes.
 const SECTOR: usize = 512;
 
-/// A disk; clones are the same disk.
+/// Clones share the disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk(Arc<(Mutex<DiskContents>, Condvar)>);
 
-/// What a crash leaves of the writes since the last sync.
+/// Which unsynced writes survive a crash.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Keep {
     Nothing,
-    /// Some of their sectors, in no order; which ones depends on the seed.
+    /// A random subset of their sectors, chosen by the seed.
     Some(u64),
 }
 
 #[derive(Debug, Default)]
 struct DiskContents {
-    /// As the running program sees it.
+    /// The contents as the running program sees them.
     bytes: Vec<u8>,
-    /// As it was at the last sync.
+    /// The contents at the last sync.
     synced: Vec<u8>,
     /// Writes since then.
     unsynced: Vec<(usize, Vec<u8>)>,
@@ -32,7 +32,7 @@ struct DiskContents {
     writes: usize,
     broken: bool,
     held: bool,
-    /// A full disk has no blocks for what begins here.
+    /// If the disk is full, writes beyond this offset fail.
     full_from: Option<usize>,
 }
 
@@ -41,7 +41,7 @@ impl Disk {
         Self::default()
     }
 
-    /// The disk that is found when the power comes back. This one runs on.
+    /// A copy of the disk as a crash would leave it. This disk is not affected.
     pub(crate) fn after_a_crash(&self, keep: Keep) -> Self {
         let contents = self.lock();
         let mut bytes = contents.synced.clone();
@@ -62,7 +62,7 @@ impl Disk {
         Self::with(bytes)
     }
 
-    /// A copy of this disk with one byte damaged.
+    /// A copy of the disk with one byte inverted.
     pub(crate) fn with_a_flipped_byte(&self, offset: usize) -> Self {
         let mut bytes = self.lock().bytes.clone();
         bytes[offset] ^= 0xff;
@@ -81,28 +81,28 @@ impl Disk {
         self.lock().writes
     }
 
-    /// Every sync fails from now on.
+    /// Makes all further syncs fail.
     pub(crate) fn break_down(&self) {
         self.lock().broken = true;
     }
 
-    /// Syncs work again.
+    /// Makes syncs succeed again.
     pub(crate) fn mend(&self) {
         self.lock().broken = false;
     }
 
-    /// There is no room for more than the file has now.
+    /// Makes writes beyond the current size fail.
     pub(crate) fn fill_up(&self) {
         let mut contents = self.lock();
         contents.full_from = Some(contents.bytes.len());
     }
 
-    /// Somebody has made room.
+    /// Undoes `fill_up`.
     pub(crate) fn clear_up(&self) {
         self.lock().full_from = None;
     }
 
-    /// Syncs wait from now on, until they are let go.
+    /// Blocks syncs until `let_syncs_go`.
     pub(crate) fn hold_syncs(&self) {
         self.lock().held = true;
     }
@@ -122,7 +122,7 @@ impl Disk {
     }
 }
 
-/// The parts of a write that a disk writes whole or not at all.
+/// Splits a write at sector boundaries.
 fn sectors(offset: usize, data: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     let (first, others) = data.split_at((SECTOR - offset % SECTOR).min(data.len()));
     let others = others.chunks(SECTOR).enumerate();
@@ -151,7 +151,7 @@ impl DiskFile for Disk {
     fn sync(&self) -> Result<(), io::Error> {
         let mut contents = self.0.1.wait_while(self.lock(), |contents| contents.held).unwrap();
         if contents.broken {
-            // As Linux: they can be read, and no later sync writes them.
+            // As on Linux, the writes stay readable, but no later sync persists them.
             contents.unsynced.clear();
             return Err(io::Error::other("the disk is on fire"));
         }

@@ -1,4 +1,4 @@
-//! Real files on a disk that takes its time, and can be full.
+//! A real file system with a sync hook and a simulated full disk.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -10,7 +10,7 @@ use crate::{DiskFile, NewFile, RealFiles};
 
 type Hook = Box<dyn FnOnce() + Send>;
 
-/// Files; clones are on the same disk.
+/// Clones share the disk.
 #[derive(Clone, Default)]
 pub(crate) struct Files(Arc<Disk>);
 
@@ -18,32 +18,32 @@ pub(crate) struct Files(Arc<Disk>);
 struct Disk {
     at_the_next_sync: Mutex<Option<Hook>>,
     full: AtomicBool,
-    /// Without this it is found by writing alone.
-    says_so: AtomicBool,
+    /// Whether `room` reports the full disk. Otherwise only writes reveal it.
+    reports_full: AtomicBool,
 }
 
-/// How a full disk is noticed.
+/// How a full disk shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Full {
-    /// It says so.
+    /// Both `room` and writes reveal it.
     ToAll,
-    /// Only who writes is told.
+    /// Only writes reveal it.
     ToWriters,
 }
 
 impl Files {
-    /// Does this while a file is being synced for the next time.
+    /// Runs `hook` during the next file sync.
     pub(crate) fn at_the_next_sync(&self, hook: impl FnOnce() + Send + 'static) {
         *self.0.at_the_next_sync.lock().unwrap() = Some(Box::new(hook));
     }
 
-    /// There is room for nothing any more.
+    /// Makes the disk full.
     pub(crate) fn fill_up(&self, full: Full) {
-        self.0.says_so.store(full == Full::ToAll, Ordering::SeqCst);
+        self.0.reports_full.store(full == Full::ToAll, Ordering::SeqCst);
         self.0.full.store(true, Ordering::SeqCst);
     }
 
-    /// Somebody has made room.
+    /// Undoes `fill_up`.
     pub(crate) fn clear_up(&self) {
         self.0.full.store(false, Ordering::SeqCst);
     }
@@ -94,7 +94,7 @@ impl crate::Files for Files {
     }
 
     fn room(&self, _: &Path) -> io::Result<u64> {
-        Ok(if self.is_full() && self.0.says_so.load(Ordering::SeqCst) { 4096 } else { u64::MAX })
+        Ok(if self.is_full() && self.0.reports_full.load(Ordering::SeqCst) { 4096 } else { u64::MAX })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

@@ -1,20 +1,20 @@
-//! A replicated machine that keeps every command it was given.
+//! A state machine that records every command.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
 use blixard_types::LogPosition;
 
-/// The command that this machine does not understand.
+/// A command that this state machine cannot apply.
 pub(crate) const UNKNOWN: &[u8] = b"from a newer version";
 
-/// Applies a command by remembering it; the outcome is its number and itself.
+/// Records commands. The outcome of a command is its sequence number and its bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder(Mutex<Vec<Vec<u8>>>);
 
 impl Recorder {
     pub(crate) const UNKNOWN: &[u8] = UNKNOWN;
-    /// The command at which it panics.
+    /// A command that causes a panic.
     pub(crate) const BUG: &[u8] = b"a bug";
 
     pub(crate) fn new() -> Arc<Self> {

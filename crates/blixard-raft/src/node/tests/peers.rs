@@ -1,4 +1,4 @@
-//! Three nodes: elections, replication, cuts.
+//! Tests elections, replication and partitions with three nodes.
 
 use blixard_core::ports::consensus::{Consensus as _, LinearizeError, ProposeError, RaftStatus};
 use blixard_core::ports::peer::PeerCall;
@@ -9,7 +9,7 @@ use crate::testing::{Cluster, Keep, Killed, until};
 const ALL: [u64; 3] = [1, 2, 3];
 
 #[tokio::test]
-async fn what_the_leader_applies_the_others_apply_too() {
+async fn followers_apply_leaders_commands() {
     let cluster = Cluster::of_three().await;
 
     cluster.propose_many(&ALL, 0..50).await;
@@ -19,7 +19,7 @@ async fn what_the_leader_applies_the_others_apply_too() {
 }
 
 #[tokio::test]
-async fn a_follower_names_the_leader() {
+async fn follower_redirects_to_leader() {
     let cluster = Cluster::of_three().await;
 
     let refused = cluster.node(2).propose(b"a".to_vec()).await;
@@ -31,7 +31,7 @@ async fn a_follower_names_the_leader() {
 }
 
 #[tokio::test]
-async fn a_follower_that_was_killed_catches_up() {
+async fn killed_follower_catches_up() {
     let mut cluster = Cluster::of_three().await;
     cluster.propose_many(&ALL, 0..20).await;
 
@@ -44,7 +44,7 @@ async fn a_follower_that_was_killed_catches_up() {
 }
 
 #[tokio::test]
-async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
+async fn leader_failover_keeps_acknowledged_commands() {
     let mut cluster = Cluster::of_three().await;
     cluster.propose_many(&ALL, 0..20).await;
 
@@ -58,11 +58,11 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
 }
 
 #[tokio::test]
-async fn a_node_that_was_cut_off_does_not_depose_the_leader_when_it_is_back() {
+async fn healed_node_does_not_depose_leader() {
     let cluster = Cluster::of_three().await;
     let before = cluster.node(1).raft_status();
     cluster.cut_off(3);
-    // It would stand if it could: it has asked many times.
+    // Wait for several pre-votes, which show that the node tries to campaign.
     let asked = || cluster.hub.calls(NodeId(1), PeerCall::PreVote);
     while asked() < 4 {
         cluster.propose(&[1, 2], "meanwhile").await;
@@ -78,7 +78,7 @@ async fn a_node_that_was_cut_off_does_not_depose_the_leader_when_it_is_back() {
 }
 
 #[tokio::test]
-async fn a_leader_without_a_quorum_serves_neither_writes_nor_linearizable_reads() {
+async fn isolated_leader_rejects_writes_and_reads() {
     let cluster = Cluster::of_three().await;
     cluster.propose_many(&ALL, 0..10).await;
     cluster.cut_off(1);
@@ -106,7 +106,7 @@ async fn a_leader_without_a_quorum_serves_neither_writes_nor_linearizable_reads(
 }
 
 #[tokio::test]
-async fn a_leader_that_hears_nobody_but_is_heard_gives_way() {
+async fn leader_that_cannot_receive_is_replaced() {
     let cluster = Cluster::of_three().await;
     for other in [2, 3] {
         cluster.hub.cut_way(NodeId(other), NodeId(1));
@@ -122,7 +122,7 @@ async fn a_leader_that_hears_nobody_but_is_heard_gives_way() {
 }
 
 #[tokio::test]
-async fn links_that_lose_and_delay_messages_only_slow_things_down() {
+async fn lossy_links_lose_no_commands() {
     let cluster = Cluster::of_three().await;
     for other in [2, 3] {
         cluster.hub.lose(NodeId(1), NodeId(other), 5);
@@ -135,14 +135,14 @@ async fn links_that_lose_and_delay_messages_only_slow_things_down() {
         cluster.hub.heal(NodeId(1), NodeId(other));
     }
     let agreed = cluster.agree(&ALL).await;
-    // Nothing twice, nothing lost; a proposal whose outcome was unknown may be there twice.
+    // Compare distinct commands, because a proposal with an unknown outcome may be applied twice.
     let distinct: std::collections::BTreeSet<_> = agreed.iter().collect();
     assert_eq!(distinct.len(), 50);
     cluster.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_cheap_read_sees_every_write_that_was_answered_before_it() {
+async fn lease_read_sees_acknowledged_writes() {
     let cluster = Cluster::of_three().await;
     for n in 0..20 {
         cluster.propose_many(&ALL, n..=n).await;
@@ -154,7 +154,7 @@ async fn a_cheap_read_sees_every_write_that_was_answered_before_it() {
 }
 
 #[tokio::test]
-async fn a_leader_that_was_restarted_alone_follows() {
+async fn restarted_leader_does_not_resume_its_term() {
     let mut cluster = Cluster::of_three().await;
     cluster.propose_many(&ALL, 0..10).await;
     let term = cluster.node(1).raft_status().term;
@@ -162,16 +162,17 @@ async fn a_leader_that_was_restarted_alone_follows() {
     cluster.bounce(1).await;
     until(cluster.node(1), |raft_status| raft_status.leader.is_some()).await;
 
-    // It does not resume its old term: its disk may lack what the others hold.
+    // Its disk may lack entries that the others hold.
     let resumed = |raft_status: &RaftStatus| raft_status.term == term && raft_status.leads();
     assert!(!resumed(&cluster.node(1).raft_status()));
     assert_eq!(cluster.agree(&ALL).await.len(), 10);
     cluster.shutdown().await;
 }
 
-/// Its word is broken, and what it had acknowledged may be lost; but its leader neither panics nor asks it for ever.
+/// This violates Raft's assumptions and may lose acknowledged entries, but the leader must neither panic nor retry
+/// indefinitely.
 #[tokio::test]
-async fn a_follower_whose_log_is_older_than_it_was_is_sent_what_it_lacks() {
+async fn follower_with_reverted_log_catches_up() {
     let mut cluster = Cluster::of_three().await;
     let leader = cluster.leader_among(&ALL).await;
     let follower = 1 + leader % 3;

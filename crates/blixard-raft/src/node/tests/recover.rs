@@ -1,4 +1,4 @@
-//! A member that is left, when the others are gone for ever.
+//! Tests recovery of the only surviving member.
 
 use blixard_core::ports::consensus::{Consensus as _, RaftStatus};
 use blixard_types::NodeId;
@@ -11,10 +11,10 @@ use crate::{RaftNode, RaftOptions};
 
 const NEW: &[u8] = b"a new incarnation";
 
-/// What is left of the second of three nodes that had agreed on so many commands.
+/// The disk of node 2 after a three-node cluster has committed `commands` commands.
 async fn left(commands: u32, change: fn(&mut RaftOptions)) -> Killed {
     let mut cluster = Cluster::with(change).await;
-    // A node applies what the two others have made durable. Without the third, nothing is agreed before the second has it.
+    // With node 3 cut off, every committed entry must be durable on node 2.
     cluster.cut_off(3);
     cluster.propose_many(&[1, 2], 0..commands).await;
     cluster.agree(&[1, 2]).await;
@@ -39,7 +39,7 @@ fn stand_alone(number: u64, left: &Killed, command: Option<&[u8]>) -> (Result<()
     (done, machine.commands())
 }
 
-/// Opens what is left, with nobody else in the world.
+/// Opens the survivor without peers.
 async fn open(left: &Killed) -> (RaftNode, std::sync::Arc<Recorder>) {
     let machine = Recorder::new();
     let disk = Box::new(left.disk.clone());
@@ -47,12 +47,12 @@ async fn open(left: &Killed) -> (RaftNode, std::sync::Arc<Recorder>) {
 }
 
 #[tokio::test]
-async fn who_is_left_leads_alone_with_all_that_it_had_and_what_was_decided() {
+async fn survivor_leads_with_full_log_and_recovery_command() {
     for change in [|_: &mut RaftOptions| (), |options: &mut RaftOptions| options.checkpoint_every = 7] {
         let left = left(20, change).await;
         let (done, seen) = stand_alone(2, &left, Some(NEW));
         done.unwrap();
-        assert_eq!(seen.len(), 20, "the state is known when it is decided");
+        assert_eq!(seen.len(), 20, "the whole log is applied before the decision");
 
         let (node, machine) = open(&left).await;
         assert!(node.is_only_voter().await.unwrap());
@@ -68,7 +68,7 @@ async fn who_is_left_leads_alone_with_all_that_it_had_and_what_was_decided() {
 }
 
 #[tokio::test]
-async fn without_a_decision_nothing_changes() {
+async fn recovery_without_command_changes_nothing() {
     let left = left(3, |_| ()).await;
     let (done, seen) = stand_alone(2, &left, None);
     done.unwrap();
@@ -79,7 +79,7 @@ async fn without_a_decision_nothing_changes() {
 }
 
 #[tokio::test]
-async fn it_can_be_done_again() {
+async fn recovery_can_be_repeated() {
     let left = left(3, |_| ()).await;
     stand_alone(2, &left, Some(NEW)).0.unwrap();
     let (done, seen) = stand_alone(2, &left, Some(b"another"));
@@ -93,7 +93,7 @@ async fn it_can_be_done_again() {
 }
 
 #[test]
-fn who_has_no_log_is_told_so() {
+fn recovery_without_log_fails() {
     let directory = tempfile::tempdir().unwrap();
     let refused = RaftNode::stand_alone(&options(directory.path()), Recorder::new().as_ref(), || None);
     assert!(matches!(refused, Err(AloneError::NoLog(_))), "{refused:?}");
@@ -102,5 +102,5 @@ fn who_has_no_log_is_told_so() {
     std::fs::write(&empty, "").unwrap();
     let refused = RaftNode::stand_alone(&options(directory.path()), Recorder::new().as_ref(), || None);
     assert!(matches!(refused, Err(AloneError::NoLog(_))), "{refused:?}");
-    assert_eq!(std::fs::metadata(empty).unwrap().len(), 0, "it would pass for a log from now on");
+    assert_eq!(std::fs::metadata(empty).unwrap().len(), 0, "the empty file was initialised as a log");
 }

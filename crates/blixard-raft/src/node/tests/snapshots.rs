@@ -1,4 +1,4 @@
-//! Snapshots from node to node: whole, or not at all.
+//! Tests that snapshots are transferred and installed atomically.
 
 use std::fs;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ fn often(options: &mut RaftOptions) {
     options.keep_entries = 0;
 }
 
-/// Cuts node 3 off and has the others purge what it lacks.
+/// Partitions node 3 until the others have purged the entries that it lacks.
 async fn leave_behind(cluster: &Cluster) {
     cluster.cut_off(3);
     let last = cluster.node(3).raft_status().last_log.unwrap().index;
@@ -37,7 +37,7 @@ async fn leave_behind(cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn a_follower_behind_the_purge_is_sent_a_snapshot_and_restarts_from_it() {
+async fn lagging_follower_gets_snapshot_and_restarts_from_it() {
     let mut cluster = Cluster::with(often).await;
     leave_behind(&cluster).await;
     assert_eq!(cluster.hub.snapshots(), 0);
@@ -52,11 +52,11 @@ async fn a_follower_behind_the_purge_is_sent_a_snapshot_and_restarts_from_it() {
 }
 
 #[tokio::test]
-async fn a_checkpoint_that_has_gone_bad_is_written_anew_for_the_follower_that_needs_it() {
+async fn corrupt_checkpoint_is_rewritten_for_follower() {
     let cluster = Cluster::with(often).await;
     leave_behind(&cluster).await;
     for number in [1, 2] {
-        // One of all that there is, so that none is under way and the new one has the same name.
+        // Checkpoint the whole log, so that no checkpoint is in progress and the new one gets the same name.
         let raft = cluster.node(number).raft();
         cluster.agree(&[1, 2]).await;
         while raft.metrics().borrow_watched().snapshot != raft.metrics().borrow_watched().last_applied {
@@ -75,7 +75,7 @@ async fn a_checkpoint_that_has_gone_bad_is_written_anew_for_the_follower_that_ne
 }
 
 #[tokio::test]
-async fn what_a_checkpoint_covers_and_the_log_still_has_is_purged_at_the_next_start() {
+async fn pending_purge_runs_at_next_start() {
     let directory = tempfile::tempdir().unwrap();
     let open = |keep_entries| {
         let options = RaftOptions { keep_entries, ..RaftOptions::new(NodeId(1), directory.path()) };
@@ -95,9 +95,9 @@ async fn what_a_checkpoint_covers_and_the_log_still_has_is_purged_at_the_next_st
     node.shutdown().await;
 }
 
-/// It answers heartbeats and votes, so that nobody takes it for dead.
+/// The follower still answers heartbeats and votes, so it does not look dead.
 #[tokio::test]
-async fn a_follower_whose_disk_hangs_does_not_keep_the_log_of_its_leader_long() {
+async fn follower_with_hung_disk_does_not_block_purge() {
     let cluster = Cluster::with(|options| {
         often(options);
         options.answer_limit = Duration::from_millis(300);
@@ -120,7 +120,7 @@ async fn a_follower_whose_disk_hangs_does_not_keep_the_log_of_its_leader_long() 
 
 /// A thousand entries of the largest size would be a gigabyte.
 #[tokio::test]
-async fn a_log_of_large_entries_is_purged_by_its_bytes_and_who_needs_them_is_sent_a_snapshot() {
+async fn large_entries_are_purged_by_size() {
     let cluster = Cluster::with(|options| {
         options.checkpoint_bytes = 64 * 1024;
         options.keep_bytes = 16 * 1024;
@@ -132,7 +132,7 @@ async fn a_log_of_large_entries_is_purged_by_its_bytes_and_who_needs_them_is_sen
         let purged = cluster.node(number).raft().metrics().borrow_watched().purged;
         purged.is_some_and(|id| id.index > last + 50)
     };
-    // A checkpoint that is being written while the last entries come is followed by none of its own.
+    // Keep writing, because entries that arrive during a checkpoint do not trigger another one.
     let mut written = 0;
     while !(purged(1) && purged(2)) {
         cluster.propose(&[1, 2], &format!("{written:4000}")).await;
@@ -147,7 +147,7 @@ async fn a_log_of_large_entries_is_purged_by_its_bytes_and_who_needs_them_is_sen
 }
 
 #[tokio::test]
-async fn a_snapshot_that_arrives_damaged_is_sent_again_until_it_is_whole() {
+async fn damaged_snapshot_is_resent() {
     let cluster = Cluster::with(often).await;
     leave_behind(&cluster).await;
     cluster.hub.damage_snapshots(true);
@@ -166,7 +166,7 @@ async fn a_snapshot_that_arrives_damaged_is_sent_again_until_it_is_whole() {
     cluster.shutdown().await;
 }
 
-/// A node that knows nothing, and a snapshot for it.
+/// An empty node, and a snapshot for it.
 struct Lone {
     directory: tempfile::TempDir,
     node: RaftNode,
@@ -199,7 +199,7 @@ impl Lone {
         self.node.take_snapshot(pieces).await
     }
 
-    /// Nothing was taken, nothing is left over, and the node lives.
+    /// Asserts that nothing was installed, no file remains, and the node still runs.
     fn assert_untouched(&self) {
         assert!(self.machine.commands().is_empty());
         assert_eq!(fs::read_dir(self.directory.path().join("checkpoints")).unwrap().count(), 0);
@@ -212,7 +212,7 @@ fn pieces(file: &[u8]) -> Vec<Result<Bytes, SenderGone>> {
 }
 
 #[tokio::test]
-async fn a_whole_snapshot_is_installed_and_survives_a_restart() {
+async fn installed_snapshot_survives_restart() {
     let lone = Lone::new().await;
 
     let answer = lone.take(pieces(&lone.file)).await.unwrap();
@@ -231,7 +231,7 @@ async fn a_whole_snapshot_is_installed_and_survives_a_restart() {
 }
 
 #[tokio::test]
-async fn a_torn_snapshot_is_refused_at_every_length() {
+async fn truncated_snapshot_is_rejected() {
     let lone = Lone::new().await;
     for length in 0..lone.file.len() {
         let refused = lone.take(pieces(&lone.file[..length])).await;
@@ -242,7 +242,7 @@ async fn a_torn_snapshot_is_refused_at_every_length() {
 }
 
 #[tokio::test]
-async fn a_snapshot_with_any_byte_changed_is_refused() {
+async fn corrupt_snapshot_is_rejected() {
     let lone = Lone::new().await;
     for position in 0..lone.file.len() {
         let mut file = lone.file.clone();
@@ -255,7 +255,7 @@ async fn a_snapshot_with_any_byte_changed_is_refused() {
 }
 
 #[tokio::test]
-async fn a_snapshot_whose_sender_goes_away_is_forgotten() {
+async fn interrupted_snapshot_is_discarded() {
     let lone = Lone::new().await;
     let mut sent = pieces(&lone.file);
     sent.push(Err(SenderGone { reason: "killed".to_owned() }));
@@ -268,7 +268,7 @@ async fn a_snapshot_whose_sender_goes_away_is_forgotten() {
 }
 
 #[tokio::test]
-async fn a_snapshot_of_a_deposed_leader_is_not_installed() {
+async fn snapshot_of_deposed_leader_is_ignored() {
     let lone = Lone::new().await;
     lone.take(pieces(&lone.file)).await.unwrap();
     let head = wire::request(Route { from: 2, to: 3 }, &Vote::new_committed(4, 2)).unwrap();
@@ -287,7 +287,7 @@ async fn a_snapshot_of_a_deposed_leader_is_not_installed() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_refused_until_there_is_room_for_its_checkpoint() {
+async fn snapshot_is_rejected_while_disk_is_full() {
     let files = Files::default();
     let lone = Lone::on(&files).await;
     let filling = files.clone();
