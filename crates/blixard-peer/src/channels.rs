@@ -1,9 +1,7 @@
-//! Channels to peers: one for each kind of traffic, so that none waits for another.
-//!
-//! Owns when a peer that failed is tried again. Shared by all who talk to peers.
+//! Channels to peers, one per kind of traffic, so that no kind delays another.
 //!
 //! ```text
-//! new ─► works ◄─► resting: refuses at once until its time is over, which doubles with each failure
+//! new ─► healthy ◄─► backing off: fails immediately until the delay, which doubles per failure, has passed
 //! ```
 
 use std::collections::BTreeMap;
@@ -17,21 +15,21 @@ use tonic::transport::Channel;
 
 use crate::dialer::Dialer;
 
-/// How long a peer rests after it failed, first and at most. The most bounds how late a peer that is back
-/// is found, and how often one that is away is tried.
-const REST_FIRST: Duration = Duration::from_millis(10);
-const REST_MOST: Duration = Duration::from_millis(250);
+/// Bounds of the backoff after a failure. The maximum limits both how late a recovered peer is noticed and how often a
+/// dead one is tried.
+const BACKOFF_MIN: Duration = Duration::from_millis(10);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// What a connection is for.
+/// The kind of traffic on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChannelKind {
-    /// Appended entries: bulk, in order.
+    /// Appended entries: bulk data, in order.
     Append,
-    /// Heartbeats and votes: small, and must not wait.
+    /// Heartbeats and votes: small and latency-sensitive.
     Calls,
-    /// Snapshots: the most bulk.
+    /// Snapshots: the largest transfers.
     Snapshots,
-    /// Requests of users that are passed on, and all that is not consensus.
+    /// Forwarded user requests, and all other non-Raft traffic.
     Requests,
 }
 
@@ -48,18 +46,18 @@ pub struct Channels {
 struct State {
     address: String,
     channel: Channel,
-    rest: Mutex<Rest>,
+    backoff: Mutex<Backoff>,
 }
 
 #[derive(Debug, Default)]
-struct Rest {
-    /// How often it failed since it last worked.
+struct Backoff {
+    /// Number of consecutive failures.
     failures: u32,
     until: Option<Instant>,
     reason: String,
 }
 
-/// A channel to one peer, and where to tell how it went.
+/// A channel to one peer, with methods to report success and failure.
 #[derive(Debug, Clone)]
 pub struct Link {
     peer: NodeId,
@@ -67,36 +65,35 @@ pub struct Link {
 }
 
 impl Channels {
-    /// No channels yet.
     pub fn new(dialer: Arc<dyn Dialer>) -> Self {
         Self { dialer, links: Arc::default() }
     }
 
-    /// The channel to a peer.
+    /// Returns the channel to a peer.
     ///
     /// # Errors
-    /// At once while the peer rests after a failure, and when its address is of no use.
-    pub fn link(&self, peer: &PeerAddress, lane: ChannelKind) -> Result<Link, PeerError> {
-        let state = self.state(peer, lane)?;
-        let rest = lock(&state.rest);
-        if let Some(until) = rest.until
+    /// Fails immediately during the backoff after a failure, or if the address is invalid.
+    pub fn link(&self, peer: &PeerAddress, kind: ChannelKind) -> Result<Link, PeerError> {
+        let state = self.state(peer, kind)?;
+        let backoff = lock(&state.backoff);
+        if let Some(until) = backoff.until
             && Instant::now() < until
         {
-            let reason = format!("it failed a moment ago: {}", rest.reason);
+            let reason = format!("backing off after a failure: {}", backoff.reason);
             return Err(PeerError::Unreachable { node: peer.node, reason });
         }
-        drop(rest);
+        drop(backoff);
         Ok(Link { peer: peer.node, state })
     }
 
-    /// Lets go of all connections to a node, say one that is no member any more.
+    /// Drops all channels to a node, for example after its removal.
     pub fn forget(&self, node: NodeId) {
         lock(&self.links).retain(|(known, _), _| *known != node);
     }
 
-    fn state(&self, peer: &PeerAddress, lane: ChannelKind) -> Result<Arc<State>, PeerError> {
+    fn state(&self, peer: &PeerAddress, kind: ChannelKind) -> Result<Arc<State>, PeerError> {
         let mut links = lock(&self.links);
-        let known = links.get(&(peer.node, lane)).filter(|known| known.address == peer.address);
+        let known = links.get(&(peer.node, kind)).filter(|known| known.address == peer.address);
         if let Some(known) = known {
             return Ok(Arc::clone(known));
         }
@@ -104,47 +101,45 @@ impl Channels {
             .dialer
             .channel(peer)
             .map_err(|error| PeerError::Unreachable { node: peer.node, reason: error.to_string() })?;
-        let state = Arc::new(State { address: peer.address.clone(), channel, rest: Mutex::default() });
-        links.insert((peer.node, lane), Arc::clone(&state));
+        let state = Arc::new(State { address: peer.address.clone(), channel, backoff: Mutex::default() });
+        links.insert((peer.node, kind), Arc::clone(&state));
         Ok(state)
     }
 }
 
 impl Link {
-    /// The channel.
     pub fn channel(&self) -> Channel {
         self.state.channel.clone()
     }
 
-    /// Who is at the other end.
     pub fn peer(&self) -> NodeId {
         self.peer
     }
 
-    /// The peer has answered.
+    /// Records a response, which ends the backoff.
     pub fn worked(&self) {
-        let mut rest = lock(&self.state.rest);
-        if rest.failures > 0 {
-            tracing::info!(node = %self.peer, "the connection works again");
-            *rest = Rest::default();
+        let mut backoff = lock(&self.state.backoff);
+        if backoff.failures > 0 {
+            tracing::info!(node = %self.peer, "connection to peer restored");
+            *backoff = Backoff::default();
         }
     }
 
-    /// The connection failed: the peer rests for a while.
+    /// Records a failure, which starts or extends the backoff.
     pub fn failed(&self, reason: &str) {
-        let mut rest = lock(&self.state.rest);
-        if rest.failures == 0 {
-            tracing::info!(node = %self.peer, reason, "the connection has failed");
+        let mut backoff = lock(&self.state.backoff);
+        if backoff.failures == 0 {
+            tracing::info!(node = %self.peer, reason, "connection to peer failed");
         }
-        let delay = REST_FIRST.saturating_mul(1 << rest.failures.min(16)).min(REST_MOST);
-        rest.failures = rest.failures.saturating_add(1);
-        rest.until = Some(Instant::now() + delay);
-        reason.clone_into(&mut rest.reason);
+        let delay = BACKOFF_MIN.saturating_mul(1 << backoff.failures.min(16)).min(BACKOFF_MAX);
+        backoff.failures = backoff.failures.saturating_add(1);
+        backoff.until = Some(Instant::now() + delay);
+        reason.clone_into(&mut backoff.reason);
     }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No value is left half changed.
+    // No code panics in the middle of an update, so a poisoned lock is safe to use.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

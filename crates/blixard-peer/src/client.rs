@@ -1,7 +1,6 @@
-//! The asking side: messages to peers.
+//! The client side of the Raft transport.
 //!
-//! Owns which status of gRPC means what. Codes that only [`service`](crate::service) gives are refusals;
-//! all others are the connection's.
+//! Status codes that the peer's [`service`](crate::service) returns are refusals. All others are connection errors.
 
 use std::error::Error as _;
 use std::pin::Pin;
@@ -20,14 +19,13 @@ use tonic::{Code, ConnectError, Status};
 use crate::MAX_MESSAGE_BYTES;
 use crate::channels::{ChannelKind, Channels, Link};
 
-/// Peers over gRPC.
+/// The Raft transport over gRPC.
 #[derive(Debug, Clone)]
 pub struct GrpcPeers {
     channels: Channels,
 }
 
 impl GrpcPeers {
-    /// Talks to peers on these channels.
     pub fn new(channels: Channels) -> Self {
         Self { channels }
     }
@@ -43,10 +41,10 @@ fn message(content: Bytes) -> PeerMessage {
     PeerMessage { content, last: false }
 }
 
-/// Messages on their way.
+/// An outgoing message stream.
 struct Messages {
     contents: Fuse<Outgoing>,
-    /// What follows them.
+    /// The end marker to send after the contents, if any.
     end: Option<PeerMessage>,
 }
 
@@ -63,8 +61,8 @@ impl Stream for Messages {
     }
 }
 
-/// What an answer says of the connection.
-fn heard<T>(link: &Link, answer: Result<T, Status>) -> Result<T, PeerError> {
+/// Records the result on the link and maps the error.
+fn record_result<T>(link: &Link, answer: Result<T, Status>) -> Result<T, PeerError> {
     match answer {
         Ok(answer) => {
             link.worked();
@@ -95,7 +93,7 @@ fn is_refusal(code: Code) -> bool {
         | Code::FailedPrecondition
         | Code::DataLoss
         | Code::Aborted
-        // Of a middleware before the service, or of a program without it.
+        // These come from middleware, or from a peer without this service.
         | Code::PermissionDenied
         | Code::Unauthenticated
         | Code::Unimplemented
@@ -148,7 +146,7 @@ impl PeerTransport for GrpcPeers {
         Box::pin(async move {
             let link = link?;
             let answers = client(&link).append(messages).await;
-            let answers = heard(&link, answers)?.into_inner();
+            let answers = record_result(&link, answers)?.into_inner();
             let contents = answers.map(move |answer| match answer {
                 Ok(answer) => Ok(answer.content),
                 Err(status) => Err(failed(&link, &status)),
@@ -173,7 +171,7 @@ impl PeerTransport for GrpcPeers {
                 PeerCall::PreVote => client.pre_vote(message(content)).await,
                 PeerCall::TransferLeadership => client.transfer_leadership(message(content)).await,
             };
-            Ok(heard(&link, answer)?.into_inner().content)
+            Ok(record_result(&link, answer)?.into_inner().content)
         })
     }
 
@@ -188,7 +186,7 @@ impl PeerTransport for GrpcPeers {
         Box::pin(async move {
             let link = link?;
             let answer = client(&link).install_snapshot(messages).await;
-            Ok(heard(&link, answer)?.into_inner().content)
+            Ok(record_result(&link, answer)?.into_inner().content)
         })
     }
 }

@@ -1,15 +1,14 @@
-//! Peers over gRPC: the port [`PeerTransport`](blixard_core::ports::peer::PeerTransport), kept by tonic.
+//! Implements the [`PeerTransport`](blixard_core::ports::peer::PeerTransport) port with gRPC.
 //!
-//! Owns the connections to other nodes: how many there are, when one is given up, how soon it is tried
-//! again. Refuses to know what the bytes of the consensus mean, and how a connection is secured: that
-//! is the [`Dialer`]'s affair.
+//! This crate manages the connections to other nodes: their number, timeouts and backoff. Raft messages are opaque
+//! bytes here, and the [`Dialer`] secures connections.
 //!
 //! ```text
 //! PeerTransport ─► GrpcPeers ─► Channels ─► Dialer ~~~ service() ─► PeerEndpoint
 //! ```
 //!
-//! Time is tokio's, connections are the dialer's, tasks are tonic's on the runtime that calls: a
-//! simulation can own all three.
+//! Time comes from tokio, connections come from the dialer, and tasks run on the caller's runtime, so a simulation can
+//! control all three.
 
 mod channels;
 mod client;
@@ -21,6 +20,6 @@ pub use client::GrpcPeers;
 pub use dialer::{DialError, Dialer, PlainDialer, configure};
 pub use server::{PeerService, configure_server, service};
 
-/// The largest message that is sent or taken. Appended entries come in messages of about 1 MiB, snapshots
-/// in pieces of less; the rest is room for one command of almost 1 MiB at the end of a message.
+/// The maximum message size. Append messages are about 1 MiB and snapshot chunks are smaller. The rest leaves space for
+/// a final command of almost 1 MiB.
 pub const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;

@@ -1,7 +1,7 @@
-//! The answering side: messages of peers, handed to a [`PeerEndpoint`](blixard_core::ports::peer::PeerEndpoint).
+//! The server side of the Raft transport, which passes messages to a
+//! [`PeerEndpoint`](blixard_core::ports::peer::PeerEndpoint).
 //!
-//! Owns which refusal becomes which status. Refuses to decide who may call: that is for whoever puts
-//! this behind a listener.
+//! The listener that hosts this service must authorise callers.
 
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::peer::{Arriving, PeerCall, PeerRefusal, SenderGone, SharedPeerEndpoint};
@@ -12,9 +12,9 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::MAX_MESSAGE_BYTES;
-use crate::dialer::{SILENCE, WINDOW_BYTES};
+use crate::dialer::{KEEPALIVE, WINDOW_BYTES};
 
-/// RaftService.
+/// The implementation of `RaftService`.
 pub struct PeerService {
     endpoint: SharedPeerEndpoint,
 }
@@ -25,19 +25,19 @@ impl std::fmt::Debug for PeerService {
     }
 }
 
-/// The service to put behind a listener.
+/// Creates the gRPC service.
 pub fn service(endpoint: SharedPeerEndpoint) -> RaftServiceServer<PeerService> {
     RaftServiceServer::new(PeerService { endpoint })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)
         .max_encoding_message_size(MAX_MESSAGE_BYTES)
 }
 
-/// Sets what holds for every listener for peers, but for `TCP_NODELAY`: whoever accepts connections must
-/// set that on each, or small answers wait for an acknowledgement of the ones before.
+/// Applies the settings that all peer listeners share. The caller must also set `TCP_NODELAY` on each accepted
+/// connection, or small responses wait for the acknowledgement of earlier ones.
 pub fn configure_server(server: Server) -> Server {
     server
-        .http2_keepalive_interval(Some(SILENCE))
-        .http2_keepalive_timeout(Some(SILENCE))
+        .http2_keepalive_interval(Some(KEEPALIVE))
+        .http2_keepalive_timeout(Some(KEEPALIVE))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
 }
@@ -56,19 +56,19 @@ fn gone(reason: impl Into<String>) -> SenderGone {
     SenderGone { reason: reason.into() }
 }
 
-/// Appended messages. tonic takes a stream that was reset for one that has ended; here either will do.
+/// The contents of an append stream. tonic reports a reset stream as a normal end, which is harmless here.
 fn appended(messages: Streaming<PeerMessage>) -> Arriving {
     messages.map(|message| message.map(|m| m.content).map_err(|status| gone(status.message()))).boxed()
 }
 
-/// The pieces of a snapshot; one that ends without its mark is not whole.
+/// The chunks of a snapshot. A stream without the end marker is an error.
 fn pieces(messages: Streaming<PeerMessage>) -> Arriving {
     let pieces = stream::unfold(Some(messages), |open| async move {
         let mut messages = open?;
         match messages.message().await {
             Ok(Some(message)) if message.last => None,
             Ok(Some(message)) => Some((Ok(message.content), Some(messages))),
-            Ok(None) => Some((Err(gone("the stream has ended early")), None)),
+            Ok(None) => Some((Err(gone("the stream ended prematurely")), None)),
             Err(status) => Some((Err(gone(status.message())), None)),
         }
     });

@@ -1,8 +1,8 @@
-//! The cluster's certificate authority.
+//! The cluster's certificate authority (CA).
 //!
-//! Its certificate may sign names of its own cluster alone, and no further authority. Certificates of
-//! nodes last a year; a node asks for its next one when a third of that is left. One that was away for longer still gets in
-//! with the old one if it is a member ([`PeerGate::counts`](crate::PeerGate::counts)), and has it renewed at once.
+//! The CA may sign only names in its own cluster's domain, and no intermediate CA. Node certificates last a year and
+//! are renewed in their last third. A member that was offline for longer can still connect with its expired certificate
+//! ([`PeerGate::counts`](crate::PeerGate::counts)), and renews it immediately.
 
 use std::fmt;
 
@@ -19,29 +19,29 @@ use time::{Duration, OffsetDateTime};
 use crate::credentials::SigningRequest;
 use crate::name::{cluster_domain, node_dns_name};
 
-/// Longer than the machines that it is made on last.
+/// Longer than the lifetime of the hardware.
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
-/// Long enough for a node that is switched off for months.
+/// Long enough for a node that is powered off for months.
 const NODE_LIFETIME: Duration = Duration::days(365);
 /// The organizational unit in the certificates of servers.
 pub(crate) const SERVERS: &str = "servers";
-/// How far the clocks of two nodes may be apart without a fresh certificate being refused.
+/// How far certificates are backdated, to tolerate clock skew between nodes.
 const CLOCK_SLACK: Duration = Duration::hours(1);
 
-/// The certificate of an authority: what every node trusts.
+/// The CA certificate, which every node trusts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Root(CertificateDer<'static>);
 
-/// Bytes that are no certificate.
+/// The bytes are not a certificate.
 #[derive(Debug, thiserror::Error)]
-#[error("the authority's certificate cannot be read")]
+#[error("cannot parse the CA certificate")]
 pub struct RootError;
 
 impl Root {
-    /// Takes a certificate (DER).
+    /// Wraps a DER certificate.
     ///
     /// # Errors
-    /// When it is none.
+    /// Fails if the bytes are not exactly one X.509 certificate.
     pub fn new(der: Vec<u8>) -> Result<Self, RootError> {
         use x509_parser::prelude::FromDer as _;
         let whole =
@@ -59,45 +59,38 @@ impl Root {
         &self.0
     }
 
-    /// What people compare, and what a join token carries.
+    /// The SHA-256 fingerprint, which operators compare and join tokens contain.
     #[must_use]
     pub fn fingerprint(&self) -> Sha256Hash {
         Sha256Hash::of(&self.0)
     }
 }
 
-/// Whom a certificate is for. The state of the cluster has counted its serial.
+/// The subject of a node certificate. Its serial number is already recorded in the cluster state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Subject {
-    /// The node.
     pub node: NodeId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// The certificate's number.
     pub serial: CertificateSerial,
-    /// Whether it is a server, for those that have not heard of it yet.
+    /// Whether the node is a server, for peers whose state does not know the node yet.
     pub server: bool,
 }
 
-/// An authority that can sign. Only on servers.
+/// A CA with its private key. Only servers have one.
 pub struct Authority {
     root: Root,
     key: KeyPair,
 }
 
-/// Why there is no authority.
+/// Why a CA cannot be created or loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// The key.
-    #[error("the authority's key cannot be used")]
+    #[error("cannot generate or parse the CA key")]
     Key(#[source] rcgen::Error),
-    /// The certificate.
-    #[error("the authority's certificate cannot be made")]
+    #[error("cannot create the CA certificate")]
     Certificate(#[source] rcgen::Error),
-    /// The two do not belong together.
-    #[error("the authority's key is not the one of its certificate")]
+    #[error("the CA key does not match the CA certificate")]
     Mismatch,
-    /// The certificate cannot be read.
     #[error(transparent)]
     Root(#[from] RootError),
 }
@@ -105,19 +98,18 @@ pub enum AuthorityError {
 /// Why a certificate was not issued.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The request is none, or its signature is not of its key.
-    #[error("the request for a certificate is not valid")]
+    /// The request is malformed or its signature is invalid.
+    #[error("the certificate signing request is invalid")]
     Request(#[source] rcgen::Error),
-    /// It could not be signed.
-    #[error("the certificate cannot be signed")]
+    #[error("cannot sign the certificate")]
     Sign(#[source] rcgen::Error),
 }
 
 impl Authority {
-    /// Makes the authority of a new cluster.
+    /// Creates the CA of a new cluster.
     ///
     /// # Errors
-    /// When the system gives no randomness.
+    /// Fails if the system provides no randomness.
     pub fn create(cluster: ClusterId, now: UnixMillis) -> Result<Self, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(AuthorityError::Key)?;
         let mut parameters = CertificateParams::default();
@@ -133,10 +125,10 @@ impl Authority {
         Ok(Self { root: Root(certificate.der().clone()), key })
     }
 
-    /// Puts together what was kept, or handed over by another server.
+    /// Loads a CA that was stored or fetched from another server.
     ///
     /// # Errors
-    /// When the key is none, or not of this certificate.
+    /// Fails if the key is invalid or does not match the certificate.
     pub fn load(root: Root, key_pem: &str) -> Result<Self, AuthorityError> {
         use x509_parser::prelude::FromDer as _;
         let key = KeyPair::from_pem(key_pem).map_err(AuthorityError::Key)?;
@@ -148,22 +140,21 @@ impl Authority {
         Ok(Self { root, key })
     }
 
-    /// Its certificate.
     #[must_use]
     pub fn root(&self) -> &Root {
         &self.root
     }
 
-    /// Its key, for the file of another server.
+    /// The private key, for storing it or sending it to another server.
     #[must_use]
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()
     }
 
-    /// Issues a node's certificate (DER). Of the request only the key counts.
+    /// Issues a node certificate (DER). Only the public key is taken from the request.
     ///
     /// # Errors
-    /// When the request does not prove that its key is there.
+    /// Fails if the request does not prove possession of the key.
     pub fn issue(
         &self,
         request: &SigningRequest,
@@ -181,7 +172,7 @@ impl Authority {
         (parameters.not_before, parameters.not_after) = validity(now, NODE_LIFETIME);
         parameters.serial_number = Some(SerialNumber::from(subject.serial.0));
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        // Every node is both: it dials, and is dialled.
+        // Every node is both a TLS client and a TLS server.
         parameters.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         parameters.use_authority_key_identifier_extension = true;

@@ -1,4 +1,4 @@
-//! What a node proves itself with: its key, and the certificate of it.
+//! A node's private key and certificate.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,45 +14,37 @@ use crate::peer::{PeerCertificateError, PeerIdentity};
 /// A node's private key (Ed25519). It never leaves the node.
 pub struct NodeKey(pub(crate) KeyPair);
 
-/// Asks for a certificate of a key, and proves that the key is there (PKCS #10, DER).
+/// A certificate signing request (PKCS #10, DER), which proves possession of the key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SigningRequest(pub Vec<u8>);
 
 /// Why a key or a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
-    /// No key could be made or read.
-    #[error("the key cannot be used")]
+    #[error("cannot generate or parse the key")]
     Key(#[source] rcgen::Error),
-    /// The request for a certificate could not be made.
-    #[error("the request for a certificate cannot be made")]
+    #[error("cannot create the certificate signing request")]
     Request(#[source] rcgen::Error),
-    /// The certificate names no node.
-    #[error("the certificate cannot be used")]
+    #[error("the node certificate is invalid")]
     Certificate(#[source] PeerCertificateError),
-    /// Key and certificate do not belong together.
-    #[error("the certificate is not one of this key")]
+    #[error("the certificate does not match the key")]
     Mismatch(#[source] rustls::Error),
 }
 
 impl NodeKey {
-    /// Makes a new one.
+    /// Generates a key.
     ///
     /// # Errors
-    /// When the system gives no randomness.
+    /// Fails if the system provides no randomness.
     pub fn generate() -> Result<Self, CredentialsError> {
         KeyPair::generate_for(&PKCS_ED25519).map(Self).map_err(CredentialsError::Key)
     }
 
-    /// Reads one that was kept.
     pub(crate) fn from_pem(pem: &str) -> Result<Self, CredentialsError> {
         KeyPair::from_pem(pem).map(Self).map_err(CredentialsError::Key)
     }
 
-    /// Asks for a certificate. What it should say is not asked for: the authority knows.
-    ///
-    /// # Errors
-    /// When the key cannot sign.
+    /// Creates a signing request. It has no subject, because the CA decides that.
     pub fn signing_request(&self) -> Result<SigningRequest, CredentialsError> {
         let mut parameters = CertificateParams::default();
         parameters.distinguished_name = rcgen::DistinguishedName::new();
@@ -71,8 +63,8 @@ impl fmt::Debug for NodeKey {
     }
 }
 
-/// A key, its certificate, and the authority's, which goes along so that those who know only its
-/// fingerprint can check the chain.
+/// A key and its certificate chain. The chain includes the CA certificate, so that a joining machine, which knows only
+/// the fingerprint, can verify it.
 #[derive(Debug, Clone)]
 pub struct Credentials {
     pub(crate) certified: Arc<CertifiedKey>,
@@ -80,10 +72,10 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Puts them together.
+    /// Combines a key, its certificate and the CA certificate.
     ///
     /// # Errors
-    /// When the certificate is none, names no node, or is of another key.
+    /// Fails if the certificate is invalid, names no node, or belongs to another key.
     pub fn new(key: &NodeKey, certificate: &[u8], root: &Root) -> Result<Self, CredentialsError> {
         let certificate = CertificateDer::from(certificate.to_vec());
         let identity = PeerIdentity::of(&certificate).map_err(CredentialsError::Certificate)?;
@@ -93,7 +85,7 @@ impl Credentials {
         Ok(Self { certified, identity })
     }
 
-    /// Who they say this node is.
+    /// The identity in the certificate.
     #[must_use]
     pub fn identity(&self) -> PeerIdentity {
         self.identity

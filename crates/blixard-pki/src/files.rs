@@ -1,10 +1,11 @@
-//! Keys and certificates on disk: `pki/` below the data directory, mode 0700, each file 0600 and whole.
+//! Keys and certificates in `pki/` in the data directory. The directory has mode 0700. Files have mode 0600 and are
+//! written atomically.
 //!
 //! ```text
-//! ca.crt    the authority's certificate             every node
-//! ca.key    its key                                 servers only
-//! node.pem  this node's key and its certificate     one file, so that renewing replaces both at once
-//! next.key  a key that waits for its certificate    while joining or renewing
+//! ca.crt    the CA certificate                  every node
+//! ca.key    the CA key                          servers only
+//! node.pem  this node's key and certificate     one file, so that renewal replaces both atomically
+//! next.key  a key awaiting its certificate      while joining or renewing
 //! ```
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -23,70 +24,59 @@ const AUTHORITY_KEY: &str = "ca.key";
 const NODE: &str = "node.pem";
 const NEXT_KEY: &str = "next.key";
 
-/// The folder of keys and certificates.
+/// The directory of keys and certificates.
 #[derive(Debug, Clone)]
 pub struct KeyFiles(PathBuf);
 
-/// Why a key or certificate cannot be kept or found.
+/// Why a key or certificate cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The disk.
+    /// An I/O error.
     #[error("cannot {step} {}", .path.display())]
     Step {
-        /// What was done.
+        /// The operation that failed.
         step: &'static str,
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
-    /// The file holds no certificate.
-    #[error("{} holds no certificate", .0.display())]
+    #[error("{} contains no certificate", .0.display())]
     NoCertificate(PathBuf),
-    /// A key or a certificate of this node.
-    #[error("{} cannot be used", .path.display())]
+    /// This node's key or certificate is invalid.
+    #[error("cannot use {}", .path.display())]
     Credentials {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         cause: CredentialsError,
     },
-    /// The authority.
-    #[error("{} cannot be used", .path.display())]
+    /// The CA key or certificate is invalid.
+    #[error("cannot use {}", .path.display())]
     Authority {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         cause: AuthorityError,
     },
 }
 
 impl KeyFiles {
-    /// The folder below a data directory. It is made when something is written.
+    /// The `pki` directory in `data_dir`. It is created on the first write.
     #[must_use]
     pub fn below(data_dir: &Path) -> Self {
         Self(data_dir.join("pki"))
     }
 
-    /// The folder.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.0
     }
 
-    /// Whether there is anything that speaks for a member of a cluster, whatever it is worth.
+    /// Whether a CA key or node certificate file exists, valid or not.
     #[must_use]
     pub fn are_there(&self) -> bool {
         [AUTHORITY_KEY, NODE].iter().any(|name| self.path(name).exists())
     }
 
-    /// The authority's certificate, if it is there.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Reads the CA certificate, if it exists.
     pub fn root(&self) -> Result<Option<Root>, FileError> {
         let Some(text) = self.read(ROOT)? else { return Ok(None) };
         let der = certificate(&text).ok_or_else(|| FileError::NoCertificate(self.path(ROOT)))?;
@@ -94,20 +84,14 @@ impl KeyFiles {
         Root::new(der).map(Some).map_err(|error| authority(error.into()))
     }
 
-    /// The authority, if its key is here.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Reads the CA, if this node has its key.
     pub fn authority(&self) -> Result<Option<Authority>, FileError> {
         let (Some(root), Some(key)) = (self.root()?, self.read(AUTHORITY_KEY)?) else { return Ok(None) };
         let authority = Authority::load(root, &key);
         authority.map(Some).map_err(|cause| FileError::Authority { path: self.path(AUTHORITY_KEY), cause })
     }
 
-    /// This node's key and certificate, if they are there.
-    ///
-    /// # Errors
-    /// When they cannot be read.
+    /// Reads this node's key and certificate, if they exist.
     pub fn credentials(&self) -> Result<Option<Credentials>, FileError> {
         let (Some(root), Some(text)) = (self.root()?, self.read(NODE)?) else { return Ok(None) };
         let der = certificate(&text).ok_or_else(|| FileError::NoCertificate(self.path(NODE)))?;
@@ -115,11 +99,8 @@ impl KeyFiles {
         credentials.map(Some).map_err(|cause| FileError::Credentials { path: self.path(NODE), cause })
     }
 
-    /// The key that waits for its certificate; made and kept where there is none, so that asking again
-    /// after an interruption asks for the same key.
-    ///
-    /// # Errors
-    /// When it cannot be read or written.
+    /// Returns the key that awaits its certificate, and generates and stores it if necessary. A retry after an
+    /// interruption therefore uses the same key.
     pub fn next_key(&self) -> Result<NodeKey, FileError> {
         let failed = |cause| FileError::Credentials { path: self.path(NEXT_KEY), cause };
         if let Some(text) = self.read(NEXT_KEY)? {
@@ -130,35 +111,23 @@ impl KeyFiles {
         Ok(key)
     }
 
-    /// Keeps the authority's certificate.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Stores the CA certificate.
     pub fn keep_root(&self, root: &Root) -> Result<(), FileError> {
         self.write(ROOT, &pem("CERTIFICATE", root.der()))
     }
 
-    /// Keeps the authority. The key first: with both, it is there.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Stores the CA. The key is written first, because the CA counts as present once both files exist.
     pub fn keep_authority(&self, authority: &Authority) -> Result<(), FileError> {
         self.write(AUTHORITY_KEY, &authority.key_pem())?;
         self.keep_root(authority.root())
     }
 
-    /// Keeps this node's key with its certificate (DER).
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Stores this node's key and certificate (DER).
     pub fn keep_credentials(&self, key: &NodeKey, certificate: &[u8]) -> Result<(), FileError> {
         self.write(NODE, &(key.0.serialize_pem() + &pem("CERTIFICATE", certificate)))
     }
 
-    /// Forgets the key that waited for its certificate, once that is kept.
-    ///
-    /// # Errors
-    /// When it cannot be removed.
+    /// Removes `next.key`. Call this after its certificate is stored.
     pub fn forget_next_key(&self) -> Result<(), FileError> {
         match fs::remove_file(self.path(NEXT_KEY)) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
@@ -181,21 +150,21 @@ impl KeyFiles {
         }
     }
 
-    /// Whole or not at all, also over a crash: a file beside it, synced, renamed, and the folder synced.
+    /// Writes atomically and durably: temporary file, fsync, rename, fsync of the directory.
     fn write(&self, name: &str, text: &str) -> Result<(), FileError> {
         let path = self.path(name);
         let step = |step| {
             let path = path.clone();
             move |cause| FileError::Step { step, path, cause }
         };
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.0).map_err(step("make the folder of"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.0).map_err(step("create the directory of"))?;
         let new = self.path(&format!("{name}.new"));
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         let mut file = options.open(&new).map_err(step("write"))?;
         file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(step("write"))?;
-        fs::rename(&new, &path).map_err(step("put in place"))?;
-        File::open(&self.0).and_then(|dir| dir.sync_all()).map_err(step("sync the folder of"))
+        fs::rename(&new, &path).map_err(step("replace"))?;
+        File::open(&self.0).and_then(|dir| dir.sync_all()).map_err(step("sync the directory of"))
     }
 }
 
@@ -203,7 +172,7 @@ fn certificate(pem: &str) -> Option<Vec<u8>> {
     CertificateDer::from_pem_slice(pem.as_bytes()).ok().map(|der| der.to_vec())
 }
 
-/// RFC 7468: 64 letters a line.
+/// Encodes PEM with 64 characters per line (RFC 7468).
 fn pem(label: &str, der: &[u8]) -> String {
     let body = data_encoding::BASE64.encode(der);
     let mut text = format!("-----BEGIN {label}-----\n");

@@ -1,13 +1,12 @@
-//! Who may speak in the cluster: its certificate authority, the nodes' certificates, join tokens, and TLS
-//! made of them.
+//! Authentication between nodes: the cluster's certificate authority (CA), node certificates, join tokens, and TLS
+//! configuration.
 //!
-//! Owns: keys and certificates, how they are kept in files, what a certificate must say, and the TLS
-//! settings of both sides. Refuses to know: who is a member; a [`PeerGate`] is asked at every handshake.
-//! Decides nothing else, and opens no connection itself.
+//! This crate does not know who is a member. It asks a [`PeerGate`] at every handshake, and opens no connections
+//! itself.
 //!
 //! ```text
-//! Authority ── issues ──▶ certificate of a node ── with its NodeKey ──▶ Credentials ──▶ MutualTls
-//! JoinToken ── names the authority by its fingerprint ──▶ joining_client: trusts that one alone
+//! Authority ── issues ──▶ node certificate ── with its NodeKey ──▶ Credentials ──▶ MutualTls
+//! JoinToken ── contains the CA's fingerprint ──▶ joining_client: trusts only that CA
 //! ```
 
 mod authority;

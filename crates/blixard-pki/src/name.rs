@@ -1,10 +1,10 @@
-//! How a certificate names a node: `node-<id>.<cluster id>.blixard`.
+//! Node names in certificates: `node-<id>.<cluster id>.blixard`.
 //!
-//! Whoever dials a node expects its name, so that it does not matter where the node is reached.
+//! A client verifies this name instead of the address, so a node's address may change.
 
 use blixard_types::{ClusterId, NodeId};
 
-/// The domain below which a cluster's names are.
+/// The domain that contains a cluster's node names.
 pub(crate) fn cluster_domain(cluster: ClusterId) -> String {
     format!("{cluster}.blixard")
 }
@@ -15,10 +15,10 @@ pub fn node_dns_name(node: NodeId, cluster: ClusterId) -> String {
     format!("node-{node}.{}", cluster_domain(cluster))
 }
 
-/// The node and the cluster that a name names.
+/// Parses a node's DNS name.
 pub(crate) fn parse_node_dns_name(name: &str) -> Option<(NodeId, ClusterId)> {
     let (node, rest) = name.strip_prefix("node-")?.split_once('.')?;
     let parsed = (NodeId(node.parse().ok()?), rest.strip_suffix(".blixard")?.parse().ok()?);
-    // One text for one node: no leading zeros, no sign.
+    // Accept only the canonical form, without leading zeros or a sign.
     (node_dns_name(parsed.0, parsed.1) == name).then_some(parsed)
 }

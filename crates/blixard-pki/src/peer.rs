@@ -1,4 +1,4 @@
-//! Who a certificate says the other side is.
+//! The identity in a peer's certificate.
 
 use blixard_core::ports::UnixMillis;
 use blixard_types::{CertificateSerial, ClusterId, NodeId};
@@ -9,42 +9,34 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::authority::SERVERS;
 use crate::name::parse_node_dns_name;
 
-/// A node, as its certificate names it. Only worth something once the chain has been verified.
+/// A node's identity according to its certificate. Trust it only after the chain has been verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerIdentity {
-    /// The node.
     pub node: NodeId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// The certificate.
     pub serial: CertificateSerial,
-    /// Whether it was a server's when it was issued. What the state says of the node counts before this.
+    /// Whether the node was a server when the certificate was issued. The cluster state takes precedence.
     pub server: bool,
-    /// From when on it is valid.
     pub not_before: UnixMillis,
-    /// Until when it is valid.
     pub not_after: UnixMillis,
 }
 
-/// Why a certificate names no node.
+/// Why a certificate is not a node certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerCertificateError {
-    /// It is no certificate.
-    #[error("it is no X.509 certificate")]
+    #[error("not an X.509 certificate")]
     Syntax,
-    /// It does not have exactly one name of the form that ours have.
-    #[error("it does not name exactly one node")]
+    #[error("the certificate does not name exactly one node")]
     Name,
-    /// Its serial number is none of ours.
-    #[error("its serial number is not one of a cluster")]
+    #[error("the certificate's serial number does not fit into 64 bits")]
     Serial,
 }
 
 impl PeerIdentity {
-    /// Reads it from a certificate.
+    /// Extracts the identity from a certificate.
     ///
     /// # Errors
-    /// When the certificate is not of the form that an [`Authority`](crate::Authority) issues.
+    /// Fails if the certificate does not have the form that an [`Authority`](crate::Authority) issues.
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, PeerCertificateError> {
         let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| PeerCertificateError::Syntax)?;
         let names = parsed.subject_alternative_name().ok().flatten();
@@ -64,7 +56,7 @@ impl PeerIdentity {
     }
 }
 
-/// DER integers have as few bytes as they can, and one more where the first would have its high bit.
+/// Parses a DER integer, which has minimal length and a leading zero byte if its high bit would be set.
 fn serial(raw: &[u8]) -> Option<CertificateSerial> {
     let digits = raw.strip_prefix(&[0]).unwrap_or(raw);
     let mut number = [0; 8];

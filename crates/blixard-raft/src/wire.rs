@@ -1,16 +1,15 @@
-//! The bytes that nodes send each other, except for snapshots (`checkpoint/snapshot.rs`).
+//! The wire format of Raft messages. Snapshots have their own (`checkpoint/snapshot.rs`).
 //!
-//! Owns the form on the wire, so that nodes understand each other whatever version of openraft each
-//! was built with. Integers are big endian; a log id is term, index; an optional one begins with 0 or 1:
+//! The format is independent of openraft's, so nodes built with different openraft versions interoperate. Integers are
+//! big endian. A log ID is a term and an index, and an optional value starts with a 0 or 1 byte:
 //!
 //! ```text
-//! request: version (1) │ from (8) │ to (8) │ body          answer: version (1) │ body
-//! append:  vote │ log id before? │ committed? │ first index (8) │ count (4) │ entries
+//! request: version (1) │ from (8) │ to (8) │ body          response: version (1) │ body
+//! append:  vote │ previous log ID? │ committed? │ first index (8) │ count (4) │ entries
 //! entry:   term (8) │ kind (1) │ length (4) │ payload
 //! ```
 //!
-//! A request that is not for this node is refused before its body is read: an address may have changed
-//! hands.
+//! A request for another node is rejected before its body is read, because an address may have been reassigned.
 
 use blixard_core::ports::peer::PeerRefusal;
 use bytes::{Buf, BufMut, Bytes};
@@ -22,38 +21,34 @@ use openraft::raft::{
 
 use crate::types::{Cmd, Entry, LogId, TypeConfig, Vote, log_id, node_id};
 
-/// The version of every message this program sends, and the only one it reads.
+/// The only message version that this binary sends and reads.
 const VERSION: u8 = 1;
 
 const BLANK: u8 = 0;
 const COMMAND: u8 = 1;
 const MEMBERSHIP: u8 = 2;
 
-/// Bytes of an appended message besides its entries, about.
+/// Approximate size of an append message without its entries.
 const APPEND_HEAD_BYTES: usize = 96;
-/// Bytes of an entry besides its payload.
+/// Size of an entry without its payload.
 const ENTRY_HEAD_BYTES: usize = 13;
 
-/// A message that cannot be read.
+/// Why a message cannot be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BadMessage {
-    /// Another program sent it.
-    #[error("it has version {found}, this program reads {VERSION}")]
+    #[error("the message has version {found}, this program reads {VERSION}")]
     Version { found: u8 },
-    /// It ends before it is complete.
-    #[error("it is cut short")]
+    #[error("the message is truncated")]
     Short,
-    /// It is longer than it should be.
-    #[error("{left} bytes are left over")]
+    #[error("the message has {left} trailing bytes")]
     Trailing { left: usize },
-    /// A byte that chooses between forms has a value without a form.
-    #[error("{what} is of kind {found}, which this program does not know")]
+    /// A tag byte has an unknown value.
+    #[error("{what} has unknown kind {found}")]
     Kind { what: &'static str, found: u8 },
-    /// Its entries are not those after the one it says is before them.
-    #[error("its entries begin with {first}, which does not follow {}", before.map_or("nothing".to_owned(), |index| index.to_string()))]
+    /// The entries do not follow the previous log ID.
+    #[error("the first entry is {first}, which does not follow {}", before.map_or("nothing".to_owned(), |index| index.to_string()))]
     Follows { first: u64, before: Option<u64> },
-    /// The membership in it cannot be read or written.
-    #[error("its membership cannot be read: {0}")]
+    #[error("invalid membership: {0}")]
     Membership(serde_json::Error),
 }
 
@@ -69,17 +64,17 @@ impl From<BadMessage> for PeerRefusal {
     }
 }
 
-/// Something that is sent.
+/// A value with a wire encoding.
 pub(crate) trait Message: Sized {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), BadMessage>;
     fn get(bytes: &mut Bytes) -> Result<Self, BadMessage>;
-    /// About how long it will be.
+    /// The approximate encoded size.
     fn size_hint(&self) -> usize {
         64
     }
 }
 
-/// Between whom a request goes.
+/// The sender and recipient of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) from: u64,
@@ -115,7 +110,7 @@ fn read_route(this: u64, bytes: &mut Bytes) -> Result<Route, PeerRefusal> {
     }
 }
 
-/// Encodes an answer.
+/// Encodes a response.
 pub(crate) fn answer(message: &impl Message) -> Result<Bytes, BadMessage> {
     let mut out = Vec::with_capacity(1 + message.size_hint());
     out.put_u8(VERSION);
@@ -123,7 +118,7 @@ pub(crate) fn answer(message: &impl Message) -> Result<Bytes, BadMessage> {
     Ok(out.into())
 }
 
-/// Decodes an answer.
+/// Decodes a response.
 pub(crate) fn read_answer<M: Message>(mut bytes: Bytes) -> Result<M, BadMessage> {
     version(&mut bytes)?;
     let message = M::get(&mut bytes)?;
@@ -167,7 +162,7 @@ impl Message for Option<LogId> {
     }
 
     fn get(bytes: &mut Bytes) -> Result<Self, BadMessage> {
-        if !flag("a log id", bytes)? {
+        if !flag("a log ID", bytes)? {
             return Ok(None);
         }
         let (term, index) = (bytes.try_get_u64()?, bytes.try_get_u64()?);
@@ -189,7 +184,7 @@ impl Message for AppendEntriesRequest<TypeConfig> {
         self.prev_log_id.put(out)?;
         self.leader_commit.put(out)?;
         out.put_u64(self.entries.first().map_or(0, |entry| entry.log_id.index));
-        // openraft sends thousands at most.
+        // openraft sends at most a few thousand entries.
         out.put_u32(u32::try_from(self.entries.len()).unwrap_or(u32::MAX));
         self.entries.iter().try_for_each(|entry| put_entry(entry, out))
     }
@@ -203,7 +198,7 @@ impl Message for AppendEntriesRequest<TypeConfig> {
         let follows = prev_log_id.map_or(Some(0), |before| before.index.checked_add(1));
         let end = first.checked_add(count).filter(|_| count == 0 || follows == Some(first));
         let end = end.ok_or(BadMessage::Follows { first, before: prev_log_id.map(|id| id.index) })?;
-        // What is read decides how much is kept, not what is claimed.
+        // Do not preallocate, because `count` is untrusted.
         let mut entries = Vec::new();
         for index in first..end {
             entries.push(get_entry(index, bytes)?);
@@ -216,7 +211,7 @@ impl Message for AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// How many bytes an entry takes, memberships aside.
+/// An entry's encoded size, ignoring membership payloads.
 pub(crate) fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         EntryPayload::Normal(command) => ENTRY_HEAD_BYTES + command.0.len(),
@@ -291,7 +286,7 @@ impl Message for StreamAppendResult<TypeConfig> {
                 Ok(Err(StreamAppendError::Conflict(at)))
             }
             HIGHER_VOTE => Ok(Err(StreamAppendError::HigherVote(Vote::get(bytes)?))),
-            found => Err(BadMessage::Kind { what: "an answer", found }),
+            found => Err(BadMessage::Kind { what: "an append response", found }),
         }
     }
 }
@@ -306,7 +301,7 @@ impl Message for VoteRequest<TypeConfig> {
 
     fn get(bytes: &mut Bytes) -> Result<Self, BadMessage> {
         let mut request = Self::new(Message::get(bytes)?, Message::get(bytes)?);
-        request.leadership_transfer = flag("a request for a vote", bytes)?;
+        request.leadership_transfer = flag("a vote request", bytes)?;
         Ok(request)
     }
 }
@@ -321,7 +316,7 @@ impl Message for VoteResponse<TypeConfig> {
 
     fn get(bytes: &mut Bytes) -> Result<Self, BadMessage> {
         let (vote, last_log_id): (Vote, _) = (Message::get(bytes)?, Message::get(bytes)?);
-        Ok(Self::new(vote, last_log_id, flag("an answer to a request for a vote", bytes)?))
+        Ok(Self::new(vote, last_log_id, flag("a vote response", bytes)?))
     }
 }
 
@@ -370,7 +365,7 @@ impl Message for TransferLeaderResponse<TypeConfig> {
                 let (expected, actual) = (Message::get(bytes)?, Message::get(bytes)?);
                 Ok(Err(TransferLeaderError::LogNotFlushed { expected, actual }))
             }
-            found => Err(BadMessage::Kind { what: "an answer to a transfer", found }),
+            found => Err(BadMessage::Kind { what: "a leadership transfer response", found }),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! When a peer is tried again. Nothing is connected here.
+//! Tests the backoff, without connecting.
 
 use super::*;
 use crate::PlainDialer;
@@ -13,22 +13,22 @@ async fn pass(millis: u64) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_failed_rests_longer_each_time_up_to_a_bound() {
+async fn backoff_doubles_up_to_maximum() {
     let (channels, peer) = channels();
     let link = channels.link(&peer, ChannelKind::Calls).unwrap();
     for delay in [10, 20, 40, 80, 160, 250, 250, 250] {
         link.failed("refused");
         pass(delay - 1).await;
-        let resting = channels.link(&peer, ChannelKind::Calls).map(drop);
-        let reason = "it failed a moment ago: refused".to_owned();
-        assert_eq!(resting, Err(PeerError::Unreachable { node: NodeId(2), reason }), "{delay}");
+        let during_backoff = channels.link(&peer, ChannelKind::Calls).map(drop);
+        let reason = "backing off after a failure: refused".to_owned();
+        assert_eq!(during_backoff, Err(PeerError::Unreachable { node: NodeId(2), reason }), "{delay}");
         pass(1).await;
         channels.link(&peer, ChannelKind::Calls).unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_works_again_starts_anew() {
+async fn success_resets_backoff() {
     let (channels, peer) = channels();
     let link = channels.link(&peer, ChannelKind::Calls).unwrap();
     for _ in 0..10 {
@@ -42,7 +42,7 @@ async fn a_peer_that_works_again_starts_anew() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn lanes_rest_apart_and_a_new_address_does_not_rest() {
+async fn backoff_is_per_kind_and_address() {
     let (channels, peer) = channels();
     channels.link(&peer, ChannelKind::Calls).unwrap().failed("refused");
     channels.link(&peer, ChannelKind::Append).unwrap();
@@ -53,7 +53,7 @@ async fn lanes_rest_apart_and_a_new_address_does_not_rest() {
 }
 
 #[tokio::test]
-async fn an_address_that_is_none_is_refused_by_name() {
+async fn invalid_address_is_rejected() {
     let (channels, peer) = channels();
     for address in ["", "no spaces here", "::"] {
         let bad = PeerAddress { address: address.to_owned(), ..peer.clone() };

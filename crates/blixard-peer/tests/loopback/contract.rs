@@ -1,4 +1,4 @@
-//! Peers over gRPC keep the contract of the port, and notice silence.
+//! Tests that the gRPC transport satisfies the port's contract and detects unresponsive peers.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ fn peers() -> GrpcPeers {
 }
 
 #[tokio::test]
-async fn peers_over_grpc_keep_the_contract_of_peers() {
+async fn grpc_transport_satisfies_contract() {
     contract::check(&OnLoopback::default()).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_peer_that_falls_silent_is_noticed_and_talked_to_again_when_it_is_back() {
+async fn stalled_peer_is_detected_and_reconnected() {
     let fixture = OnLoopback::default();
     let peer = fixture.serve(Arc::new(Echo)).await.unwrap();
     let proxy = Proxy::before(&peer).await.unwrap();

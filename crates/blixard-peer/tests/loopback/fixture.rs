@@ -1,4 +1,4 @@
-//! A listener on loopback, and a proxy before it that can fall silent.
+//! A loopback listener, and a proxy that can stall.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
 
-/// Listeners that go with this.
+/// Listeners that stop when this is dropped.
 #[derive(Default)]
 pub(crate) struct OnLoopback(Mutex<JoinSet<()>>);
 
@@ -36,7 +36,7 @@ impl OnLoopback {
     pub(crate) fn serve_on(&self, listener: TcpListener, endpoint: SharedPeerEndpoint) {
         let server = configure_server(Server::builder()).add_service(service(endpoint));
         self.0.lock().unwrap().spawn(async move {
-            // Only a server that could be shut down takes its connections with it.
+            // Only a server with a shutdown signal closes its connections when it is dropped.
             server
                 .serve_with_incoming_shutdown(TcpListenerStream::new(listener), std::future::pending())
                 .await
@@ -58,12 +58,12 @@ impl Fixture for OnLoopback {
     }
 
     fn nowhere(&self) -> PeerAddress {
-        // Port 1 needs root to bind, and nobody does.
+        // Nothing listens on port 1, which only root can bind.
         peer(SocketAddr::from(([127, 0, 0, 1], 1)))
     }
 }
 
-/// Passes bytes on, unless it is silent: then it reads nothing, and closes nothing.
+/// A TCP proxy. While stalled, it forwards nothing and keeps its connections open.
 pub(crate) struct Proxy {
     peer: PeerAddress,
     silent: watch::Sender<bool>,

@@ -1,6 +1,6 @@
-//! Peers over gRPC on this machine's loopback.
+//! Tests of the gRPC transport on the loopback interface.
 
-#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "helpers of tests")]
+#![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "test helpers")]
 
 mod contract;
 mod fixture;

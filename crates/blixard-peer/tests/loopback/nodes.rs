@@ -1,4 +1,4 @@
-//! Three consensus nodes over gRPC on loopback.
+//! Three Raft nodes over gRPC on loopback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 
 use crate::fixture::OnLoopback;
 
-/// Counts what it applies.
+/// Records the applied commands.
 #[derive(Default)]
 struct Counter(Mutex<Vec<Vec<u8>>>);
 
@@ -63,7 +63,7 @@ async fn start(number: u64, address: &str, directory: Arc<TempDir>) -> Running {
     let mut options = RaftOptions::new(NodeId(number), directory.path());
     options.peer = Peer { name: format!("node {number}"), address: address.clone() };
     options.transport = Arc::new(GrpcPeers::new(Channels::new(Arc::new(PlainDialer))));
-    // A sync on a busy disk must not cost the first leader its place while it lets the others in.
+    // Long timeouts, so that a slow sync does not depose the first leader while it adds the others.
     options.elections.timeout_min = Duration::from_secs(2);
     options.elections.timeout_max = Duration::from_secs(4);
     options.checkpoint_every = 40;
@@ -85,7 +85,7 @@ async fn until(node: &RaftNode, wanted: impl Fn(&RaftStatus) -> bool) {
     panic!("{:?}", node.raft_status());
 }
 
-/// Proposes to whichever node takes it.
+/// Proposes to each node in turn until one accepts.
 async fn propose(nodes: &BTreeMap<u64, Running>, command: String) {
     loop {
         for running in nodes.values() {
@@ -98,7 +98,7 @@ async fn propose(nodes: &BTreeMap<u64, Running>, command: String) {
 }
 
 #[tokio::test]
-async fn three_nodes_over_grpc_outlive_their_leader_and_bring_it_back_by_a_snapshot() {
+async fn stopped_leader_is_replaced_and_catches_up() {
     let mut nodes = BTreeMap::new();
     for number in 1..=3 {
         let directory = Arc::new(tempfile::tempdir().unwrap());
@@ -129,7 +129,7 @@ async fn three_nodes_over_grpc_outlive_their_leader_and_bring_it_back_by_a_snaps
     for running in nodes.values() {
         until(&running.node, |raft_status| raft_status.applied >= last).await;
     }
-    // What a proposer was not answered to, it proposed again.
+    // Compare sets, because retried proposals may be applied twice.
     let expected: BTreeSet<Vec<u8>> = (0..150).map(|n| format!("{n}").into_bytes()).collect();
     for running in nodes.values() {
         let applied: BTreeSet<_> = running.machine.0.lock().unwrap().iter().cloned().collect();

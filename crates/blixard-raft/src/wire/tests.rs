@@ -1,4 +1,4 @@
-//! Messages survive the wire, and what is not a message is refused.
+//! Tests that messages round-trip and that malformed ones are rejected.
 
 use blixard_types::NodeId;
 
@@ -26,14 +26,14 @@ fn append() -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
-/// Sends a message both ways.
+/// Round-trips a message as a request and as a response.
 fn sent<M: Message>(message: &M) -> (M, M) {
     let request = read_request(2, request(ROUTE, message).unwrap()).unwrap();
     (request, read_answer(answer(message).unwrap()).unwrap())
 }
 
 #[test]
-fn every_message_arrives_as_it_was_sent() {
+fn all_messages_round_trip() {
     let (request, again) = sent(&append());
     assert_eq!(format!("{request:?}"), format!("{:?}", append()));
     assert_eq!(request.entries, again.entries);
@@ -68,23 +68,23 @@ fn every_message_arrives_as_it_was_sent() {
 }
 
 #[test]
-fn a_message_for_another_node_is_refused() {
+fn message_for_another_node_is_rejected() {
     let bytes = request(ROUTE, &append()).unwrap();
     let refused = read_request::<AppendEntriesRequest<TypeConfig>>(3, bytes).unwrap_err();
     assert_eq!(refused, PeerRefusal::NotThisNode { this: NodeId(3), meant: NodeId(2) });
 }
 
 #[test]
-fn a_message_of_another_version_is_refused() {
+fn unsupported_message_version_is_rejected() {
     let mut bytes = request(ROUTE, &append()).unwrap().to_vec();
     bytes[0] = 2;
     let refused = read_request::<AppendEntriesRequest<TypeConfig>>(2, bytes.into()).unwrap_err();
-    let reason = "it has version 2, this program reads 1".to_owned();
+    let reason = "the message has version 2, this program reads 1".to_owned();
     assert_eq!(refused, PeerRefusal::BadMessage { reason });
 }
 
 #[test]
-fn a_message_that_is_cut_short_anywhere_is_refused() {
+fn truncated_or_padded_message_is_rejected() {
     let whole = request(ROUTE, &append()).unwrap();
     for length in 0..whole.len() {
         let cut = whole.slice(..length);
@@ -97,7 +97,7 @@ fn a_message_that_is_cut_short_anywhere_is_refused() {
 }
 
 #[test]
-fn a_count_that_is_claimed_reserves_no_memory() {
+fn huge_entry_count_allocates_no_memory() {
     let mut bytes = request(ROUTE, &AppendEntriesRequest { entries: vec![], ..append() }).unwrap().to_vec();
     let count = bytes.len() - 4;
     bytes[count..].copy_from_slice(&u32::MAX.to_be_bytes());
@@ -105,7 +105,7 @@ fn a_count_that_is_claimed_reserves_no_memory() {
 }
 
 #[test]
-fn entries_that_do_not_follow_what_is_said_to_be_before_them_are_refused() {
+fn non_consecutive_entries_are_rejected() {
     for (before, first) in [(Some(7), 9), (Some(7), 7), (None, 1), (Some(u64::MAX), 0), (Some(7), u64::MAX)] {
         let mut entries = append().entries;
         entries[0].log_id.index = first;
@@ -116,7 +116,7 @@ fn entries_that_do_not_follow_what_is_said_to_be_before_them_are_refused() {
         let PeerRefusal::BadMessage { reason } = refused else { panic!("{refused:?}") };
         assert!(reason.contains("does not follow"), "{reason}");
     }
-    // The last index there is has none after it.
+    // No entry can follow the maximum index.
     let message = AppendEntriesRequest { prev_log_id: Some(log_id(2, u64::MAX - 1)), ..append() };
     let mut entries = message.entries.clone();
     entries[0].log_id.index = u64::MAX;
