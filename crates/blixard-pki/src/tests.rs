@@ -1,4 +1,4 @@
-//! Real handshakes over a pipe: who gets in, and who does not.
+//! Tests real TLS handshakes over an in-memory pipe.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
@@ -14,14 +14,14 @@ use super::*;
 const CLUSTER: ClusterId = ClusterId([7; 16]);
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// rustls looks at the machine's clock.
+/// rustls uses the system clock.
 #[expect(clippy::disallowed_methods, reason = "rustls checks dates against it")]
 fn now() -> UnixMillis {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     UnixMillis(u64::try_from(since.as_millis()).unwrap())
 }
 
-/// Lets all in but these.
+/// Admits all certificates except these.
 #[derive(Debug, Default)]
 struct Gate(Mutex<BTreeSet<CertificateSerial>>);
 
@@ -31,7 +31,7 @@ impl PeerGate for Gate {
         if revoked { Err(PeerRefusal::Removed(peer.node)) } else { Ok(()) }
     }
 
-    /// Nodes up to 9 are known.
+    /// Nodes up to 9 are known members.
     fn counts(&self, peer: &PeerIdentity) -> bool {
         self.admits(peer).is_ok() && peer.node.0 <= 9
     }
@@ -56,8 +56,8 @@ fn with_gate(authority: &Authority, id: u64, gate: Arc<Gate>) -> MutualTls {
     MutualTls::new(authority.root(), &credentials, gate).unwrap()
 }
 
-/// A handshake and a word each way; what each side makes of it.
-async fn meet(client: &MutualTls, server: &MutualTls, expected: u64) -> Result<Option<PeerIdentity>, String> {
+/// Performs a handshake and a round trip. Returns the client's identity as the server sees it, or the first error.
+async fn handshake(client: &MutualTls, server: &MutualTls, expected: u64) -> Result<Option<PeerIdentity>, String> {
     let (near, far) = duplex(64 << 10);
     let answer = async {
         let (mut stream, peer) = server.accept(far).await.map_err(|error| text(&error))?;
@@ -88,56 +88,56 @@ fn text(error: &HandshakeError) -> String {
 }
 
 #[tokio::test]
-async fn two_nodes_of_a_cluster_know_each_other() {
+async fn nodes_of_one_cluster_authenticate_each_other() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let (one, two) = (node(&authority, 1), node(&authority, 2));
-    let peer = meet(&one, &two, 2).await.unwrap().unwrap();
+    let peer = handshake(&one, &two, 2).await.unwrap().unwrap();
     assert_eq!((peer.node, peer.cluster, peer.serial), (NodeId(1), CLUSTER, CertificateSerial(201)));
     let left = peer.not_after.since(now());
     assert!((364 * DAY_MS..=365 * DAY_MS).contains(&left), "{left}");
 }
 
 #[tokio::test]
-async fn another_node_at_the_address_is_not_spoken_to() {
+async fn client_rejects_unexpected_node() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
-    let error = meet(&node(&authority, 1), &node(&authority, 2), 3).await.unwrap_err();
+    let error = handshake(&node(&authority, 1), &node(&authority, 2), 3).await.unwrap_err();
     assert!(error.starts_with("client:") && error.contains("not valid for name"), "{error}");
 }
 
 #[tokio::test]
-async fn another_authority_is_refused_by_both_sides_even_for_the_same_cluster() {
+async fn both_sides_reject_foreign_ca() {
     let [ours, theirs] = [(), ()].map(|()| Authority::create(CLUSTER, now()).unwrap());
-    let error = meet(&node(&ours, 1), &node(&theirs, 2), 2).await.unwrap_err();
+    let error = handshake(&node(&ours, 1), &node(&theirs, 2), 2).await.unwrap_err();
     assert!(error.contains("UnknownIssuer") || error.contains("BadSignature"), "{error}");
     let (near, far) = duplex(64 << 10);
     let trusting = node(&ours, 1);
     let (accepted, ()) = tokio::join!(trusting.accept(far), async {
-        // The other side's own checks would stop it first; a liar has none.
+        // This client trusts our CA, so that its own checks do not end the handshake first.
         joining_with(&theirs, &ours, near).await;
     });
-    assert!(accepted.is_err(), "a certificate of another authority was accepted");
+    assert!(accepted.is_err(), "a certificate of another CA was accepted");
 }
 
-/// A client that trusts `trusted` and shows a certificate of `liar`.
-async fn joining_with(liar: &Authority, trusted: &Authority, stream: tokio::io::DuplexStream) {
-    let shown = credentials(liar, subject(1, CLUSTER), now());
+/// Connects as a client that trusts `trusted` and presents a certificate issued by `issuer`.
+async fn joining_with(issuer: &Authority, trusted: &Authority, stream: tokio::io::DuplexStream) {
+    let shown = credentials(issuer, subject(1, CLUSTER), now());
     let tls = MutualTls::new(trusted.root(), &shown, Arc::new(Gate::default())).unwrap();
     let _ = tls.connect(stream, NodeId(1)).await;
 }
 
 #[tokio::test]
-async fn a_removed_node_is_refused_by_both_sides_and_told_why() {
+async fn removed_node_is_rejected_as_revoked() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let gate = Arc::new(Gate::default());
     let (one, two) = (node(&authority, 1), with_gate(&authority, 2, Arc::clone(&gate)));
-    meet(&one, &two, 2).await.unwrap();
-    // Also when they have met before: no session is resumed past the gate.
+    handshake(&one, &two, 2).await.unwrap();
+    // An earlier session must not be resumed past the gate.
     gate.0.lock().unwrap().insert(CertificateSerial(201));
-    let error = meet(&one, &two, 2).await.unwrap_err();
+    let error = handshake(&one, &two, 2).await.unwrap_err();
     assert!(error.contains("CertificateRevoked"), "{error}");
-    let error = meet(&two, &one, 1).await.unwrap_err();
+    let error = handshake(&two, &one, 1).await.unwrap_err();
     assert!(error.starts_with("client:") && error.contains("Revoked"), "{error}");
-    // The side that was refused can tell it from a connection that is lost.
+    // The rejected side can distinguish this from a lost connection.
     let (near, far) = duplex(64 << 10);
     let ask = async {
         let mut stream = one.connect(near, NodeId(2)).await.unwrap();
@@ -148,33 +148,33 @@ async fn a_removed_node_is_refused_by_both_sides_and_told_why() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_has_run_out_or_is_of_another_cluster_is_refused() {
+async fn expired_or_foreign_cluster_certificate_is_rejected() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let two = node(&authority, 2);
     let old = UnixMillis(now().0 - 366 * DAY_MS);
-    // Of a node that is not known to be a member.
+    // Node 10 is not a known member.
     let expired = credentials(&authority, subject(10, CLUSTER), old);
     let foreign = credentials(&authority, subject(1, ClusterId([8; 16])), now());
     for wrong in [expired, foreign] {
         let (near, far) = duplex(64 << 10);
-        let shower = node(&authority, 1);
-        shower.replace(&wrong);
-        let (accepted, _) = tokio::join!(two.accept(far), shower.connect(near, NodeId(2)));
+        let presenter = node(&authority, 1);
+        presenter.replace(&wrong);
+        let (accepted, _) = tokio::join!(two.accept(far), presenter.connect(near, NodeId(2)));
         assert!(accepted.is_err(), "{wrong:?} was accepted");
     }
 }
 
 #[tokio::test]
-async fn a_renewed_certificate_is_shown_from_the_next_handshake_on() {
+async fn renewed_certificate_is_used_for_next_handshake() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let (one, two) = (node(&authority, 1), node(&authority, 2));
     let renewed = Subject { serial: CertificateSerial(u64::MAX), ..subject(1, CLUSTER) };
     one.replace(&credentials(&authority, renewed, now()));
-    assert_eq!(meet(&one, &two, 2).await.unwrap().unwrap().serial, CertificateSerial(u64::MAX));
+    assert_eq!(handshake(&one, &two, 2).await.unwrap().unwrap().serial, CertificateSerial(u64::MAX));
 }
 
 #[tokio::test]
-async fn a_stranger_comes_without_a_certificate_and_trusts_the_fingerprint_alone() {
+async fn joining_client_trusts_only_token_fingerprint() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let server = node(&authority, 2);
     for (fingerprint, welcome) in [(authority.root().fingerprint(), true), (Sha256Hash::of(b"no"), false)] {
@@ -188,7 +188,7 @@ async fn a_stranger_comes_without_a_certificate_and_trusts_the_fingerprint_alone
 }
 
 #[test]
-fn a_request_that_does_not_prove_its_key_gets_no_certificate() {
+fn invalid_signing_request_is_rejected() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let SigningRequest(mut bytes) = NodeKey::generate().unwrap().signing_request().unwrap();
     *bytes.last_mut().unwrap() ^= 1;
@@ -199,19 +199,19 @@ fn a_request_that_does_not_prove_its_key_gets_no_certificate() {
 }
 
 #[test]
-fn a_certificate_is_of_one_key() {
+fn credentials_require_matching_node_certificate() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let request = NodeKey::generate().unwrap().signing_request().unwrap();
     let certificate = authority.issue(&request, subject(1, CLUSTER), now()).unwrap();
     let other = Credentials::new(&NodeKey::generate().unwrap(), &certificate, authority.root());
     assert!(matches!(other, Err(CredentialsError::Mismatch(_))));
-    // The authority's own certificate names no node.
+    // The CA certificate names no node.
     let own = Credentials::new(&NodeKey::generate().unwrap(), authority.root().der(), authority.root());
     assert!(matches!(own, Err(CredentialsError::Certificate(PeerCertificateError::Name))));
 }
 
 #[test]
-fn files_are_for_root_alone_and_read_back() {
+fn key_files_are_private_and_round_trip() {
     let dir = tempfile::tempdir().unwrap();
     let files = KeyFiles::below(dir.path());
     assert!(files.root().unwrap().is_none() && files.authority().unwrap().is_none());
@@ -223,7 +223,7 @@ fn files_are_for_root_alone_and_read_back() {
 
     let key = files.next_key().unwrap();
     let request = key.signing_request().unwrap();
-    // An interrupted join asks for the same key.
+    // An interrupted join reuses its key.
     assert_eq!(files.next_key().unwrap().0.serialize_der(), key.0.serialize_der());
     let certificate = again.issue(&request, subject(3, CLUSTER), now()).unwrap();
     files.keep_credentials(&key, &certificate).unwrap();
@@ -245,14 +245,14 @@ fn files_are_for_root_alone_and_read_back() {
 }
 
 #[test]
-fn a_key_of_another_authority_is_found_out() {
+fn mismatched_ca_key_is_rejected() {
     let [one, two] = [(), ()].map(|()| Authority::create(CLUSTER, now()).unwrap());
     let mixed = Authority::load(one.root().clone(), &two.key_pem());
     assert!(matches!(mixed, Err(AuthorityError::Mismatch)), "{mixed:?}");
 }
 
 #[test]
-fn a_token_reads_back_what_it_shows_and_hides_its_secret() {
+fn token_round_trips_and_debug_hides_secret() {
     let token = JoinToken {
         secret: TokenSecret([9; 32]),
         fingerprint: Sha256Hash::of(b"authority"),
@@ -268,17 +268,17 @@ fn a_token_reads_back_what_it_shows_and_hides_its_secret() {
         table += &format!("{}\n", wrong.parse::<JoinToken>().unwrap_err());
     }
     insta::assert_snapshot!(table, @r"
-    this is no join token: one begins with `blixard1.` (`blixard cluster token create` prints one)
-    this is no join token: one begins with `blixard1.` (`blixard cluster token create` prints one)
+    invalid join token: it must begin with `blixard1.` (create one with `blixard cluster token create`)
+    invalid join token: it must begin with `blixard1.` (create one with `blixard cluster token create`)
     the join token is incomplete: expected blixard1.SECRET.FINGERPRINT.ADDRESS
     the secret in the join token is damaged
-    an address in the join token cannot be used
-    an address in the join token cannot be used
+    the join token contains an invalid address
+    the join token contains an invalid address
     ");
 }
 
 #[test]
-fn a_name_is_of_one_node() {
+fn node_name_has_one_canonical_form() {
     let name = node_dns_name(NodeId(12), CLUSTER);
     assert_eq!(crate::name::parse_node_dns_name(&name), Some((NodeId(12), CLUSTER)));
     for wrong in ["node-012", "node-+12", "node-", "nod-12"] {
@@ -288,7 +288,7 @@ fn a_name_is_of_one_node() {
 }
 
 #[tokio::test]
-async fn a_certificate_whose_time_is_over_is_taken_from_a_node_that_is_known_to_be_a_member_and_from_nobody_else()
+async fn expired_certificate_is_accepted_only_from_members()
  {
     let long_ago = UnixMillis(now().0 - 400 * DAY_MS);
     let authority = Authority::create(CLUSTER, long_ago).unwrap();
@@ -297,25 +297,25 @@ async fn a_certificate_whose_time_is_over_is_taken_from_a_node_that_is_known_to_
         MutualTls::new(authority.root(), &credentials, gate).unwrap()
     };
     let (one, two) = (old(&authority, 1, Arc::default()), old(&authority, 2, Arc::default()));
-    // The whole cluster was away.
-    let peer = meet(&one, &two, 2).await.unwrap().unwrap();
+    // The whole cluster was offline.
+    let peer = handshake(&one, &two, 2).await.unwrap().unwrap();
     assert!(peer.not_after < now());
-    // Who is not known, and who was removed, by either side.
+    // Unknown nodes are rejected by both sides, and so are removed ones.
     let unknown = old(&authority, 10, Arc::default());
-    let error = meet(&unknown, &two, 2).await.unwrap_err();
+    let error = handshake(&unknown, &two, 2).await.unwrap_err();
     assert!(error.contains("xpired"), "{error}");
-    let error = meet(&two, &unknown, 10).await.unwrap_err();
+    let error = handshake(&two, &unknown, 10).await.unwrap_err();
     assert!(error.starts_with("client:") && error.contains("xpired"), "{error}");
     let knowing = Arc::new(Gate(Mutex::new([CertificateSerial(201)].into())));
-    assert!(meet(&one, &old(&authority, 2, knowing), 2).await.is_err(), "it was removed");
-    // The date is all that is forgiven.
+    assert!(handshake(&one, &old(&authority, 2, knowing), 2).await.is_err(), "the node was removed");
+    // Only the validity period is waived.
     let other = Authority::create(CLUSTER, long_ago).unwrap();
-    assert!(meet(&old(&other, 1, Arc::default()), &two, 2).await.is_err(), "another authority");
-    assert!(meet(&one, &two, 3).await.is_err(), "another node");
+    assert!(handshake(&old(&other, 1, Arc::default()), &two, 2).await.is_err(), "another CA");
+    assert!(handshake(&one, &two, 3).await.is_err(), "another node");
 }
 
 #[tokio::test]
-async fn a_certificate_of_a_clock_that_was_ahead_is_taken_from_a_node_that_is_known_to_be_a_member() {
+async fn premature_certificate_is_accepted_only_from_members() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let ahead = UnixMillis(now().0 + 400 * DAY_MS);
     let early = |id: u64| {
@@ -323,10 +323,10 @@ async fn a_certificate_of_a_clock_that_was_ahead_is_taken_from_a_node_that_is_kn
         MutualTls::new(authority.root(), &credentials, Arc::new(Gate::default())).unwrap()
     };
     let (member, unknown, other) = (early(1), early(10), node(&authority, 2));
-    let peer = meet(&member, &other, 2).await.unwrap().unwrap();
+    let peer = handshake(&member, &other, 2).await.unwrap().unwrap();
     assert!(peer.not_before > now());
-    meet(&other, &member, 1).await.unwrap();
-    let error = meet(&other, &unknown, 10).await.unwrap_err();
+    handshake(&other, &member, 1).await.unwrap();
+    let error = handshake(&other, &unknown, 10).await.unwrap_err();
     assert!(error.starts_with("client:") && error.contains("not valid yet"), "{error}");
-    assert!(meet(&unknown, &other, 2).await.is_err(), "its number is not known");
+    assert!(handshake(&unknown, &other, 2).await.is_err(), "its serial number is unknown");
 }

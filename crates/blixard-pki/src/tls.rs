@@ -1,7 +1,9 @@
-//! TLS between nodes: both sides show a certificate of the cluster's authority, the dialling side expects
-//! the one node that it means, and both ask a [`PeerGate`] whether that node is still welcome.
+//! Mutual TLS between nodes.
 //!
-//! TLS 1.3 only. Sessions are not resumed: a resumed one would skip the gate.
+//! Both sides present a certificate from the cluster's CA, and ask a [`PeerGate`] whether the other is still a member.
+//! The client also verifies that it reached the intended node.
+//!
+//! Only TLS 1.3 is supported. Session resumption is disabled, because it would bypass the gate.
 
 mod verify;
 
@@ -24,32 +26,30 @@ use crate::credentials::Credentials;
 use crate::name::node_dns_name;
 use crate::peer::PeerIdentity;
 
-/// What is spoken inside.
+/// The ALPN protocol.
 const PROTOCOL: &[u8] = b"h2";
 
-/// Says whether a node that has shown a valid certificate is welcome. Asked at every handshake.
+/// Authorises a node that presented a valid certificate. Called at every handshake.
 pub trait PeerGate: fmt::Debug + Send + Sync + 'static {
-    /// Lets it in, or says why not.
+    /// Checks that the node may connect.
     ///
     /// # Errors
-    /// When the node has been removed, or its certificate replaced.
+    /// Fails if the node was removed or its certificate was replaced.
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal>;
 
-    /// Whether this certificate is known to count. One whose time is over, or has not begun, is only taken then: a node
-    /// that was away for so long, or whose clock was ahead, has to come in to be given the next.
+    /// Whether this certificate is known to belong to a member. Only then is it accepted outside its validity period,
+    /// because a node that was offline or had a wrong clock must connect to renew it.
     fn counts(&self, peer: &PeerIdentity) -> bool;
 }
 
-/// Why a valid certificate is refused.
+/// Why a valid certificate is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefusal {
-    /// It is of another cluster.
-    #[error("the certificate is of cluster {0}")]
+    #[error("the certificate belongs to another cluster ({0})")]
     OtherCluster(ClusterId),
-    /// The node was removed.
     #[error("node {0} was removed from the cluster")]
     Removed(NodeId),
-    /// The node has newer ones.
+    /// The node has newer certificates.
     #[error("the certificate of node {0} was replaced")]
     Replaced(NodeId),
 }
@@ -57,52 +57,51 @@ pub enum PeerRefusal {
 /// Why TLS cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsSetupError {
-    /// The authority's certificate cannot be trusted.
-    #[error("the authority's certificate cannot be used")]
+    /// The CA certificate cannot be used as a trust anchor.
+    #[error("the CA certificate is invalid")]
     Root(#[source] rustls::Error),
-    /// A verifier cannot be made of it.
-    #[error("the authority's certificate cannot be used to verify others")]
+    #[error("cannot create a verifier from the CA certificate")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
-    /// The library refuses the settings.
-    #[error("TLS cannot be set up")]
+    /// rustls rejected the settings.
+    #[error("cannot configure TLS")]
     Settings(#[source] rustls::Error),
 }
 
-/// Why a handshake has failed.
+/// Why a handshake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
-    /// The other side, or the network.
-    #[error("the TLS handshake has failed")]
+    /// A TLS or network error.
+    #[error("the TLS handshake failed")]
     Failed(#[source] std::io::Error),
-    /// What was accepted names no node; does not happen after verification.
+    /// Cannot happen after successful verification.
     #[error("the certificate names no node")]
     Certificate(#[source] crate::peer::PeerCertificateError),
-    /// The name of the node cannot be dialled; does not happen.
-    #[error("node {0} has no name")]
+    /// Cannot happen, because node names are valid DNS names.
+    #[error("node {0} has no valid DNS name")]
     Name(NodeId),
 }
 
-/// Both sides of TLS between nodes.
+/// A node's TLS client and server.
 #[derive(Clone)]
 pub struct MutualTls {
-    shown: Arc<Shown>,
+    shown: Arc<CurrentCertificate>,
     server: TlsAcceptor,
     client: TlsConnector,
     cluster: ClusterId,
 }
 
 impl MutualTls {
-    /// Makes them.
+    /// Creates the client and server configuration.
     ///
     /// # Errors
-    /// When the authority's certificate cannot be used.
+    /// Fails if the CA certificate is invalid.
     pub fn new(
         root: &Root,
         credentials: &Credentials,
         gate: Arc<dyn PeerGate>,
     ) -> Result<Self, TlsSetupError> {
         let cluster = credentials.identity().cluster;
-        let shown = Arc::new(Shown(RwLock::new(Arc::clone(&credentials.certified))));
+        let shown = Arc::new(CurrentCertificate(RwLock::new(Arc::clone(&credentials.certified))));
         let checks = verify::Checks { cluster, gate };
         let client = builder_of_clients()?
             .dangerous()
@@ -116,16 +115,16 @@ impl MutualTls {
         Ok(Self { shown, server: acceptor(server), client: connector(client), cluster })
     }
 
-    /// Shows this certificate from the next handshake on.
+    /// Uses this certificate for all later handshakes.
     pub fn replace(&self, credentials: &Credentials) {
         let fresh = Arc::clone(&credentials.certified);
         *self.shown.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;
     }
 
-    /// Answers a handshake. Without a certificate the other side is a stranger, which may join.
+    /// Accepts a connection. A peer without a certificate has no identity, and may only join.
     ///
     /// # Errors
-    /// When the other side shows a certificate that is refused, or does not finish.
+    /// Fails if the peer's certificate is rejected or the handshake does not complete.
     pub async fn accept<S>(
         &self,
         stream: S,
@@ -139,10 +138,10 @@ impl MutualTls {
         Ok((stream, peer))
     }
 
-    /// Begins a handshake with a node: whoever answers must be that one.
+    /// Connects to `node` and verifies its identity.
     ///
     /// # Errors
-    /// When another answers, or the other side refuses this node.
+    /// Fails if another node responds, or the peer rejects this node.
     pub async fn connect<S>(&self, stream: S, node: NodeId) -> Result<client::TlsStream<S>, HandshakeError>
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -159,18 +158,18 @@ impl fmt::Debug for MutualTls {
     }
 }
 
-/// Whether this, of a connection to a node, says that the certificate that was shown does not count any more.
+/// Whether a connection error means that the peer considers this node's certificate revoked.
 #[must_use]
 pub fn is_certificate_revoked(error: &std::io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
     matches!(cause, Some(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked)))
 }
 
-/// Begins a handshake for a machine that knows nothing but the authority's fingerprint, and has no
-/// certificate yet: any node of that authority may answer.
+/// Connects without a client certificate, for a joining machine that knows only the CA's fingerprint. Accepts any node
+/// of that CA.
 ///
 /// # Errors
-/// When who answers is not of that authority.
+/// Fails if the peer's certificate is not from that CA.
 pub async fn joining_client<S>(
     fingerprint: Sha256Hash,
     stream: S,
@@ -182,18 +181,16 @@ where
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verify::AnyNodeOf::new(fingerprint)))
         .with_no_client_auth();
-    // The verifier goes by the fingerprint; the name is only sent, and says nothing.
+    // The name is a placeholder. The verifier uses only the fingerprint.
     let name = ServerName::try_from("blixard").map_err(|_| HandshakeError::Name(NodeId(0)))?;
     Ok(connector(client).connect(name, stream).await.map_err(HandshakeError::Failed)?)
 }
 
-/// Why a server cannot be joined through this connection.
+/// Why a joining machine cannot connect to a server.
 #[derive(Debug, thiserror::Error)]
 pub enum JoiningError {
-    /// The library.
     #[error(transparent)]
     Setup(#[from] TlsSetupError),
-    /// The handshake.
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
 }
@@ -217,23 +214,23 @@ fn acceptor(mut config: ServerConfig) -> TlsAcceptor {
     TlsAcceptor::from(Arc::new(config))
 }
 
-/// The certificate that is shown now.
+/// The certificate that this node currently presents.
 #[derive(Debug)]
-struct Shown(RwLock<Arc<CertifiedKey>>);
+struct CurrentCertificate(RwLock<Arc<CertifiedKey>>);
 
-impl Shown {
+impl CurrentCertificate {
     fn now(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl ResolvesServerCert for Shown {
+impl ResolvesServerCert for CurrentCertificate {
     fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.now())
     }
 }
 
-impl ResolvesClientCert for Shown {
+impl ResolvesClientCert for CurrentCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(self.now())
     }

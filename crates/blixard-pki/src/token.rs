@@ -1,8 +1,8 @@
-//! Join tokens: one string that brings a machine into the cluster, once.
+//! Join tokens: single-use strings that admit a machine to the cluster.
 //!
-//! `blixard1.<secret>.<fingerprint>.<address>[,<address>…]`: the secret proves to the cluster that the
-//! machine may join, the fingerprint proves to the machine that it joins this cluster and no other, and
-//! the addresses say where. Secret and fingerprint are base64url without padding.
+//! The format is `blixard1.<secret>.<fingerprint>.<address>[,<address>…]`. The secret authenticates the machine, the CA
+//! fingerprint authenticates the cluster, and the addresses locate its servers. Secret and fingerprint are base64url
+//! without padding.
 
 use std::fmt;
 use std::str::FromStr;
@@ -11,15 +11,15 @@ use blixard_types::{NodeAddress, Sha256Hash};
 use data_encoding::BASE64URL_NOPAD;
 
 const PREFIX: &str = "blixard1";
-/// What the hash of a secret begins with, so that no other hash is ever taken for one.
+/// The domain separator for hashes of secrets.
 const HASH_DOMAIN: &[u8] = b"blixard-join-token-v1\0";
 
-/// The secret of a token: 256 random bits. The cluster keeps only its hash.
+/// A token's secret: 256 random bits. The cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenSecret(pub [u8; 32]);
 
 impl TokenSecret {
-    /// What the cluster knows the token by. A hash without salt is enough: there is no guessing 256 bits.
+    /// The hash that identifies the token. It needs no salt, because 256 random bits cannot be guessed.
     #[must_use]
     pub fn hash(&self) -> Sha256Hash {
         Sha256Hash::of(&[HASH_DOMAIN, &self.0].concat())
@@ -37,29 +37,26 @@ impl fmt::Debug for TokenSecret {
 pub struct JoinToken {
     /// Proves that the machine may join.
     pub secret: TokenSecret,
-    /// The SHA-256 of the authority's certificate.
+    /// The SHA-256 hash of the CA certificate.
     pub fingerprint: Sha256Hash,
-    /// Servers to ask, in this order.
+    /// The servers to try, in order.
     pub addresses: Vec<NodeAddress>,
 }
 
-/// Why a text is no token. The text is a secret, and not repeated.
+/// Why a token is invalid. The messages do not quote it, because it is a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
-    /// It does not begin as a token does.
-    #[error("this is no join token: one begins with `{PREFIX}.` (`blixard cluster token create` prints one)")]
+    #[error("invalid join token: it must begin with `{PREFIX}.` (create one with `blixard cluster token \
+         create`)")]
     Prefix,
-    /// A part is missing.
     #[error("the join token is incomplete: expected {PREFIX}.SECRET.FINGERPRINT.ADDRESS")]
     Incomplete,
-    /// A part is damaged.
+    /// A part is not 32 bytes of base64url.
     #[error("the {part} in the join token is damaged")]
     Damaged {
-        /// Which.
         part: &'static str,
     },
-    /// An address cannot be dialled.
-    #[error("an address in the join token cannot be used")]
+    #[error("the join token contains an invalid address")]
     Address(#[from] blixard_types::AddressError),
 }
 

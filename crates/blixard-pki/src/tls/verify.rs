@@ -1,10 +1,9 @@
-//! What must be true of the other side's certificate: rustls checks chain, dates and name, this adds the
-//! cluster and the gate.
+//! Verifies a peer's certificate. rustls checks the chain, dates and name, and this module adds the cluster and the
+//! gate.
 //!
-//! What revokes a certificate is that its number counts no more, not that its time is over: a cluster that was switched off
-//! for a year has to come up again, and so has a node whose certificate was issued by a clock that was ahead. So one that
-//! has expired is looked at as it was on its last day, one that is not valid yet as it will be on its first, and it is
-//! taken if its number is known to count.
+//! Certificates are revoked by serial number, not by expiry. A cluster that was powered off for a year must be able to
+//! start, and so must a node whose certificate was issued by a clock that was ahead. A certificate outside its validity
+//! period is therefore verified as of the nearest valid instant, and accepted if its serial number belongs to a member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +23,7 @@ use crate::authority::Root;
 use crate::name::node_dns_name;
 use crate::peer::PeerIdentity;
 
-/// What is checked beside the chain.
+/// The checks in addition to the chain.
 #[derive(Debug, Clone)]
 pub(super) struct Checks {
     pub(super) cluster: ClusterId,
@@ -32,7 +31,7 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    /// Verifies a certificate now or, outside of its time, on the nearest day within.
+    /// Verifies a certificate at `now`, or at the nearest valid instant if it belongs to a known member.
     fn verified<T>(
         &self,
         certificate: &CertificateDer<'_>,
@@ -60,7 +59,7 @@ impl Checks {
             return Err(application(PeerRefusal::OtherCluster(peer.cluster)));
         }
         self.gate.admits(&peer).map_err(|refusal| match refusal {
-            // The other side is told this word by TLS, so that it can say it to its operator.
+            // TLS sends this alert to the peer, which can then inform its operator.
             PeerRefusal::Removed(_) | PeerRefusal::Replaced(_) => CertificateError::Revoked.into(),
             PeerRefusal::OtherCluster(_) => application(refusal),
         })
@@ -87,7 +86,7 @@ fn roots(certificate: CertificateDer<'static>) -> Result<Arc<RootCertStore>, Err
     Ok(Arc::new(roots))
 }
 
-/// Verifies those who dial. One without a certificate is let through as a stranger.
+/// The verifier for clients. A client without a certificate is accepted as unauthenticated.
 pub(super) fn clients(root: &Root, checks: Checks) -> Result<Arc<dyn ClientCertVerifier>, TlsSetupError> {
     let roots = roots(root.certificate().clone()).map_err(TlsSetupError::Root)?;
     let chain = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(default_provider()));
@@ -95,7 +94,7 @@ pub(super) fn clients(root: &Root, checks: Checks) -> Result<Arc<dyn ClientCertV
     Ok(Arc::new(Clients { chain, checks }))
 }
 
-/// Verifies those who are dialled.
+/// The verifier for servers.
 pub(super) fn servers(root: &Root, checks: Checks) -> Result<Arc<dyn ServerCertVerifier>, TlsSetupError> {
     let roots = roots(root.certificate().clone()).map_err(TlsSetupError::Root)?;
     let chain = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(default_provider()));
@@ -194,7 +193,7 @@ impl ServerCertVerifier for Servers {
     }
 }
 
-/// Trusts the authority of one fingerprint, whose certificate the other side must send along.
+/// Trusts the CA with this fingerprint. The peer must include the CA certificate in its chain.
 #[derive(Debug)]
 pub(super) struct AnyNodeOf {
     fingerprint: Sha256Hash,
