@@ -18,10 +18,7 @@ pub(crate) enum NoAccount {
          add {{ user = \"{user}\", group = \"{group}\" }} to `accounts` under [host] in the host's \
          blixardd.toml"
     )]
-    NotAllowed {
-        user: String,
-        group: String,
-    },
+    NotAllowed { user: String, group: String },
     /// A dedicated account cannot be created.
     #[error(transparent)]
     Own(#[from] AccountError),

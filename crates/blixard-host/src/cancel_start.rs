@@ -94,7 +94,8 @@ mod tests {
         assert!(futures_util::poll!(&mut starting).is_pending());
         assert_eq!(units.unit(&vm).unwrap().state, UnitState::Activating);
         wanted_sender.send(Wanted::NoMore).unwrap();
-        let begun = tokio::time::timeout(Duration::from_secs(30), starting).await.expect("the start did not end");
+        let begun =
+            tokio::time::timeout(Duration::from_secs(30), starting).await.expect("the start did not end");
         assert_eq!(begun.unwrap(), StartOutcome::Cancelled);
         assert!(units.unit(&vm).is_none(), "the unit still exists");
         let calls = units.calls().len();

@@ -79,7 +79,8 @@ mod tests {
 
     #[test]
     fn long_line_is_cut_at_character_boundary() {
-        let told = append_tail("it ended".to_owned(), &[line(10, &format!("x{}", "é".repeat(500)))], UnixMillis(10));
+        let told =
+            append_tail("it ended".to_owned(), &[line(10, &format!("x{}", "é".repeat(500)))], UnixMillis(10));
         let last = told.lines().last().unwrap();
         assert_eq!(last.len(), 199);
         assert!(told.len() < blixard_core::state_machine::state::REASON_MAX_BYTES / 2);

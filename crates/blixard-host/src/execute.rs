@@ -29,28 +29,66 @@ const ACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) enum Done {
     /// The unit is running, or is about to be killed because its lease expired.
-    Started { vm: VmId, epoch: Epoch, generation: GenerationNumber, under: Option<LeaseName> },
+    Started {
+        vm: VmId,
+        epoch: Epoch,
+        generation: GenerationNumber,
+        under: Option<LeaseName>,
+    },
     /// The closure is not in the store, so nothing was started.
-    Lacking { vm: VmId, epoch: Epoch, generation: GenerationNumber },
+    Lacking {
+        vm: VmId,
+        epoch: Epoch,
+        generation: GenerationNumber,
+    },
     /// The closure is in the store and has a GC root.
-    Fetched { vm: VmId },
+    Fetched {
+        vm: VmId,
+    },
     /// The fetch failed. The epoch has not been ended yet.
-    NotFetched { vm: VmId, ended: Ended },
+    NotFetched {
+        vm: VmId,
+        ended: Ended,
+    },
     /// The outcome of prefetching the next generation's closure.
-    Prepared { vm: VmId, outcome: Result<Rooted, String> },
+    Prepared {
+        vm: VmId,
+        outcome: Result<Rooted, String>,
+    },
     /// The run ended or never began, and no process remains.
-    Ended { vm: VmId, ended: Ended },
+    Ended {
+        vm: VmId,
+        ended: Ended,
+    },
     /// The VM was stopped as requested, and no process remains.
-    Stopped { vm: VmId },
+    Stopped {
+        vm: VmId,
+    },
     /// The action failed and may have left something behind. The VM must be observed and planned again.
-    Unknown { vm: VmId },
+    Unknown {
+        vm: VmId,
+    },
     /// The result of the health checks.
-    Probed { vm: VmId, outcome: Result<(), String> },
+    Probed {
+        vm: VmId,
+        outcome: Result<(), String>,
+    },
     /// The VM's files were removed.
-    Discarded { vm: VmId, epoch: Epoch },
-    VolumeDeleted { vm: VmId, volume: VolumeName, instance: Epoch },
+    Discarded {
+        vm: VmId,
+        epoch: Epoch,
+    },
+    VolumeDeleted {
+        vm: VmId,
+        volume: VolumeName,
+        instance: Epoch,
+    },
     /// Removal was attempted for the GC roots of these generations, and for the state directory if requested.
-    Cleaned { vm: VmId, generations: BTreeSet<GenerationNumber>, state_dir: bool },
+    Cleaned {
+        vm: VmId,
+        generations: BTreeSet<GenerationNumber>,
+        state_dir: bool,
+    },
 }
 
 /// The parameters of a start.

@@ -13,7 +13,11 @@ use blixard_types::VmId;
 pub(crate) type Memories = BTreeMap<VmId, VmMemory>;
 
 /// Applies an observation: adopts running units and detects hypervisor restarts.
-pub(crate) fn apply_observation(memories: &mut Memories, units: &BTreeMap<VmId, ObservedUnit>, now: BootMillis) {
+pub(crate) fn apply_observation(
+    memories: &mut Memories,
+    units: &BTreeMap<VmId, ObservedUnit>,
+    now: BootMillis,
+) {
     for (vm, unit) in units {
         let memory = memories.entry(vm.clone()).or_default();
         adopt(memory, unit, now);

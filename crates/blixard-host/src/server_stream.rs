@@ -159,7 +159,9 @@ async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, String
         let client = servers.connect().await.map_err(|error| error.to_string())?;
         greet(client, hello).await
     };
-    tokio::time::timeout(OPEN_TIMEOUT, greeted).await.unwrap_or_else(|_| Err("the connection timed out".to_owned()))
+    tokio::time::timeout(OPEN_TIMEOUT, greeted)
+        .await
+        .unwrap_or_else(|_| Err("the connection timed out".to_owned()))
 }
 
 /// Opens a stream with a hello.

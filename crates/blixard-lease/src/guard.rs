@@ -22,23 +22,13 @@ use crate::watchdog::now_ms;
 pub(crate) enum GuardError {
     /// The watchdog's status file is unreadable.
     #[error("no lease is held: cannot read {}: {cause}", .status.display())]
-    NoStatus {
-        status: PathBuf,
-        cause: io::Error,
-    },
+    NoStatus { status: PathBuf, cause: io::Error },
     #[error("no lease is held: invalid watchdog status {text:?}")]
-    BadStatus {
-        text: String,
-    },
+    BadStatus { text: String },
     #[error("lease {wanted:?} has expired; the current lease is {held:?}")]
-    Superseded {
-        wanted: String,
-        held: String,
-    },
+    Superseded { wanted: String, held: String },
     #[error("lease {lease:?} has expired")]
-    Expired {
-        lease: String,
-    },
+    Expired { lease: String },
     #[error("epoch {epoch} has ended (the highest ended epoch is {over})")]
     EpochEnded {
         epoch: u64,
@@ -47,10 +37,7 @@ pub(crate) enum GuardError {
     },
     /// The tombstone or the lease marker is unreadable.
     #[error("cannot read {} to check whether the VM may start: {cause}", .mark.display())]
-    Unreadable {
-        mark: PathBuf,
-        cause: io::Error,
-    },
+    Unreadable { mark: PathBuf, cause: io::Error },
     /// The host has joined a cluster that uses leases.
     #[error("this start was planned without a lease, but the host has acquired one since")]
     NotAlone,
@@ -58,10 +45,7 @@ pub(crate) enum GuardError {
     #[error(transparent)]
     Argument(#[from] NulError),
     #[error("cannot execute {program}: {cause}")]
-    Execute {
-        program: String,
-        cause: nix::errno::Errno,
-    },
+    Execute { program: String, cause: nix::errno::Errno },
 }
 
 /// The conditions of a start, from the unit's command line.

@@ -29,26 +29,14 @@ pub(crate) enum ServeError {
     #[error("expected `read` or `write`, a socket and a directory for each share")]
     Usage,
     #[error("cannot create the socket {socket}: {cause}")]
-    Socket {
-        socket: String,
-        cause: io::Error,
-    },
+    Socket { socket: String, cause: io::Error },
     #[error("cannot share {directory}: {cause}")]
-    Directory {
-        directory: String,
-        cause: io::Error,
-    },
+    Directory { directory: String, cause: io::Error },
     #[error("cannot execute {program}: {cause}")]
-    Execute {
-        program: String,
-        cause: io::Error,
-    },
+    Execute { program: String, cause: io::Error },
     /// A virtiofsd exited unsuccessfully.
     #[error("virtiofsd for {directory} failed: {status}")]
-    Failed {
-        directory: String,
-        status: ExitStatus,
-    },
+    Failed { directory: String, status: ExitStatus },
 }
 
 /// A shared directory and its socket.

@@ -56,10 +56,7 @@ pub(crate) struct Paths<'a> {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HoldError {
     #[error("{}: {cause}", .path.display())]
-    File {
-        path: PathBuf,
-        cause: io::Error,
-    },
+    File { path: PathBuf, cause: io::Error },
     #[error("timer operation failed: {0}")]
     Timer(io::Error),
     #[error(transparent)]
@@ -164,7 +161,8 @@ impl<'a> Watchdog<'a> {
             // every VM, and a guest may be able to cause this failure by exhausting memory.
             match self.publish(until) {
                 Err(error) if !first => {
-                    let status = format!("STATUS=the lease is held, but the status file cannot be updated: {error}");
+                    let status =
+                        format!("STATUS=the lease is held, but the status file cannot be updated: {error}");
                     try_notify(self.paths.systemd, &status);
                 }
                 published => {

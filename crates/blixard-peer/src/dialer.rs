@@ -24,13 +24,9 @@ pub trait Dialer: fmt::Debug + Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
     #[error("invalid address {address:?}: expected host:port")]
-    BadAddress {
-        address: String,
-    },
+    BadAddress { address: String },
     #[error("cannot use this node's credentials: {reason}")]
-    Credentials {
-        reason: String,
-    },
+    Credentials { reason: String },
 }
 
 /// Applies the settings that all peer connections share.

@@ -157,7 +157,11 @@ impl KeyFiles {
             let path = path.clone();
             move |cause| FileError::Step { step, path, cause }
         };
-        DirBuilder::new().recursive(true).mode(0o700).create(&self.0).map_err(step("create the directory of"))?;
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&self.0)
+            .map_err(step("create the directory of"))?;
         let new = self.path(&format!("{name}.new"));
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);

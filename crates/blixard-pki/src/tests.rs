@@ -57,7 +57,11 @@ fn with_gate(authority: &Authority, id: u64, gate: Arc<Gate>) -> MutualTls {
 }
 
 /// Performs a handshake and a round trip. Returns the client's identity as the server sees it, or the first error.
-async fn handshake(client: &MutualTls, server: &MutualTls, expected: u64) -> Result<Option<PeerIdentity>, String> {
+async fn handshake(
+    client: &MutualTls,
+    server: &MutualTls,
+    expected: u64,
+) -> Result<Option<PeerIdentity>, String> {
     let (near, far) = duplex(64 << 10);
     let answer = async {
         let (mut stream, peer) = server.accept(far).await.map_err(|error| text(&error))?;
@@ -288,8 +292,7 @@ fn node_name_has_one_canonical_form() {
 }
 
 #[tokio::test]
-async fn expired_certificate_is_accepted_only_from_members()
- {
+async fn expired_certificate_is_accepted_only_from_members() {
     let long_ago = UnixMillis(now().0 - 400 * DAY_MS);
     let authority = Authority::create(CLUSTER, long_ago).unwrap();
     let old = |authority: &Authority, id: u64, gate: Arc<Gate>| {

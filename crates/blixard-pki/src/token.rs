@@ -46,16 +46,16 @@ pub struct JoinToken {
 /// Why a token is invalid. The messages do not quote it, because it is a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
-    #[error("invalid join token: it must begin with `{PREFIX}.` (create one with `blixard cluster token \
-         create`)")]
+    #[error(
+        "invalid join token: it must begin with `{PREFIX}.` (create one with `blixard cluster token \
+         create`)"
+    )]
     Prefix,
     #[error("the join token is incomplete: expected {PREFIX}.SECRET.FINGERPRINT.ADDRESS")]
     Incomplete,
     /// A part is not 32 bytes of base64url.
     #[error("the {part} in the join token is damaged")]
-    Damaged {
-        part: &'static str,
-    },
+    Damaged { part: &'static str },
     #[error("the join token contains an invalid address")]
     Address(#[from] blixard_types::AddressError),
 }

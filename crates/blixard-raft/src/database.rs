@@ -22,10 +22,7 @@ pub enum DatabaseError {
     Damaged(String),
     /// A newer release wrote it.
     #[error("it has format version {found}, this program reads {supported}")]
-    Newer {
-        found: u8,
-        supported: u8,
-    },
+    Newer { found: u8, supported: u8 },
     /// The format is too old, or an earlier operation failed.
     #[error("{0}")]
     Unusable(String),

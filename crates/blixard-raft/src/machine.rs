@@ -176,7 +176,10 @@ impl RaftSnapshotBuilder<TypeConfig> for CheckpointBuilder {
             match saved {
                 Err(error) if error.is_disk_full() => {
                     let error = chain(&error);
-                    tracing::warn!(error, "cannot write a checkpoint, so the log keeps growing; free some disk space");
+                    tracing::warn!(
+                        error,
+                        "cannot write a checkpoint, so the log keeps growing; free some disk space"
+                    );
                     Ok(checkpoints.unchanged())
                 }
                 saved => saved.map_err(|error| stop.fail(&error)),

@@ -357,7 +357,8 @@ mod tests {
         let answers = stream::iter([Ok(Bytes::new())]).chain(stream::pending()).boxed();
         outstanding.store(1, Ordering::Relaxed);
         let mut answers =
-            PendingAppends { answers, outstanding: Arc::clone(&outstanding), peer: NodeId(2), limit }.with_timeout();
+            PendingAppends { answers, outstanding: Arc::clone(&outstanding), peer: NodeId(2), limit }
+                .with_timeout();
         assert_eq!(answers.next().await, Some(Ok(Bytes::new())));
         assert!(tokio::time::timeout(limit * 9, answers.next()).await.is_err(), "no request is outstanding");
 

@@ -34,21 +34,15 @@ const LAST_KIND: u8 = NODE;
 pub enum BadRecord {
     /// The record is truncated.
     #[error("the record has only {length} bytes")]
-    Short {
-        length: usize,
-    },
+    Short { length: usize },
     /// The format version is not supported.
     #[error("the record has format version {found}, this program reads {VERSION}")]
-    Version {
-        found: u8,
-    },
+    Version { found: u8 },
     /// The record is corrupt or stored under the wrong key.
     #[error("the record does not match its checksum")]
     Checksum,
     #[error("the record has unexpected kind {found}")]
-    Kind {
-        found: u8,
-    },
+    Kind { found: u8 },
     #[error("cannot decode the record's membership")]
     Membership(#[source] serde_json::Error),
 }

@@ -82,7 +82,9 @@ impl PeerEndpoint for RaftNode {
             let head = match pieces.next().await {
                 Some(Ok(head)) => head,
                 Some(Err(gone)) => return Err(gone.into()),
-                None => return Err(PeerRefusal::BadMessage { reason: "the snapshot stream is empty".to_owned() }),
+                None => {
+                    return Err(PeerRefusal::BadMessage { reason: "the snapshot stream is empty".to_owned() });
+                }
             };
             let vote: Vote = wire::read_request(node.number(), head)?;
             let (meta, body) = checkpoint::receive(node.checkpoints(), pieces).await?;

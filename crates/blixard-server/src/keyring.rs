@@ -193,8 +193,10 @@ async fn renewal_loop<F>(
         if keyring.is_stale(clock.wall()) || keyring.shown().is_some_and(&is_revoked) {
             match renew_by(keyring, &certify).await {
                 Ok(()) if keyring.is_stale(clock.wall()) => {
-                    tracing::warn!("the renewed certificate is already stale; check the clocks of this node and the \
-                         issuing server");
+                    tracing::warn!(
+                        "the renewed certificate is already stale; check the clocks of this node and the \
+                         issuing server"
+                    );
                     pause = CLOCK_SKEW_RETRY_DELAY;
                 }
                 Ok(()) => tracing::info!("renewed the node certificate"),
@@ -359,7 +361,9 @@ mod tests {
             std::future::ready(Ok(issue_as(CertificateSerial(2), &keyring, &request, clock.wall())))
         };
         let is_revoked = |serial: CertificateSerial| serial == CertificateSerial(1);
-        timeout(Duration::from_mins(50), renewal_loop(&keyring, &clock, is_revoked, certify)).await.unwrap_err();
+        timeout(Duration::from_mins(50), renewal_loop(&keyring, &clock, is_revoked, certify))
+            .await
+            .unwrap_err();
         assert_eq!((asked.into_inner(), keyring.shown()), (1, Some(CertificateSerial(2))));
     }
 

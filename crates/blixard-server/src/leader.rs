@@ -65,7 +65,9 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
             let command = Command::Place { vm, node, epoch };
             match proposer.propose(proposer.fresh_request(), command).await {
                 Ok(_) => tracing::info!(vm = %placement.vm, %node, %epoch, "placed VM"),
-                Err(failure) => tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM"),
+                Err(failure) => {
+                    tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM")
+                }
             }
         }
     });

@@ -63,7 +63,7 @@ fn unsupported_version(found: u32) -> RestoreError {
     };
     RestoreError {
         reason: format!(
-            "the checkpoint has format version {found}, but this binary reads version \
+            "the checkpoint has format version {found}, but this program reads version \
              {CHECKPOINT_VERSION}{advice}"
         ),
     }

@@ -69,8 +69,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
             with_hint(Status::failed_precondition(text), hint)
         }
         Rejection::DeployedMeanwhile { vm, .. } => {
-            let hint =
-                format!("check `blixard vm history {vm}`; deploy again to replace that generation");
+            let hint = format!("check `blixard vm history {vm}`; deploy again to replace that generation");
             with_hint(Status::failed_precondition(text), &hint)
         }
         Rejection::NoPlace { .. } => {
@@ -83,9 +82,10 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
                  errors";
             with_hint(Status::permission_denied(text), hint)
         }
-        Rejection::OtherSource { .. } => {
-            with_hint(Status::failed_precondition(text), "run `blixard deploy --take-over` to take the VM over")
-        }
+        Rejection::OtherSource { .. } => with_hint(
+            Status::failed_precondition(text),
+            "run `blixard deploy --take-over` to take the VM over",
+        ),
     }
 }
 
@@ -134,7 +134,8 @@ fn volume(rejection: &VolumeRejection) -> Status {
             with_hint(Status::not_found(text), "run `blixard volume list` to see the volumes")
         }
         VolumeRejection::Abandoned { id, instance } => {
-            let hint = format!("to delete it, run `blixard volume delete {id} --instance {instance} --confirm`");
+            let hint =
+                format!("to delete it, run `blixard volume delete {id} --instance {instance} --confirm`");
             with_hint(Status::failed_precondition(text), &hint)
         }
         VolumeRejection::InUse { .. } => precondition("stop the VM first with `blixard vm stop`"),
@@ -171,9 +172,10 @@ fn log(error: &ProposeError) -> Status {
     let text = error.to_string();
     match error {
         ProposeError::NotLeader { .. } => Status::unavailable(text),
-        ProposeError::TooLarge { .. } => {
-            with_hint(Status::resource_exhausted(text), "deploy the flake in parts with `blixard deploy .#name`")
-        }
+        ProposeError::TooLarge { .. } => with_hint(
+            Status::resource_exhausted(text),
+            "deploy the flake in parts with `blixard deploy .#name`",
+        ),
         ProposeError::OutcomeUnknown => {
             with_hint(Status::aborted(text), "check `blixard vm list`; it is safe to run the command again")
         }
@@ -281,9 +283,10 @@ fn evaluation_hint(restriction: Option<Restriction>) -> &'static str {
 pub(crate) fn nix_command(error: &NixCommandError) -> Status {
     let text = chain(error);
     match error {
-        NixCommandError::Start { .. } => {
-            with_hint(Status::unavailable(text), "check that Nix is installed on the builder and is in the daemon's PATH")
-        }
+        NixCommandError::Start { .. } => with_hint(
+            Status::unavailable(text),
+            "check that Nix is installed on the builder and is in the daemon's PATH",
+        ),
         NixCommandError::Limit { .. } => Status::resource_exhausted(text),
         NixCommandError::Sandbox { .. } => with_hint(
             Status::unavailable(text),
@@ -310,9 +313,10 @@ pub(crate) fn take(error: &TakeError) -> Status {
         TakeError::InsufficientCapacity { .. } => {
             with_hint(Status::resource_exhausted(text), "run `blixard gc` to free disk space")
         }
-        TakeError::WrongHash { .. } => {
-            with_hint(Status::aborted(text), "the source may have changed during the upload; run the command again")
-        }
+        TakeError::WrongHash { .. } => with_hint(
+            Status::aborted(text),
+            "the source may have changed during the upload; run the command again",
+        ),
         TakeError::Spool { .. } => Status::unavailable(text),
         TakeError::Command(error) => nix_command(error),
     }

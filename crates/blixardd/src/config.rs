@@ -283,10 +283,14 @@ impl Config {
         }
         if !self.host.runtime_dir.starts_with("/run") || self.host.runtime_dir == Path::new("/run") {
             let path = self.host.runtime_dir.display();
-            return Some(("host.runtime_dir", format!("{path} must be below /run, because systemd creates it as a runtime directory")));
+            return Some((
+                "host.runtime_dir",
+                format!("{path} must be below /run, because systemd creates it as a runtime directory"),
+            ));
         }
         if self.api.socket.parent() == Some(self.host.runtime_dir.as_path()) {
-            let reason = "must not be the directory of `api.socket`, which systemd empties when the daemon stops";
+            let reason =
+                "must not be the directory of `api.socket`, which systemd empties when the daemon stops";
             return Some(("host.runtime_dir", reason.to_owned()));
         }
         let limits = self.sources.problem().or_else(|| self.evaluation.problem());
@@ -304,10 +308,7 @@ impl Config {
             return Some(problem);
         }
         if let Some(device) = self.host.devices.iter().find(|device| !is_pci_address(device)) {
-            return Some((
-                "host.devices",
-                format!("{device:?} is not a PCI address such as 0000:01:00.0"),
-            ));
+            return Some(("host.devices", format!("{device:?} is not a PCI address such as 0000:01:00.0")));
         }
         if self.node.roles.is_empty() {
             return Some(("node.roles", "must contain at least one role".to_owned()));
@@ -317,10 +318,7 @@ impl Config {
             return Some(("node.roles", reason.to_owned()));
         }
         if let Some(label) = self.node.labels.keys().find(|label| label.starts_with("blixard/")) {
-            return Some((
-                "node.labels",
-                format!("{label}: the prefix blixard/ is reserved"),
-            ));
+            return Some(("node.labels", format!("{label}: the prefix blixard/ is reserved")));
         }
         if self.host.cpu_overcommit == 0 {
             return Some(("host.cpu_overcommit", "must be at least 1".to_owned()));

@@ -73,19 +73,13 @@ pub(crate) enum IdentityError {
         "{} has no record of these running VMs: {}. Check that its disk is mounted. To start from scratch, \
          stop the VMs first: systemctl stop 'blixard-vm-*-run.service'", .data_dir.display(), .guests.join(", ")
     )]
-    Guests {
-        guests: Vec<String>,
-        data_dir: PathBuf,
-    },
+    Guests { guests: Vec<String>, data_dir: PathBuf },
     /// GC roots of another cluster exist.
     #[error(
         "{} holds GC roots of VMs that {} has no record of. Check that the data directory's disk is \
          mounted. To start from scratch, remove the roots first: rm -r {0}", .roots.display(), .data_dir.display()
     )]
-    Roots {
-        roots: PathBuf,
-        data_dir: PathBuf,
-    },
+    Roots { roots: PathBuf, data_dir: PathBuf },
     /// Volumes of another cluster exist.
     #[error(
         "{} lists volumes that {} has no record of. Check that the data directory's disk is mounted. To \
@@ -104,29 +98,19 @@ pub(crate) enum IdentityError {
          move {0} away first",
         .keys.display(), .data_dir.display()
     )]
-    Keys {
-        keys: PathBuf,
-        data_dir: PathBuf,
-    },
+    Keys { keys: PathBuf, data_dir: PathBuf },
     /// The log is missing, and with it this server's votes and acknowledgements.
     #[error(
         "this server's log is missing from {}. Check that its disk is mounted. {}",
         .data_dir.display(), lost_log_hint(*.node, .data_dir)
     )]
-    LogLost {
-        node: NodeId,
-        data_dir: PathBuf,
-    },
+    LogLost { node: NodeId, data_dir: PathBuf },
     /// The certificate names another node, usually after an incomplete restore.
     #[error(
         "the certificate in {}/pki belongs to node {certified}, but `node.json` is missing or differs, \
          which would make this node {node}; restore `node.json` from the same backup as `pki`", .data_dir.display()
     )]
-    OtherNode {
-        node: NodeId,
-        certified: NodeId,
-        data_dir: PathBuf,
-    },
+    OtherNode { node: NodeId, certified: NodeId, data_dir: PathBuf },
     /// The certificate cannot be read.
     #[error(transparent)]
     Certificate(#[from] FileError),
@@ -249,7 +233,10 @@ mod tests {
         check_certificate(NodeId(3), dir.path()).unwrap();
         let refused = check_certificate(FIRST_NODE, dir.path()).unwrap_err();
         assert!(refused.is_final());
-        assert!(refused.to_string().contains("belongs to node 3, but `node.json` is missing or differs"), "{refused}");
+        assert!(
+            refused.to_string().contains("belongs to node 3, but `node.json` is missing or differs"),
+            "{refused}"
+        );
     }
 
     /// With the token, the daemon exits before the operator can delete anything.

@@ -50,7 +50,10 @@ impl Agent {
             Ok(Err(error)) => {
                 self.wake.again_at = Some(Instant::now() + RETRY_DELAY);
                 if !std::mem::replace(&mut self.wake.warned, true) {
-                    tracing::warn!(error = chain(&error), "cannot inhibit sleep; do not suspend this host while it runs VMs");
+                    tracing::warn!(
+                        error = chain(&error),
+                        "cannot inhibit sleep; do not suspend this host while it runs VMs"
+                    );
                 }
             }
             Err(error) => tracing::error!(%error, "the sleep inhibitor task panicked"),

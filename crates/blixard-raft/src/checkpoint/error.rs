@@ -24,11 +24,7 @@ pub enum CheckpointError {
     },
     /// Writing the checkpoint would leave too little space for the log.
     #[error("the checkpoint {} needs {needed} bytes, but only {free} are free", path.display())]
-    DiskFull {
-        path: PathBuf,
-        needed: u64,
-        free: u64,
-    },
+    DiskFull { path: PathBuf, needed: u64, free: u64 },
     #[error("cannot read the checkpoint {}", path.display())]
     Read {
         path: PathBuf,
@@ -43,26 +39,15 @@ pub enum CheckpointError {
         source: DatabaseError,
     },
     #[error("{} is not a checkpoint", path.display())]
-    Foreign {
-        path: PathBuf,
-    },
+    Foreign { path: PathBuf },
     /// The format version is not supported.
     #[error("the checkpoint {} has format version {found}, this program reads {VERSION}", path.display())]
-    Version {
-        path: PathBuf,
-        found: u8,
-    },
+    Version { path: PathBuf, found: u8 },
     /// The file's length does not match its header.
     #[error("the checkpoint {} is incomplete: it has {found} bytes instead of {expected}", path.display())]
-    Torn {
-        path: PathBuf,
-        expected: u64,
-        found: u64,
-    },
+    Torn { path: PathBuf, expected: u64, found: u64 },
     #[error("the checkpoint {} does not match its checksum", path.display())]
-    Checksum {
-        path: PathBuf,
-    },
+    Checksum { path: PathBuf },
     /// The checksum matches, but the header cannot be parsed.
     #[error("cannot parse the header of the checkpoint {}", path.display())]
     Header {

@@ -89,7 +89,8 @@ impl CheckpointStore {
     /// covers at least as much. Blocks on disk I/O.
     pub(crate) fn save(&self, meta: SnapshotMeta, state: &[u8]) -> Result<CurrentSnapshot, CheckpointError> {
         let _one_at_a_time = self.begin_writing();
-        let is_sufficient = |current: &CurrentSnapshot| match current.meta.last_log_id.cmp(&meta.last_log_id) {
+        let is_sufficient = |current: &CurrentSnapshot| match current.meta.last_log_id.cmp(&meta.last_log_id)
+        {
             cmp::Ordering::Greater => true,
             cmp::Ordering::Equal => file::read(self.files.as_ref(), current.snapshot.path()).is_ok(),
             cmp::Ordering::Less => false,

@@ -48,15 +48,9 @@ pub enum LogOpenError {
         source: BadRecord,
     },
     #[error("log entry {expected} is missing; the next entry is {found}")]
-    Hole {
-        expected: u64,
-        found: u64,
-    },
+    Hole { expected: u64, found: u64 },
     #[error("the log belongs to node {found}, not to node {expected}")]
-    OtherNode {
-        expected: u64,
-        found: u64,
-    },
+    OtherNode { expected: u64, found: u64 },
     #[error("cannot start the log's writer thread")]
     Thread(#[source] io::Error),
 }

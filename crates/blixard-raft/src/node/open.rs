@@ -47,9 +47,7 @@ pub enum OpenError {
     },
     /// Another process, or another node in this process, has the log open.
     #[error("the log {} is in use by another process", path.display())]
-    InUse {
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     #[error("cannot open the log {}", path.display())]
     File {
         path: PathBuf,
@@ -64,9 +62,7 @@ pub enum OpenError {
         source: DatabaseError,
     },
     #[error("the log {} has an older format that this version cannot read", path.display())]
-    Old {
-        path: PathBuf,
-    },
+    Old { path: PathBuf },
     /// The log was opened, but its contents are invalid.
     #[error("cannot use the log")]
     Log(#[from] LogOpenError),
@@ -86,9 +82,7 @@ pub enum OpenError {
     },
     /// The committed entries after the checkpoint could not be applied, or the start failed otherwise.
     #[error("cannot recover the state from the log: {reason}")]
-    Recover {
-        reason: String,
-    },
+    Recover { reason: String },
     #[error("cannot start the Raft thread")]
     Thread(#[source] io::Error),
     /// The task that opened the files panicked, or the runtime is shutting down.

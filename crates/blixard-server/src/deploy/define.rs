@@ -133,10 +133,7 @@ async fn root(builder: &Builder, roots: impl Iterator<Item = (RootName, StorePat
         if error.cause.kind() != std::io::ErrorKind::NotFound {
             return refused;
         }
-        with_hint(
-            refused,
-            "garbage collection may have just removed the path; deploy again to rebuild it",
-        )
+        with_hint(refused, "garbage collection may have just removed the path; deploy again to rebuild it")
     })
 }
 

@@ -12,7 +12,7 @@ use tonic::Status;
 use super::eval_cache::Recalled;
 use super::prepare::{admitted, builder, check_machine};
 use super::prune::Listed;
-use super::{DeployOrder, Events, prune, send, emit, report_kept_sizes};
+use super::{DeployOrder, Events, emit, prune, report_kept_sizes, send};
 use crate::{Server, status};
 
 pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) -> Result<(), Status> {
@@ -22,7 +22,7 @@ pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) ->
     let builds: BTreeSet<VmId> = unbuilt.collect();
     let listed = Listed { vms: vms.iter().map(|vm| vm.vm.clone()).collect(), configurations };
     server.linearize().await?;
-    let unlisted = prune::foreseen(server, &order, &listed);
+    let unlisted = prune::preview_unlisted(server, &order, &listed);
     let removed = unlisted.iter().filter(|one| one.removed).filter_map(|one| one.vm.parse().ok()).collect();
     let now = server.clock.wall();
     let kept =

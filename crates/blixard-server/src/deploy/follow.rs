@@ -14,7 +14,7 @@ use blixard_types::VmId;
 use tonic::Status;
 
 use super::unresponsive_hosts::{StageSince, UnresponsiveHosts};
-use super::{Events, send, emit};
+use super::{Events, emit, send};
 use crate::Server;
 
 /// How long a VM may wait for a host before the deployment is reported as failed. Only the caller stops waiting: the VM

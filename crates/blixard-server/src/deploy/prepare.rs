@@ -15,7 +15,7 @@ use tonic::Status;
 
 use super::define::{Defined, define};
 use super::eval_cache::{self, Recalled, lookup};
-use super::{DeployOrder, Events, sink, size, emit};
+use super::{DeployOrder, Events, emit, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
 use crate::{Builder, Server, status};
 
@@ -84,7 +84,10 @@ async fn lost_a_derivation(store: &dyn NixStore, vms: &[ValidatedVm]) -> bool {
 
 pub(crate) fn builder(server: &Server) -> Result<&Builder, Status> {
     server.builder.as_ref().ok_or_else(|| {
-        with_hint(Status::failed_precondition("this node is not a builder"), "run the command on a node with the `builder` role")
+        with_hint(
+            Status::failed_precondition("this node is not a builder"),
+            "run the command on a node with the `builder` role",
+        )
     })
 }
 

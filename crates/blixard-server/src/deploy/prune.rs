@@ -32,7 +32,9 @@ pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Li
 fn told(order: &DeployOrder, vm: &VmId, absence: Absence) -> UnlistedVm {
     let detail = match absence {
         Absence::Gone => "",
-        Absence::Configuration => "still in the flake's `nixosConfigurations`; remove it with `blixard vm delete`",
+        Absence::Configuration => {
+            "still in the flake's `nixosConfigurations`; remove it with `blixard vm delete`"
+        }
         Absence::Unknown => {
             "may be in the flake's `nixosConfigurations`, which cannot be listed; remove it with `blixard \
              vm delete`"

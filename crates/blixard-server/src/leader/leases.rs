@@ -128,8 +128,18 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
     let duties = Duties::new(&server);
     let (rounds, watch, trust) = (FuturesUnordered::new(), ClockWatch::default(), Trust::Steady);
     let (leases, waiting, round_failed, transfer_at) = (None, Vec::new(), false, None);
-    let mut manager =
-        LeaseManager { server, timings, leases, waiting, rounds, round_failed, duties, watch, trust, transfer_at };
+    let mut manager = LeaseManager {
+        server,
+        timings,
+        leases,
+        waiting,
+        rounds,
+        round_failed,
+        duties,
+        watch,
+        trust,
+        transfer_at,
+    };
     let mut tick_at = Instant::now();
     loop {
         tokio::select! {

@@ -83,7 +83,10 @@ fn unreadable_checkpoint_leaves_state_unchanged() {
 #[test]
 fn newer_checkpoint_format_is_reported_as_newer() {
     let error = Replica::default().restore(br#"{"version":2,"tables":[]}"#).unwrap_err();
-    assert!(error.reason.contains("format version 2, but this binary reads version 1; a newer version"), "{error}");
+    assert!(
+        error.reason.contains("format version 2, but this program reads version 1; a newer version"),
+        "{error}"
+    );
 }
 
 /// Applies commands that each change the digest. The one at index 4 names the VM `fourth`.

@@ -35,8 +35,7 @@ impl JoinService for JoinApi {
             address: request.address.as_deref().map(node_address).transpose()?,
         };
         if admit.name.is_number() {
-            let text =
-                format!("invalid node name {}: a number could be mistaken for a node ID", admit.name);
+            let text = format!("invalid node name {}: a number could be mistaken for a node ID", admit.name);
             let hint = "set `node.name` in blixardd.toml on the joining machine";
             return Err(with_hint(Status::invalid_argument(text), hint));
         }

@@ -297,7 +297,10 @@ mod tests {
         // The VM does not move, because its host is never declared lost.
         let mut lines = follow(OPEN);
         let waits = lines.next().await.unwrap().unwrap();
-        assert_eq!(waits.text, "-- n2 is not responding; waiting for it to return or for default/web to move --");
+        assert_eq!(
+            waits.text,
+            "-- n2 is not responding; waiting for it to return or for default/web to move --"
+        );
         assert_eq!(lines.next().await.unwrap().unwrap_err().message(), "the console is lost");
     }
 

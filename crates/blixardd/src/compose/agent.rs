@@ -84,7 +84,10 @@ fn layout(config: &Config, facts: &NodeFacts) -> std::io::Result<HostLayout> {
 fn accounts(layout: &HostLayout) -> UserRecords {
     let accounts = UserRecords::new(layout.vms_dir());
     if let Err(error) = accounts.check() {
-        tracing::error!(error = chain(&error), "VMs without an account in their spec cannot run on this host");
+        tracing::error!(
+            error = chain(&error),
+            "VMs without an account in their spec cannot run on this host"
+        );
     }
     accounts
 }

@@ -16,7 +16,7 @@ use futures_util::StreamExt;
 
 use super::RunError;
 use crate::config::Config;
-use crate::identity::{FIRST_NODE, IdentityError, NodeFile, lost_log_hint, check_certificate};
+use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate, lost_log_hint};
 use crate::net::cluster::Mesh;
 
 const LOG: &str = "log";

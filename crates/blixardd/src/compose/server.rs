@@ -111,7 +111,7 @@ async fn serve(
     // This returns immediately on a node that is not a builder, which must not stop the daemon.
     parts.spawn(background(roots::run(server, builds)));
     notify::ready();
-    tracing::info!(socket = %config.api.socket.display(), "ready");
+    tracing::info!(socket = %config.api.socket.display(), "blixardd is ready");
     match parts.join_next().await {
         Some(ended) => ended?,
         None => Ok(()),

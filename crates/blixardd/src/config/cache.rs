@@ -30,7 +30,10 @@ impl Cache {
         let bad =
             |name: &&String| name.is_empty() || name.contains(':') || name.chars().any(char::is_whitespace);
         if let Some(name) = self.key_name.as_ref().filter(bad) {
-            return Some(("cache.key_name", format!("{name:?} must be non-empty, without colons or whitespace")));
+            return Some((
+                "cache.key_name",
+                format!("{name:?} must be non-empty, without colons or whitespace"),
+            ));
         }
         let relative = self.token_file.as_ref().filter(|file| !file.is_absolute());
         relative.map(|file| ("cache.token_file", format!("{} is not an absolute path", file.display())))

@@ -40,10 +40,7 @@ pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
             return Some(format!("{path:?} {SPELLING}"));
         }
         if let Some(own) = own.iter().find(|own| overlap(own, Path::new(path))) {
-            return Some(format!(
-                "{path} overlaps Blixard's own directory {}",
-                own.display()
-            ));
+            return Some(format!("{path} overlaps Blixard's own directory {}", own.display()));
         }
         // A VM that can write to a parent directory could replace this one.
         let above = |(other, shared): &(&String, &SharedDirectory)| {

@@ -62,12 +62,18 @@ fn is_own(stream: &UnixStream) -> bool {
     caller.is_some_and(|caller| caller == rustix::process::getpid().as_raw_nonzero().get())
 }
 
-async fn next(listener: &UnixListener, permits: &Arc<Semaphore>, is_own: fn(&UnixStream) -> bool) -> Connection {
+async fn next(
+    listener: &UnixListener,
+    permits: &Arc<Semaphore>,
+    is_own: fn(&UnixStream) -> bool,
+) -> Connection {
     loop {
         match (listener.accept().await, Arc::clone(permits).try_acquire_owned()) {
             (Ok((stream, _)), _) if is_own(&stream) => return Connection::new(stream, None),
             (Ok((stream, _)), Ok(permit)) => return Connection::new(stream, Some(permit)),
-            (Ok(_), Err(_)) => tracing::warn!(CONNECTIONS_MAX, "too many connections on the API socket; closing the new one"),
+            (Ok(_), Err(_)) => {
+                tracing::warn!(CONNECTIONS_MAX, "too many connections on the API socket; closing the new one")
+            }
             (Err(error), _) => {
                 tracing::warn!(%error, "cannot accept a connection; retrying");
                 sleep(ACCEPT_RETRY_DELAY).await;

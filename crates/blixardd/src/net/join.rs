@@ -30,10 +30,7 @@ const JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 pub(crate) enum JoinError {
     /// The cluster rejected the request, and a retry would not help.
     #[error("the cluster rejected this machine: {reason}{}", .hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
-    Refused {
-        reason: String,
-        hint: Option<String>,
-    },
+    Refused { reason: String, hint: Option<String> },
     /// No server of this cluster was reachable and able to handle the request. A retry may succeed.
     #[error("no server could handle the request: {}", .0.join("; "))]
     NotYet(Vec<String>),
@@ -193,7 +190,7 @@ mod tests {
         let is_final =
             |status: Status| matches!(Failure::from(status), Failure::Refused(error) if error.is_final());
         assert!(!is_final(Status::resource_exhausted("too many calls are remembered")));
-        assert!(!is_final(Status::deadline_exceeded("no answer in time")));
+        assert!(!is_final(Status::deadline_exceeded("the request timed out")));
         assert!(!is_final(Status::unavailable("no quorum")));
         assert!(is_final(Status::permission_denied("the token was used")));
         assert!(is_final(Status::failed_precondition("a server needs an address")));

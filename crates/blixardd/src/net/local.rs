@@ -45,7 +45,9 @@ impl ConsoleAccess for LocalNode {
     fn of(&self, node: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
         Box::pin(async move {
             if node != self.node {
-                return Err(Status::unavailable(format!("node {node} is not reachable over the local socket")));
+                return Err(Status::unavailable(format!(
+                    "node {node} is not reachable over the local socket"
+                )));
             }
             let channel = self.channel().await.map_err(|error| Status::unavailable(error.to_string()))?;
             Ok(ConsoleServiceClient::new(channel))

@@ -83,7 +83,8 @@ struct Caller {
 fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     let info = request.extensions().get::<UdsConnectInfo>();
     let credentials = info.and_then(|info| info.peer_cred);
-    let credentials = credentials.ok_or_else(|| Status::unauthenticated("cannot determine the caller's credentials"))?;
+    let credentials =
+        credentials.ok_or_else(|| Status::unauthenticated("cannot determine the caller's credentials"))?;
     Ok(Caller { uid: credentials.uid(), gid: credentials.gid(), pid: credentials.pid() })
 }
 

@@ -346,7 +346,10 @@ fn lost_write_is_detected_by_next_write() {
     let frame = refusal(|_| RING..RING + SECTOR, &[put(0, 9), put(1, 9)]);
     assert_eq!(frame, "the database is damaged: sector 1 of its write-ahead ring follows a lost write");
     let transaction = refusal(|disk| DATABASE..disk.size(), &[put(0, 9), Write::PurgeTo(0), put(1, 9)]);
-    assert_eq!(transaction, "the database is damaged: sector 0 of its write-ahead ring is newer than its table");
+    assert_eq!(
+        transaction,
+        "the database is damaged: sector 0 of its write-ahead ring is newer than its table"
+    );
 }
 
 #[test]

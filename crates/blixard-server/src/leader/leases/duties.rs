@@ -104,7 +104,11 @@ async fn propose_until_known(proposer: &Proposer, duty: &FenceCommand) {
             }
             // The command was rejected or never reached the log.
             Err(failure) => {
-                return tracing::info!(?duty, reason = blixard_types::chain(&failure), "fencing command failed");
+                return tracing::info!(
+                    ?duty,
+                    reason = blixard_types::chain(&failure),
+                    "fencing command failed"
+                );
             }
         }
     }

@@ -10,7 +10,7 @@ use blixard_core::state_machine::state::Presence;
 use blixard_types::NodeId;
 
 use super::*;
-use bench::{Bench, ProposalResult, HERE, HOST, OPEN, heartbeat, settle};
+use bench::{Bench, HERE, HOST, OPEN, ProposalResult, heartbeat, settle};
 
 const L: u64 = 6000;
 const W: u64 = 7500;

@@ -62,8 +62,8 @@ impl ClusterApi {
         self.server.ask_for((id, by), Command::Membership(create)).await?;
         // A reused request ID creates no token for this secret. Return only a token that is in the state.
         let expires = self.server.replica.read(|state| Some(state.registry.tokens.get(&token)?.expires));
-        let expires =
-            expires.ok_or_else(|| Status::already_exists("the request ID was already used by another call"))?;
+        let expires = expires
+            .ok_or_else(|| Status::already_exists("the request ID was already used by another call"))?;
         Ok(CreateTokenResponse {
             token: JoinToken { secret, fingerprint, addresses }.to_string(),
             roles: roles_to(&allowed),
@@ -79,7 +79,8 @@ impl ClusterApi {
         if self.server.is_server(node) {
             return Ok(());
         }
-        let refused = Status::permission_denied("a join token for the `server` role can only be created on a server");
+        let refused =
+            Status::permission_denied("a join token for the `server` role can only be created on a server");
         Err(with_hint(refused, "run the command on a server, or create a token for hosts with `--role host`"))
     }
 
@@ -197,7 +198,8 @@ pub(in crate::service) fn find(state: &ClusterState, wanted: &str) -> Result<Nod
     let numbered = state.nodes.keys().copied().find(|id| id.to_string() == wanted);
     match (named, numbered) {
         (Some(named), Some(numbered)) if named != numbered => {
-            let text = format!("{wanted} is ambiguous: it is the name of node {named} and the ID of another node");
+            let text =
+                format!("{wanted} is ambiguous: it is the name of node {named} and the ID of another node");
             let hint = "refer to the other node by its name, or change `node.name` in blixardd.toml of the node \
                  with the numeric name";
             Err(with_hint(Status::failed_precondition(text), hint))

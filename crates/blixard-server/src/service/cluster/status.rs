@@ -121,7 +121,8 @@ impl ClusterApi {
     pub(super) async fn answers(&self, node: NodeId) -> bool {
         // A node that is not a server responds with `Unimplemented`.
         let is_response = |status: &Status| status.code() == Code::Unimplemented;
-        node == self.server.node || self.ask(node, false).await.map_or_else(|status| is_response(&status), |_| true)
+        node == self.server.node
+            || self.ask(node, false).await.map_or_else(|status| is_response(&status), |_| true)
     }
 
     async fn ask(&self, node: NodeId, digest: bool) -> Result<StatusResponse, Status> {
@@ -140,7 +141,9 @@ pub(super) async fn in_time<T>(
 ) -> Result<T, Status> {
     match tokio::time::timeout(STATUS_TIMEOUT, asked).await {
         Ok(answer) => answer.map(Response::into_inner),
-        Err(_) => Err(Status::deadline_exceeded(format!("no response within {} s", STATUS_TIMEOUT.as_secs()))),
+        Err(_) => {
+            Err(Status::deadline_exceeded(format!("no response within {} s", STATUS_TIMEOUT.as_secs())))
+        }
     }
 }
 

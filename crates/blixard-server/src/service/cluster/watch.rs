@@ -184,7 +184,9 @@ mod tests {
         let (outgoing, _heard) = mpsc::channel(8);
         let request = WatchRequest { after_revision: Some(seen), known_only: false, incarnation: 1 };
         let mut watching = Box::pin(run(bench.server.clone(), request, outgoing));
-        assert!(tokio::time::timeout(2 * crate::service::QUORUM_CHECK_INTERVAL, &mut watching).await.is_err());
+        assert!(
+            tokio::time::timeout(2 * crate::service::QUORUM_CHECK_INTERVAL, &mut watching).await.is_err()
+        );
         bench.elsewhere.end_round(Err(LinearizeError::NoQuorum)).await;
         assert_eq!(watching.await.unwrap_err().code(), tonic::Code::Unavailable);
     }
@@ -211,7 +213,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn watcher_ahead_of_current_server_must_restart() {
         let bench = Bench::elected(None);
-        assert_eq!(first_after_catch_up(&bench, 1000, 0).await, Answer::Compacted(ShownCompacted { oldest: 0 }));
+        assert_eq!(
+            first_after_catch_up(&bench, 1000, 0).await,
+            Answer::Compacted(ShownCompacted { oldest: 0 })
+        );
     }
 
     #[tokio::test(start_paused = true)]

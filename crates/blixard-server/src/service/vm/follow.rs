@@ -82,8 +82,11 @@ impl VmApi {
         }
         let (name, heartbeat_timeout_ms) =
             self.server.replica.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
-        self.send_notice(outgoing, format!("-- {name} is not responding; waiting for it to return or for {vm} to move --"))
-            .await?;
+        self.send_notice(
+            outgoing,
+            format!("-- {name} is not responding; waiting for it to return or for {vm} to move --"),
+        )
+        .await?;
         let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACEMENT_TIMEOUT;
         let resumed = async {
             loop {

@@ -33,12 +33,17 @@ pub(crate) fn servers_only(
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |request| {
         let caller = request.extensions().get::<CallingNode>().copied();
-        let CallingNode(caller) = caller.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
+        let CallingNode(caller) =
+            caller.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
         let certified = request.extensions().get().is_some_and(|&CertifiedServer(server)| server);
         let known =
             |state: &ClusterState| state.nodes.get(&caller).map(|node| node.roles.contains(&Role::Server));
         let server = replica.read(known).unwrap_or(certified);
-        if server { Ok(request) } else { Err(Status::permission_denied("only servers may call this service")) }
+        if server {
+            Ok(request)
+        } else {
+            Err(Status::permission_denied("only servers may call this service"))
+        }
     }
 }
 

@@ -26,7 +26,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::{Extensions, Request, Status};
 
-use limits::{ConnectionLimit, Eviction, Slot, Size};
+use limits::{ConnectionLimit, Eviction, Size, Slot};
 use log_limiter::LogLimiter;
 
 use crate::net::write_passthrough::writes_through;
@@ -69,7 +69,8 @@ pub(crate) fn incoming(
         unauthenticated: ReceiverStream::new(unauthenticated),
     };
     let member_permits = Arc::new(Semaphore::new(MEMBERS_MAX));
-    let (handshake_limit, unauthenticated_limit) = (ConnectionLimit::new(HANDSHAKES), ConnectionLimit::new(UNAUTHENTICATED));
+    let (handshake_limit, unauthenticated_limit) =
+        (ConnectionLimit::new(HANDSHAKES), ConnectionLimit::new(UNAUTHENTICATED));
     let log_limiter = Arc::new(LogLimiter::default());
     let accept = async move {
         let mut handshakes = FuturesUnordered::new();

@@ -21,7 +21,7 @@ use tokio_rustls::client::TlsStream;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-use super::refusals::{RefusalDetector, REFUSED, Refusals};
+use super::refusals::{REFUSED, RefusalDetector, Refusals};
 
 /// Connecting takes about a millisecond within a data centre.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -131,8 +131,11 @@ impl Inner {
 }
 
 fn enter(permits: Arc<Semaphore>) -> io::Result<OwnedSemaphorePermit> {
-    let full =
-        |_| io::Error::other(format!("this node has reached its limit of {BULK_CONNECTIONS_MAX} connections for client streams"));
+    let full = |_| {
+        io::Error::other(format!(
+            "this node has reached its limit of {BULK_CONNECTIONS_MAX} connections for client streams"
+        ))
+    };
     permits.try_acquire_owned().map_err(full)
 }
 

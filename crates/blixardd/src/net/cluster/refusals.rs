@@ -44,7 +44,11 @@ impl Refusals {
 
     /// Whether any node rejected this one recently.
     pub(super) fn recently(&self) -> bool {
-        self.by.lock().unwrap_or_else(PoisonError::into_inner).values().any(|at| at.elapsed() < REJECTION_RETRY_DELAY)
+        self.by
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .values()
+            .any(|at| at.elapsed() < REJECTION_RETRY_DELAY)
     }
 
     /// Fails if `node` rejected this one recently.

@@ -70,8 +70,12 @@ fn set_principal<B>(here: NodeId, request: &mut Request<B>) {
 async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Response<Body>, Status> {
     let server = servers.any().await?;
     let mut channel = servers.mesh.dial_bulk(server);
-    let lost =
-        |error| Status::unavailable(format!("lost the connection to server {server}: {}", blixard_types::chain(&error)));
+    let lost = |error| {
+        Status::unavailable(format!(
+            "lost the connection to server {server}: {}",
+            blixard_types::chain(&error)
+        ))
+    };
     std::future::poll_fn(|context| channel.poll_ready(context)).await.map_err(lost)?;
     channel.call(request).await.map_err(lost)
 }

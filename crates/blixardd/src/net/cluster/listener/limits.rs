@@ -134,7 +134,12 @@ mod tests {
         assert_eq!(eviction, Eviction::NotNeeded);
         let (mut third, eviction) = limit.enter(ip("10.0.0.2"));
         assert_eq!(eviction, Eviction::Evicted(ip("10.0.0.2")));
-        assert!(is_evicted(&mut first) && !is_evicted(&mut second) && !is_evicted(&mut third) && !is_evicted(&mut other));
+        assert!(
+            is_evicted(&mut first)
+                && !is_evicted(&mut second)
+                && !is_evicted(&mut third)
+                && !is_evicted(&mut other)
+        );
     }
 
     #[test]

@@ -120,7 +120,8 @@ async fn grant_arrives_despite_unread_console_streams() {
     let mut host = access.connect().await.unwrap();
     let attended = timeout(TEST_TIMEOUT, host.attend(stream::pending::<HostMessage>())).await;
     let mut answers = attended.expect("a stream").unwrap().into_inner();
-    let granted = timeout(TEST_TIMEOUT, answers.message()).await.expect("the grant was blocked by unread consoles");
+    let granted =
+        timeout(TEST_TIMEOUT, answers.message()).await.expect("the grant was blocked by unread consoles");
     assert_eq!(granted.unwrap(), Some(ServerMessage::default()));
     drop(unread);
 }
