@@ -1,8 +1,8 @@
-//! Figures of the scheduler for `cargo xtask bench schedule`: one JSON value on standard output.
+//! Scheduler benchmark for `cargo xtask bench schedule`. Prints one JSON value on standard output.
 //!
-//! A thousand hosts in four zones, ten thousand vms of two hundred apps: replicas that avoid each other, some that
-//! want a zone, some packed. The peer is the plain way: look at every host for every vm, with the same filter
-//! of room and platform, and neither affinities nor reasons.
+//! The cluster has 1,000 hosts in four zones and 10,000 VMs of 200 apps. Replicas of an app avoid each other, some
+//! require a zone, and some use bin packing. The baseline scans every host for every VM. It applies the same capacity
+//! and platform filter, but ignores affinities and gives no reasons.
 
 #![allow(
     clippy::print_stdout,
@@ -129,7 +129,7 @@ fn deploy(cluster: &mut Cluster) {
     }
 }
 
-/// Decisions per second of the plain way, over this many vms.
+/// Decisions per second of the baseline, measured over this many VMs.
 fn plain(state: &ClusterState, vms: usize) -> f64 {
     let mut used: BTreeMap<NodeId, Usage> = state.nodes.keys().map(|&id| (id, state.usage(id))).collect();
     let base_revision = Instant::now();
@@ -167,7 +167,7 @@ fn main() {
     }
     let applied = placed.len() as f64 / base_revision.elapsed().as_secs_f64();
 
-    // One vm after another ends and is placed again: what it takes to decide, with all that has changed read.
+    // Steady state: one VM at a time fails and is placed again. The measured time includes reading the state changes.
     let mut took = Vec::with_capacity(STEADY);
     planner.placements(&cluster.state, NOW);
     for round in 0..STEADY {

@@ -1,7 +1,7 @@
-//! What a node that holds no copy of the state knows of the others, and whom of them it asks.
+//! The node directory: the view of the cluster that a node without a copy of the state keeps.
 //!
-//! Owns: who is welcome by a list that may be old, where nodes are, and who leads by what servers say. Refuses to
-//! know: how a list comes to a node, and how it is kept.
+//! It decides which peers to accept from a possibly stale list, where nodes are, and which server leads according to
+//! the servers' hints. Out of scope: how the list is fetched and stored.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,34 +10,30 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::state::{ClusterState, Node, PeerStatus, Role, Roles};
 
-/// The nodes of a cluster, as its state had them at one time.
+/// A snapshot of the nodes of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Directory {
-    /// The nodes.
     pub nodes: BTreeMap<NodeId, Listed>,
-    /// The highest number that a node has had.
+    /// The highest node ID ever issued.
     pub highest_node: NodeId,
-    /// The highest number that a certificate has had.
+    /// The highest certificate serial ever issued.
     pub highest_serial: CertificateSerial,
 }
 
-/// A node that is listed.
+/// One node in the directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Listed {
-    /// Its name.
     pub name: NodeName,
-    /// What it is for.
     pub roles: Roles,
-    /// Where others reach it; absent where nobody has to.
+    /// The address that other nodes connect to. `None` if no node needs to connect.
     pub address: Option<NodeAddress>,
-    /// Its certificates that count, oldest first.
+    /// Its valid certificates, oldest first.
     pub certificates: VecDeque<CertificateSerial>,
 }
 
 impl Listed {
-    /// A node, as it is listed.
     #[must_use]
     pub fn of(node: &Node) -> Self {
         let (name, roles) = (node.name.clone(), node.roles.clone());
@@ -46,7 +42,6 @@ impl Listed {
 }
 
 impl Directory {
-    /// The nodes of a state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let registry = &state.registry;
@@ -55,31 +50,31 @@ impl Directory {
         Self { nodes, highest_node, highest_serial }
     }
 
-    /// How a node stands that shows this certificate.
+    /// The status of a peer that presents this certificate.
     #[must_use]
     pub fn raft_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
         PeerStatus::of(certificates, (node, serial), (self.highest_node, self.highest_serial))
     }
 
-    /// The servers that can be reached.
+    /// The servers that have an address.
     pub fn servers(&self) -> impl Iterator<Item = (NodeId, &NodeAddress)> {
         let servers = self.nodes.iter().filter(|(_, node)| node.roles.contains(&Role::Server));
         servers.filter_map(|(&id, node)| Some((id, node.address.as_ref()?)))
     }
 }
 
-/// What a server says about who leads.
+/// One server's view of which node is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderHint {
     /// The server's term.
     pub term: u64,
-    /// Whom it follows, or itself if it leads; absent during an election.
+    /// The leader that the server follows, or the server itself if it leads. `None` during an election.
     pub leader: Option<NodeId>,
 }
 
-/// Who leads for certain, for all that one server can know: a majority of the servers says so. One that was cut off may
-/// go on saying that it leads.
+/// The leader that a majority of all servers names. A single hint is not enough, because a partitioned leader may still
+/// claim to lead.
 #[must_use]
 pub fn agreed_leader(servers: usize, sightings: &[LeaderHint]) -> Option<NodeId> {
     let leader = likely_leader(sightings)?;
@@ -87,7 +82,7 @@ pub fn agreed_leader(servers: usize, sightings: &[LeaderHint]) -> Option<NodeId>
     (agree > servers / 2).then_some(leader)
 }
 
-/// Who leads as far as is known: whom the newest term names.
+/// The leader named by the hint with the newest term.
 #[must_use]
 pub fn likely_leader(sightings: &[LeaderHint]) -> Option<NodeId> {
     let named = sightings.iter().filter_map(|leader_hint| Some((leader_hint.term, leader_hint.leader?)));
@@ -103,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_was_cut_off_is_not_believed_against_a_newer_term() {
+    fn newer_term_outranks_partitioned_leader() {
         let said = [leader_hint(4, 1), leader_hint(5, 2)];
         assert_eq!(likely_leader(&said), Some(NodeId(2)));
         assert_eq!(agreed_leader(3, &said), None);
@@ -114,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_one_of_all_servers_and_not_of_those_that_answer() {
+    fn majority_counts_all_servers_not_only_responders() {
         assert_eq!(agreed_leader(5, &[leader_hint(4, 1), leader_hint(4, 1)]), None);
         assert_eq!(agreed_leader(4, &[leader_hint(4, 1), leader_hint(4, 1)]), None);
         assert_eq!(agreed_leader(3, &[leader_hint(4, 1), leader_hint(4, 1)]), Some(NodeId(1)));
@@ -122,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_leads_during_an_election_unless_a_server_says_so() {
+    fn election_has_no_leader_unless_hinted() {
         assert_eq!(likely_leader(&[]), None);
         assert_eq!(likely_leader(&[leader_hint(7, 0), leader_hint(7, 0)]), None);
         assert_eq!(likely_leader(&[leader_hint(7, 0), leader_hint(6, 3)]), Some(NodeId(3)));

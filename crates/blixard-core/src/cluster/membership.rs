@@ -1,12 +1,12 @@
-//! Who should be in the consensus group, and who of them votes.
+//! Plans which nodes are in the Raft group and which of them vote.
 //!
-//! Owns: the one next step from how the group is to how it should be. Refuses to know: how a step is
-//! made, and the protocol that makes each of them safe. The leader plans, takes the step, and plans anew.
+//! `plan` returns the next step from the current group towards the desired one. The leader takes that step and plans
+//! again. Out of scope: how a step is executed, and the Raft protocol that makes it safe.
 //!
 //! ```text
-//! server of the state ─ Add ─▶ learner ─ caught up, and the number stays odd ─▶ voter
-//! leaving: hands over if it leads ─▶ votes no more ─ Expel ─▶ out of the group ─ Forget ─▶ gone
-//!          └ nobody votes who could take over: a learner is let vote first
+//! server in the state ─ Add ─▶ learner ─ caught up, voter count stays odd ─▶ voter
+//! leaving: transfers leadership ─▶ becomes a learner ─ Expel ─▶ out of the group ─ Forget ─▶ removed
+//!          └ if no voter can take over, a learner is promoted first
 //! ```
 
 use std::collections::BTreeSet;
@@ -16,67 +16,60 @@ use blixard_types::{NodeAddress, NodeId, NodeName};
 use crate::ports::members::{Change, MemberRole, Progress};
 use crate::state_machine::state::{ClusterState, Departure, Node, Role};
 
-/// Voters at most: five survive two losses, and more only make every write slower.
+/// Maximum number of voters. Five tolerate two failures, and more only slow down every write.
 pub const VOTERS_MAX: usize = 5;
-/// Entries that a learner may lack when it becomes a voter.
+/// Maximum lag, in log entries, at which a learner can be promoted.
 pub const CAUGHT_UP_ENTRIES: u64 = 256;
-/// A member that has not answered for so long is not counted on.
+/// A member that has not responded for this long counts as unhealthy.
 pub const HEALTHY_WITHIN_MS: u64 = 3_000;
-/// A voter that has not answered for so long is replaced, if there is a learner that can.
+/// A voter that has not responded for this long is replaced, if a learner is eligible.
 pub const REPLACED_AFTER_MS: u64 = 30_000;
 
-/// The consensus group, as its leader sees it.
+/// The Raft group as its leader sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// The leader, who plans.
     pub leader: NodeId,
-    /// For how long it has led: of who has not answered since, no more is known than that.
+    /// How long the leader has led. For a member that has never responded to it, this is the only known bound on the
+    /// downtime.
     pub led_ms: u64,
-    /// All members.
     pub members: Vec<Progress>,
-    /// Whether a change is under way.
+    /// Whether a membership change is in progress.
     pub change: Change,
 }
 
-/// What to do next.
+/// The next membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipStep {
-    /// Add a learner, or tell the group of its new name or address.
+    /// Add a learner, or update a member's name or address.
     Add {
-        /// Who.
         node: NodeId,
-        /// Its name.
         name: NodeName,
-        /// Where it is reached.
         address: NodeAddress,
     },
-    /// Let these vote, and nobody else.
+    /// Make exactly these members the voters.
     Voters(BTreeSet<NodeId>),
-    /// Let another one lead, because the leader is to go.
+    /// Transfer leadership, because the leader is being removed.
     HandOver {
-        /// Who.
         to: NodeId,
     },
     /// Remove a member that does not vote.
     Expel {
-        /// Who.
         node: NodeId,
     },
-    /// Forget a node that was to go and is no member any more.
+    /// Delete a departing node from the state once it has left the group.
     Forget {
-        /// Who.
         node: NodeId,
     },
 }
 
-/// The next step; none if all is as it should be, or can only become so later.
+/// Returns the next step, or `None` if the group is as desired or no step is possible yet.
 #[must_use]
 pub fn plan(state: &ClusterState, group: &Group) -> Option<MembershipStep> {
     let view = View { state, group };
     if group.change == Change::UnderWay {
         return Some(MembershipStep::Voters(view.next_voters()));
     }
-    if view.goes(group.leader)
+    if view.must_leave(group.leader)
         && let Some(to) = view.successor()
     {
         return Some(MembershipStep::HandOver { to });
@@ -84,7 +77,7 @@ pub fn plan(state: &ClusterState, group: &Group) -> Option<MembershipStep> {
     if let Some(next) = view.possible_voters() {
         return Some(MembershipStep::Voters(next));
     }
-    let expelled = group.members.iter().find(|one| view.goes(one.member.node) && !is_voter(one));
+    let expelled = group.members.iter().find(|one| view.must_leave(one.member.node) && !is_voter(one));
     if let Some(expelled) = expelled {
         return Some(MembershipStep::Expel { node: expelled.member.node });
     }
@@ -96,24 +89,25 @@ pub fn plan(state: &ClusterState, group: &Group) -> Option<MembershipStep> {
     view.unknown_to_the_group()
 }
 
-/// What a person has to know of a removal that does not come to an end by itself.
+/// Explains to the operator why the removal of `node` is blocked, if it is.
 #[must_use]
 pub fn obstacle(state: &ClusterState, group: &Group, node: NodeId) -> Option<&'static str> {
     let view = View { state, group };
-    if !view.goes(node) || view.member(node).is_none_or(|member| !is_voter(member)) {
+    if !view.must_leave(node) || view.member(node).is_none_or(|member| !is_voter(member)) {
         return None;
     }
     if node == group.leader {
         let goes_on = view.successor().is_some() || view.possible_voters().is_some();
         return (!goes_on).then_some(
-            "it leads, and no other server can take over: one that stays has to answer and to have caught up",
+            "it is the leader and no other server can take over: a remaining server must be reachable and \
+             up to date",
         );
     }
     let without = view.wanted_voters();
-    if view.can_agree(&view.voters()) && view.can_agree(&without) {
+    if view.has_healthy_majority(&view.voters()) && view.has_healthy_majority(&without) {
         return None;
     }
-    Some("too few of the other servers answer: without it they would have no majority")
+    Some("too few other servers are reachable: without this node they would have no majority")
 }
 
 struct View<'a> {
@@ -134,8 +128,8 @@ impl View<'_> {
         self.group.members.iter().filter(|one| is_voter(one)).map(|one| one.member.node).collect()
     }
 
-    /// Whether a member has no business in the group: it is to go, is gone, or is no server any more.
-    fn goes(&self, node: NodeId) -> bool {
+    /// Whether a member must leave the group: it is being removed, was removed, or is no longer a server.
+    fn must_leave(&self, node: NodeId) -> bool {
         self.state
             .nodes
             .get(&node)
@@ -153,14 +147,14 @@ impl View<'_> {
         self.silent_ms(progress) < HEALTHY_WITHIN_MS
     }
 
-    /// Whether a majority of these answers.
-    fn can_agree(&self, voters: &BTreeSet<NodeId>) -> bool {
+    /// Whether a majority of `voters` is healthy.
+    fn has_healthy_majority(&self, voters: &BTreeSet<NodeId>) -> bool {
         let answer = voters.iter().filter_map(|&node| self.member(node)).filter(|one| self.is_healthy(one));
         answer.count() > voters.len() / 2
     }
 
-    /// The leader first, then voters that answer, voters that are silent for a moment, learners that
-    /// could vote, and voters that are lost: as many as make an odd number.
+    /// Picks an odd number of voters, in this order: the leader, healthy voters, briefly unresponsive voters, eligible
+    /// learners, and voters that have been unresponsive for long.
     fn wanted_voters(&self) -> BTreeSet<NodeId> {
         let mut pool: Vec<(u8, NodeId)> =
             self.group.members.iter().filter_map(|one| Some((self.rank(one)?, one.member.node))).collect();
@@ -170,22 +164,22 @@ impl View<'_> {
         pool.into_iter().take(odd).map(|(_, node)| node).collect()
     }
 
-    /// Who is to vote next: those that are wanted, and who leads, until it has handed over to one of them.
+    /// The wanted voters, plus the leader until it has transferred leadership to one of them.
     fn next_voters(&self) -> BTreeSet<NodeId> {
         let mut next = self.wanted_voters();
         next.insert(self.group.leader);
         next
     }
 
-    /// The same, if that is a change which majorities of before and after can agree to.
+    /// The next voters, if they differ from the current ones and both sets have a healthy majority.
     fn possible_voters(&self) -> Option<BTreeSet<NodeId>> {
         let (voters, next) = (self.voters(), self.next_voters());
-        (next != voters && self.can_agree(&voters) && self.can_agree(&next)).then_some(next)
+        (next != voters && self.has_healthy_majority(&voters) && self.has_healthy_majority(&next)).then_some(next)
     }
 
     fn rank(&self, progress: &Progress) -> Option<u8> {
         let node = progress.member.node;
-        if self.goes(node) {
+        if self.must_leave(node) {
             return None;
         }
         match progress.member.role {
@@ -201,20 +195,20 @@ impl View<'_> {
         self.is_healthy(progress) && progress.matched.is_some() && progress.lag <= CAUGHT_UP_ENTRIES
     }
 
-    /// The voter that lacks least, of those that stay and answer.
+    /// The healthy, remaining voter with the smallest lag.
     fn successor(&self) -> Option<NodeId> {
         let leader = self.group.leader;
         let fit = |one: &&Progress| {
             let node = one.member.node;
-            node != leader && is_voter(one) && !self.goes(node) && self.is_healthy(one)
+            node != leader && is_voter(one) && !self.must_leave(node) && self.is_healthy(one)
         };
         let best = self.group.members.iter().filter(fit).min_by_key(|one| (one.lag, one.member.node));
         best.map(|one| one.member.node)
     }
 
-    /// A server of the state that the group does not know, or knows by another name or address.
+    /// Adds a server that is missing from the group, or is in it with another name or address.
     fn unknown_to_the_group(&self) -> Option<MembershipStep> {
-        self.state.nodes.iter().filter(|&(&id, _)| !self.goes(id)).find_map(|(&id, node)| {
+        self.state.nodes.iter().filter(|&(&id, _)| !self.must_leave(id)).find_map(|(&id, node)| {
             let address = node.address.as_ref()?;
             let known = self.member(id).is_some_and(|one| {
                 one.member.name == node.name.as_str() && one.member.address == address.as_str()

@@ -1,7 +1,7 @@
-//! What is to be known before one server goes on without the others.
+//! Plans the recovery of a cluster from a single surviving server.
 //!
-//! Owns: the number of the incarnation that it begins, and what is told to the person who decides. Refuses to know:
-//! how the server becomes the only voter.
+//! Chooses the number of the new incarnation and describes the consequences to the operator. Out of scope: how the
+//! server becomes the only voter.
 
 use std::fmt;
 
@@ -14,42 +14,40 @@ use crate::state_machine::state::{ClusterState, InPartition, Vm};
 /// 2020-01-01, in minutes since 1970.
 const EPOCH_MINUTES: u64 = 26_297_280;
 
-/// What a recovery makes of a state.
+/// The effects of a recovery on the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
-    /// Who goes on.
+    /// The server that continues.
     pub survivor: NodeId,
-    /// What begins.
+    /// The new incarnation.
     pub incarnation: Incarnation,
-    /// How long ago the newest event was that this server knows of.
+    /// Age of the newest event that this server knows.
     pub newest_ms: Option<u64>,
-    /// Who is cut off for ever.
+    /// The nodes that are permanently cut off.
     pub cut_off: Vec<NodeName>,
-    /// Vms that were placed, and are to be placed anew.
+    /// Number of placed VMs that will be rescheduled.
     pub placed: usize,
-    /// Until then none is, in milliseconds.
+    /// No VM is placed for this long after the recovery.
     pub quarantine_ms: u64,
-    /// Volumes on nodes that are cut off, for which their vms wait.
+    /// Volumes on nodes that are cut off. Their VMs wait for them.
     pub volumes: Vec<(VolumeId, NodeName)>,
-    /// Vms that may run where they cannot be seen.
+    /// VMs that keep running in a partition, on nodes that are cut off.
     pub kept: Vec<(VmId, NodeName)>,
 }
 
-/// Why a server cannot go on.
+/// Why a server cannot recover the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CannotRecover {
-    /// There is no cluster yet.
-    #[error("this node is in no cluster")]
+    #[error("this node is not in a cluster")]
     NoCluster,
-    /// The state does not know it.
-    #[error("by its own state this node, {0}, is no member of the cluster")]
+    #[error("this node ({0}) is not a member of the cluster according to its own state")]
     NoMember(NodeId),
 }
 
-/// What it means that this server goes on without the others.
+/// Plans a recovery in which `survivor` continues without the other nodes.
 ///
 /// # Errors
-/// When it is no member of a cluster.
+/// Fails if `survivor` is not a member of a cluster.
 pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<Recovery, CannotRecover> {
     if state.identity.is_none() {
         return Err(CannotRecover::NoCluster);
@@ -76,15 +74,15 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
     })
 }
 
-/// Higher than the last. By the time, because another recovery may have begun from the same state: two of them
-/// that are begun in different minutes differ.
+/// Returns an incarnation higher than `last`. It is derived from the time, because another recovery may have started
+/// from the same state: two recoveries that start in different minutes get different incarnations.
 fn next_incarnation(last: Incarnation, now: UnixMillis) -> Incarnation {
     let minutes = (now.0 / 60_000).saturating_sub(EPOCH_MINUTES);
     Incarnation(minutes.max(last.0.saturating_add(1)))
 }
 
 impl Recovery {
-    /// What begins it, in the log.
+    /// The command that starts the new incarnation.
     #[must_use]
     pub fn command(&self) -> Command {
         let (incarnation, survivor) = (self.incarnation, Some(self.survivor));
@@ -95,37 +93,39 @@ impl Recovery {
 impl fmt::Display for Recovery {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let newest =
-            self.newest_ms.map_or_else(|| "of no event".to_owned(), |ms| format!("{} s old", ms / 1000));
+            self.newest_ms.map_or_else(|| "of unknown age".to_owned(), |ms| format!("{} s old", ms / 1000));
         writeln!(
             out,
-            "The newest event that this server knows of is {newest}: what was agreed on without it is lost."
+            "The newest event on this server is {newest}. Changes that were committed without this server \
+             are lost."
         )?;
         if !self.cut_off.is_empty() {
             let names: Vec<&str> = self.cut_off.iter().map(NodeName::as_str).collect();
             writeln!(
                 out,
-                "Cut off for ever, their certificates void: {}. Make sure that none of them runs any more: \
-                 what they agree on without this server is not seen here, and a vm could run twice. \
-                 One that is to be used again gives up its data directory and joins with a new token.",
+                "These nodes will be cut off permanently, and their certificates revoked: {}. Make sure \
+                 that none of them is still running: this server does not see what they commit, so a VM \
+                 could run twice. To reuse one, delete its data directory and join it with a new token.",
                 names.join(", ")
             )?;
         }
         writeln!(
             out,
-            "Vms that were placed, and are placed anew: {}, none before {} s after this server leads.",
+            "{} will be rescheduled, at the earliest {} s after this server becomes the leader.",
             self.placed,
             self.quarantine_ms.div_ceil(1000)
         )?;
         for (volume, node) in &self.volumes {
             writeln!(
                 out,
-                "The volume {volume} is on {node}: its vm waits until `blixard volume forget {volume}`."
+                "Volume {volume} is on {node}. Its VM waits until you run `blixard volume forget \
+                 {volume}`."
             )?;
         }
         for (vm, node) in &self.kept {
             writeln!(
                 out,
-                "{vm} is kept where it runs: it moves when `blixard node lost {node} --confirm` says so."
+                "{vm} keeps running in a partition. To move it, run `blixard node lost {node} --confirm`."
             )?;
         }
         Ok(())
@@ -152,11 +152,11 @@ mod tests {
     }
 
     #[test]
-    fn a_person_is_told_what_is_lost_who_is_cut_off_and_what_waits() {
+    fn summary_lists_cut_off_nodes_and_waiting_volumes() {
         let cluster = cluster();
         let recovery = plan(&cluster.state, NodeId(1), NOW).unwrap();
         let told = recovery.to_string();
-        for words in ["void: n2.", "placed anew: 2, none before 37 s", "The volume default/db:data is on n2"]
+        for words in ["revoked: n2.", "2 VMs will be rescheduled, at the earliest 37 s", "Volume default/db:data is on n2"]
         {
             assert!(told.contains(words), "no {words:?} in: {told}");
         }
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_go_on_where_it_is_cut_off_is_named_and_not_placed_anew() {
+    fn keep_vms_are_listed_and_not_rescheduled() {
         let mut cluster = cluster();
         let mut kept = spec(64);
         kept.placement.on_partition = OnPartition::Keep;
@@ -186,17 +186,17 @@ mod tests {
         assert_eq!(recovery.placed, 2);
         cluster.ok(recovery.command());
         for name in ["either", "kept"] {
-            assert_eq!(cluster.vm(name).run.host(), Some(NodeId(2)), "{name} may run there yet");
+            assert_eq!(cluster.vm(name).run.host(), Some(NodeId(2)), "{name} may still run there");
         }
     }
 
     #[test]
-    fn an_incarnation_is_higher_than_the_last_whatever_the_clock_says() {
+    fn incarnation_increases_even_if_clock_is_behind() {
         assert_eq!(next_incarnation(Incarnation(7), UnixMillis(0)), Incarnation(8));
     }
 
     #[test]
-    fn a_recovery_ends_all_that_was_placed_and_cuts_the_others_off() {
+    fn recovery_ends_placements_and_cuts_off_other_nodes() {
         use crate::state_machine::apply::Rejection;
         use crate::state_machine::state::{PeerStatus, Role, Token};
         use blixard_types::{CertificateSerial, Sha256Hash};
@@ -214,10 +214,10 @@ mod tests {
         cluster.state.registry.tokens.insert(Sha256Hash([7; 32]), token);
         let recovery = plan(&cluster.state, NodeId(1), NOW).unwrap();
         cluster.ok(recovery.command());
-        assert!(cluster.state.registry.tokens.is_empty(), "no token gets them another certificate");
+        assert!(cluster.state.registry.tokens.is_empty(), "join tokens are revoked");
         assert!(
             cluster.state.nodes.values().all(|node| node.session.is_none()),
-            "every daemon says hello again"
+            "every daemon must open a new session"
         );
         let raft_status = |node, serial| cluster.state.peer_status(NodeId(node), CertificateSerial(serial));
         assert_eq!(raft_status(1, 1), PeerStatus::Member);
@@ -228,16 +228,17 @@ mod tests {
         let epoch = cluster.vm("web").last_epoch.next().0;
         cluster.ok(session(1, 2, facts(4096)));
         assert_eq!(cluster.apply(place("web", 1, epoch)), Err(Rejection::Quarantine));
-        assert_eq!(cluster.state.fencing.quarantine_ms(), 37_000, "with times that would have it at 7.5 s");
+        assert_eq!(cluster.state.fencing.quarantine_ms(), 37_000, "although the current timings give 7.5 s");
     }
 
     #[test]
-    fn a_recovery_cuts_off_what_has_come_since_the_survivors_last_entry() {
+    fn recovery_cuts_off_nodes_unknown_to_survivor() {
         use crate::state_machine::state::PeerStatus;
         use blixard_types::CertificateSerial;
         let mut cluster = cluster();
         cluster.state.registry.highest_serial = CertificateSerial(2);
-        // Node 3 has joined since with certificate 3, and node 2 has got 4; this copy of the state knows neither.
+        // Node 3 has since joined with certificate 3, and node 2 has received certificate 4. This copy of the state
+        // knows neither.
         let raft_status = |cluster: &Cluster, node, serial| {
             cluster.state.peer_status(NodeId(node), CertificateSerial(serial))
         };
@@ -249,7 +250,7 @@ mod tests {
         assert_eq!(raft_status(&cluster, 2, 4), PeerStatus::Replaced);
         assert_eq!(raft_status(&cluster, 3, 3), PeerStatus::Removed);
         let registry = &cluster.state.registry;
-        assert!(registry.highest_node.next() > NodeId(3), "its number goes to no other machine");
+        assert!(registry.highest_node.next() > NodeId(3), "its ID is never reused");
         assert_eq!(
             raft_status(&cluster, registry.highest_node.0 + 1, registry.highest_serial.0 + 1),
             PeerStatus::Newer
@@ -257,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recovery_of_a_node_that_is_no_member_is_refused() {
+    fn recovery_by_non_member_is_rejected() {
         let mut cluster = cluster();
         let incarnation = Incarnation(9);
         let survivor = Some(NodeId(9));

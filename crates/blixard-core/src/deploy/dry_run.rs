@@ -1,7 +1,7 @@
-//! What a deployment would do, without doing it.
+//! Dry run of a deployment: predicts what would happen to each VM.
 //!
-//! Owns: how each vm would fare. Refuses to know: how it would be built. The rules are those of
-//! [`crate::state_machine::apply`] and [`crate::scheduler`], run on a copy of the state: what they refuse is refused here.
+//! It runs [`crate::state_machine::apply`] and [`crate::scheduler`] on a copy of the state, so it rejects exactly what
+//! they reject. Out of scope: building the VMs.
 
 use std::collections::BTreeSet;
 
@@ -18,44 +18,42 @@ use crate::state_machine::command::{
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{ClusterState, Deletion, Desired, Phase, Run, SourceId, Vm};
 
-/// What a deployment would mean for one vm.
+/// The predicted effect of a deployment on one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VmPreview {
-    /// The vm.
     pub vm: VmId,
-    /// How it would differ from what is there.
     pub change: VmChange,
-    /// The generation it should run now, if it is there.
+    /// The current target generation, if the VM exists.
     pub before: Option<GenerationNumber>,
-    /// The generation it would then have to run.
+    /// The target generation after the deployment.
     pub after: GenerationNumber,
-    /// What would become of it.
     pub action: PlannedAction,
 }
 
-/// What would become of a vm.
+/// What a deployment would do with a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlannedAction {
-    /// It stays as it is on its host.
+    /// The VM stays unchanged on its host.
     Stays(NodeId),
-    /// It is replaced by its new generation on this host, which may be another one.
+    /// The VM restarts with its new generation on this host, which may differ from its current one.
     Restarts(NodeId),
-    /// It is placed on this host.
+    /// The VM is placed on this host.
     Placed(NodeId),
-    /// It waits for a host.
+    /// The VM waits for a host.
     Waits(Option<WaitingOn>),
-    /// It stays stopped, as somebody wants it.
+    /// The VM stays stopped, because an operator stopped it.
     Stopped,
-    /// It is a task that is done, and does not run again.
+    /// The VM is a finished task and does not run again.
     Done,
 }
 
-/// What deploying these vms now would do.
+/// Predicts the result of deploying `vms` now.
 ///
-/// A vm counts as unchanged if its runner's path and its spec are what they were. `removed` would go with it, and make room.
+/// A VM is unchanged if its runner path and its spec are unchanged. The VMs in `removed` count as deleted, which frees
+/// their capacity.
 ///
 /// # Errors
-/// Whatever would refuse the deployment.
+/// Returns the rejection that the real deployment would get.
 pub fn preview(
     state: &ClusterState,
     source: &SourceId,
@@ -63,7 +61,7 @@ pub fn preview(
     vms: Vec<ValidatedVm>,
     now: UnixMillis,
 ) -> Result<Vec<VmPreview>, Rejection> {
-    // Ids that nothing else has: no call is made with them, and nothing of the copy is kept.
+    // Placeholder IDs. No request is sent with them, and the copy of the state is discarded.
     let (request, deployment) = (RequestId([0xff; 16]), DeploymentId([0xff; 16]));
     let vms = vms.into_iter().map(|vm| definition(state, vm)).collect();
     let command = Command::Deploy(Deploy {
@@ -77,7 +75,7 @@ pub fn preview(
     let mut position = state.applied;
     position.index += 1;
     let mut after = state.clone();
-    // What is only foreseen has not been built, and nobody has signed for it.
+    // A dry run builds nothing, so there is no signature to check.
     after.nodes.values_mut().for_each(|node| node.key = None);
     let outcome = after.apply(&Envelope { request, at: now, by: None, command }, position)?;
     let deployed = match outcome {
@@ -90,19 +88,20 @@ pub fn preview(
     Ok(deployed.into_iter().filter_map(|one| forecast(state, &after, (&plan, &mut planner), one)).collect())
 }
 
-/// What is known of a vm that its flake does not list now.
+/// Why a deployed VM is missing from its flake's current list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Absence {
-    /// The flake does not define it any more.
+    /// The flake no longer defines the VM.
     Gone,
     /// A configuration of the flake has its name, or declared it in `microvm.vms`. It may have been deployed that way.
     Configuration,
-    /// It may be a configuration, too: which ones there are the flake cannot say.
+    /// The VM may come from a configuration, but the flake's configurations could not be listed.
     Unknown,
 }
 
-/// The vms of a flake that are not among those it lists now, and that are not being deleted. Of a flake at a path, only
-/// those that came from the same machine. `configurations` are its names of such, if they are known.
+/// Returns the VMs of a flake that it no longer lists and that are not already being deleted. For a flake at a local
+/// path, only VMs deployed from the same node count. `configurations` holds the names of its `nixosConfigurations`, if
+/// known.
 #[must_use]
 pub fn unlisted(
     state: &ClusterState,
@@ -126,10 +125,10 @@ pub fn unlisted(
     state.vms.iter().filter(is_left).map(|(id, vm)| (id.clone(), absence(id, vm))).collect()
 }
 
-/// Whether a flake at a path may replace these vms: another machine may have another one there.
+/// Checks that a flake at a local path may replace these VMs. Another node may have a different flake at the same path.
 ///
 /// # Errors
-/// With the first vm that it would replace and that came from another machine.
+/// Names the first VM that would be replaced and was deployed from another node.
 pub fn check_machine(
     state: &ClusterState,
     (source, by): (&SourceId, Option<Principal>),
@@ -149,8 +148,8 @@ pub fn check_machine(
     Ok(())
 }
 
-/// The machine that has brought a vm from this path, and the one that asks now, if they differ. One that has left the
-/// cluster has no say any more: it may be the same one, which has joined again.
+/// Returns the node that deployed the VM from this path and the node that deploys now, if they differ. A node that has
+/// left the cluster is ignored, because it may be the same machine after rejoining.
 fn other_machine(
     state: &ClusterState,
     vm: &Vm,
@@ -162,7 +161,7 @@ fn other_machine(
     (differ && state.nodes.contains_key(&theirs)).then_some((theirs, ours))
 }
 
-/// The closure of a runner that is not built is not known; that it is another one is enough.
+/// The closure of an unbuilt runner is unknown. A placeholder that differs from the current closure is enough.
 fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
     let ValidatedVm { vm, drv, out, system, spec } = vm;
     let present = state.vms.get(&vm).and_then(Vm::target_generation).map(|generation| &generation.closure);

@@ -1,4 +1,4 @@
-//! How far a deployment has come, vm by vm.
+//! Progress of a deployment, per VM.
 
 use std::collections::BTreeMap;
 
@@ -10,33 +10,33 @@ use crate::state_machine::state::{
     ClusterState, HealthStatus, Phase, Preparing, Presence, Run, Unplaced, Vm,
 };
 
-/// Where a vm of a deployment is.
+/// The rollout stage of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
-    /// On no host yet, with what it waits for, if that is known.
+    /// Not placed yet. Holds the reason, if known.
     Placing(Option<WaitingOn>),
-    /// A host fetches its closure from other nodes.
+    /// This host is fetching the closure from other nodes.
     Fetching(NodeId),
-    /// A host starts it, or replaces the generation before.
+    /// This host is starting the VM, or replacing its previous generation.
     Starting(NodeId),
-    /// It runs and is not known to be healthy yet.
+    /// Running, but not yet known to be healthy.
     Checking(NodeId),
-    /// It runs and does what it is for.
+    /// Running and healthy.
     Healthy(NodeId),
-    /// It is a task and runs: what comes of that is not the deployment's business.
+    /// A task is running. The deployment does not wait for its result.
     Runs(NodeId),
-    /// It is a task and has run to its end.
+    /// A task has finished successfully.
     Succeeded,
-    /// Someone has stopped it; a deployment does not change that.
+    /// An operator stopped the VM. A deployment does not start it.
     Stopped,
-    /// It did not come up, or did not become healthy.
+    /// The VM failed to start or to become healthy.
     Failed(String),
-    /// Another deployment has given it another generation, or it was deleted.
+    /// Another deployment changed the target generation, or the VM was deleted.
     Superseded,
 }
 
 impl Stage {
-    /// Whether the deployment waits no longer for this vm.
+    /// Whether the deployment stops waiting for this VM.
     pub fn is_final(&self) -> bool {
         match self {
             Self::Placing(_) | Self::Fetching(_) | Self::Starting(_) | Self::Checking(_) => false,
@@ -49,13 +49,13 @@ impl Stage {
         }
     }
 
-    /// Whether the vm is as its user wants it.
+    /// Whether the VM has reached its desired state.
     pub fn is_good(&self) -> bool {
         matches!(self, Self::Healthy(_) | Self::Runs(_) | Self::Succeeded | Self::Stopped)
     }
 }
 
-/// Where each vm of a deployment is. `waiting` is the scheduler's last word.
+/// Returns the stage of each VM of a deployment. `waiting` is the scheduler's latest result.
 #[must_use]
 pub fn stages(
     state: &ClusterState,
@@ -66,23 +66,24 @@ pub fn stages(
     vms.iter().map(|deployed| (deployed.vm.clone(), stage(deployed))).collect()
 }
 
-/// Why a generation does not replace the one before yet.
+/// Explains why a generation has not replaced the running one yet.
 #[must_use]
 pub fn runs_on(vm: &Vm, reason: &str) -> String {
     let runs = vm
         .run
         .generation()
-        .map(|generation| format!("generation {generation} runs on: "))
+        .map(|generation| format!("generation {generation} is still running: "))
         .unwrap_or_default();
     format!("{runs}{reason}")
 }
 
-/// What becomes of a vm that its lost host may still run. Nobody but a person can say that it does not.
+/// Describes a VM that may still run on its lost host. Only an operator can confirm that it does not.
 fn lost_host(state: &ClusterState, vm: &Vm) -> Option<String> {
     let host = state.nodes.get(&vm.run.host()?).filter(|host| host.presence == Presence::Lost)?;
     Some(format!(
-        "its host {name} is lost, and may run it still (`placement.onPartition` is `keep`): it waits until {name} is \
-         back; if that machine is off, `blixard node lost {name} --confirm` lets it run elsewhere",
+        "its host {name} is lost and may still be running it (`placement.onPartition` is `keep`), so it \
+         waits for {name} to return; if {name} is powered off, run `blixard node lost {name} --confirm` to \
+         move it",
         name = host.name
     ))
 }
@@ -114,7 +115,7 @@ fn stage(
     match &vm.run {
         Run::Unplaced { why: Unplaced::Failed { reason, generation, .. } } if *generation == wanted => {
             match waiting.get(id) {
-                // It may have failed long ago, and this deployment has not made it try again.
+                // The failure may be old, in which case this deployment has not caused a retry.
                 Some(person @ WaitingOn::Operator { .. }) => Stage::Failed(format!("{reason}; {person}")),
                 _ => Stage::Failed(reason.clone()),
             }
@@ -135,7 +136,7 @@ fn stage(
             None => Stage::Starting(*node),
             Some(Preparing { last_error: None, .. }) => Stage::Fetching(*node),
             Some(Preparing { last_error: Some(reason), .. }) => {
-                Stage::Failed(format!("{}; its host goes on trying", runs_on(vm, reason)))
+                Stage::Failed(format!("{}; its host keeps retrying", runs_on(vm, reason)))
             }
         },
     }

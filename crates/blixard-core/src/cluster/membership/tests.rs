@@ -3,7 +3,7 @@ use crate::fixture::{Cluster, register};
 use crate::ports::members::Member;
 use crate::state_machine::command::{Command, MembershipCommand};
 
-/// Servers with these numbers, each with an address, and a host without the log as number 9.
+/// Servers with these IDs, each with an address, and node 9, which is only a host.
 fn cluster(servers: &[u64]) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[]);
     for &id in servers {
@@ -36,7 +36,7 @@ fn group(leader: u64, members: Vec<Progress>) -> Group {
     Group { leader: NodeId(leader), led_ms: 60_000, members, change: Change::Settled }
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "as a plan gives it")]
+#[expect(clippy::unnecessary_wraps, reason = "matches the return type of `plan`")]
 fn voters(ids: &[u64]) -> Option<MembershipStep> {
     Some(MembershipStep::Voters(ids.iter().copied().map(NodeId).collect()))
 }
@@ -46,7 +46,7 @@ fn remove(cluster: &mut Cluster, id: u64) {
 }
 
 #[test]
-fn a_server_is_added_before_it_votes_and_a_host_never_is() {
+fn server_joins_as_learner_and_host_never_joins() {
     let cluster = cluster(&[1, 2]);
     let step = plan(&cluster.state, &group(1, vec![voter(1)]));
     let (name, address) = ("n2".parse().unwrap(), "n2:7440".parse().unwrap());
@@ -54,7 +54,7 @@ fn a_server_is_added_before_it_votes_and_a_host_never_is() {
 }
 
 #[test]
-fn the_number_of_voters_is_odd_and_at_most_five() {
+fn voter_count_is_odd_and_at_most_five() {
     for (servers, expected) in
         [(2, None), (3, voters(&[1, 2, 3])), (4, voters(&[1, 2, 3])), (6, voters(&[1, 2, 3, 4, 5]))]
     {
@@ -66,7 +66,7 @@ fn the_number_of_voters_is_odd_and_at_most_five() {
 }
 
 #[test]
-fn a_learner_votes_only_when_it_answers_and_has_caught_up() {
+fn only_healthy_caught_up_learner_is_promoted() {
     let cluster = cluster(&[1, 2, 3]);
     let behind = Progress { lag: CAUGHT_UP_ENTRIES + 1, ..learner(3) };
     let never = member(3, MemberRole::Learner, None);
@@ -76,7 +76,7 @@ fn a_learner_votes_only_when_it_answers_and_has_caught_up() {
 }
 
 #[test]
-fn a_voter_that_is_silent_for_long_is_replaced_by_a_learner_and_by_nobody_else() {
+fn unresponsive_voter_is_replaced_only_by_learner() {
     let three = cluster(&[1, 2, 3]);
     let lost = || silent(voter(3), REPLACED_AFTER_MS);
     assert_eq!(plan(&three.state, &group(1, vec![voter(1), voter(2), lost()])), None);
@@ -87,7 +87,7 @@ fn a_voter_that_is_silent_for_long_is_replaced_by_a_learner_and_by_nobody_else()
     );
     let briefly = silent(voter(3), REPLACED_AFTER_MS - 1);
     assert_eq!(plan(&four.state, &group(1, vec![voter(1), voter(2), briefly, learner(4)])), None);
-    // A new leader gives those that have not answered it yet the same time.
+    // A new leader applies the same timeout to members that have not responded to it yet.
     let unheard = member(3, MemberRole::Voter, None);
     let mut young = group(1, vec![voter(1), voter(2), unheard, learner(4)]);
     young.led_ms = REPLACED_AFTER_MS - 1;
@@ -97,7 +97,7 @@ fn a_voter_that_is_silent_for_long_is_replaced_by_a_learner_and_by_nobody_else()
 }
 
 #[test]
-fn a_node_goes_in_steps_each_of_which_leaves_a_majority() {
+fn every_removal_step_keeps_majority() {
     let mut cluster = cluster(&[1, 2, 3]);
     remove(&mut cluster, 3);
     let step = |members| plan(&cluster.state, &group(1, members));
@@ -110,7 +110,7 @@ fn a_node_goes_in_steps_each_of_which_leaves_a_majority() {
 }
 
 #[test]
-fn a_leader_that_is_to_go_hands_over_to_the_voter_that_lacks_least() {
+fn departing_leader_transfers_to_least_lagging_voter() {
     let mut cluster = cluster(&[1, 2, 3]);
     remove(&mut cluster, 1);
     let behind = Progress { lag: 5, ..voter(2) };
@@ -122,14 +122,14 @@ fn a_leader_that_is_to_go_hands_over_to_the_voter_that_lacks_least() {
 }
 
 #[test]
-fn of_two_servers_the_one_that_leads_goes_after_the_other_was_let_vote() {
+fn departing_leader_of_two_promotes_learner_first() {
     let mut cluster = cluster(&[1, 2]);
     remove(&mut cluster, 1);
     let step = |leader, members| plan(&cluster.state, &group(leader, members));
     assert_eq!(step(1, vec![voter(1), learner(2)]), voters(&[1, 2]));
     let mut midst = group(1, vec![voter(1), voter(2)]);
     midst.change = Change::UnderWay;
-    assert_eq!(plan(&cluster.state, &midst), voters(&[1, 2]), "it does not put itself out");
+    assert_eq!(plan(&cluster.state, &midst), voters(&[1, 2]), "the leader does not demote itself");
     let hand_over = Some(MembershipStep::HandOver { to: NodeId(2) });
     assert_eq!(step(1, vec![voter(1), voter(2)]), hand_over);
     assert_eq!(step(2, vec![voter(1), voter(2)]), voters(&[2]));
@@ -138,7 +138,7 @@ fn of_two_servers_the_one_that_leads_goes_after_the_other_was_let_vote() {
 }
 
 #[test]
-fn a_leader_that_is_to_go_and_has_nobody_to_succeed_it_says_so_and_lets_others_in_meanwhile() {
+fn leader_without_successor_reports_obstacle_and_adds_learners() {
     let mut two = cluster(&[1, 2]);
     remove(&mut two, 1);
     let behind = Progress { lag: CAUGHT_UP_ENTRIES + 1, ..learner(2) };
@@ -148,7 +148,7 @@ fn a_leader_that_is_to_go_and_has_nobody_to_succeed_it_says_so_and_lets_others_i
         assert!(obstacle(&two.state, &stuck, NodeId(1)).is_some_and(|said| said.contains("take over")));
     }
     for members in [vec![voter(1), learner(2)], vec![voter(1), voter(2)]] {
-        assert_eq!(obstacle(&two.state, &group(1, members), NodeId(1)), None, "it goes on by itself");
+        assert_eq!(obstacle(&two.state, &group(1, members), NodeId(1)), None, "the removal is not blocked");
     }
     let mut three = cluster(&[1, 2, 3]);
     remove(&mut three, 1);
@@ -159,12 +159,12 @@ fn a_leader_that_is_to_go_and_has_nobody_to_succeed_it_says_so_and_lets_others_i
 }
 
 #[test]
-fn a_removal_that_would_leave_no_majority_waits_and_says_why() {
+fn removal_without_majority_waits_with_reason() {
     let mut cluster = cluster(&[1, 2, 3, 4, 5]);
     remove(&mut cluster, 2);
     let lost = |id| silent(voter(id), 10_000);
     let group = group(1, vec![voter(1), voter(2), voter(3), lost(4), lost(5)]);
-    // Of {1, 3, 4} only two answer, which is enough; with one more lost it is not.
+    // Two of {1, 3, 4} respond, which is a majority. One more failure loses it.
     assert_eq!(plan(&cluster.state, &group), voters(&[1, 3, 4]));
     assert_eq!(obstacle(&cluster.state, &group, NodeId(2)), None);
     let mut fewer = group.clone();
@@ -175,7 +175,7 @@ fn a_removal_that_would_leave_no_majority_waits_and_says_why() {
 }
 
 #[test]
-fn a_change_that_another_leader_has_begun_is_ended() {
+fn new_leader_completes_pending_change() {
     let cluster = cluster(&[1, 2, 3]);
     let mut midst = group(2, vec![voter(1), voter(2), voter(3)]);
     midst.change = Change::UnderWay;
@@ -183,7 +183,7 @@ fn a_change_that_another_leader_has_begun_is_ended() {
 }
 
 #[test]
-fn a_member_that_is_no_server_any_more_leaves_the_group_and_stays_in_the_cluster() {
+fn former_server_leaves_group_but_stays_in_cluster() {
     let mut cluster = cluster(&[1, 2, 3]);
     cluster.ok(register(3, &[Role::Builder]));
     let step = |members| plan(&cluster.state, &group(1, members));
@@ -194,7 +194,7 @@ fn a_member_that_is_no_server_any_more_leaves_the_group_and_stays_in_the_cluster
 }
 
 #[test]
-fn a_server_that_has_moved_is_told_to_the_group() {
+fn changed_server_address_updates_group() {
     let mut cluster = cluster(&[1, 2]);
     let address: NodeAddress = "n2.example.org:7441".parse().unwrap();
     let moved = MembershipCommand::SetAddress { node: NodeId(2), address: address.clone() };

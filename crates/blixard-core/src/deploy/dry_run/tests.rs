@@ -29,7 +29,7 @@ fn without(
     seen
 }
 
-/// One line for each vm.
+/// Compares one line per VM.
 #[track_caller]
 fn check(cluster: &Cluster, vms: Vec<ValidatedVm>, expected: &[&str]) {
     let line = |seen: VmPreview| {
@@ -40,7 +40,7 @@ fn check(cluster: &Cluster, vms: Vec<ValidatedVm>, expected: &[&str]) {
     assert_eq!(lines, expected);
 }
 
-/// A host of 1000 MiB with `web`, generation 1 of the runner `a`, in health.
+/// One host with 1000 MiB, on which generation 1 of `web` (runner `a`) is healthy.
 fn with_web() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.deploy("web", "a", spec(100));
@@ -50,7 +50,7 @@ fn with_web() -> Cluster {
     cluster
 }
 
-/// What a flake without configurations does not list any more.
+/// The VMs that a flake without configurations no longer lists.
 fn names_left(
     cluster: &Cluster,
     asked: (&SourceId, Option<Principal>),
@@ -60,7 +60,7 @@ fn names_left(
 }
 
 #[test]
-fn what_is_the_same_stays_and_what_is_not_restarts() {
+fn unchanged_vm_stays_and_changed_vm_restarts() {
     let cluster = with_web();
     check(&cluster, vec![admitted("web", "a", spec(100))], &["default/web Unchanged 1>1 Stays(NodeId(1))"]);
     check(&cluster, vec![admitted("web", "b", spec(100))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
@@ -68,7 +68,7 @@ fn what_is_the_same_stays_and_what_is_not_restarts() {
 }
 
 #[test]
-fn what_is_removed_with_it_makes_room() {
+fn pruned_vm_frees_capacity() {
     let (cluster, vms) = (with_web(), || vec![admitted("db", "a", spec(950))]);
     let waits = &previewed(&cluster, SOURCE, vms()).unwrap()[0].action;
     assert!(matches!(waits, PlannedAction::Waits(Some(_))), "{waits:?}");
@@ -77,7 +77,7 @@ fn what_is_removed_with_it_makes_room() {
 }
 
 #[test]
-fn a_new_vm_is_placed_or_waits_and_says_for_what() {
+fn new_vm_is_placed_or_waits_with_reason() {
     let vms = vec![admitted("db", "a", spec(500)), admitted("huge", "a", spec(5000))];
     let seen = previewed(&with_web(), SOURCE, vms).unwrap();
     assert_eq!((seen[0].before, seen[0].change), (None, VmChange::Added));
@@ -87,14 +87,14 @@ fn a_new_vm_is_placed_or_waits_and_says_for_what() {
 }
 
 #[test]
-fn what_somebody_has_stopped_stays_so() {
+fn stopped_vm_stays_stopped() {
     let mut cluster = with_web();
     cluster.ok(desired("web", Desired::Stopped));
     check(&cluster, vec![admitted("web", "b", spec(100))], &["default/web Changed 1>2 Stopped"]);
 }
 
 #[test]
-fn what_a_deployment_is_refused_for_is_told_before_it() {
+fn dry_run_reports_rejections() {
     let cluster = with_web();
     let of_other = previewed(&cluster, "path:/other", vec![admitted("web", "a", spec(100))]);
     assert!(matches!(of_other, Err(Rejection::OtherSource { .. })), "{of_other:?}");
@@ -103,7 +103,7 @@ fn what_a_deployment_is_refused_for_is_told_before_it() {
 }
 
 #[test]
-fn only_vms_of_the_same_flake_that_stay_are_called_unlisted() {
+fn unlisted_excludes_other_flakes_and_deleted_vms() {
     let mut cluster = with_web();
     for name in ["db", "old", "gone"] {
         cluster.deploy(name, "a", spec(100));
@@ -121,7 +121,7 @@ fn only_vms_of_the_same_flake_that_stay_are_called_unlisted() {
 }
 
 #[test]
-fn the_same_path_on_another_machine_is_another_flake() {
+fn same_path_on_another_node_is_another_flake() {
     let user = |node: u64| Some(Principal::User { node: NodeId(node), uid: 0 });
     let path = "git+file:///etc/nixos";
     let (local, remote): (SourceId, SourceId) = (path.parse().unwrap(), SOURCE.parse().unwrap());
@@ -134,7 +134,7 @@ fn the_same_path_on_another_machine_is_another_flake() {
     let left = |source: &SourceId, by| names_left(&cluster, (source, by), &BTreeSet::new());
     assert_eq!(left(&local, user(1)), [vm("web")]);
     assert!(left(&local, user(2)).is_empty());
-    assert_eq!(left(&remote, user(2)), [vm("db")], "an address is the same everywhere");
+    assert_eq!(left(&remote, user(2)), [vm("db")], "a URL means the same on every node");
     let replaced = |by, runner: &str, source: &SourceId| {
         check_machine(&cluster.state, (source, by), &[admitted("web", runner, spec(100))])
     };
@@ -142,15 +142,15 @@ fn the_same_path_on_another_machine_is_another_flake() {
     replaced(user(2), "a", &local).unwrap();
     replaced(user(2), "b", &remote).unwrap();
     let refused = replaced(user(2), "b", &local).unwrap_err().to_string();
-    assert_eq!(refused, format!("vm default/web is defined by {path} on n1, not by {path} on n2"));
-    // Who has left the cluster has no say.
+    assert_eq!(refused, format!("VM default/web is defined by {path} on n1, not by {path} on n2"));
+    // A node that has left the cluster is ignored.
     cluster.state.nodes.remove(&NodeId(1));
     check_machine(&cluster.state, (&local, user(2)), &[admitted("web", "b", spec(100))]).unwrap();
     assert_eq!(names_left(&cluster, (&local, user(2)), &BTreeSet::new()), [vm("web")]);
 }
 
 #[test]
-fn a_flake_at_a_path_is_taken_over_by_another_machine_also_when_nothing_changes() {
+fn take_over_of_local_flake_works_without_changes() {
     let user = |node: u64| Some(Principal::User { node: NodeId(node), uid: 0 });
     let local: SourceId = "git+file:///etc/nixos".parse().unwrap();
     let deployed = |source: &SourceId, take_over| {
@@ -160,7 +160,7 @@ fn a_flake_at_a_path_is_taken_over_by_another_machine_also_when_nothing_changes(
     let replaced = |cluster: &Cluster, by| {
         check_machine(&cluster.state, (&local, by), &[admitted("web", "b", spec(100))])
     };
-    // From another flake, or from the same path on another machine.
+    // From another flake, or from the same path on another node.
     for before in [SOURCE.parse().unwrap(), local.clone()] {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
         cluster.by = user(1);
@@ -171,7 +171,7 @@ fn a_flake_at_a_path_is_taken_over_by_another_machine_also_when_nothing_changes(
         replaced(&cluster, user(2)).unwrap();
         replaced(&cluster, user(1)).unwrap_err();
         assert_eq!(names_left(&cluster, (&local, user(2)), &BTreeSet::new()), [vm("web")]);
-        // The same from the first machine again changes nothing.
+        // Deploying the same VM from the first node again changes nothing.
         cluster.by = user(1);
         cluster.ok(deployed(&local, TakeOver::Refuse));
         replaced(&cluster, user(2)).unwrap();
@@ -179,12 +179,12 @@ fn a_flake_at_a_path_is_taken_over_by_another_machine_also_when_nothing_changes(
 }
 
 #[test]
-fn a_vm_that_another_commit_has_deployed_meanwhile_stays_and_one_that_was_taken_out_goes() {
+fn prune_spares_vm_deployed_concurrently() {
     let mut cluster = with_web();
     cluster.deploy("old", "a", spec(100));
     let looked_at = Revision(cluster.index);
     cluster.deploy("new", "a", spec(100));
-    // The same again is no new generation.
+    // An identical deployment adds no generation.
     cluster.deploy("old", "a", spec(100));
     let source: SourceId = SOURCE.parse().unwrap();
     let left = names_left(&cluster, (&source, None), &[vm("web")].into());
@@ -199,7 +199,7 @@ fn a_vm_that_another_commit_has_deployed_meanwhile_stays_and_one_that_was_taken_
 }
 
 #[test]
-fn a_vm_that_another_flake_has_taken_over_does_not_go_with_its_old_one() {
+fn prune_spares_vm_taken_over_by_another_flake() {
     let mut cluster = with_web();
     let left = |source: &str| Command::DeleteVm {
         vm: vm("web"),

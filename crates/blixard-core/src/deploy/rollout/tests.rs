@@ -1,4 +1,4 @@
-//! The stage of a vm at each point of its life.
+//! The rollout stage of a VM at each point of its lifecycle.
 
 use blixard_types::Epoch;
 use blixard_types::spec::OnPartition;
@@ -17,7 +17,7 @@ fn unhealthy() -> HealthStatus {
     HealthStatus::Unhealthy { reason: "no answer".to_owned() }
 }
 
-/// After `before`, a deployment gives `web` generation 2; after these commands it is at this stage.
+/// Applies `before`, deploys generation 2 of `web`, applies `after`, and checks the stage.
 #[track_caller]
 fn check(before: &[Command], after: &[Command], expected: &Stage, ends: bool, good: bool) {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
@@ -36,7 +36,7 @@ fn check(before: &[Command], after: &[Command], expected: &Stage, ends: bool, go
 }
 
 #[test]
-fn a_vm_that_was_not_placed_goes_through_every_stage() {
+fn unplaced_vm_passes_through_every_stage() {
     let node = NodeId(1);
     let placed = place("web", 1, 1);
     let said = |said| [place("web", 1, 1), report(1, "web", 1, said)];
@@ -51,7 +51,7 @@ fn a_vm_that_was_not_placed_goes_through_every_stage() {
 }
 
 #[test]
-fn what_is_said_of_the_generation_before_is_not_taken_for_the_new_one() {
+fn reports_about_previous_generation_are_ignored() {
     let node = NodeId(1);
     let was = |said| [place("web", 1, 1), report(1, "web", 1, said)];
     check(&was(starting(1)), &[], &Stage::Starting(node), false, false);
@@ -65,7 +65,7 @@ fn what_is_said_of_the_generation_before_is_not_taken_for_the_new_one() {
     };
     let runs = was(running(1, HealthStatus::Healthy));
     check(&runs, &[ready(None)], &Stage::Fetching(node), false, false);
-    let told = "generation 1 runs on: n2 is away; its host goes on trying".to_owned();
+    let told = "generation 1 is still running: n2 is away; its host keeps retrying".to_owned();
     check(&runs, &[ready(None), ready(Some("n2 is away"))], &Stage::Failed(told), true, false);
     let tried = [ready(Some("n2 is away")), report(1, "web", 1, starting(2))];
     check(&runs, &tried, &Stage::Starting(node), false, false);
@@ -74,14 +74,14 @@ fn what_is_said_of_the_generation_before_is_not_taken_for_the_new_one() {
 }
 
 #[test]
-fn a_vm_that_someone_has_stopped_keeps_no_deployment_waiting() {
+fn deployment_does_not_wait_for_stopped_vm() {
     let stop = || desired("web", Desired::Stopped);
     check(&[stop()], &[], &Stage::Stopped, true, true);
     check(&[], &[place("web", 1, 1), stop()], &Stage::Stopped, true, true);
 }
 
 #[test]
-fn another_deployment_or_a_deletion_supersedes() {
+fn newer_deployment_or_deletion_supersedes() {
     let newer = deploy(vec![definition("web", "c", spec(100))]);
     check(&[], &[newer], &Stage::Superseded, true, false);
     check(&[], &[delete("web")], &Stage::Superseded, true, false);
@@ -90,7 +90,7 @@ fn another_deployment_or_a_deletion_supersedes() {
 }
 
 #[test]
-fn a_vm_that_waits_says_what_for() {
+fn pending_vm_reports_reason() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let Outcome::Deployed { vms, .. } = cluster.deploy("web", "a", spec(1001)) else { panic!() };
     let waiting = plan(&cluster.state, UnixMillis(0)).waiting;
@@ -101,7 +101,7 @@ fn a_vm_that_waits_says_what_for() {
 }
 
 #[test]
-fn a_deployment_does_not_wait_for_a_lost_host_that_may_run_its_vm_still() {
+fn deployment_fails_when_keep_vm_is_on_lost_host() {
     let mut keeps = spec(100);
     keeps.placement.on_partition = OnPartition::Keep;
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
