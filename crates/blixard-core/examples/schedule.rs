@@ -132,7 +132,7 @@ fn deploy(cluster: &mut Cluster) {
 /// Decisions per second of the baseline, measured over this many VMs.
 fn plain(state: &ClusterState, vms: usize) -> f64 {
     let mut used: BTreeMap<NodeId, Usage> = state.nodes.keys().map(|&id| (id, state.usage(id))).collect();
-    let base_revision = Instant::now();
+    let started = Instant::now();
     for vm in state.vms.values().take(vms) {
         let (generation, spec) = (vm.target_generation().unwrap(), state.target_spec(vm).unwrap());
         let fits = |(&id, node): (&NodeId, &blixard_core::state_machine::state::Node)| {
@@ -147,7 +147,7 @@ fn plain(state: &ClusterState, vms: usize) -> f64 {
         let (_, best) = state.nodes.iter().filter_map(fits).max().unwrap();
         used.entry(best).and_modify(|used| *used = used.plus(spec));
     }
-    vms as f64 / base_revision.elapsed().as_secs_f64()
+    vms as f64 / started.elapsed().as_secs_f64()
 }
 
 fn main() {
@@ -155,17 +155,17 @@ fn main() {
     deploy(&mut cluster);
     let plain = plain(&cluster.state, 1000);
 
-    let base_revision = Instant::now();
+    let started = Instant::now();
     let mut planner = Planner::of(&cluster.state);
     let placed = planner.placements(&cluster.state, NOW).placements;
-    let cold = placed.len() as f64 / base_revision.elapsed().as_secs_f64();
+    let cold = placed.len() as f64 / started.elapsed().as_secs_f64();
     assert_eq!(placed.len() as u64, VMS);
 
-    let base_revision = Instant::now();
+    let started = Instant::now();
     for decided in &placed {
         cluster.place(decided);
     }
-    let applied = placed.len() as f64 / base_revision.elapsed().as_secs_f64();
+    let applied = placed.len() as f64 / started.elapsed().as_secs_f64();
 
     // Steady state: one VM at a time fails and is placed again. The measured time includes reading the state changes.
     let mut took = Vec::with_capacity(STEADY);
@@ -177,9 +177,9 @@ fn main() {
         let report = VmReport::Failed { generation: of.target, reason: "ended".to_owned() };
         let (daemon, sequence) = (daemon(node.0), of.last_report_sequence + 1);
         cluster.apply(Command::Report { node, daemon, sequence, vm, epoch, report });
-        let base_revision = Instant::now();
+        let started = Instant::now();
         let decided = planner.placements(&cluster.state, UnixMillis(u64::MAX)).placements;
-        took.push(base_revision.elapsed().as_secs_f64());
+        took.push(started.elapsed().as_secs_f64());
         assert_eq!(decided.len(), 1);
         cluster.place(&decided[0]);
     }

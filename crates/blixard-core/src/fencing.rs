@@ -1,20 +1,23 @@
-//! Leases: at most one host runs a vm, whatever partitions, pauses, crashes and clocks do.
+//! Leases and fencing: at most one host runs a VM, despite partitions, pauses, crashes and clock drift.
 //!
-//! Owns: how long a lease lasts and how long a silent host is waited for ([`timings`]), what a leader may
-//! grant and when it may give a host up ([`leader`]), what a host may start while its holder keeps the
-//! deadline ([`host`]), and whether a clock may be trusted ([`clock`]). Which grants a host takes is
-//! [`crate::fencing::grant`]'s, what the log says is [`crate::state_machine::state::Fencing`]. Refuses to know: how a
-//! host is made to stop (a process of its own does that), and every clock: instants come in.
+//! - [`timings`]: the lease duration and the heartbeat timeout.
+//! - [`leader`]: when a leader may grant a lease, and when it may declare a host lost.
+//! - [`grant`]: which grants a host accepts.
+//! - [`host`]: what a host may start while the lease watchdog enforces the deadline.
+//! - [`clock`]: whether a clock can be trusted.
+//!
+//! The replicated part is [`crate::state_machine::state::Fencing`]. Out of scope: killing VMs, which the lease watchdog
+//! does, and reading clocks. docs/design/fencing.md defines the numbered lease rules.
 //!
 //! ```text
 //!  host                                     leader
 //!  s = now ── heartbeat n ────────────────▶ r = now
-//!                                           one quorum round, begun after r
-//!  D = max(D, s + L) ◀── grant n, L, set ── unless lost, declared lost, or Lost is being proposed
-//!  at D: everything is killed, within G     r is over by more than W: NodeLost
+//!                                           one quorum round, started after r
+//!  D = max(D, s + L) ◀── grant n, L, set ── unless the host is lost, or NodeLost is being proposed
+//!  at D: all VMs are killed, within G       more than W after r: NodeLost
 //! ```
-//! s comes before r and the lease runs from s, so everything has ended before W after r is over, if
-//! W ≥ (L + G)(1 + ρ)/(1 − ρ) + tick.
+//! The lease runs from s, and s precedes r. So every VM has stopped by r + W, provided that W ≥ (L + G)(1 + ρ)/(1 −
+//! ρ) + tick.
 
 pub mod assignment;
 pub mod clock;

@@ -112,7 +112,7 @@ impl fmt::Display for Recovery {
         writeln!(
             out,
             "{} will be rescheduled, at the earliest {} s after this server becomes the leader.",
-            self.placed,
+            blixard_types::text::count(self.placed, "VM"),
             self.quarantine_ms.div_ceil(1000)
         )?;
         for (volume, node) in &self.volumes {

@@ -1,6 +1,6 @@
-//! From what a flake gave to what may be deployed: names, specs, and what this version can do.
+//! Validates the VMs that a flake evaluated to: names, specs, and features that this version supports.
 //!
-//! Every problem of every vm is found before anything is built, so that one look suffices to mend all.
+//! All problems of all VMs are reported together, before anything is built.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -12,39 +12,36 @@ use serde_json::Value;
 use crate::deploy::microvm_nix;
 use crate::ports::nix::{EvaluatedVm, FlakeOutput};
 
-/// How long a spec's JSON may be. A host is told the specs of all of its vms in one message: at this size 2,000 fit into the
-/// largest that it takes.
+/// Maximum size of a spec's JSON. A host receives the specs of all its VMs in one message, and at this size 2,000 specs
+/// fit into the largest message that it accepts.
 pub const SPEC_MAX_BYTES: usize = 32 << 10;
 
-/// What `ProtectHome=` and `PrivateTmp=` keep from every hypervisor.
+/// Directories that `ProtectHome=` and `PrivateTmp=` hide from every hypervisor.
 const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
-/// A vm whose definition is sound; not built yet.
+/// A VM with a valid definition. It is not built yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidatedVm {
-    /// The vm.
     pub vm: VmId,
     /// The runner's derivation.
     pub drv: StorePath,
-    /// The runner.
+    /// The runner's output path.
     pub out: StorePath,
-    /// The platform, `x86_64-linux`.
+    /// The platform, such as `x86_64-linux`.
     pub system: String,
-    /// The spec.
     pub spec: Spec,
 }
 
-/// Why a vm cannot be deployed.
+/// Why a VM cannot be deployed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}: {problem}", self.location())]
 pub struct ValidationError {
-    /// The flake's output.
+    /// The flake output that defines the VM.
     pub output: FlakeOutput,
-    /// The attribute under that, or under `microvm.vms` of the host.
+    /// The attribute in that output, or in the host's `microvm.vms`.
     pub attribute: String,
     /// The configuration that declares the VM in its `microvm.vms`.
     pub host: Option<String>,
-    /// What is wrong.
     pub problem: ValidationProblem,
 }
 
@@ -78,7 +75,7 @@ fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
     }
 }
 
-/// The key as it stands in the flake; what is wrong with the whole has none.
+/// Prefixes the problem with its key as written in the flake. A problem with the whole spec has no key.
 fn of_spec(error: &SpecError) -> String {
     match error.key.as_str() {
         "spec" => format!("blixard: {}", error.problem),
@@ -86,7 +83,7 @@ fn of_spec(error: &SpecError) -> String {
     }
 }
 
-/// An attribute as a person would write it: quoted where it is not a plain word, and on one line.
+/// Formats an attribute name as Nix source on one line, quoted unless it is a plain identifier.
 fn shown(attribute: &str) -> String {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"_-'".contains(&byte);
     let starts = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';
@@ -97,52 +94,48 @@ fn shown(attribute: &str) -> String {
     }
 }
 
-/// What is wrong with a vm.
+/// A problem with the definition of a VM.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValidationProblem {
-    /// The attribute is not a name.
+    /// The attribute is not a valid VM name.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// There is no spec.
-    #[error("the derivation has no `blixard` attribute: it is not a microVM for Blixard")]
+    #[error("the derivation has no `blixard` attribute, so it is not a Blixard VM")]
     NoSpec,
-    /// The spec is wrong.
     #[error("{}", of_spec(.0))]
     Spec(#[from] SpecError),
-    /// Right, but more than this version does. Refused, because ignoring it would run another vm than
-    /// the one described.
+    /// A valid setting that this version does not implement. Ignoring it would run a different VM from the one
+    /// described.
     #[error("blixard.{key}: {what} are not supported by this version")]
     Unsupported {
-        /// The key.
         key: &'static str,
-        /// What stands there.
+        /// The unsupported feature, in the plural.
         what: &'static str,
     },
-    /// Hosts are told it again and again.
-    #[error("blixard.{key}: {size} bytes make the spec too large: it has {whole}, allowed are {limit}", limit = SPEC_MAX_BYTES)]
+    /// The spec exceeds [`SPEC_MAX_BYTES`].
+    #[error("blixard.{key}: the spec is too large: {whole} bytes, of which {size} are in this key; the limit \
+         is {limit}", limit = SPEC_MAX_BYTES)]
     TooLarge {
         /// The largest key.
         key: String,
-        /// Its size.
+        /// Size of that key in bytes.
         size: usize,
-        /// The size of the spec.
+        /// Size of the whole spec in bytes.
         whole: usize,
     },
     /// An option of a microvm.nix guest is refused. The text begins with the option's name.
     #[error("{0}")]
     MicrovmOption(String),
-    /// Two attributes give the same vm.
-    #[error("{other} is the vm {vm} already")]
+    /// Two attributes define the same VM.
+    #[error("VM {vm} is already defined by {other}")]
     SameVm {
         /// The other attribute.
         other: String,
-        /// The vm.
         vm: VmId,
     },
-    /// Two vms claim what only one can have.
-    #[error("{claim} is claimed by {other} already")]
+    /// Two VMs claim the same exclusive resource.
+    #[error("{claim} is already used by {other}")]
     Claimed {
-        /// The claim.
         claim: Claim,
         /// The other attribute.
         other: String,
@@ -168,10 +161,10 @@ impl ValidationProblem {
     }
 }
 
-/// Checks what a flake gave.
+/// Validates the VMs of an evaluated flake.
 ///
 /// # Errors
-/// All problems of all vms; of a spec that cannot be read, the first.
+/// Returns all problems of all VMs. For a spec that does not parse, only its first problem is returned.
 pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<ValidationError>> {
     let mut admitted = Vec::new();
     let mut problems = Vec::new();
@@ -188,7 +181,7 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
         let name = format!("{}.{}", parent_of(output, host.as_deref()), shown(&attribute));
         let checked = match refusals.filter(|refusals| !refusals.is_empty()) {
             Some(refusals) => Err(refusals.into_iter().map(ValidationProblem::MicrovmOption).collect()),
-            None => admit_one(vm).and_then(|vm| seen.take_in(name, vm)),
+            None => admit_one(vm).and_then(|vm| seen.record(name, vm)),
         };
         match checked {
             Ok(vm) => admitted.push(vm),
@@ -203,7 +196,7 @@ pub fn admit(evaluated: Vec<EvaluatedVm>) -> Result<Vec<ValidatedVm>, Vec<Valida
     if problems.is_empty() { Ok(admitted) } else { Err(problems) }
 }
 
-/// What the vms before have, by the attribute that has it.
+/// The IDs and claims of the VMs validated so far, each with the attribute that defines it.
 #[derive(Debug, Default)]
 struct Seen {
     vms: BTreeMap<VmId, String>,
@@ -211,7 +204,7 @@ struct Seen {
 }
 
 impl Seen {
-    fn take_in(&mut self, name: String, vm: ValidatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
+    fn record(&mut self, name: String, vm: ValidatedVm) -> Result<ValidatedVm, Vec<ValidationProblem>> {
         if let Some(other) = self.vms.get(&vm.vm) {
             return Err(vec![ValidationProblem::SameVm { other: other.clone(), vm: vm.vm }]);
         }
@@ -252,7 +245,7 @@ fn admit_spec(json: &Value) -> Result<Spec, Vec<ValidationProblem>> {
     if problems.is_empty() { Ok(spec) } else { Err(problems) }
 }
 
-/// Not a rule of specs themselves: logs may have larger ones.
+/// The size limit is not part of spec parsing, because existing logs may contain larger specs.
 fn too_large(json: &Value) -> Option<ValidationProblem> {
     let size = |value: &Value| value.to_string().len();
     let whole = size(json);
@@ -261,7 +254,7 @@ fn too_large(json: &Value) -> Option<ValidationProblem> {
     Some(ValidationProblem::TooLarge { key, size, whole })
 }
 
-/// What a spec may say that this version does not do.
+/// The settings of a spec that this version does not implement.
 fn unsupported(spec: &Spec) -> Vec<ValidationProblem> {
     let macvtap = |interface: &Interface| interface.kind == InterfaceKind::Macvtap;
     let asked = [
@@ -270,7 +263,7 @@ fn unsupported(spec: &Spec) -> Vec<ValidationProblem> {
         (
             spec.shares.iter().any(is_hidden),
             "shares",
-            "shares by 9p below /home, /root, /run/user, /tmp or /var/tmp (virtiofs serves them)",
+            "9p shares under /home, /root, /run/user, /tmp or /var/tmp (virtiofs can share these)",
         ),
     ];
     asked
@@ -280,14 +273,14 @@ fn unsupported(spec: &Spec) -> Vec<ValidationProblem> {
         .collect()
 }
 
-/// Whether vms run under a hypervisor. crosvm puts its devices into namespaces of their own, which the sandbox of a vm
-/// forbids, and its virtiofsd would have to know the tags of shares.
+/// Whether VMs can run under this hypervisor. crosvm puts its devices into separate namespaces, which the VM sandbox
+/// forbids, and its virtiofsd would need to know the share tags.
 #[must_use]
 pub fn is_supported(hypervisor: Hypervisor) -> bool {
     hypervisor != Hypervisor::Crosvm
 }
 
-/// By 9p the hypervisor serves a directory itself, and it sees neither homes of its host nor temporary files of others.
+/// With 9p the hypervisor serves the directory itself, and its sandbox hides the host's home and temporary directories.
 fn is_hidden(share: &Share) -> bool {
     let is_below = |hidden: &str| Path::new(&share.source).starts_with(hidden);
     share.protocol == ShareProtocol::NineP && HIDDEN.into_iter().any(is_below)

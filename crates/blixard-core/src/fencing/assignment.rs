@@ -1,6 +1,6 @@
-//! What a host is granted: the whole set of vms it may run, and what it must keep.
+//! The content of a grant: the complete set of VMs that a host may run, and the data that it must keep.
 //!
-//! Which vms may concern a host is the [`Index`]'s to know; what is granted of them is read from the state itself.
+//! The [`Index`] finds the VMs that may concern a host. The assignments themselves are read from the state.
 
 mod index;
 mod standby;
@@ -12,26 +12,26 @@ use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Spec, VmId, Vol
 
 use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
 
-pub use index::{Index, Touched};
+pub use index::{Index, AffectedHosts};
 pub use standby::{StandbyCopy, WantedClosure};
 
-/// Everything a host may run or must stop, at one revision. What is not in it has no business there.
+/// Everything that a host may run or must stop, at one revision. A VM that is not in the set must not run there.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AssignmentSet {
-    /// The vms placed on the host.
+    /// The VMs placed on the host.
     pub assignments: BTreeMap<VmId, Assignment>,
-    /// The generations whose roots the host keeps, running or not.
+    /// The generations whose GC roots the host keeps, whether or not they run.
     pub retained: BTreeMap<VmId, BTreeSet<GenerationNumber>>,
-    /// What the host keeps of vms that run elsewhere.
+    /// The standby copies that the host keeps for VMs that run elsewhere.
     pub copies: BTreeMap<VmId, StandbyCopy>,
-    /// The vms whose files the host removes, with their last placement, which is over.
+    /// The VMs whose files the host must delete, each with its last epoch, which has ended.
     pub discarded: BTreeMap<VmId, Epoch>,
-    /// The volumes that the host removes, with the placements that they were made for.
+    /// The volumes that the host must delete, each with the epoch that identifies its instance.
     pub deleted_volumes: BTreeMap<VmId, BTreeMap<VolumeName, Epoch>>,
 }
 
 impl AssignmentSet {
-    /// Whether there is something to do about this vm.
+    /// Whether the set requires any work for this VM.
     #[must_use]
     pub fn speaks_of(&self, vm: &VmId) -> bool {
         self.assignments.contains_key(vm)
@@ -41,53 +41,50 @@ impl AssignmentSet {
     }
 }
 
-/// A vm that is placed on the host.
+/// A VM that is placed on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
-    /// The placement.
+    /// The epoch of the placement.
     pub epoch: Epoch,
-    /// What the host does with it.
     pub intent: Intent,
 }
 
-/// What a host does with a vm.
+/// What a host must do with a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Intent {
-    /// Runs it.
+    /// Run the VM.
     Run(Box<RunIntent>),
-    /// Stops it and says so; that ends the epoch.
+    /// Stop the VM and report that, which ends the epoch.
     Stop,
-    /// A newer server has said it in words that this version does not know. No server means it.
+    /// A newer server sent an intent that this version cannot decode. No server sends this variant itself.
     Unreadable(Unreadable),
 }
 
-/// What is known of an intent that cannot be read.
+/// The known parts of an intent that could not be decoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unreadable {
-    /// The generation that is to run; nothing where not even that is known.
+    /// The generation to run, if that much could be decoded.
     pub generation: Option<GenerationNumber>,
-    /// What is wrong with it.
+    /// The decoding error.
     pub reason: String,
 }
 
-/// What exactly is run.
+/// Everything that a host needs to run one generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunIntent {
-    /// The generation.
     pub generation: GenerationNumber,
-    /// Its runner's closure.
+    /// The closure of the runner.
     pub closure: ClosureRef,
-    /// Its spec.
     pub spec: Spec,
-    /// The nodes that have the closure, the likeliest first.
+    /// The nodes that have the closure, most likely first.
     pub sources: Vec<NodeId>,
-    /// Its local volumes, all of which are on the host, or are made there now.
+    /// The local volumes. Each is on this host already, or must be created there.
     pub volumes: BTreeMap<VolumeName, VolumeInstance>,
 }
 
 impl RunIntent {
-    /// The same run with the account that it is under: the one that its spec names, or else one of the vm's own on its
-    /// host. Whatever a host makes for a run (units, taps, images) is `spec.account`'s of what this gives.
+    /// Returns this run with its effective account: the one in the spec, or else `own`, the VM's dedicated account on
+    /// its host. Units, taps and images belong to `spec.account` of the result.
     #[must_use]
     pub fn under(&self, own: Account) -> Self {
         let mut run = self.clone();
@@ -96,29 +93,29 @@ impl RunIntent {
     }
 }
 
-/// Which life of a volume is meant.
+/// Identifies one instance of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeInstance {
-    /// The placement that it was made for, or is made for.
+    /// The epoch for which the instance was created or reserved.
     pub epoch: Epoch,
-    /// Whether it was: then an image that is missing is not made again.
+    /// Whether the image was created. If so, a missing image is an error and is not created again.
     pub made: Creation,
 }
 
-/// What the state grants a host.
+/// The assignments of a host in this state.
 #[must_use]
 pub fn assignments_of(state: &ClusterState, host: NodeId) -> AssignmentSet {
     Index::of(state).assignments(state, host)
 }
 
 impl Index {
-    /// What the state, which is the one that was last followed, grants a host.
+    /// The assignments of a host. `state` must be the state that the index last followed.
     #[must_use]
     pub fn assignments(&self, state: &ClusterState, host: NodeId) -> AssignmentSet {
         let mut set = AssignmentSet::default();
         for id in self.vms_of(host) {
             let mut deleted = BTreeMap::new();
-            // Of one name there may be several, of which all but one were given up: one goes after the other.
+            // Several instances may share a name, all but one of them abandoned. They are deleted one at a time.
             for (name, image) in state.images_of(id) {
                 if image.disposition == VolumeDisposition::Delete && image.node == host {
                     deleted.entry(name.clone()).or_insert(image.instance);
@@ -156,9 +153,9 @@ impl Index {
         })
     }
 
-    /// The nodes that have, or had, a closure, and are there, the likeliest first: who has built one keeps it for as
-    /// long as the generation is kept; who runs it, or ran it last, does likewise, whom its vm has left does until
-    /// it runs elsewhere, and who keeps a copy of it has said so.
+    /// The cluster nodes that have or had a closure, most likely first. A builder keeps the closure as long as the
+    /// generation exists, and so does the current or last host. A previous host keeps it until the VM runs elsewhere. A
+    /// standby host has reported its copy.
     fn sources(&self, state: &ClusterState, closure: &ClosureRef, host: NodeId) -> Vec<NodeId> {
         let (mut builders, mut hosts) = (Vec::new(), Vec::new());
         for vm in self.vms_with(closure).filter_map(|id| state.vms.get(id)) {
@@ -173,14 +170,14 @@ impl Index {
         let others = builders.into_iter().chain(hosts).filter(|&node| node != host);
         let mut sources: Vec<_> =
             others.filter(|node| state.nodes.contains_key(node) && found.insert(*node)).collect();
-        // Asking one that is gone takes a while.
+        // Lost nodes go last, because connecting to them times out slowly.
         sources.sort_by_key(|node| state.nodes.get(node).is_some_and(|node| node.presence == Presence::Lost));
         sources
     }
 }
 
 fn volumes(state: &ClusterState, id: &VmId, spec: &Spec) -> BTreeMap<VolumeName, VolumeInstance> {
-    // What may have been begun may also be missing, and is made then.
+    // An image whose creation may have started may also be missing. In that case it must be created.
     let made =
         |record: &Volume| if record.made == Creation::Begun { Creation::Reserved } else { record.made };
     let instance = |record: &Volume| VolumeInstance { epoch: record.instance, made: made(record) };

@@ -1,32 +1,33 @@
-//! Whether this machine's clock may be trusted with a lease (rule R9).
+//! Checks whether this node's clock can be trusted for leases (lease rule R9).
 //!
-//! A clock may be slewed: chrony's default allows 8 %, far more than the leases allow for. The kernel's
-//! raw monotonic clock is not slewed, so the two are compared. The raw clock stands still while the
-//! machine is suspended and the boot clock does not: a machine that was suspended is not trusted either.
+//! A clock can be slewed: chrony allows 8 % by default, far more than leases tolerate. The kernel's raw monotonic clock
+//! is never slewed, so the two are compared. The raw clock stops during suspend and the boot clock does not, so a node
+//! is not trusted right after a suspend either.
 
 use super::timings::CLOCK_RATE_ERROR;
 use crate::fencing::grant::LeaseDeadline;
 use crate::ports::{BootMillis, RawMillis};
 
-/// The shortest time over which two rates are compared, in milliseconds: long enough for the error of
-/// reading two clocks, one after the other, to be small beside 1 %.
+/// The shortest interval over which two rates are compared. It keeps the error from reading the two clocks in sequence
+/// well below 1 %.
 const LEAST_SPAN_MS: u64 = 2000;
 
-/// What reading two clocks one after the other may add, in milliseconds.
+/// Tolerance for reading the two clocks in sequence.
 const READING_MS: u64 = 5;
 
-/// Whether a clock may be trusted.
+/// Whether a clock can be trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Trust {
-    /// It is as steady as the leases need.
+    /// The rate is within the tolerance of leases.
     #[default]
     Steady,
-    /// It runs at another rate than the raw clock: no host renews its lease by it, and no leader gives a host up.
+    /// The rate differs from that of the raw clock. A host does not renew its lease, and a leader declares no host
+    /// lost.
     Off,
 }
 
-/// Whether a host may ask for another lease, which runs on from then by its own clock. What has no end needs no clock.
-/// `leased` says whether what a daemon before this one was granted last has an end: this one may have been granted nothing.
+/// Whether a host may request another lease, which its own clock will time. A lease without a deadline needs no clock.
+/// `leased` is whether the last grant to a previous daemon had a deadline. It applies until this daemon gets a grant.
 #[must_use]
 pub fn may_renew(trust: Trust, term: LeaseDeadline, leased: bool) -> bool {
     let ends = match term {
@@ -37,7 +38,7 @@ pub fn may_renew(trust: Trust, term: LeaseDeadline, leased: bool) -> bool {
     trust == Trust::Steady || !ends
 }
 
-/// Compares two clocks of a machine.
+/// Compares the boot clock with the raw clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClockWatch {
     since: Option<(BootMillis, RawMillis)>,
@@ -45,18 +46,18 @@ pub struct ClockWatch {
 }
 
 impl ClockWatch {
-    /// Goes on from what another watch has compared with last, since the same boot.
+    /// Continues from the last reference reading of another watch in the same boot.
     #[must_use]
     pub fn after(reading: Option<(BootMillis, RawMillis)>) -> Self {
         Self { since: reading, trust: Trust::default() }
     }
 
-    /// What it compares the next readings with.
+    /// The reference reading for the next comparison.
     pub fn reading(&self) -> Option<(BootMillis, RawMillis)> {
         self.since
     }
 
-    /// Takes both clocks in, read one right after the other, and says whether the first may be trusted.
+    /// Takes readings of both clocks, made in immediate succession, and returns whether the boot clock can be trusted.
     pub fn observe(&mut self, boot: BootMillis, raw: RawMillis) -> Trust {
         let Some((boot_then, raw_then)) = self.since else {
             self.since = Some((boot, raw));
@@ -77,7 +78,7 @@ impl ClockWatch {
 mod tests {
     use super::*;
 
-    /// Both clocks every 500 ms of the raw one, the boot clock at this rate in parts of a thousand.
+    /// Samples both clocks every 500 raw ms. `rates` are those of the boot clock, in thousandths.
     fn watched(rates: &[u64]) -> Vec<Trust> {
         let (mut watch, mut boot, mut raw) = (ClockWatch::default(), 0, 0);
         let mut seen = Vec::new();
@@ -89,14 +90,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_within_one_percent_is_trusted() {
+    fn clock_within_one_percent_is_trusted() {
         for rate in [991, 1000, 1009] {
             assert_eq!(watched(&[rate; 60]), [Trust::Steady; 60], "{rate}");
         }
     }
 
     #[test]
-    fn a_clock_that_is_slewed_is_not_trusted_until_it_is_steady_again() {
+    fn slewed_clock_is_untrusted_until_steady() {
         let mut rates = vec![1000; 8];
         rates.extend([1083; 8]);
         rates.extend([1000; 12]);
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_was_suspended_is_not_trusted_at_first() {
+    fn clock_is_untrusted_right_after_suspend() {
         let mut watch = ClockWatch::default();
         watch.observe(BootMillis(0), RawMillis(0));
         assert_eq!(watch.observe(BootMillis(100_000), RawMillis(500)), Trust::Off);
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_renews_no_lease_by_a_clock_that_is_off_whichever_daemon_was_granted_it() {
+    fn untrusted_clock_blocks_renewal_across_daemon_restarts() {
         let (nothing, endless, until) =
             (LeaseDeadline::Nothing, LeaseDeadline::Endless, LeaseDeadline::Until(BootMillis(1)));
         for (term, leased) in [(until, false), (until, true), (nothing, true)] {
@@ -128,20 +129,20 @@ mod tests {
     }
 
     #[test]
-    fn daemons_that_are_started_again_and_again_trust_no_clock_that_is_slewed() {
+    fn restarting_daemons_still_detect_slewed_clock() {
         let (mut boot, mut raw, mut left) = (1000, 1000, None);
         for daemon in 0..20 {
             let mut watch = ClockWatch::after(left);
             let trust = watch.observe(BootMillis(boot), RawMillis(raw));
             assert_eq!(trust == Trust::Off, daemon > 0, "{daemon}");
-            // Each hears of one grant at most, if it asks for one, and is gone.
+            // Each daemon receives at most one grant and then exits.
             left = if trust == Trust::Steady { watch.reading() } else { left };
             (boot, raw) = (boot + 541, raw + 500);
         }
     }
 
     #[test]
-    fn a_daemon_that_was_away_for_long_trusts_a_clock_that_was_put_right_meanwhile() {
+    fn small_correction_during_long_downtime_is_trusted() {
         let (day, slewed) = (86_400_000, 300);
         let mut watch = ClockWatch::after(Some((BootMillis(5000), RawMillis(4000))));
         assert_eq!(watch.observe(BootMillis(5000 + day + slewed), RawMillis(4000 + day)), Trust::Steady);

@@ -1,63 +1,63 @@
-//! What speaks against declaring a host lost.
+//! Objections to declaring a host lost.
 //!
-//! Owns: the words. Refuses to know: how it is found out whether a machine answers. Declaring a host lost ends the
-//! placements of what a partition keeps at once, and of all others once the host's lease must be over; so a
-//! machine that is not off after all may run vms twice, and a cluster without another host runs them nowhere.
+//! Declaring a host lost ends the placements of `keep` VMs immediately, and all others once the host's lease must have
+//! expired. If the host is still running, VMs may run twice. Without another host, they run nowhere. Out of scope: how
+//! the caller probes the host.
 
 use blixard_types::{NodeId, VmId};
 
 use crate::state_machine::state::{ClusterState, Fence, InPartition, Node, Presence};
 
-/// Whether a machine's daemon answers.
+/// Whether a node's daemon responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answers {
-    /// It does.
     Yes,
-    /// It was asked, and did not.
+    /// It was probed and did not respond.
     No,
 }
 
-/// What speaks against declaring a host lost.
+/// A reason not to declare a host lost.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Objection {
-    /// It is not off.
+    /// The host is not powered off.
     #[error(
-        "its daemon answers, so it is not off: what runs there is killed when its lease ends, not shut down"
+        "it is still reachable, so its VMs would be killed when its lease expires instead of being shut \
+         down"
     )]
     Answers,
-    /// Nothing is placed anywhere else.
-    #[error("no other host takes vms, so its {vms} vm{s} would run nowhere before it is back", s = if *vms == 1 { "" } else { "s" })]
+    /// The VMs cannot be placed anywhere else.
+    #[error("no other host accepts VMs, so its {vms} VM{s} would not run until it returns", s = if *vms == 1 { "" } else { "s" })]
     OnlyHost {
-        /// How many it has.
+        /// Number of VMs on the host.
         vms: usize,
     },
-    /// Its guests outlive its silence.
-    #[error("it holds no lease that ends, so what runs there runs on, and then twice, unless it is off")]
+    /// The host has no lease deadline, so nothing stops its VMs.
+    #[error("its lease never expires, so its VMs will run twice unless it is powered off")]
     NoLease,
-    /// These outlive its silence.
-    #[error("{} in a partition, so {} at once, and twice unless it is off", keep(.0), run(.0))]
+    /// These VMs keep running in a partition.
+    #[error("{} in a partition: {} on another host immediately, and run twice unless this host is powered off", keep(.0), run(.0))]
     Kept(Vec<VmId>),
 }
 
 fn keep(vms: &[VmId]) -> String {
     let names: Vec<String> = vms.iter().map(ToString::to_string).collect();
-    format!("{} {}", names.join(", "), if vms.len() == 1 { "runs on" } else { "run on" })
+    format!("{} {}", names.join(", "), if vms.len() == 1 { "keeps running" } else { "keep running" })
 }
 
 fn run(vms: &[VmId]) -> &'static str {
-    if vms.len() == 1 { "it would run elsewhere" } else { "they would run elsewhere" }
+    if vms.len() == 1 { "it will start" } else { "they will start" }
 }
 
 impl Objection {
-    /// Whether a person has to say that it is meant all the same. The others are true of a machine that is off,
-    /// too, and are said as warnings.
+    /// Whether the operator must override this objection. The others also apply to a host that is powered off, so they
+    /// are only warnings.
     #[must_use]
     pub fn forbids(&self) -> bool {
         matches!(self, Self::Answers | Self::OnlyHost { .. })
     }
 }
 
-/// All that speaks against it; none for a node that is given up already, or that runs no vms.
+/// All objections to declaring a node lost. There are none for a node that is already lost or is not a host.
 #[must_use]
 pub fn objections(state: &ClusterState, id: NodeId, answers: Answers) -> Vec<Objection> {
     let Some(node) = state.nodes.get(&id).filter(|node| node.presence == Presence::Present) else {

@@ -1,8 +1,8 @@
-//! Heartbeat and grant: how a host learns what it may run.
+//! Heartbeats and grants: how a host learns which VMs it may run.
 //!
-//! A host asks (heartbeat `n`), a leader answers after a quorum round begun after receipt (grant `n`).
-//! Assignments travel inside grants only. While the cluster has one host a grant has no deadline; the rules
-//! of those that have one are in [`crate::fencing`], the host's part of them is [`GrantGate`].
+//! A host sends heartbeat `n`. The leader replies with grant `n` after a quorum round that started after it received
+//! the heartbeat. Assignments travel only inside grants. While the cluster has one host, grants have no deadline.
+//! [`crate::fencing`] describes grants with a deadline, and [`GrantGate`] implements the host's side.
 
 use std::collections::BTreeMap;
 
@@ -12,139 +12,123 @@ use crate::fencing::LeaseTimings;
 use crate::fencing::assignment::AssignmentSet;
 use crate::ports::BootMillis;
 
-/// Heartbeats that may wait for their answers; an answer to an older one is late anyhow.
+/// Maximum number of outstanding heartbeats. A reply to an older one would be too late anyway.
 const HEARTBEATS_OPEN: usize = 256;
 
-/// A host asks for its assignments.
+/// A host's request for its assignments and a lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
-    /// The host.
     pub node: NodeId,
-    /// The kernel's boot id.
+    /// The kernel's boot ID.
     pub boot: String,
-    /// The daemon.
     pub daemon: DaemonId,
-    /// Counts this daemon's heartbeats from 1.
+    /// Sequence number of this daemon's heartbeats, starting at 1.
     pub n: u64,
-    /// What runs there.
     pub running: Vec<RunningVm>,
-    /// The incarnation and revision of the newest set it holds.
+    /// The incarnation and revision of the newest assignment set that the host holds.
     pub holds: Option<(Incarnation, Revision)>,
-    /// The revision of the grant whose deadline everything there that may stop obeys; absent if there is
-    /// none.
+    /// Revision of the grant whose deadline the lease watchdog enforces for all fenced VMs on this host. `None` if
+    /// there is no such grant.
     pub fenced_by: Option<Revision>,
 }
 
-/// A vm that runs on a host.
+/// A VM that runs on a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunningVm {
-    /// The vm.
     pub vm: VmId,
-    /// The placement it was started for.
+    /// The epoch that it was started for.
     pub epoch: Epoch,
-    /// What it runs.
     pub generation: GenerationNumber,
 }
 
-/// A leader's answer to one heartbeat.
+/// The leader's reply to one heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// The heartbeat it answers.
+    /// Sequence number of that heartbeat.
     pub n: u64,
     /// The leader's term.
     pub term: u64,
     /// The cluster's incarnation.
     pub incarnation: Incarnation,
-    /// The revision of the state it was made from.
+    /// The state revision that the grant was computed from.
     pub revision: Revision,
-    /// For how long from the *sending* of the heartbeat, in milliseconds; absent while there is one
-    /// host.
+    /// Lease duration, counted from when the heartbeat was *sent*. `None` while the cluster has one host.
     pub lease_ms: Option<u64>,
-    /// The other times of leases, as far as the host keeps them.
-    pub pace: Pace,
-    /// What the host may run.
+    pub pace: HostTimings,
     pub content: GrantContent,
 }
 
-/// How often a host asks, and how long it may take to end everything.
+/// The lease timings that a host needs, apart from the lease duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pace {
-    /// Pause between two heartbeats, in milliseconds.
+pub struct HostTimings {
+    /// Interval between two heartbeats.
     pub heartbeat_ms: u64,
-    /// G: how long the kernel may take to end everything once a lease is over, in milliseconds.
+    /// G: the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
 }
 
-impl Default for Pace {
+impl Default for HostTimings {
     fn default() -> Self {
         Self::of(&LeaseTimings::default())
     }
 }
 
-impl Pace {
-    /// That of these times.
+impl HostTimings {
     #[must_use]
     pub const fn of(timings: &LeaseTimings) -> Self {
         Self { heartbeat_ms: timings.heartbeat_ms, grace_ms: timings.grace_ms }
     }
 }
 
-/// What a grant says of the assignments.
+/// The assignments in a grant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GrantContent {
-    /// The whole set.
+    /// The complete set.
     Whole(AssignmentSet),
-    /// What the host holds, of the revision named in its heartbeat, is still true.
+    /// The set at the revision named in the heartbeat is still current.
     Unchanged,
 }
 
-/// Why a host does not take a grant.
+/// Why a host rejects a grant.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GrantRefusal {
-    /// It answers a heartbeat that this daemon has not sent, or has had answered.
-    #[error("it answers heartbeat {n}, the outstanding one is {outstanding}")]
+    /// This daemon did not send the heartbeat, or it already has a reply.
+    #[error("the grant is for heartbeat {n}, but the latest heartbeat is {outstanding}")]
     OtherHeartbeat {
-        /// The heartbeat it answers.
         n: u64,
-        /// The newest one that has been sent.
+        /// The newest heartbeat sent.
         outstanding: u64,
     },
-    /// It is older than what the host holds.
-    #[error("it is of incarnation {incarnation} revision {revision}, which is older than what is held")]
+    #[error("the grant (incarnation {incarnation}, revision {revision}) is older than the current assignments")]
     Older {
-        /// Its incarnation.
         incarnation: Incarnation,
-        /// Its revision.
         revision: Revision,
     },
-    /// The lease that it gives was over before it came.
-    #[error("its lease was over {by_ms} ms before it came")]
+    #[error("the grant arrived {by_ms} ms after its lease expired")]
     Late {
-        /// How late it is, in milliseconds.
         by_ms: u64,
     },
-    /// It says "unchanged" to a host that holds nothing.
-    #[error("it says that nothing has changed, but nothing is held")]
+    #[error("the grant reports no change, but the host has no assignments yet")]
     NothingHeld,
 }
 
-/// Until when a host may run what it was granted.
+/// How long a host may run its assignments.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LeaseDeadline {
-    /// Nothing has been granted to this daemon.
+    /// This daemon has not received a grant.
     #[default]
     Nothing,
-    /// Without an end: it is the only host.
+    /// No deadline, because this is the only host.
     Endless,
-    /// Until this instant; then everything that may stop is killed.
+    /// At this instant, all fenced VMs are killed.
     Until(BootMillis),
 }
 
-/// The host's side: which grants are taken, and until when they hold (rule R3 of the fencing protocol).
+/// Decides which grants a host accepts, and tracks their deadline (lease rule R3).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GrantGate {
     sent: u64,
-    /// When the heartbeats that are not answered were sent; read before the sending began.
+    /// Send times of the outstanding heartbeats, each read before the send started.
     sent_at: BTreeMap<u64, BootMillis>,
     answered: u64,
     newest: Option<(Incarnation, Revision)>,
@@ -153,8 +137,8 @@ pub struct GrantGate {
 }
 
 impl GrantGate {
-    /// Counts a heartbeat that is about to be sent, and gives its number. `now` is read before it is sent:
-    /// the lease it may bring runs from then.
+    /// Registers a heartbeat that is about to be sent, and returns its sequence number. Read `now` before sending,
+    /// because the lease runs from that time.
     pub fn next_heartbeat(&mut self, now: BootMillis) -> u64 {
         self.sent += 1;
         self.sent_at.insert(self.sent, now);
@@ -164,22 +148,22 @@ impl GrantGate {
         self.sent
     }
 
-    /// The incarnation and revision of the set that is held.
+    /// The incarnation and revision of the current assignments.
     pub fn holds(&self) -> Option<(Incarnation, Revision)> {
         self.newest.filter(|_| self.held.is_some())
     }
 
-    /// The assignments that are held; `None` before the first grant.
+    /// The current assignments, or `None` before the first grant.
     pub fn assignments(&self) -> Option<&AssignmentSet> {
         self.held.as_ref()
     }
 
-    /// Until when they hold.
+    /// The deadline of the current assignments.
     pub fn term(&self) -> LeaseDeadline {
         self.term
     }
 
-    /// Whether something may be started now because of what is held.
+    /// Whether the current lease allows starting a VM at `now`.
     pub fn may_start(&self, now: BootMillis) -> bool {
         match self.term {
             LeaseDeadline::Nothing => false,
@@ -188,11 +172,11 @@ impl GrantGate {
         }
     }
 
-    /// Takes a grant that is looked at `now`, and gives the new end of what is held.
+    /// Accepts a grant at `now`, and returns the new deadline.
     ///
     /// # Errors
-    /// When it is not an answer to an outstanding heartbeat of this daemon, older than what is held, or too
-    /// late; nothing changes then.
+    /// Fails without any change if the grant is not for an outstanding heartbeat of this daemon, is older than the
+    /// current assignments, or has already expired.
     pub fn take(&mut self, grant: Grant, now: BootMillis) -> Result<LeaseDeadline, GrantRefusal> {
         let sent_at = self.sent_at.get(&grant.n).filter(|_| grant.n > self.answered);
         let Some(&sent_at) = sent_at else {

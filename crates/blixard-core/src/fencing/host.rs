@@ -1,14 +1,13 @@
-//! The host's side of a lease: what the holder is told, and under what something may be started.
+//! The host's side of a lease: which deadline the lease watchdog gets, and when a VM may start.
 //!
-//! Owns: whether what was granted is backed by a holder that has heard of it, and which runs have ended with
-//! a lease. Refuses to know: how the holder is told; which grants are taken is [`crate::fencing::grant::GrantGate`]'s.
+//! Tracks whether the lease watchdog has confirmed the current grant, and which runs ended with an earlier lease. Out
+//! of scope: talking to the watchdog, and accepting grants ([`crate::fencing::grant::GrantGate`]).
 //!
 //! ```text
-//!            grant taken: tell the holder                    ┌ later grants: tell it again
-//! not yet ──────────────────────────────▶ told ─ it holds ─▶ held(lease) ─┐
-//!   ▲ ▲                                    │ there is none, and no end    │ it holds another: what ran
-//!   │ └ the end of a grant has come        ▼                              │ under the one before was ended
-//!   └─ grants have an end now, or none   leaseless ◀──────────────────────┘
+//! NotYet ─── the watchdog confirms the deadline ───────────▶ Held(lease)
+//! NotYet ─── no watchdog, and the grant has no deadline ───▶ Leaseless
+//! Held(a) ── the watchdog confirms lease b ────────────────▶ Held(b); runs under a have ended
+//! any ────── the deadline passes, appears or disappears ───▶ NotYet
 //! ```
 
 use std::collections::BTreeMap;
@@ -22,28 +21,28 @@ use crate::host::unit::ENV_KEPT;
 use crate::ports::BootMillis;
 use crate::ports::units::ObservedUnit;
 
-/// Under what something may be started.
+/// The lease under which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LeaseStatus {
-    /// The holder has not heard of what is granted.
+    /// The lease watchdog has not confirmed the current grant.
     #[default]
     NotYet,
-    /// There is no holder, and nothing that is granted has an end.
+    /// There is no lease watchdog, and the grant has no deadline.
     Leaseless,
-    /// Under this lease.
+    /// The lease watchdog enforces this lease.
     Held(LeaseName),
 }
 
-/// What a host knows of its lease.
+/// A host's view of its lease.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostLease {
     lease_status: LeaseStatus,
-    /// The lease that was held last, if any.
+    /// The most recently held lease.
     last: Option<LeaseName>,
     term: LeaseDeadline,
 }
 
-/// What the holder is told of a grant; `None` before the first.
+/// The deadline to send to the lease watchdog, or `None` before the first grant.
 #[must_use]
 pub fn order(term: LeaseDeadline) -> Option<Until> {
     match term {
@@ -54,12 +53,12 @@ pub fn order(term: LeaseDeadline) -> Option<Until> {
 }
 
 impl HostLease {
-    /// Under what something may be started now. Once the end of what is granted has come, nothing may.
+    /// The lease status at `now`. After the deadline it is always `NotYet`.
     pub fn lease_status(&self, now: BootMillis) -> &LeaseStatus {
         if is_over(self.term, now) { &LeaseStatus::NotYet } else { &self.lease_status }
     }
 
-    /// A grant is taken: until when it holds.
+    /// Records the deadline of an accepted grant.
     pub fn granted(&mut self, term: LeaseDeadline, now: BootMillis) {
         let same_kind = matches!(
             (self.term, term),
@@ -72,7 +71,8 @@ impl HostLease {
         self.term = term;
     }
 
-    /// The holder has heard this order. Gives the lease whose end it has brought, if another is held by now.
+    /// Records that the lease watchdog confirmed `order` under `lease`. Returns the previous lease if it differs, which
+    /// means that it has ended.
     pub fn held(&mut self, order: Until, lease: LeaseName) -> Option<LeaseName> {
         let same_kind = matches!(
             (self.term, order),
@@ -85,7 +85,7 @@ impl HostLease {
         before
     }
 
-    /// There is no holder that hears. A host whose grants have no end runs without one.
+    /// Records that no lease watchdog responds. A host whose grants have no deadline runs without one.
     pub fn not_held(&mut self) {
         self.lease_status = match self.term {
             LeaseDeadline::Endless => LeaseStatus::Leaseless,
@@ -93,8 +93,8 @@ impl HostLease {
         };
     }
 
-    /// Whether everything here that may stop stops when the lease ends. `leaseless` says whether a vm's
-    /// operation in flight may leave something that does not.
+    /// Whether all fenced VMs on this host stop when the lease expires. `leaseless` returns whether a VM's operation in
+    /// flight may leave a unit that is not bound to the lease.
     pub fn fences(
         &self,
         units: &BTreeMap<VmId, ObservedUnit>,
@@ -109,14 +109,14 @@ impl HostLease {
         units.values().all(bound) && !memories.iter().any(busy)
     }
 
-    /// Whether the run of a unit has ended with its lease, whatever is left of it.
+    /// Whether a unit belongs to an earlier lease, so that its run has ended regardless of the unit's state.
     pub fn has_ended(&self, unit: &ObservedUnit) -> bool {
         let other = |held: &LeaseName| lease_of(unit).is_some_and(|lease| *lease != held.0);
         !is_kept(unit) && self.last.as_ref().is_some_and(other)
     }
 
-    /// Whether a step may be taken now. What seems to have ended by itself may have been ended with the
-    /// lease; that is known once the next one is held.
+    /// Whether an action is allowed at `now`. A VM that appears to have exited may have been killed with the lease.
+    /// That is only known once the next lease is held.
     pub fn allows(&self, action: &Action, now: BootMillis) -> bool {
         let not_yet = *self.lease_status(now) == LeaseStatus::NotYet;
         match action {
@@ -125,7 +125,7 @@ impl HostLease {
             }
             Action::Stop(StopCause::Ended(ended))
             | Action::Shutdown { cause: StopCause::Ended(ended), .. } => !not_yet || ended.was_told(),
-            // None of these executes anything of a vm; what is fetched are bytes in the store.
+            // None of these executes code of a VM. A fetch only writes to the Nix store.
             Action::Fetch { .. }
             | Action::Prepare { .. }
             | Action::CancelFetch

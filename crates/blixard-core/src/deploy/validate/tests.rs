@@ -1,4 +1,4 @@
-//! Names, specs and features, and that all their problems come at once.
+//! Validation of names, specs and features.
 
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ fn evaluated(attribute: &str, spec: Value) -> EvaluatedVm {
     }
 }
 
-/// A sound spec with these keys besides.
+/// A valid spec with these additional keys.
 fn spec(keys: &Value) -> Value {
     let mut spec = json!({ "schema": 1, "resources": { "vcpus": 1, "memoryMib": 128 } });
     let all = spec.as_object_mut().unwrap();
@@ -24,7 +24,7 @@ fn spec(keys: &Value) -> Value {
     spec
 }
 
-/// The problems as text, one a line.
+/// The problems, one per line.
 fn problems(evaluated: Vec<EvaluatedVm>) -> String {
     let problems = admit(evaluated).unwrap_err();
     problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
@@ -35,7 +35,7 @@ fn refused(attribute: &str, keys: &Value) -> String {
 }
 
 #[test]
-fn a_sound_vm_is_admitted_as_it_was_evaluated() {
+fn valid_vm_is_accepted_unchanged() {
     let given = evaluated("web-1", spec(&json!({ "tenant": "shop" })));
     let admitted = admit(vec![given.clone()]).unwrap();
     let [vm] = admitted.as_slice() else { panic!("{admitted:?}") };
@@ -46,7 +46,7 @@ fn a_sound_vm_is_admitted_as_it_was_evaluated() {
 }
 
 #[test]
-fn an_attribute_that_could_lead_out_of_a_path_or_a_unit_name_is_no_name() {
+fn names_unsafe_in_paths_or_units_are_rejected() {
     let long = "a".repeat(300);
     let longest = "a".repeat(63);
     for name in [
@@ -92,14 +92,14 @@ fn an_attribute_that_could_lead_out_of_a_path_or_a_unit_name_is_no_name() {
 }
 
 #[test]
-fn a_name_and_a_tenant_that_are_too_long_together_are_refused() {
+fn combined_tenant_and_name_length_is_limited() {
     let dashed = format!("a{}b", "-".repeat(61));
     let said = refused(&dashed, &json!({ "tenant": dashed }));
     assert!(said.contains("too long together"), "{said}");
 }
 
 #[test]
-fn each_problem_names_the_attribute_and_the_key() {
+fn each_problem_names_attribute_and_key() {
     let words = [
         refused("Web", &json!({})),
         refused("web", &json!({ "memory": 1 })),
@@ -121,7 +121,7 @@ fn each_problem_names_the_attribute_and_the_key() {
 }
 
 #[test]
-fn what_this_version_does_not_do_is_refused_by_name() {
+fn unsupported_features_are_rejected_by_name() {
     let tap = |kind| json!({ "interfaces": [{ "kind": kind, "id": "vm-a", "mac": "02:00:00:00:00:01" }] });
     let volume = json!({ "volumes": [{ "name": "data", "image": "data.img", "sizeMib": 1 }] });
     let share = |source, protocol, hypervisor| {
@@ -149,7 +149,7 @@ fn what_this_version_does_not_do_is_refused_by_name() {
         share("/homes", "9p", "qemu"),
         share("/home/films", "virtiofs", "qemu"),
         share("/nix/store", "virtiofs", "cloud-hypervisor"),
-        // Whether a host shares it is for hosts to say.
+        // Each host decides whether it allows this share.
         share("/srv", "9p", "qemu"),
         volume,
         constraint,
@@ -161,23 +161,24 @@ fn what_this_version_does_not_do_is_refused_by_name() {
 }
 
 #[test]
-fn a_spec_that_hosts_could_not_be_told_with_all_others_is_refused_by_what_is_large() {
+fn oversized_spec_is_rejected_by_largest_key() {
     let labels = |length| json!({ "vsockCid": 3, "labels": { "note": "x".repeat(length) } });
-    insta::assert_snapshot!(refused("web", &labels(40_000)), @"microvms.web: blixard.labels: 40011 bytes make the spec too large: it has 40086, allowed are 32768");
+    insta::assert_snapshot!(refused("web", &labels(40_000)), @"microvms.web: blixard.labels: the spec is too large: 40086 bytes, of which 40011 are in this key; \
+         the limit is 32768");
     assert!(admit(vec![evaluated("web", spec(&labels(30_000)))]).is_ok());
 }
 
 #[test]
-fn two_vms_of_a_flake_that_claim_the_same_are_told_before_anything_is_built() {
+fn conflicting_claims_in_one_flake_are_rejected() {
     let tap = |mac| spec(&json!({ "interfaces": [{ "kind": "tap", "id": "vm-a", "mac": mac }] }));
     let mut plain = evaluated("web", tap("02:00:00:00:00:02"));
     plain.output = FlakeOutput::Configurations;
     let vms = vec![evaluated("db", tap("02:00:00:00:00:01")), plain];
-    insta::assert_snapshot!(problems(vms), @"nixosConfigurations.web: the interface vm-a is claimed by microvms.db already");
+    insta::assert_snapshot!(problems(vms), @"nixosConfigurations.web: the interface vm-a is already used by microvms.db");
 }
 
 #[test]
-fn all_problems_of_all_vms_are_found_at_once() {
+fn all_problems_are_reported_together() {
     let said = problems(vec![
         evaluated("good", spec(&json!({}))),
         evaluated("Bad", Value::Null),
@@ -197,15 +198,15 @@ fn all_problems_of_all_vms_are_found_at_once() {
 }
 
 #[test]
-fn one_unsound_vm_keeps_all_from_being_admitted() {
+fn one_invalid_vm_rejects_whole_flake() {
     let vms = vec![evaluated("good", spec(&json!({}))), evaluated("Bad", spec(&json!({})))];
     assert_eq!(admit(vms).unwrap_err().len(), 1);
 }
 
 #[test]
-fn the_same_vm_twice_is_refused() {
+fn duplicate_vm_is_rejected() {
     let vms = vec![evaluated("web", spec(&json!({}))), evaluated("web", spec(&json!({})))];
-    insta::assert_snapshot!(problems(vms), @"microvms.web: microvms.web is the vm default/web already");
+    insta::assert_snapshot!(problems(vms), @"microvms.web: VM default/web is already defined by microvms.web");
     let other = spec(&json!({ "tenant": "shop" }));
     assert!(admit(vec![evaluated("web", spec(&json!({}))), evaluated("web", other)]).is_ok());
 }

@@ -1,9 +1,9 @@
-//! Which vms may concern a host, and which have a closure, kept in step with the state.
+//! An incremental index of the VMs that may concern each host, and of the VMs that use each closure.
 //!
-//! All of it follows from the state; it is kept only so that what a host is granted is made without a look at every
-//! vm. A vm comes to concern a host only by being placed there or having its copy there, and to have a closure only by a
-//! new generation; all are told by events, so nothing that concerns a host is ever left out. Where events are forgotten all is read anew.
-//! The test `an_index_that_follows_grants_like_one_made_anew` holds it to that.
+//! The index is derived from the state, so that a grant does not need a scan of all VMs. A VM starts to concern a host
+//! only through a placement or a standby copy, and gains a closure only through a new generation. Each of these emits
+//! an event, so following the events misses nothing. If events have expired, the index is rebuilt. A property test
+//! compares a followed index with a rebuilt one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,35 +11,33 @@ use blixard_types::{ClosureRef, NodeId, Revision, Sha256Hash, VmId};
 
 use crate::state_machine::state::{ClusterState, Subject};
 
-/// What is known of a state's vms.
+/// Maps hosts and closures to VMs.
 #[derive(Debug, Default)]
 pub struct Index {
-    /// The newest change that it knows.
+    /// The newest revision that the index includes.
     seen: Revision,
     hosts: BTreeMap<NodeId, BTreeSet<VmId>>,
-    /// By the digest of the closure.
+    /// Keyed by closure digest.
     closures: BTreeMap<Sha256Hash, BTreeSet<VmId>>,
     vms: BTreeMap<VmId, Known>,
 }
 
-/// What was last seen of a vm.
+/// The index entries of one VM.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Known {
     hosts: BTreeSet<NodeId>,
     closures: BTreeSet<Sha256Hash>,
 }
 
-/// The hosts that may be granted something else since the index was last asked to follow.
+/// The hosts whose assignments may have changed since the last call of `follow`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Touched {
-    /// These.
+pub enum AffectedHosts {
     Hosts(BTreeSet<NodeId>),
-    /// Any.
     All,
 }
 
 impl Index {
-    /// One that knows this state.
+    /// Builds the index of a state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut index = Self::default();
@@ -47,36 +45,36 @@ impl Index {
         index
     }
 
-    /// Comes to know what has changed.
-    pub fn follow(&mut self, state: &ClusterState) -> Touched {
+    /// Updates the index from the events since the last call.
+    pub fn follow(&mut self, state: &ClusterState) -> AffectedHosts {
         let revision = state.applied.revision();
         let events = state.events_after(self.seen).ok().filter(|_| revision >= self.seen);
         let Some(events) = events else {
             self.rebuild(state);
-            return Touched::All;
+            return AffectedHosts::All;
         };
         let mut touched = BTreeSet::new();
         for event in events {
             match event.kind.subject() {
-                Subject::Vm(id) => self.look_at(state, id, &mut touched),
+                Subject::Vm(id) => self.reindex(state, id, &mut touched),
                 Subject::Node(node) => drop(touched.insert(node)),
                 Subject::Everything => {
                     self.rebuild(state);
-                    return Touched::All;
+                    return AffectedHosts::All;
                 }
                 Subject::Nothing => {}
             }
         }
         self.seen = revision;
-        Touched::Hosts(touched)
+        AffectedHosts::Hosts(touched)
     }
 
-    /// The vms that may concern a host.
+    /// The VMs that may concern a host.
     pub(super) fn vms_of(&self, host: NodeId) -> impl Iterator<Item = &VmId> {
         self.hosts.get(&host).into_iter().flatten()
     }
 
-    /// The vms that may have a closure.
+    /// The VMs that may use a closure.
     pub(super) fn vms_with(&self, closure: &ClosureRef) -> impl Iterator<Item = &VmId> {
         self.closures.get(&closure.closure_digest).into_iter().flatten()
     }
@@ -84,12 +82,12 @@ impl Index {
     fn rebuild(&mut self, state: &ClusterState) {
         *self = Self { seen: state.applied.revision(), ..Self::default() };
         for id in state.vms.keys().chain(state.volumes.keys()).chain(state.abandoned.keys()) {
-            self.look_at(state, id, &mut BTreeSet::new());
+            self.reindex(state, id, &mut BTreeSet::new());
         }
     }
 
-    /// Whom it has concerned, and whom it concerns now, are touched.
-    fn look_at(&mut self, state: &ClusterState, id: &VmId, touched: &mut BTreeSet<NodeId>) {
+    /// Reindexes a VM, and adds its previous and current hosts to `touched`.
+    fn reindex(&mut self, state: &ClusterState, id: &VmId, touched: &mut BTreeSet<NodeId>) {
         let (before, now) = (self.vms.remove(id).unwrap_or_default(), Known::of(state, id));
         touched.extend(before.hosts.iter().chain(&now.hosts));
         exchange(&mut self.hosts, id, &before.hosts, &now.hosts);
@@ -113,7 +111,7 @@ impl Known {
     }
 }
 
-/// Takes a vm from where it was and puts it where it is.
+/// Moves a VM from the keys in `before` to the keys in `now`.
 fn exchange<K: Ord + Copy>(
     of: &mut BTreeMap<K, BTreeSet<VmId>>,
     id: &VmId,

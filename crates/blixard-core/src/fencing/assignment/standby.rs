@@ -1,4 +1,4 @@
-//! What a host keeps of vms that run elsewhere, so that they can come to it at once.
+//! Standby copies: closures that a host keeps for VMs that run elsewhere, so that they can fail over quickly.
 
 use std::collections::BTreeSet;
 
@@ -7,30 +7,29 @@ use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId};
 use super::{Index, RunIntent};
 use crate::state_machine::state::{ClusterState, Deletion, Vm};
 
-/// Copies for a vm that is not placed on the host.
+/// The standby copy of a VM that is not placed on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyCopy {
-    /// The placement at which the host was chosen: what it says of its copies names it.
+    /// The epoch at which the host was chosen. Its reports about the copy carry this epoch.
     pub epoch: Epoch,
-    /// The generations whose roots it keeps.
+    /// The generations whose GC roots the host keeps.
     pub retained: BTreeSet<GenerationNumber>,
-    /// What it is to get.
+    /// The closure that the host must prefetch.
     pub lacks: Option<Box<WantedClosure>>,
 }
 
-/// A generation's closure, and who has it.
+/// A generation's closure and the nodes that have it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WantedClosure {
-    /// The generation.
     pub generation: GenerationNumber,
-    /// Its runner's closure.
+    /// The closure of the runner.
     pub closure: ClosureRef,
-    /// The nodes that have it, the likeliest first.
+    /// Most likely first.
     pub sources: Vec<NodeId>,
 }
 
 impl RunIntent {
-    /// The closure that it needs.
+    /// The closure that this run needs.
     #[must_use]
     pub fn wanted(&self) -> WantedClosure {
         let Self { generation, closure, sources, .. } = self;
@@ -39,7 +38,7 @@ impl RunIntent {
 }
 
 impl Index {
-    /// What a host keeps of a vm that is not placed there.
+    /// The standby copy that a host keeps of a VM, if any.
     pub(super) fn copy(&self, state: &ClusterState, vm: &Vm, host: NodeId) -> Option<StandbyCopy> {
         let standby = vm.standbys.iter().find(|one| one.node == host)?;
         let is_next = vm.standbys.next.as_ref().is_some_and(|next| next.node == host);

@@ -1,4 +1,4 @@
-//! What a host is granted, at each point of a vm's life.
+//! The assignments of a host at each point of a VM's lifecycle.
 
 use super::*;
 use crate::fixture::{Cluster, closure, delete, desired, failed, place, report, running, spec, starting, vm};
@@ -14,7 +14,7 @@ fn run(generation: u64, runner: &str, memory_mib: u64) -> Intent {
     }))
 }
 
-/// Host 1 is granted this for `web`, with this epoch, and keeps these generations; host 2 has neither.
+/// Checks the assignment of `web` and the retained generations on host 1, and that host 2 has neither.
 #[track_caller]
 fn check(cluster: &Cluster, granted: Option<(u64, Intent)>, retained: &[u64]) {
     let set = assignments_of(&cluster.state, NodeId(1));
@@ -27,7 +27,7 @@ fn check(cluster: &Cluster, granted: Option<(u64, Intent)>, retained: &[u64]) {
 }
 
 #[test]
-fn a_host_is_granted_what_is_placed_on_it_until_it_says_that_it_has_ended() {
+fn vm_is_assigned_until_host_reports_end() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "a", spec(100));
     check(&cluster, None, &[]);
@@ -54,7 +54,7 @@ fn a_host_is_granted_what_is_placed_on_it_until_it_says_that_it_has_ended() {
 }
 
 #[test]
-fn a_host_keeps_nothing_of_a_vm_once_it_runs_elsewhere_and_gives_its_closure_until_then() {
+fn previous_host_serves_closure_until_vm_runs_elsewhere() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(place("web", 2, 1));
@@ -66,7 +66,7 @@ fn a_host_keeps_nothing_of_a_vm_once_it_runs_elsewhere_and_gives_its_closure_unt
         let Intent::Run(run) = &set.assignments[&vm("web")].intent else { panic!("it should run") };
         run.sources.clone()
     };
-    // It does not come up on the first host that it goes to, which has nothing to give.
+    // The VM fails to start on the first new host, so that host never becomes a source.
     for (host, epoch) in [(3, 2), (1, 3)] {
         cluster.ok(place("web", host, epoch));
         assert_eq!(sources(&cluster, host), [NodeId(2)]);
@@ -81,7 +81,7 @@ fn a_host_keeps_nothing_of_a_vm_once_it_runs_elsewhere_and_gives_its_closure_unt
 }
 
 #[test]
-fn a_vm_that_goes_back_to_where_it_was_has_left_nobody() {
+fn returning_vm_has_no_previous_host() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "a", spec(100));
     for (host, epoch) in [(1, 1), (2, 2), (1, 3)] {
@@ -94,7 +94,7 @@ fn a_vm_that_goes_back_to_where_it_was_has_left_nobody() {
 }
 
 #[test]
-fn a_generation_that_is_no_longer_kept_is_no_longer_retained() {
+fn pruned_generation_is_not_retained() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     for round in 1..=10 {
         cluster.deploy("web", "a", spec(round));
@@ -105,7 +105,7 @@ fn a_generation_that_is_no_longer_kept_is_no_longer_retained() {
 }
 
 #[test]
-fn a_host_is_told_who_has_the_closure_the_builder_first_and_never_itself() {
+fn sources_list_builder_first_and_exclude_host() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     for name in ["web", "db"] {
         cluster.deploy(name, "a", spec(100));
@@ -127,7 +127,7 @@ fn a_host_is_told_who_has_the_closure_the_builder_first_and_never_itself() {
     assert_eq!(built(&mut cluster, Some(NodeId(2))), [NodeId(2)]);
     assert_eq!(built(&mut cluster, None), [NodeId(2)]);
     cluster.state.nodes.get_mut(&NodeId(3)).unwrap().presence = Presence::Lost;
-    assert_eq!(built(&mut cluster, Some(NodeId(3))), [NodeId(2), NodeId(3)], "who is lost is asked last");
+    assert_eq!(built(&mut cluster, Some(NodeId(3))), [NodeId(2), NodeId(3)], "a lost node comes last");
 }
 
 fn vm_epoch(cluster: &Cluster) -> u64 {
@@ -135,12 +135,12 @@ fn vm_epoch(cluster: &Cluster) -> u64 {
 }
 
 #[test]
-fn an_index_says_whom_a_change_may_concern() {
+fn index_reports_affected_hosts() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     let mut index = Index::of(&cluster.state);
     let mut touched = |cluster: &Cluster| match index.follow(&cluster.state) {
-        Touched::Hosts(hosts) => hosts.into_iter().map(|host| host.0).collect::<Vec<_>>(),
-        Touched::All => panic!("all"),
+        AffectedHosts::Hosts(hosts) => hosts.into_iter().map(|host| host.0).collect::<Vec<_>>(),
+        AffectedHosts::All => panic!("all"),
     };
     cluster.deploy("web", "a", spec(100));
     assert_eq!(touched(&cluster), [0; 0]);
@@ -154,12 +154,12 @@ fn an_index_says_whom_a_change_may_concern() {
     cluster.ok(report(2, "web", 2, VmReport::Stopped));
     assert_eq!(touched(&cluster), [1, 2]);
     cluster.ok(delete("web"));
-    assert_eq!(touched(&cluster), [1, 2], "it is gone, and those that had it learn of it");
+    assert_eq!(touched(&cluster), [1, 2], "the hosts that had the deleted VM are affected");
     assert_eq!(assignments_of(&cluster.state, NodeId(2)), AssignmentSet::default());
 }
 
 #[test]
-fn an_index_that_is_far_behind_reads_all_anew() {
+fn index_rebuilds_after_events_expire() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let mut index = Index::of(&cluster.state);
     cluster.deploy("web", "a", spec(100));
@@ -168,7 +168,7 @@ fn an_index_that_is_far_behind_reads_all_anew() {
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(desired("web", Desired::Running));
     }
-    assert_eq!(index.follow(&cluster.state), Touched::All);
+    assert_eq!(index.follow(&cluster.state), AffectedHosts::All);
     let set = index.assignments(&cluster.state, NodeId(1));
     assert_eq!(set.assignments.len(), 1);
     assert_eq!(set, assignments_of(&cluster.state, NodeId(1)));

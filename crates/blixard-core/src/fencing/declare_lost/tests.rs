@@ -15,7 +15,7 @@ fn cordon(node: u64) -> Command {
 }
 
 #[test]
-fn nothing_speaks_against_giving_up_a_silent_host_among_others() {
+fn unresponsive_host_among_others_has_no_objections() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "web", spec(100));
     cluster.ok(place("web", 1, 1));
@@ -23,22 +23,23 @@ fn nothing_speaks_against_giving_up_a_silent_host_among_others() {
 }
 
 #[test]
-fn a_host_that_answers_is_not_off() {
+fn reachable_host_is_blocking_objection() {
     let cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let against = said(&cluster, 1, Answers::Yes);
     assert_eq!(
         against,
         [
-            "! its daemon answers, so it is not off: what runs there is killed when its lease ends, not shut down"
+            "! it is still reachable, so its VMs would be killed when its lease expires instead of being \
+             shut down"
         ]
     );
     let mut cluster = cluster;
     cluster.ok(lost(1));
-    assert_eq!(said(&cluster, 1, Answers::Yes), [] as [&str; 0], "it is given up already");
+    assert_eq!(said(&cluster, 1, Answers::Yes), [] as [&str; 0], "it is already lost");
 }
 
 #[test]
-fn without_another_host_that_takes_vms_they_would_run_nowhere() {
+fn only_eligible_host_is_blocking_objection() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "web", spec(100));
     cluster.ok(place("web", 1, 1));
@@ -48,12 +49,12 @@ fn without_another_host_that_takes_vms_they_would_run_nowhere() {
     assert_eq!(said(&cluster, 2, Answers::No), [] as [&str; 0], "nothing runs there");
     assert_eq!(
         said(&cluster, 1, Answers::No),
-        ["! no other host takes vms, so its 1 vm would run nowhere before it is back"]
+        ["! no other host accepts VMs, so its 1 VM would not run until it returns"]
     );
 }
 
 #[test]
-fn what_no_lease_ends_may_run_twice() {
+fn unfenced_vms_warn_of_running_twice() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut kept = spec(100);
     kept.placement.on_partition = OnPartition::Keep;
@@ -62,14 +63,16 @@ fn what_no_lease_ends_may_run_twice() {
     assert_eq!(
         said(&cluster, 1, Answers::No),
         [
-            "! no other host takes vms, so its 1 vm would run nowhere before it is back",
-            "it holds no lease that ends, so what runs there runs on, and then twice, unless it is off",
-            "default/web runs on in a partition, so it would run elsewhere at once, and twice unless it is off",
+            "! no other host accepts VMs, so its 1 VM would not run until it returns",
+            "its lease never expires, so its VMs will run twice unless it is powered off",
+            "default/web keeps running in a partition: it will start on another host immediately, and run \
+             twice unless this host is powered off",
         ]
     );
     let two = Objection::Kept(vec![vm("a"), vm("b")]).to_string();
     assert_eq!(
         two,
-        "default/a, default/b run on in a partition, so they would run elsewhere at once, and twice unless it is off"
+        "default/a, default/b keep running in a partition: they will start on another host immediately, \
+         and run twice unless this host is powered off"
     );
 }

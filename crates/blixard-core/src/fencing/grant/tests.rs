@@ -1,10 +1,10 @@
-//! Which grants a host takes, and until when they hold.
+//! Which grants a host accepts, and their deadlines.
 
 use super::*;
 
 fn grant(n: u64, revision: u64, content: GrantContent) -> Grant {
     let (incarnation, revision) = (Incarnation(1), Revision(revision));
-    Grant { n, term: 1, incarnation, revision, lease_ms: None, pace: Pace::default(), content }
+    Grant { n, term: 1, incarnation, revision, lease_ms: None, pace: HostTimings::default(), content }
 }
 
 fn whole() -> GrantContent {
@@ -12,7 +12,7 @@ fn whole() -> GrantContent {
 }
 
 #[test]
-fn nothing_is_held_before_the_first_grant() {
+fn no_assignments_before_first_grant() {
     let mut gate = GrantGate::default();
     gate.next_heartbeat(BootMillis(0));
     assert_eq!(gate.assignments(), None);
@@ -23,9 +23,9 @@ fn nothing_is_held_before_the_first_grant() {
 }
 
 #[test]
-fn a_grant_must_answer_a_heartbeat_of_this_daemon_that_is_open() {
+fn grant_must_match_outstanding_heartbeat() {
     let mut gate = GrantGate::default();
-    assert!(gate.take(grant(1, 5, whole()), BootMillis(0)).is_err(), "nothing was asked");
+    assert!(gate.take(grant(1, 5, whole()), BootMillis(0)).is_err(), "no heartbeat was sent");
     gate.next_heartbeat(BootMillis(0));
     gate.take(grant(1, 5, whole()), BootMillis(0)).unwrap();
     assert!(gate.take(grant(1, 5, whole()), BootMillis(0)).is_err(), "answered twice");
@@ -36,7 +36,7 @@ fn a_grant_must_answer_a_heartbeat_of_this_daemon_that_is_open() {
 }
 
 #[test]
-fn an_older_set_never_replaces_a_newer_one() {
+fn older_set_never_replaces_newer_set() {
     let mut gate = GrantGate::default();
     gate.next_heartbeat(BootMillis(0));
     gate.take(grant(1, 5, whole()), BootMillis(0)).unwrap();
@@ -53,7 +53,7 @@ fn leased(n: u64, lease_ms: u64) -> Grant {
 }
 
 #[test]
-fn a_lease_runs_from_the_sending_of_its_heartbeat() {
+fn lease_runs_from_heartbeat_send_time() {
     let mut gate = GrantGate::default();
     assert!(!gate.may_start(BootMillis(0)));
     gate.next_heartbeat(BootMillis(1000));
@@ -62,7 +62,7 @@ fn a_lease_runs_from_the_sending_of_its_heartbeat() {
 }
 
 #[test]
-fn a_grant_that_comes_after_its_lease_is_not_taken_and_changes_nothing() {
+fn expired_grant_is_rejected_without_changes() {
     let mut gate = GrantGate::default();
     gate.next_heartbeat(BootMillis(1000));
     let before = gate.clone();
@@ -71,7 +71,7 @@ fn a_grant_that_comes_after_its_lease_is_not_taken_and_changes_nothing() {
 }
 
 #[test]
-fn a_shorter_lease_does_not_take_back_what_a_longer_one_gave() {
+fn shorter_lease_does_not_shorten_deadline() {
     let mut gate = GrantGate::default();
     gate.next_heartbeat(BootMillis(0));
     gate.next_heartbeat(BootMillis(100));
@@ -80,7 +80,7 @@ fn a_shorter_lease_does_not_take_back_what_a_longer_one_gave() {
 }
 
 #[test]
-fn a_host_that_is_alone_again_has_no_deadline() {
+fn only_remaining_host_has_no_deadline() {
     let mut gate = GrantGate::default();
     gate.next_heartbeat(BootMillis(0));
     gate.next_heartbeat(BootMillis(100));
