@@ -54,26 +54,26 @@ pub struct Grant {
     pub revision: Revision,
     /// Lease duration, counted from when the heartbeat was *sent*. `None` while the cluster has one host.
     pub lease_ms: Option<u64>,
-    pub pace: HostTimings,
+    pub pace: Pace,
     pub content: GrantContent,
 }
 
 /// The lease timings that a host needs, apart from the lease duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct HostTimings {
+pub struct Pace {
     /// Interval between two heartbeats.
     pub heartbeat_ms: u64,
     /// G: the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
 }
 
-impl Default for HostTimings {
+impl Default for Pace {
     fn default() -> Self {
         Self::of(&LeaseTimings::default())
     }
 }
 
-impl HostTimings {
+impl Pace {
     #[must_use]
     pub const fn of(timings: &LeaseTimings) -> Self {
         Self { heartbeat_ms: timings.heartbeat_ms, grace_ms: timings.grace_ms }

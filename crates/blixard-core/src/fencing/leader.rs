@@ -1,15 +1,16 @@
-//! The leader's side: which heartbeats it may answer, and when a host has been silent for too long.
+//! The leader's side of leases: which heartbeats get a grant, and when a host is declared lost.
 //!
-//! Owns: what one leadership remembers of each host; it is lost with the leadership, and the next one
-//! begins with nothing. Refuses to know: how a quorum round is run, and how a command is proposed.
+//! The per-host bookkeeping lasts for one leadership. The next leader starts empty. Out of scope: running the quorum
+//! round and proposing commands.
 //!
 //! ```text
-//! heartbeat in, r = now ─▶ quorum round begun after r ─▶ grant(r): the host's silence counts from r
-//!                                                            │ refused: lost, declared lost, being given up
-//! tick ─▶ silent for more than W ─▶ NodeLost proposed ─▶ no grants until its outcome is known (R6)
+//! heartbeat, r = now ─▶ quorum round started after r ─▶ grant(r): the heartbeat timeout runs from r
+//!                                                           │ denied if the host is lost or being declared lost
+//! tick ─▶ no heartbeat for more than W ─▶ NodeLost proposed ─▶ no grants until the outcome is known (lease rule R6)
 //! ```
-//! A leader's clock only counts silence and other waiting, in [`LeaderLeases::tick`]. How long a grant lasts is counted by its
-//! host, from before it was asked for: it needs no clock here, so a leader whose clock is off (R9) grants, and gives nobody up.
+//! The leader's clock is only used for timeouts, in [`LeaderLeases::tick`]. A host times its own lease, from before it
+//! sent the heartbeat. So a leader with an untrusted clock (lease rule R9) still grants leases, but declares no host
+//! lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,72 +22,68 @@ use crate::ports::BootMillis;
 use crate::state_machine::command::FenceCommand;
 use crate::state_machine::state::{ClusterState, Fence, LeaderStamp, Node, Presence, Quarantine};
 
-/// What one leadership knows of the hosts' silence.
+/// The heartbeat timeouts of one leadership.
 ///
-/// It begins when the node leads *and* has applied its first entry of that term (rule R5): before that its
-/// state may lack what an earlier leader has decided.
+/// It is created once the node leads *and* has applied the first entry of its term (lease rule R5). Before that, the
+/// state may lack decisions of an earlier leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderLeases {
     stamp: LeaderStamp,
-    /// Silence counts from here at the earliest: the beginning, or the last tick that came late.
+    /// Timeouts run from this instant at the earliest: the start of the leadership, or the last late tick.
     from: BootMillis,
     ticked: BootMillis,
-    /// For each host the receipt of the newest heartbeat that a reply may have been sent to.
+    /// Per host, when the newest heartbeat that may have been answered was received.
     answered: BTreeMap<NodeId, BootMillis>,
-    /// Since when each host can be given up: before that nobody waited for it.
+    /// When each host became subject to the heartbeat timeout.
     watched: BTreeMap<NodeId, BootMillis>,
-    /// The hosts that are being given up; some of it may be in the log although no outcome was heard.
+    /// Hosts for which `NodeLost` was proposed. It may be in the log even though no outcome has arrived.
     declaring_lost: BTreeSet<NodeId>,
-    /// The change of times that this leadership settles, and since when it has seen it.
+    /// The pending timing change, and when this leader first saw it.
     pending_change: Option<(Revision, BootMillis)>,
-    /// Since when it has seen a quarantine.
+    /// When this leader first saw the quarantine.
     quarantined: Option<BootMillis>,
     trust: Trust,
 }
 
-/// Why a heartbeat is not answered with a grant.
+/// Why a heartbeat gets no grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum GrantDenied {
-    /// The leadership that the heartbeat came to is over.
-    #[error("the leadership of term {term} is over")]
+    /// The leadership that received the heartbeat has ended.
+    #[error("the leadership of term {term} has ended")]
     Deposed {
-        /// The term that it was received in.
+        /// The term in which the heartbeat was received.
         term: u64,
     },
-    /// No such node, or its daemon has not said hello, or another one has since.
+    /// The node is unknown, or this daemon has no open session on it.
     #[error("the session on node {node} belongs to another daemon")]
     StaleSession {
-        /// The node.
         node: NodeId,
     },
-    /// The host was lost; the log has to say that it is back.
-    #[error("node {node} was lost and is not back yet")]
+    /// The host is lost, and `NodeBack` is not in the log yet.
+    #[error("node {node} is lost and has not rejoined yet")]
     Lost {
-        /// The node.
         node: NodeId,
     },
-    /// A person has said that the machine is off.
+    /// An operator declared the node lost.
     #[error("node {node} was declared lost")]
     DeclaredLost {
-        /// The node.
         node: NodeId,
     },
-    /// The cluster was recovered or restored: what it granted before has to end, so nothing is renewed.
-    #[error("leases from before the cluster was recovered or restored have to end first")]
+    /// The cluster was recovered or restored. No lease is renewed until all earlier leases have expired.
+    #[error("waiting for the leases from before the recovery or restore to expire")]
     Quarantine,
-    /// The leader has proposed to give it up.
-    #[error("node {node} is being given up")]
+    /// The leader has proposed `NodeLost`.
+    #[error("node {node} is being declared lost")]
     DeclaringLost {
-        /// The node.
         node: NodeId,
     },
 }
 
-/// Something the leader has to propose.
+/// A command that the leader must propose.
 pub type Duty = FenceCommand;
 
 impl LeaderLeases {
-    /// Begins with a leadership whose first entry has been applied here.
+    /// Starts tracking for a leadership whose first entry has been applied locally.
     #[must_use]
     pub fn begin(stamp: LeaderStamp, now: BootMillis) -> Self {
         Self {
@@ -102,22 +99,22 @@ impl LeaderLeases {
         }
     }
 
-    /// Whose decisions these are.
+    /// The leadership that makes these decisions.
     #[must_use]
     pub fn stamp(&self) -> LeaderStamp {
         self.stamp
     }
 
-    /// How far the clock may be trusted since the last tick: while it may not, nothing is counted by it.
+    /// Sets whether the clock was trustworthy since the last tick. No timeout advances while it is not.
     pub fn set_trust(&mut self, trust: Trust) {
         self.trust = trust;
     }
 
-    /// Decides on a grant that answers a heartbeat received at `received`, from a state that has applied
-    /// the read index of a quorum round begun after that. Gives the lease, absent while there is one host.
+    /// Decides whether to grant a heartbeat that was received at `received`. `state` must include the read index of a
+    /// quorum round that started after that. Returns the lease duration, or `None` while there is one host.
     ///
     /// # Errors
-    /// When the host may not be granted anything now; then nothing may be sent.
+    /// Fails if the host may not get a grant now. The caller must then send none.
     pub fn grant(
         &mut self,
         state: &ClusterState,
@@ -146,7 +143,7 @@ impl LeaderLeases {
         Ok(state.fencing.lease_ms())
     }
 
-    /// What a heartbeat gives cause to propose, whether or not it is answered.
+    /// The command to propose because of a heartbeat, whether or not it gets a grant.
     #[must_use]
     pub fn heard(&self, state: &ClusterState, heartbeat: &Heartbeat) -> Option<Duty> {
         let Heartbeat { node, daemon, .. } = *heartbeat;
@@ -159,24 +156,25 @@ impl LeaderLeases {
         armed.then_some(FenceCommand::FenceArmed { node, daemon, held })
     }
 
-    /// Looks at the clock: what is to be proposed now. A host in it is granted nothing until
-    /// [`Self::declared_lost`] says that the outcome is known.
+    /// Checks the timeouts and returns the commands to propose. A host for which `NodeLost` is returned gets no grants
+    /// until [`Self::node_lost_resolved`] is called.
     pub fn tick(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let late = now.since(self.ticked) > state.fencing.timings.lease_ms / 2;
         self.ticked = now;
-        // Heartbeats may have waited as long as this leader did: nobody was silent. Nor is anybody by a clock that is off.
+        // If this leader stalled, heartbeats may have been queued for as long, so the timeouts restart. They also
+        // restart while the clock is untrusted.
         if late || self.trust == Trust::Off {
             self.from = now;
         }
-        let mut duties = self.settle(state, now);
+        let mut duties = self.expired_waits(state, now);
         for (&node, host) in &state.nodes {
-            // In a quarantine nobody is granted anything, so nobody's silence counts.
+            // No host gets a grant during a quarantine, so no host can time out.
             if !can_be_lost(host) || state.fencing.quarantine == Quarantine::Waiting {
                 self.watched.remove(&node);
                 continue;
             }
             let since = *self.watched.entry(node).or_insert(now);
-            if self.silence(node, since, now) > state.fencing.heartbeat_timeout_ms()
+            if self.ms_since_heartbeat(node, since, now) > state.fencing.heartbeat_timeout_ms()
                 && self.declaring_lost.insert(node)
             {
                 duties.push(FenceCommand::NodeLost { node, stamp: self.stamp });
@@ -185,34 +183,33 @@ impl LeaderLeases {
         duties
     }
 
-    /// The outcome of giving a host up is known: applied, or refused.
+    /// Records that the `NodeLost` proposal for this node was applied or rejected.
     pub fn declared_lost(&mut self, node: NodeId) {
         self.declaring_lost.remove(&node);
     }
 
-    fn silence(&self, node: NodeId, watched: BootMillis, now: BootMillis) -> u64 {
+    fn ms_since_heartbeat(&self, node: NodeId, watched: BootMillis, now: BootMillis) -> u64 {
         let answered = self.answered.get(&node).copied().unwrap_or_default();
         now.since(answered.max(watched).max(self.from))
     }
 
-    /// What only the passing of time under one leadership settles: leases of other times, or of an earlier
-    /// incarnation.
-    fn settle(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
+    /// Commits a timing change or ends a quarantine, once this leader has waited for all earlier leases to expire.
+    fn expired_waits(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let (fencing, from, stamp) = (&state.fencing, self.from, self.stamp);
         let waited = |since: BootMillis| now.since(since.max(from));
-        // One change may follow another between two ticks: each is waited for on its own.
+        // A second change may follow the first between two ticks. Each one gets its own wait.
         let seen = self.pending_change.filter(|(of, _)| *of == fencing.pending_change_since);
         self.pending_change =
             fencing.pending_change.map(|_| seen.unwrap_or((fencing.pending_change_since, now)));
         let settled =
             self.pending_change.filter(|(_, since)| waited(*since) > fencing.heartbeat_timeout_ms());
-        let settle = settled.map(|(since, _)| FenceCommand::CommitLeaseTimings { stamp, since });
+        let expired_waits = settled.map(|(since, _)| FenceCommand::CommitLeaseTimings { stamp, since });
 
         let waiting = fencing.quarantine == Quarantine::Waiting;
         self.quarantined = waiting.then(|| self.quarantined.unwrap_or(now));
         let over = self.quarantined.is_some_and(|since| waited(since) > fencing.quarantine_ms());
         let end = over.then_some(FenceCommand::EndQuarantine { stamp });
-        settle.into_iter().chain(end).collect()
+        expired_waits.into_iter().chain(end).collect()
     }
 }
 
@@ -224,7 +221,7 @@ fn can_be_lost(host: &Node) -> bool {
     }
 }
 
-/// The host that a heartbeat is of, if it is from the daemon whose session is open.
+/// The host that sent a heartbeat, if the sender is the daemon with the open session.
 fn reporter(state: &ClusterState, node: NodeId, daemon: DaemonId) -> Option<&Node> {
     let open = |host: &&Node| host.session.as_ref().is_some_and(|session| session.daemon == daemon);
     state.nodes.get(&node).filter(open)

@@ -261,13 +261,13 @@ pub fn may_serve(roots: &[(RootName, StorePath)], closure: &StorePath) -> bool {
 
 /// Keeps to a rate: how long to wait before so many more bytes.
 #[derive(Debug, Clone)]
-pub struct HostTimings {
+pub struct Pace {
     bytes_per_s: u64,
     /// When all that was allowed so far is through, in microseconds of the boot clock.
     through_us: u64,
 }
 
-impl HostTimings {
+impl Pace {
     /// A pace of so many bytes a second.
     #[must_use]
     pub fn new(bytes_per_s: u64) -> Self {

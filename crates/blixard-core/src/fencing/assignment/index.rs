@@ -31,7 +31,7 @@ struct Known {
 
 /// The hosts whose assignments may have changed since the last call of `follow`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum AffectedHosts {
+pub enum Touched {
     Hosts(BTreeSet<NodeId>),
     All,
 }
@@ -46,12 +46,12 @@ impl Index {
     }
 
     /// Updates the index from the events since the last call.
-    pub fn follow(&mut self, state: &ClusterState) -> AffectedHosts {
+    pub fn follow(&mut self, state: &ClusterState) -> Touched {
         let revision = state.applied.revision();
         let events = state.events_after(self.seen).ok().filter(|_| revision >= self.seen);
         let Some(events) = events else {
             self.rebuild(state);
-            return AffectedHosts::All;
+            return Touched::All;
         };
         let mut touched = BTreeSet::new();
         for event in events {
@@ -60,13 +60,13 @@ impl Index {
                 Subject::Node(node) => drop(touched.insert(node)),
                 Subject::Everything => {
                     self.rebuild(state);
-                    return AffectedHosts::All;
+                    return Touched::All;
                 }
                 Subject::Nothing => {}
             }
         }
         self.seen = revision;
-        AffectedHosts::Hosts(touched)
+        Touched::Hosts(touched)
     }
 
     /// The VMs that may concern a host.

@@ -1,4 +1,4 @@
-//! Under what a host may start something, and which runs it takes for ended.
+//! When a host may start a VM, and which runs it treats as ended.
 
 use blixard_types::Epoch;
 
@@ -15,7 +15,7 @@ fn name(text: &str) -> LeaseName {
     LeaseName(text.to_owned())
 }
 
-/// A host with a grant until 100 whose holder holds this lease.
+/// A host with a grant until 100, whose lease watchdog holds this lease.
 fn holding(lease: &str) -> HostLease {
     let mut host = HostLease::default();
     host.granted(END, BootMillis(0));
@@ -41,7 +41,7 @@ fn fences(host: &HostLease, unit: ObservedUnit) -> bool {
 }
 
 #[test]
-fn nothing_is_started_before_the_holder_has_heard_and_after_the_end() {
+fn starts_need_confirmed_unexpired_lease() {
     let mut host = HostLease::default();
     assert_eq!(*host.lease_status(BootMillis(0)), LeaseStatus::NotYet);
     host.granted(END, BootMillis(0));
@@ -52,19 +52,19 @@ fn nothing_is_started_before_the_holder_has_heard_and_after_the_end() {
 }
 
 #[test]
-fn a_grant_that_comes_after_the_end_waits_for_the_holder_again() {
+fn grant_after_expiry_needs_new_confirmation() {
     let mut host = holding("a");
     host.granted(LeaseDeadline::Until(BootMillis(300)), BootMillis(100));
     assert_eq!(*host.lease_status(BootMillis(101)), LeaseStatus::NotYet);
     assert_eq!(host.held(Until::At(300), name("b")), Some(name("a")));
     assert_eq!(*host.lease_status(BootMillis(101)), LeaseStatus::Held(name("b")));
-    // One that comes in time does not.
+    // A grant that arrives before the deadline needs no new confirmation.
     host.granted(LeaseDeadline::Until(BootMillis(400)), BootMillis(200));
     assert_eq!(*host.lease_status(BootMillis(201)), LeaseStatus::Held(name("b")));
 }
 
 #[test]
-fn a_host_that_is_alone_runs_without_a_holder_and_one_among_others_does_not() {
+fn only_single_host_runs_without_watchdog() {
     let mut host = HostLease::default();
     host.granted(LeaseDeadline::Endless, BootMillis(0));
     host.not_held();
@@ -76,7 +76,7 @@ fn a_host_that_is_alone_runs_without_a_holder_and_one_among_others_does_not() {
 }
 
 #[test]
-fn what_the_holder_has_heard_of_another_kind_of_grant_does_not_count() {
+fn confirmation_of_other_deadline_kind_is_ignored() {
     let mut host = HostLease::default();
     host.granted(LeaseDeadline::Endless, BootMillis(0));
     host.granted(END, BootMillis(0));
@@ -85,11 +85,11 @@ fn what_the_holder_has_heard_of_another_kind_of_grant_does_not_count() {
 }
 
 #[test]
-fn a_host_is_fenced_when_all_that_may_stop_runs_under_the_lease_that_is_held() {
+fn host_is_fenced_when_all_units_use_current_lease() {
     let host = holding("a");
     assert!(fences(&host, unit(&[(ENV_LEASE, "a")])) && fences(&host, unit(&[(ENV_KEPT, "1")])));
     assert!(!fences(&host, unit(&[])), "it was started without a lease");
-    assert!(!fences(&host, unit(&[(ENV_LEASE, "b")])), "it was started under another");
+    assert!(!fences(&host, unit(&[(ENV_LEASE, "b")])), "it was started under another lease");
     for work in [Work::Busy, Work::Starting { epoch: Epoch(1), generation: GenerationNumber(1) }] {
         let memories = BTreeMap::from([(vm("web"), VmMemory { work, ..VmMemory::default() })]);
         assert!(!host.fences(&BTreeMap::new(), &memories, |_| true), "it is being started without a lease");
@@ -98,11 +98,11 @@ fn a_host_is_fenced_when_all_that_may_stop_runs_under_the_lease_that_is_held() {
     let mut alone = HostLease::default();
     alone.granted(LeaseDeadline::Endless, BootMillis(0));
     alone.held(Until::Endless, name("a"));
-    assert!(!fences(&alone, unit(&[(ENV_LEASE, "a")])), "without an end nothing is fenced");
+    assert!(!fences(&alone, unit(&[(ENV_LEASE, "a")])), "a lease without a deadline fences nothing");
 }
 
 #[test]
-fn a_run_under_a_lease_that_is_over_has_ended() {
+fn run_under_earlier_lease_has_ended() {
     let host = holding("b");
     assert!(host.has_ended(&unit(&[(ENV_LEASE, "a")])));
     for goes_on in [unit(&[(ENV_LEASE, "b")]), unit(&[]), unit(&[(ENV_LEASE, "a"), (ENV_KEPT, "1")])] {
@@ -111,7 +111,7 @@ fn a_run_under_a_lease_that_is_over_has_ended() {
 }
 
 #[test]
-fn while_it_is_not_known_what_the_lease_has_ended_nothing_is_taken_for_failed() {
+fn failures_are_deferred_while_lease_is_expired() {
     let host = holding("a");
     let late = BootMillis(100);
     let ended = |generation| Ended::failed(Epoch(1), GenerationNumber(generation), String::new());
@@ -133,7 +133,7 @@ fn while_it_is_not_known_what_the_lease_has_ended_nothing_is_taken_for_failed() 
 }
 
 #[test]
-fn a_vm_that_is_kept_waits_for_a_grant_alone() {
+fn keep_vm_needs_grant_but_no_watchdog() {
     let mut host = HostLease::default();
     let mut spec = spec(100);
     spec.placement.on_partition = blixard_types::spec::OnPartition::Keep;

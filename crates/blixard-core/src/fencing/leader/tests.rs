@@ -1,4 +1,4 @@
-//! What a leader answers and when it gives a host up, rule by rule.
+//! Grants and lost hosts on the leader, one lease rule at a time.
 
 use blixard_types::{Epoch, Incarnation, NodeId, Revision};
 
@@ -13,7 +13,7 @@ use crate::state_machine::state::{Role, Run, Unplaced};
 const W: u64 = 7500;
 
 impl LeaderLeases {
-    /// The rule of the grace at an election, broken: every host was silent since long before.
+    /// Breaks lease rule R5 on purpose: the timeouts of all hosts run from before the election.
     pub(crate) fn skip_grace(&mut self, state: &ClusterState) {
         self.from = BootMillis(0);
         self.watched = state.nodes.keys().map(|&node| (node, BootMillis(0))).collect();
@@ -49,7 +49,7 @@ fn armed(node: u64, held: u64) -> Command {
     fence(FenceCommand::FenceArmed { node, daemon, held })
 }
 
-/// Two hosts that both hold leases, and `web` on the first.
+/// Two hosts that both hold leases, with `web` on the first.
 fn two_hosts() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.ok(armed(1, 1000));
@@ -58,7 +58,7 @@ fn two_hosts() -> Cluster {
     cluster
 }
 
-/// Ticks as a leader does, and gives the last tick's duties.
+/// Ticks every 250 ms and returns the duties of the last tick.
 fn tick_until(leases: &mut LeaderLeases, cluster: &Cluster, from: u64, until: u64) -> Vec<Duty> {
     let mut duties = Vec::new();
     for now in (from..=until).step_by(250) {
@@ -68,7 +68,7 @@ fn tick_until(leases: &mut LeaderLeases, cluster: &Cluster, from: u64, until: u6
 }
 
 #[test]
-fn a_host_is_given_up_once_it_was_silent_for_longer_than_w_and_not_before() {
+fn host_is_lost_only_after_heartbeat_timeout() {
     let cluster = two_hosts();
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     let state = &cluster.state;
@@ -80,7 +80,7 @@ fn a_host_is_given_up_once_it_was_silent_for_longer_than_w_and_not_before() {
 }
 
 #[test]
-fn a_new_leader_counts_silence_anew() {
+fn new_leader_restarts_heartbeat_timeouts() {
     let cluster = two_hosts();
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(50_000));
     assert_eq!(tick_until(&mut leases, &cluster, 50_000, 50_000 + W), []);
@@ -88,7 +88,7 @@ fn a_new_leader_counts_silence_anew() {
 }
 
 #[test]
-fn a_leader_that_has_stalled_counts_silence_anew() {
+fn stalled_leader_restarts_heartbeat_timeouts() {
     let cluster = two_hosts();
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     tick_until(&mut leases, &cluster, 0, 1000);
@@ -97,7 +97,7 @@ fn a_leader_that_has_stalled_counts_silence_anew() {
 }
 
 #[test]
-fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_known() {
+fn no_grants_while_node_lost_is_pending() {
     let cluster = two_hosts();
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W + 250).len(), 2);
@@ -109,7 +109,7 @@ fn a_host_that_is_being_given_up_is_granted_nothing_until_the_outcome_is_known()
 }
 
 #[test]
-fn a_lost_host_is_granted_nothing_before_the_log_says_that_it_is_back() {
+fn lost_host_gets_no_grant_before_node_back() {
     let mut cluster = two_hosts();
     cluster.ok(fence(lost(1)));
     assert_eq!(cluster.vm("web").run, Run::Unplaced { why: Unplaced::Lost { node: NodeId(1) } });
@@ -124,7 +124,7 @@ fn a_lost_host_is_granted_nothing_before_the_log_says_that_it_is_back() {
 }
 
 #[test]
-fn only_the_daemon_whose_session_is_open_is_granted_anything() {
+fn only_daemon_with_open_session_gets_grants() {
     let mut cluster = two_hosts();
     cluster.ok(session(1, 2, facts(1000)));
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
@@ -135,7 +135,7 @@ fn only_the_daemon_whose_session_is_open_is_granted_anything() {
 }
 
 #[test]
-fn one_host_has_no_deadline_and_is_never_given_up() {
+fn single_host_has_no_deadline_or_timeout() {
     let cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1)), Ok(None));
@@ -143,7 +143,7 @@ fn one_host_has_no_deadline_and_is_never_given_up() {
 }
 
 #[test]
-fn nothing_is_placed_on_a_second_host_before_the_first_holds_its_lease() {
+fn second_host_waits_until_first_is_fenced() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.deploy("web", "a", spec(100));
     cluster.deploy("db", "a", spec(100));
@@ -152,12 +152,12 @@ fn nothing_is_placed_on_a_second_host_before_the_first_holds_its_lease() {
     cluster.ok(session(2, 1, facts(1000)));
     let refused = cluster.apply(place("db", 2, 1)).unwrap_err();
     assert_eq!(refused, Rejection::BesideUnfenced { node: NodeId(2), other: NodeId(1) });
-    // Its silence says nothing yet.
+    // An unfenced host cannot time out.
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
-    assert_eq!(tick_until(&mut leases, &cluster, 0, 20_000), [], "the second one holds nothing else");
+    assert_eq!(tick_until(&mut leases, &cluster, 0, 20_000), [], "the last tick proposes nothing");
     let early = FenceCommand::NodeLost { node: NodeId(1), stamp: stamp(1) };
     assert_eq!(cluster.apply(fence(early)), Err(Rejection::NoDeadline { node: NodeId(1) }));
-    // A lease of a grant from before does not count, one from since does.
+    // Only a grant made since leases began arms the fence.
     let since = cluster.state.fencing.since.unwrap().0;
     assert!(cluster.apply(armed(1, since - 1)).is_err());
     let mut beat = heartbeat(1);
@@ -168,7 +168,7 @@ fn nothing_is_placed_on_a_second_host_before_the_first_holds_its_lease() {
 }
 
 #[test]
-fn a_decision_of_another_term_or_incarnation_is_refused() {
+fn decision_from_other_term_or_incarnation_is_rejected() {
     let mut cluster = two_hosts();
     for (incarnation, term) in [(1, 2), (2, 1)] {
         let stamp = LeaderStamp { incarnation: Incarnation(incarnation), term };
@@ -178,7 +178,7 @@ fn a_decision_of_another_term_or_incarnation_is_refused() {
 }
 
 #[test]
-fn a_host_that_was_declared_lost_is_waited_for_although_it_is_granted_nothing() {
+fn declared_lost_host_still_waits_for_timeout() {
     let mut cluster = two_hosts();
     let mut kept = spec(100);
     kept.placement.on_partition = blixard_types::spec::OnPartition::Keep;
@@ -186,7 +186,7 @@ fn a_host_that_was_declared_lost_is_waited_for_although_it_is_granted_nothing() 
     cluster.ok(place("kept", 1, 1));
     cluster.ok(fence(FenceCommand::DeclareLost { node: NodeId(1) }));
     assert_eq!(cluster.vm("kept").run, Run::Unplaced { why: Unplaced::Lost { node: NodeId(1) } });
-    assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)), "what stops is waited for");
+    assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)), "a fenced VM waits for the lease to expire");
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     let asked = leases.grant(&cluster.state, &heartbeat(1), BootMillis(1), stamp(1));
     assert_eq!(asked, Err(GrantDenied::DeclaredLost { node: NodeId(1) }));
@@ -194,21 +194,21 @@ fn a_host_that_was_declared_lost_is_waited_for_although_it_is_granted_nothing() 
 }
 
 #[test]
-fn a_generation_that_is_kept_is_not_moved_even_if_a_later_one_would_be() {
+fn keep_generation_pins_vm_despite_later_generation() {
     let mut cluster = two_hosts();
     let mut kept = spec(100);
     kept.placement.on_partition = blixard_types::spec::OnPartition::Keep;
     cluster.deploy("web", "a", kept);
     cluster.deploy("web", "b", spec(100));
     cluster.ok(fence(lost(1)));
-    assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)), "the kept generation may still run");
-    // Its lease is over, so that a person's word is all that lacks.
+    assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)), "the `keep` generation may still run");
+    // The lease has expired, so only the operator's confirmation is missing.
     cluster.ok(fence(FenceCommand::DeclareLost { node: NodeId(1) }));
     assert_eq!(cluster.vm("web").run, Run::Unplaced { why: Unplaced::Lost { node: NodeId(1) } });
 }
 
 #[test]
-fn a_person_s_word_ends_at_once_only_what_no_generation_of_the_epoch_stops() {
+fn declare_lost_waits_if_any_generation_is_fenced() {
     let mut kept = spec(100);
     kept.placement.on_partition = blixard_types::spec::OnPartition::Keep;
     for (first, second) in [(kept.clone(), spec(100)), (spec(100), kept.clone())] {
@@ -217,26 +217,26 @@ fn a_person_s_word_ends_at_once_only_what_no_generation_of_the_epoch_stops() {
         cluster.ok(place("both", 1, 1));
         cluster.deploy("both", "b", second);
         cluster.ok(fence(FenceCommand::DeclareLost { node: NodeId(1) }));
-        assert_eq!(cluster.vm("both").run.host(), Some(NodeId(1)), "its lease may last yet");
+        assert_eq!(cluster.vm("both").run.host(), Some(NodeId(1)), "its lease may not have expired");
         cluster.ok(fence(lost(1)));
         assert_eq!(cluster.vm("both").run, Run::Unplaced { why: Unplaced::Lost { node: NodeId(1) } });
     }
 }
 
 #[test]
-fn the_longest_lease_counts_until_none_of_it_can_be_left() {
+fn longest_timeout_applies_until_old_leases_expire() {
     let mut cluster = two_hosts();
     let timings = LeaseTimings { heartbeat_timeout_ms: 2800, ..crate::fencing::Profile::Fast.timings() };
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings }));
     let again = FenceCommand::SetLeaseTimings { timings: LeaseTimings::default() };
     assert_eq!(cluster.apply(fence(again)), Err(Rejection::TimingChangePending));
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
-    assert_eq!(tick_until(&mut leases, &cluster, 0, W), [], "as long as it was before");
+    assert_eq!(tick_until(&mut leases, &cluster, 0, W), [], "the previous timeout still applies");
     let duties = leases.tick(&cluster.state, BootMillis(W + 250));
     let since = cluster.state.fencing.pending_change_since;
-    let settle = FenceCommand::CommitLeaseTimings { stamp: stamp(1), since };
-    assert_eq!(duties, [settle.clone(), lost(1), lost(2)]);
-    cluster.ok(fence(settle));
+    let expired_waits = FenceCommand::CommitLeaseTimings { stamp: stamp(1), since };
+    assert_eq!(duties, [expired_waits.clone(), lost(1), lost(2)]);
+    cluster.ok(fence(expired_waits));
     assert_eq!(cluster.state.fencing.heartbeat_timeout_ms(), 2800);
     let unsafe_timings = LeaseTimings { heartbeat_timeout_ms: 2000, ..timings };
     assert!(matches!(
@@ -246,24 +246,24 @@ fn the_longest_lease_counts_until_none_of_it_can_be_left() {
 }
 
 #[test]
-fn a_change_of_times_right_after_another_is_waited_for_anew() {
+fn consecutive_timing_changes_each_wait() {
     let mut cluster = two_hosts();
     let set = |timings| fence(FenceCommand::SetLeaseTimings { timings });
     cluster.ok(set(crate::fencing::Profile::Fast.timings()));
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     assert_eq!(tick_until(&mut leases, &cluster, 0, W), []);
     let since = cluster.state.fencing.pending_change_since;
-    let settle = fence(FenceCommand::CommitLeaseTimings { stamp: stamp(1), since });
-    cluster.ok(settle.clone());
-    // No tick comes in between, and what was decided about the one before comes late.
+    let expired_waits = fence(FenceCommand::CommitLeaseTimings { stamp: stamp(1), since });
+    cluster.ok(expired_waits.clone());
+    // There is no tick in between, and the commit of the first change arrives again late.
     cluster.ok(set(LeaseTimings::default()));
-    assert_eq!(tick_until(&mut leases, &cluster, W, W), [], "nothing has settled yet");
-    assert_eq!(cluster.apply(settle), Ok(crate::state_machine::command::Outcome::Unchanged));
+    assert_eq!(tick_until(&mut leases, &cluster, W, W), [], "the second change is still pending");
+    assert_eq!(cluster.apply(expired_waits), Ok(crate::state_machine::command::Outcome::Unchanged));
     assert!(cluster.state.fencing.pending_change.is_some());
 }
 
 #[test]
-fn times_that_are_set_before_there_were_two_hosts_count_at_once() {
+fn timings_apply_immediately_before_second_host() {
     let timings = crate::fencing::Profile::Fast.timings();
     let set = || fence(FenceCommand::SetLeaseTimings { timings });
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
@@ -274,7 +274,7 @@ fn times_that_are_set_before_there_were_two_hosts_count_at_once() {
     );
     cluster.ok(register(2, &[Role::Host]));
     cluster.ok(session(2, 1, facts(1000)));
-    // A leader of such a cluster gives a host up after its own times, not after those of nobody's lease.
+    // No lease was ever granted with the default timings, so the leader uses the new timeout.
     let since = cluster.state.fencing.since.unwrap().0;
     cluster.ok(armed(1, since));
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
@@ -283,7 +283,7 @@ fn times_that_are_set_before_there_were_two_hosts_count_at_once() {
 }
 
 #[test]
-fn a_lease_that_the_last_host_holds_from_before_the_others_left_is_waited_for() {
+fn timing_change_waits_for_lease_of_last_host() {
     let mut cluster = two_hosts();
     cluster.ok(register(2, &[Role::Server]));
     assert_eq!(cluster.state.fencing.since, None, "one host is left");
@@ -296,7 +296,7 @@ fn incarnation(number: u64) -> Command {
 }
 
 #[test]
-fn a_restored_cluster_waits_for_leases_that_its_backup_knows_nothing_of() {
+fn restored_cluster_waits_for_leases_missing_from_backup() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(incarnation(2));
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
@@ -304,7 +304,7 @@ fn a_restored_cluster_waits_for_leases_that_its_backup_knows_nothing_of() {
 }
 
 #[test]
-fn a_quarantine_is_as_long_as_the_longest_times_that_there_ever_were() {
+fn quarantine_uses_longest_timeout_ever_set() {
     let mut cluster = two_hosts();
     let long = crate::fencing::LeaseTimings {
         heartbeat_timeout_ms: 90_000,
@@ -320,7 +320,7 @@ fn a_quarantine_is_as_long_as_the_longest_times_that_there_ever_were() {
 }
 
 #[test]
-fn a_new_incarnation_places_nothing_before_what_was_granted_has_ended_and_never_reuses_an_epoch() {
+fn new_incarnation_waits_for_quarantine_and_skips_epochs() {
     let mut cluster = two_hosts();
     cluster.ok(incarnation(2));
     assert_eq!(cluster.vm("web").run.host(), None);
@@ -341,7 +341,7 @@ fn a_new_incarnation_places_nothing_before_what_was_granted_has_ended_and_never_
 }
 
 #[test]
-fn a_server_whose_clock_is_off_grants_and_gives_nobody_up_before_w_has_passed_on_a_steady_one() {
+fn untrusted_clock_grants_but_declares_no_host_lost() {
     let cluster = two_hosts();
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     leases.set_trust(Trust::Off);
@@ -354,7 +354,7 @@ fn a_server_whose_clock_is_off_grants_and_gives_nobody_up_before_w_has_passed_on
 }
 
 #[test]
-fn nothing_that_has_to_be_waited_for_is_over_by_a_clock_that_is_off() {
+fn untrusted_clock_ends_no_wait() {
     let mut cluster = two_hosts();
     cluster.ok(fence(FenceCommand::SetLeaseTimings { timings: crate::fencing::Profile::Fast.timings() }));
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
@@ -368,7 +368,7 @@ fn nothing_that_has_to_be_waited_for_is_over_by_a_clock_that_is_off() {
 }
 
 #[test]
-fn a_host_by_itself_is_granted_what_it_runs_whatever_its_clock_does() {
+fn single_host_gets_grants_with_untrusted_clock() {
     let cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut leases = LeaderLeases::begin(stamp(1), BootMillis(0));
     leases.set_trust(Trust::Off);

@@ -1,15 +1,16 @@
-//! A cluster in true time: the lease rules against everything that may go wrong, with an oracle that sees
-//! all machines at once.
+//! A simulation of the lease rules in true time, with fault injection and an oracle that sees all machines.
 //!
-//! Owns: machines with clocks that run up to 1 % fast or slow, suspend and reboot; daemons that pause
-//! anywhere, crash and are started anew; a network that delays, loses, repeats and reorders; elections,
-//! membership, and clusters restored from an old state. The state, `apply`, the scheduler, the grants and
-//! the rules of [`crate::fencing::leader`] are the real ones. The oracle: at every instant at most one machine
-//! executes a vm that stops in a partition. Afterwards everything heals, and each vm runs exactly once.
+//! Machines have clocks that are up to 1 % fast or slow, and they suspend and reboot. Daemons pause at any point, crash
+//! and restart. The network delays, drops, duplicates and reorders messages. There are elections, membership changes
+//! and restores from an old state. The state, `apply`, the scheduler, the grants and [`crate::fencing::leader`] are the
+//! production code.
 //!
-//! `BLIXARD_LEASE_SEEDS=1000 cargo test --release -p blixard-core lease::model::tests::at_most_one` runs more
-//! seeds (nextest would end it after ten minutes); a failure prints its seed, `BLIXARD_LEASE_SEED=N` runs that
-//! one alone, and with `BLIXARD_LEASE_TRACE=1` it tells.
+//! The oracle checks that at every instant at most one machine executes each fenced VM. After all faults heal, each VM
+//! must run exactly once.
+//!
+//! To run more seeds, use `BLIXARD_LEASE_SEEDS=1000 cargo test --release -p blixard-core model::tests::at_most_one`
+//! (nextest would stop it after ten minutes). A failure prints its seed. `BLIXARD_LEASE_SEED=N` runs only that seed,
+//! and `BLIXARD_LEASE_TRACE=1` prints a trace.
 
 mod agent;
 mod cluster;
@@ -21,31 +22,31 @@ mod rng;
 mod server;
 mod tests;
 
-/// A rule that is broken on purpose, to see that the oracle finds it.
+/// A rule that is broken on purpose, to check that the oracle detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Flaw {
-    /// The holder is told "for L from now" instead of an instant.
+    /// The lease watchdog gets "L from now" instead of an absolute deadline.
     RelativeFeed,
-    /// Grants are given without a quorum round.
+    /// Grants are sent without a quorum round.
     LeaderLease,
-    /// A new leader counts silence from before it was the leader.
+    /// A new leader runs the timeouts from before its election.
     NoGraceAtElection,
-    /// A leader grants, and counts silence, as soon as it is elected, from what it has applied by then.
+    /// A leader grants and runs timeouts as soon as it is elected, before it has applied its first entry.
     GrantBeforeFirstEntry,
-    /// A leader grants to a host that it has proposed to give up.
+    /// A leader grants to a host for which it has proposed `NodeLost`.
     GrantWhileDeclaringLost,
-    /// Giving a host up counts in whatever term it is applied.
+    /// `NodeLost` takes effect in any term.
     LostInAnyTerm,
     /// Servers push assignments outside of grants.
     Pushed,
-    /// "Stopped" is said when the stop is done, not when no process is left.
+    /// A host reports "stopped" when the stop job ends, although a process may remain.
     StoppedFromUnitState,
-    /// Hosts use a clock that stands still while they are suspended.
+    /// Hosts use a clock that stops during suspend.
     Monotonic,
-    /// A restored cluster goes on where its backup was, with the epochs of then.
+    /// A restored cluster keeps the incarnation and the epochs of its backup.
     SameIncarnation,
-    /// A start that was decided under one lease is carried out under the next.
+    /// A start that was decided under one lease executes under the next.
     StartAcrossLeases,
-    /// A start that was asked for at an epoch is carried out after that epoch was ended.
+    /// A start executes after its epoch has ended.
     EpochsStayOpen,
 }

@@ -130,7 +130,7 @@ fn only_what_a_root_keeps_is_served() {
 
 #[test]
 fn a_pace_lets_as_much_through_as_it_says_and_saves_nothing_up() {
-    let mut pace = HostTimings::new(1_000_000);
+    let mut pace = Pace::new(1_000_000);
     let mut now = 5_000;
     for _ in 0..100 {
         now += pace.take(50_000, BootMillis(now));

@@ -1,5 +1,5 @@
-//! The host's part: heartbeats, grants, the holder, starts and stops, reports. As `blixard-host` does it, and
-//! the service manager below it.
+//! Models the host agent of `blixard-host` and the service manager: heartbeats, grants, the lease watchdog, starts,
+//! stops and reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -7,7 +7,7 @@ use std::rc::Rc;
 use blixard_types::{DaemonId, Epoch, GenerationNumber, VmId};
 
 use super::Flaw;
-use super::cluster::{MACHINES, Model, SECOND, Weather, node_id};
+use super::cluster::{MACHINES, Model, SECOND, FaultLevel, node_id};
 use super::event::{Event, Message, Order, Outcome, Step};
 use super::machine::{Process, Watchdog};
 use crate::fencing::assignment::{AssignmentSet, Intent};
@@ -17,14 +17,14 @@ use crate::state_machine::command::Command;
 use crate::state_machine::state::{HealthStatus, VmReport};
 
 const AGENT_EVERY: u64 = SECOND / 5;
-const SAY_AGAIN: u64 = 2 * SECOND;
+const REPORT_AGAIN_AFTER: u64 = 2 * SECOND;
 
-/// Under what something may be started.
+/// The lease under which a VM may start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ready {
-    /// The holder is not told yet.
+    /// The lease watchdog does not have the deadline yet.
     NotYet,
-    /// The host is alone and was never fenced.
+    /// This is the only host, and it was never fenced.
     Leaseless,
     /// Under this lease.
     Lease(u64),
@@ -34,14 +34,13 @@ enum Ready {
 pub(super) struct Agent {
     pub(super) id: DaemonId,
     gate: GrantGate,
-    /// Under what it may start something, once the holder is told of the newest grant: under this lease, or
-    /// without one.
+    /// Set once the lease watchdog has the deadline of the newest grant.
     ready: Ready,
-    /// Vms with an order on its way, and whether that is a start without a lease.
+    /// VMs with an order in flight, and whether that order is a start without a lease.
     busy: BTreeMap<VmId, bool>,
     started: BTreeMap<VmId, Epoch>,
     ended: BTreeMap<VmId, Epoch>,
-    said: BTreeMap<VmId, (Epoch, VmReport, u64)>,
+    reported: BTreeMap<VmId, (Epoch, VmReport, u64)>,
     sequence: u64,
     pub(super) server: usize,
     unanswered: u32,
@@ -57,7 +56,7 @@ impl Agent {
             busy: BTreeMap::new(),
             started: BTreeMap::new(),
             ended: BTreeMap::new(),
-            said: BTreeMap::new(),
+            reported: BTreeMap::new(),
             sequence: 0,
             server,
             unanswered: 0,
@@ -67,7 +66,7 @@ impl Agent {
 }
 
 impl Agent {
-    /// Whether what it is granted has no end.
+    /// Whether the current grant has no deadline.
     pub(super) fn is_endless(&self) -> bool {
         self.gate.term() == LeaseDeadline::Endless
     }
@@ -78,7 +77,7 @@ impl Model {
         &mut self.machines[node].daemon.as_mut().unwrap().agent
     }
 
-    /// Reads the clock, writes a heartbeat, and sends it some time later.
+    /// Reads the clock, builds a heartbeat, and sends it after a delay.
     pub(super) fn write_heartbeat(&mut self, node: usize, every_ms: u64) {
         let now = self.clock(node);
         let bound = self.machines[node].bound;
@@ -98,14 +97,14 @@ impl Model {
         };
         let delay = self.task();
         self.step(node, delay, Step::SendHeartbeat(heartbeat.into()));
-        // A stream that is new asks until it is answered.
+        // Until the first grant, heartbeats are sent more often.
         let every_ms = if holds.is_some() { every_ms } else { every_ms.min(300) };
         self.step(node, every_ms * 1000, Step::HeartbeatTimer);
     }
 
     pub(super) fn send_heartbeat(&mut self, node: usize, heartbeat: Rc<Heartbeat>) {
-        // It may be one that is no server.
-        let other = self.rng.pick(if self.weather == Weather::Budget { MACHINES - 1 } else { MACHINES });
+        // The chosen machine may not be a server.
+        let other = self.rng.pick(if self.fault_level == FaultLevel::Budget { MACHINES - 1 } else { MACHINES });
         let agent = self.agent(node);
         agent.unanswered += 1;
         if agent.unanswered > 1 {
@@ -132,8 +131,8 @@ impl Model {
         self.step(node, delay, Step::Feed { term, lease_ms: grant.lease_ms.unwrap_or_default() });
     }
 
-    /// The holder is told; it is started if there is none, and what ran without it is bound to it. A host
-    /// that is alone again has a holder without a deadline, or none.
+    /// Sends the deadline to the lease watchdog. Starts the watchdog if there is none, and binds existing VMs to it. A
+    /// host that is the only one again has a watchdog without a deadline, or none.
     pub(super) fn feed(&mut self, node: usize, term: LeaseDeadline, lease_ms: u64) {
         let (now, era) = (self.clock(node), self.fresh());
         if (self.agent(node).gate.term() == LeaseDeadline::Endless) != (term == LeaseDeadline::Endless) {
@@ -174,11 +173,11 @@ impl Model {
             return self.at(when, Event::Lapse { node, boot, era });
         }
         self.note("lapse");
-        self.say(|| format!("the lease of {} is over", node + 1));
+        self.log_trace(|| format!("the lease of {} expires", node + 1));
         self.end_watchdog(node);
     }
 
-    /// The holder is gone, however: everything that may stop is killed, within G.
+    /// The lease watchdog has exited, for any reason. All fenced VMs are killed within G.
     pub(super) fn end_watchdog(&mut self, node: usize) {
         if self.machines[node].watchdog.take().is_none() {
             return;
@@ -200,7 +199,7 @@ impl Model {
         self.at(when, Event::Death { node, boot, vm: vm.clone(), serial });
     }
 
-    /// Looks at what is granted and what runs, and takes the next step for each vm.
+    /// Compares the assignments with the running processes, and takes the next step for each VM.
     pub(super) fn agent_timer(&mut self, node: usize) {
         self.step(node, AGENT_EVERY, Step::AgentTimer);
         let agent = self.agent(node);
@@ -239,11 +238,11 @@ impl Model {
             (_, Some(epoch)) => self.order(node, false, Order::Stop { vm, epoch, daemon }),
             (_, None) if ended == Some(wanted) => self.report(node, vm, wanted, VmReport::Stopped),
             (Intent::Stop, None) => self.end_epoch(node, &vm, wanted),
-            // It was fenced, or has ended by itself: the epoch is over.
+            // The VM was fenced or has exited, which ends the epoch.
             (Intent::Run(_), None) if agent.started.get(&vm) == Some(&wanted) => {
                 self.end_epoch(node, &vm, wanted);
             }
-            // A daemon before this one has ended it.
+            // A previous daemon ended this epoch.
             (Intent::Run(_), None) if over.is_some_and(|over| wanted <= over) => {
                 self.end_epoch(node, &vm, wanted);
             }
@@ -258,13 +257,13 @@ impl Model {
                     self.order(node, era.is_none(), Order::Start { vm, epoch: wanted, era, daemon });
                 }
             }
-            // Here servers and hosts are of one version.
+            // In the model, all nodes have the same version.
             (Intent::Unreadable(_), None) => {}
         }
     }
 
-    /// Nothing starts at this epoch any more. What has started by now is seen at the next look, before
-    /// anything is reported.
+    /// Writes the epoch tombstone. A process that has already started is seen by the next poll, before anything is
+    /// reported.
     fn end_epoch(&mut self, node: usize, vm: &VmId, epoch: Epoch) {
         if self.flaw != Some(Flaw::EpochsStayOpen) {
             let over = self.machines[node].over.entry(vm.clone()).or_insert(epoch);
@@ -286,21 +285,21 @@ impl Model {
         let now = self.now;
         let agent = self.agent(node);
         let known = agent
-            .said
+            .reported
             .get(&vm)
-            .is_some_and(|(at, said, when)| (*at, said) == (epoch, &report) && now < when + SAY_AGAIN);
+            .is_some_and(|(at, reported, when)| (*at, reported) == (epoch, &report) && now < when + REPORT_AGAIN_AFTER);
         if known {
             return;
         }
         agent.sequence += 1;
-        agent.said.insert(vm.clone(), (epoch, report.clone(), now));
+        agent.reported.insert(vm.clone(), (epoch, report.clone(), now));
         let (daemon, sequence, server) = (agent.id, agent.sequence, agent.server);
         let command = Command::Report { node: node_id(node), daemon, sequence, vm, epoch, report };
         let envelope = self.envelope(command);
         self.send(node, server, Message::Propose(envelope.into()));
     }
 
-    /// The service manager acts on an order.
+    /// The service manager executes an order.
     pub(super) fn carry_out(&mut self, node: usize, order: Order) {
         match order {
             Order::Start { vm, epoch, era, daemon } => {
@@ -309,7 +308,7 @@ impl Model {
                 let started = self.may_execute(node, era) && !closed;
                 if started {
                     let serial = self.fresh();
-                    self.say(|| format!("{vm} starts on {} at {epoch}", node + 1));
+                    self.log_trace(|| format!("{vm} starts on {} at {epoch}", node + 1));
                     self.machines[node]
                         .processes
                         .insert(vm.clone(), Process { epoch, serial, dies_at: None });
@@ -336,7 +335,7 @@ impl Model {
         }
     }
 
-    /// Whether a program that was to start under this lease may still be executed.
+    /// Whether a start that was ordered under this lease may still execute.
     fn may_execute(&self, node: usize, era: Option<u64>) -> bool {
         let machine = &self.machines[node];
         let Some(era) = era else { return !machine.bound };
@@ -356,7 +355,7 @@ impl Model {
         let granted = agent.gate.assignments().and_then(|held| Some(held.assignments.get(&vm)?.epoch));
         match *outcome {
             Outcome::Started(epoch) => drop(agent.started.insert(vm, epoch)),
-            // What is not granted is nothing to report of.
+            // An epoch that is not assigned needs no report.
             Outcome::Gone(epoch) if granted != Some(epoch) => drop(agent.ended.insert(vm, epoch)),
             Outcome::Gone(epoch) => self.end_epoch(node, &vm, epoch),
             Outcome::NotStarted => {}

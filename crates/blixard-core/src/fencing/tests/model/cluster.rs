@@ -1,4 +1,4 @@
-//! The world: machines, a network, and what happens next, in true time (microseconds).
+//! The simulated cluster: machines, a network and an event queue, in true time (microseconds).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,22 +18,22 @@ use crate::state_machine::state::{ClusterState, Role};
 
 pub(super) const SECOND: u64 = 1_000_000;
 
-/// Machines; all run vms, all but the last begin as servers.
+/// Number of machines. All are hosts, and all but the last start as servers.
 pub(super) const MACHINES: usize = 4;
 
-/// The vms that stop in a partition: at most one machine may execute each.
+/// The fenced VMs. At most one machine may execute each.
 pub(super) const VMS: [&str; 2] = ["web", "db"];
-/// A vm that is kept.
+/// A VM that keeps running in a partition.
 pub(super) const KEPT: &str = "kept";
 
-/// What may go wrong in a run.
+/// Which faults a run injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Weather {
-    /// Anything.
-    Storm,
-    /// What the times allow for.
+pub(super) enum FaultLevel {
+    /// All faults.
+    Chaos,
+    /// Only delays that the lease timings tolerate.
     Budget,
-    /// Nothing.
+    /// None.
     Calm,
 }
 
@@ -45,23 +45,22 @@ pub(super) struct Model {
     count: u64,
     pub(super) machines: Vec<Machine>,
     pub(super) flaw: Option<Flaw>,
-    pub(super) weather: Weather,
+    pub(super) fault_level: FaultLevel,
     pub(super) blocked: BTreeSet<(usize, usize)>,
     pub(super) lineage: u64,
     pub(super) backup: ClusterState,
-    /// G as the kernel keeps it: the least that any profile of the run allows.
+    /// The kernel's actual G: the smallest that any profile of the run allows.
     pub(super) grace_ms: u64,
-    /// The kinds of faults of this run: each run has some of them, so that each has calm enough to matter.
+    /// Bit set of the fault kinds in this run. Each run enables only some, so that it also has calm periods.
     pub(super) faults: u64,
-    /// One in this many tasks, or messages, takes long.
+    /// One in this many tasks, or messages, is slow.
     slow_task: u64,
     slow_net: u64,
-    /// One in this many appended entries tells a follower what is committed.
+    /// One in this many appends tells the follower the commit index.
     pub(super) told: u64,
-    /// Whether the entries of new leaders may be late, while their questions are not: entries have a stream
-    /// of their own.
+    /// Whether a new leader's entries may be delayed while its quorum rounds are not. Entries use a separate stream.
     pub(super) late_entries: bool,
-    /// What the oracle has found.
+    /// The violation that the oracle found.
     pub(super) violation: Option<String>,
     pub(super) stopping: Vec<VmId>,
     pub(super) seen: BTreeMap<&'static str, u64>,
@@ -69,8 +68,8 @@ pub(super) struct Model {
 }
 
 impl Model {
-    /// One host with vms that have no deadline, to which the others come.
-    pub(super) fn new(seed: u64, flaw: Option<Flaw>, weather: Weather) -> Self {
+    /// Starts with one host, whose VMs have no deadline. The other hosts join later.
+    pub(super) fn new(seed: u64, flaw: Option<Flaw>, fault_level: FaultLevel) -> Self {
         let mut cluster = Cluster::with_hosts(&[(1, 10_000)]);
         for name in VMS {
             cluster.deploy(name, "a", spec(100));
@@ -87,7 +86,7 @@ impl Model {
             count: 0,
             machines: Vec::new(),
             flaw,
-            weather,
+            fault_level,
             blocked: BTreeSet::new(),
             lineage: 0,
             backup: state,
@@ -131,14 +130,14 @@ impl Model {
         model.slow_task = [12, 80, 400][model.rng.pick(3)];
         model.slow_net = [10, 40, 200][model.rng.pick(3)];
         model.may_be_late(seed);
-        if weather == Weather::Storm {
+        if fault_level == FaultLevel::Chaos {
             model.at(20 * SECOND, Event::Fault);
         }
         model
     }
 
-    /// In some runs servers learn late what is appended and what is committed. Then hosts are cut off and daemons
-    /// end often, and little else happens. Of numbers of its own: other runs are what they are without.
+    /// In some runs, servers learn late about appended and committed entries. Those runs mostly inject partitions and
+    /// daemon crashes. A separate generator decides this, so that it does not change the other runs.
     fn may_be_late(&mut self, seed: u64) {
         let mut rng = Rng::new(!seed);
         if rng.one_in(4) {
@@ -148,7 +147,7 @@ impl Model {
         }
     }
 
-    /// A rate within 1 %, as often as not at one end.
+    /// A clock rate within 1 %. Half of all rates are at one of the extremes.
     pub(super) fn rate(&mut self) -> u64 {
         match self.rng.below(4) {
             0 => 990_000,
@@ -169,34 +168,34 @@ impl Model {
         }
     }
 
-    pub(super) fn say(&self, what: impl FnOnce() -> String) {
+    pub(super) fn log_trace(&self, what: impl FnOnce() -> String) {
         if self.trace {
             eprintln!("{} {}", shown(self.now), what());
         }
     }
 
-    /// How long a task waits before it goes on.
+    /// A random scheduling delay for a task.
     pub(super) fn task(&mut self) -> u64 {
-        match self.weather {
-            Weather::Storm if self.rng.one_in(self.slow_task) => self.rng.spread(60 * SECOND),
-            Weather::Storm => self.rng.range(10, 2000),
-            Weather::Budget if self.rng.one_in(50) => self.rng.spread(100_000),
-            Weather::Budget | Weather::Calm => self.rng.range(10, 500),
+        match self.fault_level {
+            FaultLevel::Chaos if self.rng.one_in(self.slow_task) => self.rng.spread(60 * SECOND),
+            FaultLevel::Chaos => self.rng.range(10, 2000),
+            FaultLevel::Budget if self.rng.one_in(50) => self.rng.spread(100_000),
+            FaultLevel::Budget | FaultLevel::Calm => self.rng.range(10, 500),
         }
     }
 
     pub(super) fn send(&mut self, from: usize, to: usize, message: Message) {
-        let storm = self.weather == Weather::Storm;
+        let storm = self.fault_level == FaultLevel::Chaos;
         if self.blocked.contains(&(from, to)) || (storm && from != to && self.rng.one_in(60)) {
             return;
         }
         let copies = if storm && self.rng.one_in(40) { 2 } else { 1 };
         for message in std::iter::repeat_n(message, copies) {
-            let delay = match self.weather {
-                Weather::Storm if self.rng.one_in(self.slow_net) => self.rng.spread(30 * SECOND),
-                Weather::Storm => self.rng.range(100, 5000),
-                Weather::Budget => self.rng.range(100, 25_000),
-                Weather::Calm => self.rng.range(100, 2000),
+            let delay = match self.fault_level {
+                FaultLevel::Chaos if self.rng.one_in(self.slow_net) => self.rng.spread(30 * SECOND),
+                FaultLevel::Chaos => self.rng.range(100, 5000),
+                FaultLevel::Budget => self.rng.range(100, 25_000),
+                FaultLevel::Calm => self.rng.range(100, 2000),
             };
             self.at(self.now + delay, Event::Deliver { to, message });
         }
@@ -222,7 +221,7 @@ impl Model {
         UnixMillis(self.now / 1000)
     }
 
-    /// A call by a person, to this server, at this time.
+    /// Schedules an operator's command for server `to` at time `when`.
     pub(super) fn propose_at(&mut self, when: u64, to: usize, command: Command) {
         let envelope = self.envelope(command);
         self.at(when, Event::Deliver { to, message: Message::Propose(envelope.into()) });
@@ -251,7 +250,7 @@ impl Model {
         self.arm_election(node);
     }
 
-    /// Runs until this instant, or until something has run twice.
+    /// Runs until `end`, or until a VM runs twice.
     pub(super) fn run_until(&mut self, end: u64) {
         while let Some((&key, _)) = self.queue.first_key_value()
             && key.0 <= end
@@ -342,7 +341,7 @@ impl Model {
         if machine.suspended_until > self.now { Wait::Until(machine.suspended_until) } else { Wait::No }
     }
 
-    /// The oracle: at most one machine executes a vm that stops in a partition.
+    /// The oracle: at most one machine executes a fenced VM.
     pub(super) fn check(&mut self, vm: &VmId) {
         if !self.stopping.contains(vm) {
             return;
@@ -357,7 +356,7 @@ impl Model {
         }
     }
 
-    /// Whether every vm that should run has exactly one process, where and as it is placed.
+    /// Describes the first VM whose processes do not match its placement, if there is one.
     pub(super) fn unsettled(&self) -> Option<String> {
         let leader = self.machines.iter().filter(|machine| machine.up).find_map(|machine| {
             machine.daemon.as_ref().filter(|daemon| daemon.raft.established(&machine.disk))
@@ -384,7 +383,7 @@ impl Model {
 }
 
 impl Model {
-    /// Where a vm executes.
+    /// The machine that executes a VM.
     pub(super) fn host_of(&self, name: &str) -> Option<usize> {
         (0..MACHINES).find(|&node| self.machines[node].executes(&vm(name), self.now))
     }
@@ -396,7 +395,7 @@ enum Wait {
     Never,
 }
 
-/// An instant in seconds.
+/// Formats an instant in seconds.
 pub(super) fn shown(now: u64) -> String {
     format!("{:>6}.{:03}", now / SECOND, now % SECOND / 1000)
 }

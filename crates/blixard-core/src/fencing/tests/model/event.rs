@@ -1,4 +1,4 @@
-//! What happens, and what is sent.
+//! Events and messages of the model.
 
 use std::rc::Rc;
 
@@ -15,25 +15,23 @@ use crate::state_machine::state::LeaderStamp;
 pub(super) enum Event {
     /// A message arrives at a machine.
     Deliver { to: usize, message: Message },
-    /// Something the daemon with this serial does next.
+    /// The next step of the daemon with this serial.
     Daemon { node: usize, daemon: u64, step: Step },
-    /// Something the service manager does.
+    /// The service manager executes an order.
     Systemd { node: usize, boot: u64, order: Order },
-    /// The holder's deadline may have come.
+    /// The lease watchdog's deadline may have passed.
     Lapse { node: usize, boot: u64, era: u64 },
-    /// A process is gone.
+    /// A process exits.
     Death { node: usize, boot: u64, vm: VmId, serial: u64 },
-    /// A machine executes again after a suspend.
+    /// A machine resumes after a suspend.
     Resume,
-    /// A machine stands still for a moment.
+    /// A machine is suspended briefly.
     Suspend { node: usize },
-    /// A machine boots.
     Boot { node: usize },
-    /// A daemon is started.
     StartDaemon { node: usize, boot: u64 },
     /// A partition ends.
     Reconnect { from: usize, to: usize },
-    /// Something goes wrong, or somebody wants something.
+    /// A fault or an operator command is injected.
     Fault,
 }
 
@@ -52,7 +50,7 @@ pub(super) enum Message {
     },
     Propose(Rc<Envelope>),
     Pushed(Rc<AssignmentSet>),
-    /// A daemon's session belongs to another one for good: it has to end.
+    /// Another daemon has permanently taken over this daemon's session, so it must exit.
     Replaced {
         daemon: DaemonId,
     },
@@ -67,9 +65,9 @@ pub(super) enum Step {
     LeaderTick,
     HeartbeatTimer,
     AgentTimer,
-    /// The heartbeat is written, and goes out now.
+    /// Sends a heartbeat that was built earlier.
     SendHeartbeat(Rc<Heartbeat>),
-    /// A quorum round for a heartbeat is over; this is under whose leadership it was received.
+    /// The quorum round for a heartbeat has finished. `stamp` is the leadership that received the heartbeat.
     Assemble {
         heartbeat: Rc<Heartbeat>,
         received: BootMillis,
@@ -81,14 +79,14 @@ pub(super) enum Step {
         grant: Rc<Grant>,
     },
     Propose(Rc<Envelope>),
-    /// The holder is told its deadline.
+    /// Sends the deadline to the lease watchdog.
     Feed {
         term: LeaseDeadline,
         lease_ms: u64,
     },
-    /// An order to the service manager goes out.
+    /// Sends an order to the service manager.
     Order(Order),
-    /// An order is known to be carried out.
+    /// The service manager has completed an order.
     Done {
         vm: VmId,
         order: Outcome,

@@ -1,9 +1,9 @@
-//! What goes wrong, and what people do meanwhile.
+//! Injected faults and operator commands.
 
 use blixard_types::{Incarnation, NodeId};
 
 use super::Flaw;
-use super::cluster::{MACHINES, Model, SECOND, VMS, Weather, next_position, node_id};
+use super::cluster::{MACHINES, Model, SECOND, VMS, FaultLevel, next_position, node_id};
 use super::event::Event;
 use super::machine::MachineClock;
 use super::raft::{Base, Disk, Payload, Raft};
@@ -12,26 +12,26 @@ use crate::fixture::{desired, register, restart};
 use crate::state_machine::command::{Command, FenceCommand};
 use crate::state_machine::state::{ClusterState, Desired, Fence, Role};
 
-/// The longest pause of a whole machine that the times allow for, as a hypervisor below it may make one:
-/// W − L − G of the fast profile, less what clocks may be off, in microseconds.
-const SUSPEND_MOST: u64 = 240_000;
-/// The same, where no run of the fast profile is to come, and the kernel keeps to half of G.
-const SUSPEND_MOST_DEFAULT: u64 = 780_000;
-/// Between two of them everything that was to be killed is gone.
+/// The longest pause of a whole machine, for example by an outer hypervisor, that the timings tolerate. In
+/// microseconds: W − L − G of the fast profile, minus the clock error.
+const SUSPEND_MAX: u64 = 240_000;
+/// The same limit for runs that never use the fast profile, where the kernel needs only half of G.
+const SUSPEND_MAX_DEFAULT: u64 = 780_000;
+/// Minimum gap between two suspends, long enough for all pending kills to complete.
 const SUSPEND_REST: u64 = 1_300_000;
 
-/// Kinds of faults; two numbers make one twice as likely.
+/// Number of fault kinds. A fault with two numbers is twice as likely.
 const FAULTS: u64 = 17;
-/// The one that changes how long leases last.
+/// The fault kind that changes the lease timings.
 const CHANGE_TIMINGS: u64 = 13;
 
-/// Some of them, as bits.
+/// Bit sets of fault kinds.
 pub(super) const PAUSES: u64 = 1 << 3 | 1 << 4;
 pub(super) const CUTS_ENDS_AND_ORDERS: u64 = 1 << 0 | 1 << 1 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 11;
 
 impl Model {
     pub(super) fn fault(&mut self) {
-        if self.weather != Weather::Storm {
+        if self.fault_level != FaultLevel::Chaos {
             return;
         }
         let next = self.rng.range(SECOND / 10, 3 * SECOND);
@@ -116,7 +116,7 @@ impl Model {
         (machine.up, machine.daemon, machine.watchdog, machine.bound) = (false, None, None, false);
         machine.processes.clear();
         machine.over.clear();
-        self.say(|| format!("{} crashes", node + 1));
+        self.log_trace(|| format!("{} crashes", node + 1));
         self.at(self.now + down, Event::Boot { node });
     }
 
@@ -137,7 +137,7 @@ impl Model {
         let mut when = self.now;
         for _ in 0..self.rng.range(1, 12) {
             self.at(when, Event::Suspend { node });
-            when += SUSPEND_MOST_DEFAULT + SUSPEND_REST;
+            when += SUSPEND_MAX_DEFAULT + SUSPEND_REST;
         }
     }
 
@@ -147,7 +147,7 @@ impl Model {
             return;
         }
         let fast = self.faults & 1 << CHANGE_TIMINGS != 0;
-        let most = if fast { SUSPEND_MOST } else { SUSPEND_MOST_DEFAULT };
+        let most = if fast { SUSPEND_MAX } else { SUSPEND_MAX_DEFAULT };
         machine.suspended_until = self.now + most;
         if self.flaw == Some(Flaw::Monotonic) {
             machine.clock.stand_still(most);
@@ -201,8 +201,8 @@ impl Model {
         }
     }
 
-    /// The servers end, and begin anew from a backup, or from what one of them has applied. Their peers'
-    /// certificates are revoked; a host that is no server goes on and speaks to whom it finds.
+    /// Stops the servers and restarts them from a backup, or from one server's applied state. The certificates of their
+    /// peers are revoked. A host that is not a server keeps running and contacts any server that it finds.
     fn restore(&mut self, node: usize) {
         let present = self.machines[node].daemon.as_ref().map(|daemon| daemon.raft.state.clone());
         let recovered = present.filter(|_| self.rng.one_in(2));
@@ -215,7 +215,7 @@ impl Model {
         let voters = if self.rng.one_in(2) { [node].into() } else { (0..MACHINES - 1).collect() };
         let base = Base { lineage: self.lineage, state, voters };
         self.note("restored");
-        self.say(|| format!("restored with {:?}", base.voters));
+        self.log_trace(|| format!("restored with {:?}", base.voters));
         for at in 0..MACHINES {
             let was = self.machines[at].disk.voters().contains(&at) || base.voters.contains(&at);
             let machine = &mut self.machines[at];
@@ -230,7 +230,7 @@ impl Model {
         }
     }
 
-    /// What a restore is trusted with: whoever runs something without a deadline is known to.
+    /// The precondition of a restore: the state knows every host that runs VMs without a deadline.
     fn may_be_restored(&self, state: &ClusterState) -> bool {
         self.machines.iter().enumerate().all(|(at, machine)| {
             let lasts = machine.processes.values().any(|process| process.dies_at.is_none());
@@ -252,9 +252,9 @@ impl Model {
         state
     }
 
-    /// Nothing goes wrong any more, and everything that is down comes up.
+    /// Ends all faults and starts everything that is down.
     pub(super) fn heal(&mut self) {
-        self.weather = Weather::Calm;
+        self.fault_level = FaultLevel::Calm;
         self.blocked.clear();
         for node in 0..MACHINES {
             self.boot(node);
@@ -266,7 +266,8 @@ impl Model {
                 None => self.at(self.now + SECOND, Event::StartDaemon { node, boot }),
             }
         }
-        // A backup may be from before they were there; who is no server may know no leader.
+        // A backup may predate these hosts. The commands go to every machine, because a non-server may not know the
+        // leader.
         for server in 0..MACHINES {
             for node in 1..MACHINES {
                 let joins = register(node as u64 + 1, &[Role::Host]);
@@ -278,7 +279,7 @@ impl Model {
         }
     }
 
-    /// Every daemon of a server stands still at once.
+    /// Pauses the daemons of all servers at once.
     pub(super) fn stall_servers(&mut self, us: u64) {
         let until = self.now + us;
         for machine in self.machines.iter_mut().take(MACHINES - 1) {

@@ -1,4 +1,4 @@
-//! A machine: its clock, its processes, the holder of its lease, its disk. What a reboot does to them.
+//! A simulated machine: its clock, processes, lease watchdog and disk.
 
 use std::collections::BTreeMap;
 
@@ -13,11 +13,11 @@ use crate::ports::BootMillis;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MachineClock {
     booted: u64,
-    /// What it showed then, in milliseconds.
+    /// The reading at boot, in milliseconds.
     base: u64,
-    /// Parts of a million: 990,000 is 1 % slow.
+    /// In parts per million: 990,000 is 1 % slow.
     rate: u64,
-    /// How long it stood still: only of the clock that the flaw takes.
+    /// Total time that the clock was stopped. Nonzero only with `Flaw::Monotonic`.
     still: u64,
 }
 
@@ -31,7 +31,7 @@ impl MachineClock {
         BootMillis(self.base + u64::try_from(true_us * u128::from(self.rate) / 1_000_000_000).unwrap())
     }
 
-    /// The true instant at which the clock shows this, if it does not stand still any more.
+    /// The true instant at which the clock shows `shown`, if it does not stop again.
     pub(super) fn when(&self, shown: BootMillis) -> u64 {
         let ms = u128::from(shown.0.saturating_sub(self.base));
         let us = (ms * 1_000_000_000).div_ceil(u128::from(self.rate));
@@ -43,14 +43,14 @@ impl MachineClock {
     }
 }
 
-/// The process that kills everything at its deadline, if it has one.
+/// The lease watchdog. It kills all fenced VMs at its deadline, if it has one.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Watchdog {
     pub(super) era: u64,
     pub(super) deadline: Option<BootMillis>,
 }
 
-/// A vm's process.
+/// A VM's process.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Process {
     pub(super) epoch: Epoch,
@@ -65,7 +65,7 @@ pub(super) struct Daemon {
     pub(super) paused_until: u64,
     pub(super) raft: Raft,
     pub(super) leading: Option<Leading>,
-    /// What it appends reaches nobody before.
+    /// Entries that it appends are not delivered before this instant.
     pub(super) entries_wait_until: u64,
     pub(super) agent: Agent,
 }
@@ -81,7 +81,7 @@ pub(super) struct Machine {
     pub(super) watchdog: Option<Watchdog>,
     /// Whether units that were started without a lease are bound to it by now.
     pub(super) bound: bool,
-    /// The newest epoch of each vm that is over here: nothing starts at it any more, whoever asked and when.
+    /// Epoch tombstones: the newest ended epoch of each VM. No start at that epoch or an older one executes.
     pub(super) over: BTreeMap<VmId, Epoch>,
     pub(super) processes: BTreeMap<VmId, Process>,
 }
@@ -93,12 +93,12 @@ impl Watchdog {
 }
 
 impl Machine {
-    /// Whether this epoch of the vm was ended here.
+    /// Whether this epoch of the VM has ended here.
     pub(super) fn is_over(&self, vm: &VmId, epoch: Epoch) -> bool {
         self.over.get(vm).is_some_and(|&over| epoch <= over)
     }
 
-    /// Whether a vm executes there now.
+    /// Whether the VM executes here at `now`.
     pub(super) fn executes(&self, vm: &VmId, now: u64) -> bool {
         let alive = |process: &Process| process.dies_at.is_none_or(|at| at > now);
         self.up && self.suspended_until <= now && self.processes.get(vm).is_some_and(alive)

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use blixard_types::{Incarnation, NodeId, Revision};
 
 use super::Flaw;
-use super::cluster::{MACHINES, Model, SECOND, Weather, hello, node_id, node_index, shown};
+use super::cluster::{MACHINES, Model, SECOND, FaultLevel, hello, node_id, node_index, shown};
 use super::event::{Event, Message, Step};
 use super::raft::{Output, Payload, Raft, RaftMessage};
 use crate::fencing::assignment::{AssignmentSet, assignments_of};
-use crate::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings};
+use crate::fencing::grant::{Grant, GrantContent, Heartbeat, Pace};
 use crate::fencing::{GrantDenied, LeaderLeases};
 use crate::ports::BootMillis;
 use crate::scheduler;
@@ -93,7 +93,7 @@ impl Model {
                 let machine = &mut self.machines[to];
                 // A server that was removed, and does not know it, would stand for election for ever.
                 let removed = matches!(message, RaftMessage::Vote { .. })
-                    && self.weather != Weather::Storm
+                    && self.fault_level != FaultLevel::Chaos
                     && !machine.disk.voters().contains(&from);
                 if machine.disk.base.lineage != lineage || removed {
                     return;
@@ -119,7 +119,7 @@ impl Model {
         for (to, mut message) in sent {
             // A follower may learn late what is committed, or what is appended.
             if let RaftMessage::Append { commit, .. } = &mut message
-                && self.weather == Weather::Storm
+                && self.fault_level == FaultLevel::Chaos
             {
                 if self.entries_wait(node) {
                     continue;
@@ -148,7 +148,7 @@ impl Model {
         }
         if output.elected {
             self.note("elected");
-            self.say(|| format!("{} leads term {}", node + 1, self.machines[node].disk.term));
+            self.log_trace(|| format!("{} leads term {}", node + 1, self.machines[node].disk.term));
         }
         self.apply(node);
         let machine = &self.machines[node];
@@ -288,7 +288,7 @@ impl Model {
         let content = if held.is_some() { GrantContent::Unchanged } else { GrantContent::Whole(set.clone()) };
         leading.granted.insert(to, ((incarnation, revision), set));
         let term = stamp.term;
-        let pace = HostTimings::of(&state.fencing.timings);
+        let pace = Pace::of(&state.fencing.timings);
         let grant = Grant { n: heartbeat.n, term, incarnation, revision, lease_ms, pace, content };
         let (daemon, delay) = (heartbeat.daemon, self.task());
         self.step(node, delay, Step::SendGrant { node: to, daemon, grant: grant.into() });

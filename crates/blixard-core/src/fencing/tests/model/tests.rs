@@ -1,7 +1,7 @@
 //! Runs: storms that break nothing, flaws that are found, budgets that kill nothing.
 
 use super::Flaw;
-use super::cluster::{Model, SECOND, VMS, Weather, node_index};
+use super::cluster::{Model, SECOND, VMS, FaultLevel, node_index};
 
 /// How long things go wrong, and how long everything may take to be as it should afterwards.
 const STORM_ENDS: u64 = 100 * SECOND;
@@ -24,15 +24,15 @@ fn few() -> std::ops::Range<u64> {
     all.start..all.end.min(all.start + 20)
 }
 
-fn new(seed: u64, flaw: Option<Flaw>, weather: Weather) -> Model {
-    let mut model = Model::new(seed, flaw, weather);
+fn new(seed: u64, flaw: Option<Flaw>, fault_level: FaultLevel) -> Model {
+    let mut model = Model::new(seed, flaw, fault_level);
     model.trace = std::env::var_os("BLIXARD_LEASE_TRACE").is_some();
     model
 }
 
 /// What a storm with this seed has come to.
 fn storm(seed: u64, flaw: Option<Flaw>) -> (Model, Result<(), String>) {
-    let mut model = new(seed, flaw, Weather::Storm);
+    let mut model = new(seed, flaw, FaultLevel::Chaos);
     model.run_until(STORM_ENDS);
     model.heal();
     // What was on its way for long still comes.
@@ -74,7 +74,7 @@ fn at_most_one_machine_executes_a_vm_and_in_the_end_each_runs_once() {
 
 /// What the oracle finds, in the storm or of what comes late.
 fn violation(seed: u64, flaw: Flaw) -> Option<String> {
-    let mut model = new(seed, Some(flaw), Weather::Storm);
+    let mut model = new(seed, Some(flaw), FaultLevel::Chaos);
     model.run_until(STORM_ENDS);
     model.heal();
     model.run_until(STORM_ENDS + 30 * SECOND);
@@ -155,7 +155,7 @@ fn a_start_that_outlives_its_epoch_is_found() {
 #[test]
 fn what_the_times_allow_for_kills_no_vm() {
     for seed in few() {
-        let mut model = new(seed, None, Weather::Budget);
+        let mut model = new(seed, None, FaultLevel::Budget);
         model.run_until(30 * SECOND);
         for _ in 0..10 {
             let leader = model.leader().unwrap();
@@ -173,7 +173,7 @@ fn what_the_times_allow_for_kills_no_vm() {
 #[test]
 fn a_leader_that_has_stalled_moves_nobody() {
     for seed in few() {
-        let mut model = new(seed, None, Weather::Calm);
+        let mut model = new(seed, None, FaultLevel::Calm);
         model.run_until(40 * SECOND);
         let before = VMS.map(|name| model.host_of(name));
         model.stall_servers(20 * SECOND);
