@@ -1,4 +1,4 @@
-//! Builders shared by the tests of this crate: small words for vms, hosts and commands.
+//! Test fixtures: short constructors for VMs, hosts and commands.
 
 use blixard_types::spec::{Share, ShareProtocol, Volume, VolumeKind};
 use blixard_types::{
@@ -18,9 +18,9 @@ use crate::state_machine::state::{
 };
 use crate::state_machine::version::SUPPORTED_VERSIONS;
 
-/// The platform of every host and vm that says nothing else.
+/// The default platform of hosts and VMs.
 pub(crate) const SYSTEM: &str = "x86_64-linux";
-/// The source of every vm that says nothing else.
+/// The default source of VMs.
 pub(crate) const SOURCE: &str = "git+https://example.org/machines";
 
 pub(crate) fn vm(text: &str) -> VmId {
@@ -43,7 +43,7 @@ pub(crate) fn closure(name: &str) -> ClosureRef {
     Manifest::new(path, vec![record]).unwrap().closure_ref().unwrap()
 }
 
-/// A spec that takes exactly this much memory of a host, and one vcpu.
+/// A spec with one vCPU that uses exactly this much host memory.
 pub(crate) fn spec(memory_mib: u64) -> Spec {
     let mut spec = Spec::minimal(1, memory_mib);
     spec.resources.overhead_mib = 0;
@@ -66,7 +66,7 @@ pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
     }
 }
 
-/// The daemon of a node that was started as its `start`-th.
+/// The ID of a node's daemon after its `start`-th start.
 pub(crate) fn daemon(node: u64, start: u64) -> DaemonId {
     DaemonId((u128::from(node) << 64 | u128::from(start)).to_be_bytes())
 }
@@ -112,7 +112,7 @@ pub(crate) fn report_of(node: u64, daemon: DaemonId, name: &str, epoch: u64, rep
     }
 }
 
-/// Counts the reports of a test, as a daemon does its own.
+/// The next report sequence number of this test.
 fn next() -> u64 {
     thread_local!(static SENT: std::cell::Cell<u64> = const { std::cell::Cell::new(0) });
     SENT.with(|sent| {
@@ -125,7 +125,7 @@ pub(crate) fn starting(generation: u64) -> VmReport {
     VmReport::Starting { generation: GenerationNumber(generation) }
 }
 
-/// This host, or none, is to have a copy of what a vm runs.
+/// Sets or clears the host for the standby copy of a VM.
 pub(crate) fn standby(name: &str, epoch: u64, node: Option<u64>) -> Command {
     let (vm, epoch, node) = (vm(name), Epoch(epoch), node.map(NodeId));
     Command::Placement(PlacementCommand::SetStandby { vm, epoch, node })
@@ -178,19 +178,19 @@ pub(crate) fn forget_volumes(name: &str, volume: Option<&str>) -> Command {
     Command::Volume(VolumeCommand::Forget { vm: vm(name), volume })
 }
 
-/// The first daemon of a node says that it has removed a volume.
+/// The first daemon of a node reports that it has deleted a volume.
 pub(crate) fn volume_gone(node: u64, name: &str, volume: &str, instance: u64) -> Command {
     report(node, name, instance, VmReport::VolumeGone { volume: volume.parse().unwrap() })
 }
 
 const AUTHORITY: LeaderStamp = LeaderStamp { incarnation: Incarnation(1), term: 1 };
 
-/// A host is given up.
+/// The leader declares a host lost.
 pub(crate) fn lost(node: u64) -> Command {
     Command::Fence(FenceCommand::NodeLost { node: NodeId(node), stamp: AUTHORITY })
 }
 
-/// A host that was given up is back.
+/// A lost host is back.
 pub(crate) fn back(node: u64) -> Command {
     Command::Fence(FenceCommand::NodeBack { node: NodeId(node), stamp: AUTHORITY })
 }
@@ -211,19 +211,19 @@ pub(crate) fn session(node: u64, start: u64, facts: NodeFacts) -> Command {
     Command::OpenSession { node: NodeId(node), daemon: daemon(node, start), boot: "boot".to_owned(), facts }
 }
 
-/// A state, and the log that makes it: every command gets the next position and a request id of its own.
+/// A state with an implicit log. Each command gets the next position and a unique request ID.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Cluster {
     pub(crate) state: ClusterState,
     pub(crate) index: u64,
     /// The time stamped on the next commands.
     pub(crate) at: UnixMillis,
-    /// Who asks for the next commands.
+    /// The principal of the next commands.
     pub(crate) by: Option<Principal>,
 }
 
 impl Cluster {
-    /// An initialised cluster with these hosts, each with its memory and its first daemon.
+    /// An initialised cluster with these hosts (ID and memory), each with a session of its first daemon.
     pub(crate) fn with_hosts(hosts: &[(u64, u64)]) -> Self {
         let mut cluster = Self::default();
         cluster.ok(Command::InitCluster {
@@ -238,7 +238,7 @@ impl Cluster {
         cluster
     }
 
-    /// Every host says that it holds a lease, if leases are required.
+    /// Arms the fence of every host, if leases are required.
     pub(crate) fn arm(&mut self) {
         let Some(held) = self.state.fencing.since else { return };
         let open: Vec<_> = self.state.unfenced().collect();
@@ -268,7 +268,7 @@ impl Cluster {
         self.apply(command).unwrap_or_else(|refused| panic!("refused: {refused}"))
     }
 
-    /// The host that is to have a copy gets it, or says why not.
+    /// Applies a standby change, and then the standby host's report of success or failure.
     pub(crate) fn copy(&mut self, change: &StandbyChange, last_error: Option<&str>) {
         let StandbyChange { vm, epoch, node } = change.clone();
         self.ok(Command::Placement(PlacementCommand::SetStandby { vm: vm.clone(), epoch, node }));
@@ -277,7 +277,7 @@ impl Cluster {
         self.ok(report(standby.node.0, &name, standby.epoch.0, copied(target, last_error)));
     }
 
-    /// Deploys one vm with this runner and spec.
+    /// Deploys one VM with this runner and spec.
     #[track_caller]
     pub(crate) fn deploy(&mut self, name: &str, runner: &str, spec: Spec) -> Outcome {
         self.ok(deploy(vec![definition(name, runner, spec)]))

@@ -1,65 +1,64 @@
-//! The times of a lease, and the inequalities that keep them safe.
+//! Lease timings, and the inequalities that make them safe.
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// How far the rate of a clock may be off, as one part in this many (ρ = 0.01).
+/// Maximum clock rate error, as one part in this many (ρ = 0.01).
 pub const CLOCK_RATE_ERROR: u64 = 100;
 
-/// A round trip between two nodes that the times allow for, in milliseconds.
+/// The round-trip time between two nodes that the timings tolerate.
 pub const ROUND_TRIP_MS: u64 = 50;
 
-/// A pause of a daemon that the times allow for, in milliseconds.
+/// The daemon pause that the timings tolerate.
 pub const PAUSE_MS: u64 = 500;
 
-/// What a host needs to get a grant over a new stream, in milliseconds.
+/// The time that a host needs to get a grant over a new stream.
 const RECONNECT_MS: u64 = 2 * ROUND_TRIP_MS + PAUSE_MS;
 
-/// What a grant may take on a machine that does much else, in milliseconds: it needs a quorum round.
+/// The time that a grant, including its quorum round, may take on a busy node.
 const ANSWER_MS: u64 = 300;
 
-/// The least G, in milliseconds: what the kernel and PID 1 took at worst in `fence_under_load` was 123 ms, after
-/// the death of the holder; one that is stopped is ended 50 ms after its deadline.
+/// Minimum G. In `fence_under_load`, the kernel and PID 1 took at most 123 ms after the lease watchdog died. A stopped
+/// watchdog is killed 50 ms after its deadline.
 pub const LEAST_GRACE_MS: u64 = 200;
 
-/// Longest time in the configuration: a day.
+/// Maximum for any configured timing: one day.
 const LONGEST_MS: u64 = 86_400_000;
 
-/// How often a host asks, how long it may run what it was granted, and when it is given up.
+/// How often a host sends heartbeats, how long its lease lasts, and when it is declared lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct LeaseTimings {
-    /// Pause between two heartbeats of a host, in milliseconds.
+    /// Interval between two heartbeats of a host.
     pub heartbeat_ms: u64,
-    /// L: how long a lease lasts from the sending of its heartbeat, in milliseconds.
+    /// L: the lease duration, counted from when the heartbeat was sent.
     pub lease_ms: u64,
-    /// G: how long the kernel may take to end everything once a lease is over, in milliseconds.
+    /// G: the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
-    /// W: how long a host is silent before it is given up, in milliseconds.
+    /// W: the time without a heartbeat after which a host is declared lost.
     #[serde(rename = "silenceMs")]
     pub heartbeat_timeout_ms: u64,
-    /// How often the leader looks, in milliseconds; also the room for rounding.
+    /// How often the leader checks the timeouts. Also the margin for rounding.
     pub tick_ms: u64,
-    /// How long the servers take to have a leader again, in milliseconds.
+    /// The time that the servers need to elect a new leader.
     pub election_ms: u64,
 }
 
-/// Times that go together.
+/// A consistent set of lease timings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Profile {
-    /// A vm is started elsewhere about 4.4 s after its host dies.
+    /// A VM starts elsewhere about 4.4 s after its host fails.
     Fast,
-    /// About 9.5 s.
+    /// Failover takes about 9.5 s.
     #[default]
     Default,
-    /// Under 45 s: for hosts far apart.
+    /// Failover takes under 45 s. For hosts that are far apart.
     Relaxed,
 }
 
 impl Profile {
-    /// Its times.
     pub const fn timings(self) -> LeaseTimings {
         match self {
             Self::Fast => LeaseTimings {
@@ -103,9 +102,9 @@ impl FromStr for Profile {
     }
 }
 
-/// A word that names no profile.
+/// An unknown profile name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no profile of leases; there are fast, default and relaxed")]
+#[error("unknown lease profile {0:?}; expected fast, default or relaxed")]
 pub struct UnknownProfile(String);
 
 impl Default for LeaseTimings {
@@ -114,18 +113,18 @@ impl Default for LeaseTimings {
     }
 }
 
-/// Why times cannot be used. Each says the numbers.
+/// Why lease timings are invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum TimingsError {
-    /// A time of nothing, or of days.
-    #[error("{name} is {ms} ms, it must be between {least_ms} and {LONGEST_MS}")]
+    /// A timing is too small, or longer than a day.
+    #[error("{name} is {ms} ms, but must be between {least_ms} and {LONGEST_MS} ms")]
     OutOfRange { name: &'static str, ms: u64, least_ms: u64 },
-    /// A host could be given up while it still runs.
+    /// A host could be declared lost while its VMs still run.
     #[error(
-        "a host is given up after {heartbeat_timeout_ms} ms of silence, but a lease of {lease_ms} ms and a grace of {grace_ms} ms, \
-         on clocks that are off by 1 % each, may last {lasts_ms} ms, and the leader looks every {tick_ms} ms: \
-         it must be at least {least_ms} ms"
+        "the heartbeat timeout of {heartbeat_timeout_ms} ms must be at least {least_ms} ms: a lease of \
+         {lease_ms} ms and a grace period of {grace_ms} ms can last {lasts_ms} ms with 1 % clock drift, \
+         and the leader checks every {tick_ms} ms"
     )]
     Unsafe {
         heartbeat_timeout_ms: u64,
@@ -135,7 +134,7 @@ pub enum TimingsError {
         tick_ms: u64,
         least_ms: u64,
     },
-    /// A lease would end although nothing is wrong.
+    /// A lease could expire on a healthy host.
     #[error(
         "a lease of {lease_ms} ms is too short for a heartbeat every {heartbeat_ms} ms: two heartbeats, an election \
          of {election_ms} ms, two round trips of {ROUND_TRIP_MS} ms and a pause of {PAUSE_MS} ms take {least_ms} ms"
@@ -144,31 +143,31 @@ pub enum TimingsError {
 }
 
 impl LeaseTimings {
-    /// How long everything that a lease allows may go on after its heartbeat was sent, as a clock that is
-    /// fast counts it while the host's is slow: (L + G)(1 + ρ)/(1 − ρ), rounded up.
+    /// How long VMs may still run after their heartbeat was sent, measured by a fast clock while the host's clock is
+    /// slow: (L + G)(1 + ρ)/(1 − ρ), rounded up.
     #[must_use]
     pub const fn lasts_ms(&self) -> u64 {
         let most = self.lease_ms.saturating_add(self.grace_ms);
         most.saturating_mul(CLOCK_RATE_ERROR + 1).div_ceil(CLOCK_RATE_ERROR - 1)
     }
 
-    /// The least W that is safe.
+    /// The smallest safe W.
     #[must_use]
     pub const fn min_heartbeat_timeout_ms(&self) -> u64 {
         self.lasts_ms().saturating_add(self.tick_ms)
     }
 
-    /// The least L with which nothing ends although nothing is wrong.
+    /// The smallest L with which the lease of a healthy host does not expire.
     #[must_use]
     pub const fn least_lease_ms(&self) -> u64 {
         let heartbeats = self.heartbeat_ms.saturating_mul(2);
         heartbeats.saturating_add(self.election_ms).saturating_add(RECONNECT_MS)
     }
 
-    /// Whether nothing can run twice, and nothing ends although nothing is wrong.
+    /// Checks safety (no VM runs twice) and liveness (no healthy host loses its lease).
     ///
     /// # Errors
-    /// The first of the rules that the times break.
+    /// Returns the first rule that the timings break.
     pub const fn check(&self) -> Result<(), TimingsError> {
         let Self { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } = *self;
         if let Err(error) = in_range("the pause between heartbeats", heartbeat_ms, 1) {
@@ -202,9 +201,9 @@ impl LeaseTimings {
     }
 }
 
-/// How long a heartbeat may go without an answer before its stream is given up, in milliseconds: the other end may be a machine
-/// that is off, which nobody tells. Two more heartbeats may be sent, as far as that leaves time for a new stream within the
-/// lease, which runs from the heartbeat before.
+/// How long a host waits for a grant before it drops the stream, in milliseconds. The peer may be powered off, which
+/// produces no error. The timeout allows two more heartbeats, but leaves time to reconnect within the lease, which runs
+/// from the previous heartbeat.
 #[must_use]
 pub fn timeout_ms(heartbeat_ms: u64, lease_ms: Option<u64>) -> u64 {
     let left = lease_ms.unwrap_or(u64::MAX).saturating_sub(heartbeat_ms).saturating_sub(RECONNECT_MS);
@@ -223,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_leader_is_given_up_after_the_election_and_in_time_for_the_next_one() {
+    fn stream_timeout_covers_election_and_leaves_reconnect_time() {
         for heartbeat_ms in [100, 300, 500, 5000] {
             let timings = LeaseTimings { heartbeat_ms, ..Profile::Fast.timings() };
             let lease_ms = timings.least_lease_ms();
@@ -235,16 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn every_profile_keeps_the_inequalities() {
+    fn every_profile_is_valid() {
         for profile in [Profile::Fast, Profile::Default, Profile::Relaxed] {
             assert_eq!(profile.timings().check(), Ok(()), "{profile:?}");
         }
         assert_eq!("relaxed".parse(), Ok(Profile::Relaxed));
-        insta::assert_snapshot!("slow".parse::<Profile>().unwrap_err(), @r#""slow" is no profile of leases; there are fast, default and relaxed"#);
+        insta::assert_snapshot!("slow".parse::<Profile>().unwrap_err(), @r#"unknown lease profile "slow"; expected fast, default or relaxed"#);
     }
 
     #[test]
-    fn times_that_break_a_rule_are_refused_with_their_numbers() {
+    fn stored_text_of_timing_errors_is_stable() {
         let mut timings = LeaseTimings { heartbeat_timeout_ms: 7000, ..LeaseTimings::default() };
         insta::assert_snapshot!(timings.check().unwrap_err(), @"a host is given up after 7000 ms of silence, but a lease of 6000 ms and a grace of 1000 ms, on clocks that are off by 1 % each, may last 7142 ms, and the leader looks every 250 ms: it must be at least 7392 ms");
         timings = LeaseTimings { lease_ms: 2500, ..LeaseTimings::default() };
@@ -254,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bounds_are_exact() {
+    fn bounds_are_exact() {
         let timings = LeaseTimings::default();
         let exactly = LeaseTimings { heartbeat_timeout_ms: timings.min_heartbeat_timeout_ms(), ..timings };
         assert_eq!(exactly.check(), Ok(()));

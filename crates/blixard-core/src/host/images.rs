@@ -1,4 +1,4 @@
-//! From a spec to the images that its runner opens on this host. Pure.
+//! Maps a spec to the volume images that its runner opens on this host.
 
 use blixard_types::spec::{Volume, VolumeKind};
 use blixard_types::{Epoch, VolumeName};
@@ -7,13 +7,13 @@ use crate::fencing::assignment::RunIntent;
 use crate::host::unit::HostLayout;
 use crate::ports::volumes::{ImageOrigin, VolumeImage};
 
-/// Why a vm cannot be started here, whatever its host does.
+/// Why a volume of a VM has no image on this host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoImage {
-    /// A grant that says nothing of a local volume.
-    #[error("nothing is granted of volume {0}")]
+    /// The grant has no instance for a local volume.
+    #[error("the grant has no instance of volume {0}")]
     NotGranted(VolumeName),
-    /// This host's configuration does not name it.
+    /// The shared volume is not in this host's configuration.
     #[error("this host does not have the shared volume {0}")]
     NotShared(VolumeName),
 }
@@ -21,7 +21,7 @@ pub enum NoImage {
 /// The images of a run.
 ///
 /// # Errors
-/// When one of them is not this host's.
+/// Fails if a volume is not available on this host.
 pub fn images(epoch: Epoch, run: &RunIntent, layout: &HostLayout) -> Result<Vec<VolumeImage>, NoImage> {
     let named = run.spec.volumes.iter().filter_map(|volume| Some((volume.volume_name()?, volume)));
     named.map(|(name, volume)| image(name, volume, (epoch, run), layout)).collect()
@@ -48,7 +48,7 @@ fn image(
     Ok(VolumeImage { name, image, size_mib, origin, fs_type, label })
 }
 
-/// What a runner may write to outside of its own directories.
+/// The paths of shared volumes, which the runner may write to in addition to its own directories.
 #[must_use]
 pub fn shared_paths(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     let shared = run.spec.volumes_of(VolumeKind::Shared);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_volume_has_its_origin() {
+    fn image_origin_follows_volume_kind() {
         let mut layout = HostLayout::default();
         let media: VolumeName = "media".parse().unwrap();
         assert_eq!(images(Epoch(7), &run(), &layout), Err(NoImage::NotShared(media.clone())));

@@ -1,8 +1,9 @@
 //! How a host reports a guest that it killed because the guest did not shut down on request.
 //!
 //! The report is `Failed` with generation 0, which no VM has. Every released server applies that as the end of the
-//! epoch, stores the reason, and counts no failure. A new kind of report would need new rules ([`crate::state_machine::version`]), and
-//! after those a cluster cannot be downgraded. Views show such an end as a stop with a reason.
+//! epoch, stores the reason, and counts no failure. A new kind of report would need a new state machine version
+//! ([`crate::state_machine::version`]), after which a cluster cannot be downgraded. Views show such an end as a stop
+//! with a reason.
 
 use blixard_types::GenerationNumber;
 

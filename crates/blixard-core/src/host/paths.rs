@@ -1,4 +1,4 @@
-//! Where a host keeps what belongs to vms, and what it has for them.
+//! The directories and resources that a host provides to VMs.
 
 use std::collections::BTreeMap;
 
@@ -9,26 +9,26 @@ use blixard_types::{Spec, VmId, VolumeName};
 use crate::ports::units::Credential;
 use crate::state_machine::state::Sharing;
 
-/// Where a host keeps what belongs to vms.
+/// A host's directories and resources for VMs. All paths are absolute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostLayout {
-    /// What outlives a start, absolute.
+    /// Directory for data that persists across starts.
     pub state_dir: String,
-    /// What does not, absolute, below `/run`, and not below the daemon's own directory there.
+    /// Directory for data that does not. It is under `/run`, but outside the daemon's own runtime directory.
     pub runtime_dir: String,
-    /// The bridge that taps are put on whose interface names none.
+    /// The default bridge for tap interfaces.
     pub bridge: Option<String>,
-    /// The program `blixard-lease`, absolute: it executes every vm's program, if that may still start.
+    /// Path of `blixard-lease`. It executes each VM's program, provided that the VM may still start.
     pub lease_program: String,
-    /// Where the epochs are written that are over, absolute. It outlives the daemon, and no boot.
+    /// Directory of the epoch tombstones. It survives a daemon restart, but not a reboot.
     pub epochs_dir: String,
-    /// Where the shared volumes are that this host has.
+    /// Paths of the shared volumes on this host.
     pub shared: BTreeMap<VolumeName, String>,
-    /// What of its directories vms may share.
+    /// Which host directories VMs may share.
     pub sharing: Sharing,
-    /// The program that serves a directory by virtiofs, absolute; if there is one, `sharing` says so.
+    /// Path of virtiofsd. `sharing` records whether it exists.
     pub virtiofsd: String,
-    /// Where secrets of vms are, absolute: a folder each tenant.
+    /// Directory of VM credentials, with one subdirectory per tenant.
     pub credentials_dir: String,
 }
 
@@ -51,27 +51,27 @@ impl Default for HostLayout {
 }
 
 impl HostLayout {
-    /// The directory of the directories that vms' runners are started in: a folder each tenant.
+    /// The parent of all VM state directories, with one subdirectory per tenant.
     pub fn vms_dir(&self) -> String {
         format!("{}/vms", self.state_dir)
     }
 
-    /// The directory a vm's runner is started in.
+    /// The working directory of a VM's runner.
     pub fn vm_state_dir(&self, vm: &VmId) -> String {
         format!("{}/{}/{}", self.vms_dir(), vm.tenant(), vm.name())
     }
 
-    /// The file with the newest epoch of a vm that is over.
+    /// Path of a VM's epoch tombstone.
     pub fn epoch_mark(&self, vm: &VmId) -> String {
         format!("{}/{}", self.epochs_dir, RunUnitName::of(vm))
     }
 
-    /// The directory for a vm's sockets.
+    /// The directory for a VM's sockets.
     pub fn vm_runtime_dir(&self, vm: &VmId) -> String {
         format!("{}/{}/{}", self.runtime_dir, vm.tenant(), vm.name())
     }
 
-    /// The secrets of a vm. They are its tenant's: no spec names one of another.
+    /// The credentials of a VM. They come from its tenant's directory, and a spec cannot name those of another tenant.
     pub(crate) fn credentials(&self, vm: &VmId, spec: &Spec) -> Vec<Credential> {
         let file = |source: &String| format!("{}/{}/{source}", self.credentials_dir, vm.tenant());
         let credential =

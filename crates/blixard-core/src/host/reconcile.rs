@@ -1,10 +1,10 @@
-//! The host's plan: what it does next about each vm, from what it is granted and what it sees.
+//! The host's reconcile plan: the next action for each VM, given the assignments and the observed units.
 //!
-//! Owns: when to start, stop, adopt and report. Refuses to know: systemd, Nix, the network; and what
-//! an operation in flight is doing (a busy vm is left alone until it is done, or nobody wants it any more).
+//! It decides when to start, stop, adopt and report. A VM with an operation in flight is left alone until the operation
+//! finishes or becomes obsolete. Out of scope: systemd, Nix and the network.
 //!
-//! The plan is level-triggered: it looks at what is, never at what happened, so that a lost signal, a
-//! lost report or a restarted daemon is mended by looking again.
+//! The plan is level-triggered. It depends on the current state and never on events, so the next pass repairs a lost
+//! signal, a lost report or a daemon restart.
 
 mod health;
 mod prepare;
@@ -27,35 +27,35 @@ use health::{Health, health};
 pub use prepare::{Preparation, Prepared};
 pub use work::Work;
 
-/// What a daemon remembers of a vm. It is lost with the daemon, and nothing is started because of it.
+/// A daemon's in-memory state of a VM. It is lost when the daemon exits, and it never causes a start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VmMemory {
-    /// Whether an operation is in flight.
+    /// The operation in flight.
     pub work: Work,
-    /// What this daemon has started, or found running and adopted, and since when it knows of it.
+    /// The run that this daemon started or adopted.
     pub running: Option<Started>,
-    /// How that ended, once no process is left.
+    /// How that run ended. Set once no process is left.
     pub ended: Option<Ended>,
-    /// Since when the hypervisor has been active without a break.
+    /// The hypervisor's current period of uninterrupted activity.
     pub active: Option<ActiveSpell>,
-    /// What the checks said last.
+    /// The latest result of the health checks.
     pub checks: Checks,
-    /// The placement whose run was ended with the host's lease.
+    /// The epoch whose run was killed when the host's lease expired.
     pub fenced: Option<Epoch>,
-    /// The placement after which its files were removed.
+    /// The epoch after which the VM's files were deleted.
     pub discarded: Option<Epoch>,
-    /// The volumes that were removed, with the placements that they were made for.
+    /// The volume instances that were deleted.
     pub deleted: BTreeSet<(VolumeName, Epoch)>,
-    /// The generation whose closure was not in the store when it was to be started.
+    /// The generation whose closure was missing from the store at its start.
     pub lacking: Option<(Epoch, GenerationNumber)>,
-    /// How far the host is with the generation that is to run in place of the one that does.
+    /// Progress in prefetching the generation that will replace the running one.
     pub preparation: Option<Preparation>,
     /// The newest report that the servers have accepted.
     pub acknowledged: Option<(Epoch, VmReport)>,
 }
 
 impl VmMemory {
-    /// Whether an operation is in flight, or a preparation.
+    /// Whether an operation or a prefetch is in flight.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.work != Work::Idle || self.preparation.as_ref().is_some_and(Preparation::is_under_way)
@@ -65,79 +65,74 @@ impl VmMemory {
 /// A generation that was started at an epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Started {
-    /// The placement.
     pub epoch: Epoch,
-    /// What runs.
     pub generation: GenerationNumber,
-    /// When.
+    /// When this daemon started or adopted the run.
     pub at: BootMillis,
 }
 
-/// A run that has ended; no process of it is left.
+/// A run that has ended. None of its processes is left.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ended {
-    /// The placement.
     pub epoch: Epoch,
-    /// What ran; 0, which no generation has, if it was told to stop.
+    /// The generation that ran, or 0 if the run was stopped on request.
     pub generation: GenerationNumber,
-    /// How.
     pub exit: Exit,
-    /// Why.
     pub reason: String,
 }
 
-/// How a run has ended.
+/// How a run ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// As it should not have, or as it was told.
+    /// It failed, or was stopped on request.
     Failed,
-    /// Its host could not run it, which says nothing of the vm.
+    /// The host could not run it. This does not count against the VM.
     HostFailed,
-    /// It was to run once, and has done so.
+    /// A task finished successfully.
     Succeeded,
-    /// It was asked to shut down, did not, and was killed.
+    /// The guest did not shut down on request, and was killed.
     Killed,
 }
 
 impl Ended {
     fn as_told(epoch: Epoch) -> Self {
-        Self::told(epoch, "it was told to stop")
+        Self::told(epoch, "stopped on request")
     }
 
-    /// Not a failure of the vm: it is placed anew at once.
+    /// Not a failure of the VM, so it is rescheduled immediately.
     fn with_the_lease(epoch: Epoch) -> Self {
-        Self::told(epoch, "the lease of its host was over")
+        Self::told(epoch, "the host's lease expired")
     }
 
     fn told(epoch: Epoch, reason: &str) -> Self {
         Self { epoch, generation: TOLD_TO_STOP, exit: Exit::Failed, reason: reason.to_owned() }
     }
 
-    /// A run that did not go well.
+    /// A run that failed.
     #[must_use]
     pub fn failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
         Self { epoch, generation, exit: Exit::Failed, reason }
     }
 
-    /// A run that its host could not begin, for reasons of its own or of others.
+    /// A run that could not start because of the host or another node.
     #[must_use]
     pub fn host_failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
         Self { epoch, generation, exit: Exit::HostFailed, reason }
     }
 
-    /// A daemon before this one has ended it, and what it was to say is not known any more.
+    /// A run that a previous daemon ended. Its result is no longer known.
     #[must_use]
     pub fn before(epoch: Epoch) -> Self {
-        Self::told(epoch, "it was ended before the daemon began")
+        Self::told(epoch, "ended before the daemon started")
     }
 
-    /// Whether it was made to end, by its servers or by the end of the host's lease.
+    /// Whether the run was stopped by the servers or by the expiry of the host's lease.
     #[must_use]
     pub fn was_told(&self) -> bool {
         self.generation == TOLD_TO_STOP
     }
 
-    fn last_word(&self) -> VmReport {
+    fn final_report(&self) -> VmReport {
         match self.exit {
             Exit::Killed => VmReport::Failed { generation: TOLD_TO_STOP, reason: self.reason.clone() },
             _ if self.was_told() => VmReport::Stopped,
@@ -150,92 +145,79 @@ impl Ended {
     }
 }
 
-/// A time in which a hypervisor ran without a break.
+/// A period in which a hypervisor ran without interruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ActiveSpell {
-    /// Its process.
     pub main_pid: Option<u32>,
     /// systemd's count of restarts.
     pub restarts: u32,
-    /// When it was first seen.
+    /// When the period was first observed.
     pub since: BootMillis,
 }
 
-/// What the checks of a vm said last.
+/// The latest result of a VM's health checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Checks {
-    /// They were not asked in this spell.
+    /// The checks have not run in the current active period.
     #[default]
     NotAsked,
     /// All passed.
     Passed,
-    /// One did not.
+    /// At least one failed.
     Failed {
-        /// Why.
         reason: String,
-        /// When.
         at: BootMillis,
     },
 }
 
-/// What to do about one vm.
+/// The next action for one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Fetch the closure from other nodes, and root it.
+    /// Fetch the closure from other nodes, and add a GC root.
     Fetch {
-        /// The placement.
         epoch: Epoch,
-        /// What to fetch.
         run: Box<RunIntent>,
     },
-    /// Give the fetch up.
+    /// Cancel the fetch.
     CancelFetch,
-    /// Make sure that a closure is there and rooted, while the generation before it or the vm's own host runs on.
+    /// Prefetch and root a closure while the VM keeps running, on its previous generation or on another host.
     Prepare {
-        /// The placement.
         epoch: Epoch,
-        /// What may run next.
+        /// The closure that may run next.
         wanted: Box<WantedClosure>,
-        /// Whether what is not there is fetched: that it is missing has been said then.
+        /// Whether to fetch missing paths. Set once their absence has been reported.
         fetch: bool,
     },
-    /// Make sure the closure is there and rooted, and start the unit.
+    /// Verify and root the closure, and start the unit.
     Start {
-        /// The placement.
         epoch: Epoch,
-        /// What to run.
         run: Box<RunIntent>,
     },
-    /// Give the start up: stop what it has begun.
+    /// Cancel the start, and stop anything that it has launched.
     CancelStart,
-    /// Stop the unit until no process is left.
+    /// Stop the unit, and wait until no process is left.
     Stop(StopCause),
-    /// Ask the guest to shut down, give it its time, then stop the unit.
+    /// Ask the guest to shut down, wait up to its stop timeout, then stop the unit.
     Shutdown {
-        /// How it is asked.
         ask: Box<GracefulStop>,
-        /// Why it is stopped.
         cause: StopCause,
     },
-    /// Run the checks.
+    /// Run the health checks.
     Probe(Box<RunIntent>),
-    /// Remove the files of a vm that goes away.
+    /// Delete the files of a VM that is being deleted.
     Discard {
-        /// Its last placement, which is over.
+        /// Its last epoch, which has ended.
         epoch: Epoch,
     },
-    /// Remove a volume.
+    /// Delete a volume instance.
     DeleteVolume {
-        /// Which.
         volume: VolumeName,
-        /// The placement that it was made for.
+        /// The epoch that the instance was created for.
         instance: Epoch,
     },
-    /// Tell the servers.
+    /// Send a report to the servers.
     Report {
-        /// The placement.
         epoch: Epoch,
-        /// What.
         report: VmReport,
     },
 }
@@ -243,28 +225,28 @@ pub enum Action {
 /// Why a unit is stopped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StopCause {
-    /// No assignment speaks of it.
+    /// The VM is not assigned to this host.
     Orphan,
-    /// It runs at an epoch that is over.
+    /// The unit belongs to an epoch that has ended.
     Withdrawn,
     /// Another generation or epoch should run.
     Replaced,
-    /// It has ended by itself or is told to: make sure of it, and remember why.
+    /// The run has exited or must stop. Ensure that no process is left, and record why.
     Ended(Ended),
 }
 
-/// The next step of every vm.
+/// The next step for every VM.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct HostPlan {
-    /// What to do, at most one action for each vm.
+    /// At most one action per VM.
     pub actions: BTreeMap<VmId, Action>,
-    /// The vms whose preparations are for nothing, and given up.
+    /// The VMs whose prefetch is obsolete and must be cancelled.
     pub obsolete: BTreeSet<VmId>,
-    /// When to plan again although nothing has changed.
+    /// When to plan again even if nothing changes.
     pub again_at: Option<BootMillis>,
 }
 
-/// Plans the next step of every vm that is granted or seen.
+/// Plans the next step for every VM that is assigned or has a unit.
 #[must_use]
 pub fn plan(
     granted: &AssignmentSet,
@@ -323,7 +305,7 @@ enum Step {
     Wait(Option<BootMillis>),
 }
 
-/// No process of the vm is left, and none will come.
+/// Only called when the VM has no process and cannot get one.
 fn discard(epoch: Epoch, memory: &VmMemory) -> Step {
     if memory.discarded == Some(epoch) {
         report(memory, epoch, VmReport::FilesGone, None)
@@ -332,7 +314,7 @@ fn discard(epoch: Epoch, memory: &VmMemory) -> Step {
     }
 }
 
-/// Nothing of the vm that is here has these volumes.
+/// Only called for volumes that no local run of the VM uses.
 fn delete_volumes(
     volumes: &BTreeMap<VolumeName, Epoch>,
     memory: &VmMemory,
@@ -360,8 +342,8 @@ fn step(
         return unit.map_or(Step::Wait(None), |_| Step::Do(Action::Stop(StopCause::Orphan)));
     };
     let epoch = assignment.epoch;
-    // Once this daemon has remembered an end it may have reported it, and what follows the epoch may run
-    // elsewhere. Then the epoch is over for good, even if a grant made before says to run the vm.
+    // Once this daemon has recorded an end, it may have reported it, and the next epoch may run elsewhere. So the epoch
+    // has ended permanently, even if an older grant still assigns the VM.
     let ended = memory.ended.as_ref().filter(|ended| ended.epoch == epoch);
     match (&assignment.intent, unit, ended) {
         (_, Some(_), Some(_)) => Step::Do(Action::Stop(StopCause::Withdrawn)),
@@ -369,7 +351,7 @@ fn step(
             report(memory, epoch, VmReport::Stopped, None)
         }
         (Intent::Stop, _, None) => Step::Do(stop(epoch, unit, StopCause::Ended(Ended::as_told(epoch)))),
-        (_, None, Some(ended)) => report(memory, epoch, ended.last_word(), None),
+        (_, None, Some(ended)) => report(memory, epoch, ended.final_report(), None),
         (_, _, None) if memory.fenced == Some(epoch) => {
             Step::Do(Action::Stop(StopCause::Ended(Ended::with_the_lease(epoch))))
         }
@@ -385,8 +367,8 @@ fn step(
     }
 }
 
-/// Stops a vm: gracefully where the run is one of the epoch in force. A run of another epoch may go on
-/// elsewhere by now, so it gets no time.
+/// Stops a VM, gracefully if the run belongs to the current epoch. A run of another epoch is killed immediately,
+/// because its successor may already run elsewhere.
 fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) -> Action {
     match unit.filter(|unit| unit.epoch == Some(epoch)).and_then(graceful_stop) {
         Some(ask) => Action::Shutdown { ask: Box::new(ask), cause },
@@ -394,11 +376,11 @@ fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) -> Action {
     }
 }
 
-/// The vm should run and has no unit: it was never started here, or it has vanished.
+/// The VM should run but has no unit: it was never started here, or its unit is gone.
 fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
     let ours = |started: Started| started.epoch == epoch && started.generation == run.generation;
     if memory.running.is_some_and(ours) {
-        let reason = "its unit has ended, and systemd does not start it again".to_owned();
+        let reason = "the VM exited".to_owned();
         let ended = Ended::failed(epoch, run.generation, reason);
         return Step::Do(Action::Stop(StopCause::Ended(ended)));
     }
@@ -409,7 +391,7 @@ fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
             Step::Do(action) => Step::Do(action),
         };
     }
-    // The log says that it is being started before any process of it exists.
+    // `Starting` must be in the log before any process exists.
     let starting = VmReport::Starting { generation: run.generation };
     match report(memory, epoch, starting, None) {
         Step::Wait(_) => Step::Do(Action::Start { epoch, run: Box::new(run.clone()) }),
@@ -417,7 +399,7 @@ fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
     }
 }
 
-/// The right unit is there: report how it does.
+/// The expected unit exists. Reports its status.
 fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, now: BootMillis) -> Step {
     let generation = run.generation;
     if !unit.is_up() {
@@ -431,14 +413,14 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
     }
 }
 
-/// What has run at this epoch is about to end, or has.
+/// The run at this epoch is ending or has ended.
 fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUnit) -> Step {
     let ended = match &unit.state {
         UnitState::Ended { result } => {
-            Ended::failed(epoch, generation, format!("its unit has ended with `{result}`"))
+            Ended::failed(epoch, generation, format!("the VM exited with result `{result}`"))
         }
         UnitState::Completed => {
-            let (exit, reason) = (Exit::Succeeded, "it has run to its end".to_owned());
+            let (exit, reason) = (Exit::Succeeded, "the task completed".to_owned());
             Ended { epoch, generation, exit, reason }
         }
         UnitState::Deactivating | UnitState::Activating | UnitState::Active => return Step::Wait(None),
@@ -446,13 +428,13 @@ fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUnit) -> Step
     Step::Do(Action::Stop(StopCause::Ended(ended)))
 }
 
-/// Reports what the servers do not know yet.
+/// Sends a report unless the servers have already acknowledged it.
 fn report(memory: &VmMemory, epoch: Epoch, report: VmReport, again: Option<BootMillis>) -> Step {
     let known = memory.acknowledged.as_ref().is_some_and(|(at, what)| *at == epoch && *what == report);
     if known { Step::Wait(again) } else { Step::Do(Action::Report { epoch, report }) }
 }
 
-/// The generations whose roots the host may drop: neither kept nor running.
+/// The generations whose GC roots the host may remove: those neither retained nor running.
 #[must_use]
 pub fn stale_generations(
     rooted: &BTreeSet<(VmId, GenerationNumber)>,
@@ -465,13 +447,13 @@ pub fn stale_generations(
         let mut kept = granted.retained.get(vm).into_iter().chain(copied);
         let retained = kept.any(|kept| kept.contains(generation));
         let runs = units.get(vm).is_some_and(|unit| unit.generation.is_none_or(|runs| runs == *generation));
-        // Work may end in another generation than the unit's.
+        // An operation in flight may need a different generation than the unit's.
         retained || runs || memory.get(vm).is_some_and(VmMemory::is_busy)
     };
     rooted.iter().filter(|root| !kept(root)).cloned().collect()
 }
 
-/// The vms that have left the host for good, of those that have a directory of their own there.
+/// The VMs that have a state directory on this host but have left it permanently.
 #[must_use]
 pub fn orphaned(
     homes: &BTreeSet<VmId>,

@@ -1,4 +1,4 @@
-//! Whether a vm that runs does what it is for, by its spec's rules.
+//! Decides whether a running VM is healthy, according to its spec.
 
 use blixard_types::spec::VmKind;
 
@@ -8,25 +8,25 @@ use crate::ports::BootMillis;
 use crate::ports::units::{ObservedUnit, UnitState};
 use crate::state_machine::state::HealthStatus;
 
-/// Pause between two rounds of the checks of a vm that is not healthy yet.
+/// Interval between rounds of health checks while a VM is not healthy yet.
 const PROBE_EVERY_MS: u64 = 1000;
 
-/// What can be said of it.
+/// The result of a health evaluation.
 pub(super) enum Health {
-    /// This, until then.
+    /// The status, and when to evaluate again.
     Known(HealthStatus, Option<BootMillis>),
-    /// Nothing before the checks were asked.
-    AskChecks,
+    /// The health checks must run first.
+    RunChecks,
 }
 
-/// How it does that runs as it should.
+/// Evaluates the health of a VM whose expected unit is up.
 pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, now: BootMillis) -> Health {
-    let machine_version = &run.spec.health;
+    let policy = &run.spec.health;
     let this =
         |started: &Started| unit.epoch == Some(started.epoch) && unit.generation == Some(started.generation);
     let started = memory.running.filter(this).map_or(now, |started| started.at);
-    let deadline = BootMillis(started.0.saturating_add(machine_version.deadline_ms));
-    // What is not healthy yet is pending until its deadline and unhealthy after it.
+    let deadline = BootMillis(started.0.saturating_add(policy.deadline_ms));
+    // A VM that is not healthy yet is pending until its deadline, and unhealthy after it.
     let not_yet = |reason: &str, again: Option<BootMillis>| {
         if now < deadline {
             let again = again.map_or(deadline, |at| at.min(deadline));
@@ -37,23 +37,23 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     let same = |spell: &ActiveSpell| spell.main_pid == unit.main_pid && spell.restarts == unit.restarts;
     let spell = memory.active.filter(same).filter(|_| unit.state == UnitState::Active);
     let Some(spell) = spell else {
-        return not_yet("it was not up within its deadline", None);
+        return not_yet("did not start before the health deadline", None);
     };
-    // What runs once need not stay up.
+    // A task does not need to stay up.
     if run.spec.kind == VmKind::Task {
         return Health::Known(HealthStatus::Healthy, None);
     }
-    let steady = BootMillis(spell.since.0.saturating_add(machine_version.active_for_ms));
+    let steady = BootMillis(spell.since.0.saturating_add(policy.active_for_ms));
     if !run.spec.notify && now < steady {
-        return not_yet("it did not stay up long enough within its deadline", Some(steady));
+        return not_yet("did not stay up long enough before the health deadline", Some(steady));
     }
-    if machine_version.checks.is_empty() {
+    if policy.checks.is_empty() {
         return Health::Known(HealthStatus::Healthy, None);
     }
     match &memory.checks {
         Checks::Passed => Health::Known(HealthStatus::Healthy, None),
-        Checks::NotAsked => Health::AskChecks,
-        Checks::Failed { at, .. } if now.since(*at) >= PROBE_EVERY_MS => Health::AskChecks,
+        Checks::NotAsked => Health::RunChecks,
+        Checks::Failed { at, .. } if now.since(*at) >= PROBE_EVERY_MS => Health::RunChecks,
         Checks::Failed { reason, at } => not_yet(reason, Some(BootMillis(at.0 + PROBE_EVERY_MS))),
     }
 }

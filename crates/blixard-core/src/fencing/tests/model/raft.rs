@@ -1,5 +1,4 @@
-//! Consensus, as small as can be and still be itself: terms, votes, logs that may be cut back, quorum
-//! rounds, single-server membership changes. A disk that keeps what it was told.
+//! A minimal Raft: terms, votes, log truncation, quorum rounds and single-server membership changes, on a durable disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -24,7 +23,7 @@ pub(super) struct Entry {
 
 type Log = Rc<Vec<Rc<Entry>>>;
 
-/// What a group of servers starts from.
+/// The initial state of a group of servers.
 #[derive(Debug, Clone)]
 pub(super) struct Base {
     pub(super) lineage: u64,
@@ -78,7 +77,7 @@ pub(super) enum RaftMessage {
         log: Log,
         commit: usize,
     },
-    /// Who is asked whether it knows of a later term.
+    /// A quorum round: asks a voter whether it knows a later term.
     Ask {
         term: u64,
         round: u64,
@@ -97,7 +96,7 @@ pub(super) enum Role {
     Leader,
 }
 
-/// A server's share that a restart of its daemon loses.
+/// The volatile Raft state, which a daemon restart loses.
 #[derive(Debug)]
 pub(super) struct Raft {
     pub(super) role: Role,
@@ -108,11 +107,11 @@ pub(super) struct Raft {
     lengths: BTreeMap<usize, usize>,
     rounds: BTreeMap<usize, u64>,
     pub(super) round: u64,
-    /// Counts the times the election timer was set.
+    /// How often the election timer was reset. Identifies the current timer.
     pub(super) armed: u64,
 }
 
-/// What a server does after a message.
+/// The effects of handling a message.
 #[derive(Debug, Default)]
 pub(super) struct Output {
     pub(super) send: Vec<(usize, RaftMessage)>,
@@ -139,7 +138,7 @@ impl Raft {
         self.role == Role::Leader
     }
 
-    /// Whether an entry of the leader's own term is applied, and with it all that came before.
+    /// Whether this server leads and has applied an entry of its own term, and therefore all earlier entries.
     pub(super) fn established(&self, disk: &Disk) -> bool {
         let last = self.applied.checked_sub(1).and_then(|last| disk.log.get(last));
         self.leads() && last.is_some_and(|entry| entry.term == disk.term)
@@ -187,7 +186,7 @@ impl Raft {
         self.advance(disk);
     }
 
-    /// Whether a membership change may begin: none is on its way, and the leader's term has an entry.
+    /// Whether a membership change may start: all entries are committed, including one of the leader's term.
     pub(super) fn may_change_voters(&self, disk: &Disk) -> bool {
         self.established(disk) && self.commit == disk.log.len()
     }
@@ -204,14 +203,14 @@ impl Raft {
         others.map(|&voter| (voter, message.clone())).collect()
     }
 
-    /// Asks everybody for the newest round.
+    /// Sends the newest round to all other voters.
     pub(super) fn ask(&self, me: usize, disk: &Disk) -> Vec<(usize, RaftMessage)> {
         let message = RaftMessage::Ask { term: disk.term, round: self.round };
         let others = disk.voters().iter().filter(|&&voter| voter != me);
         others.map(|&voter| (voter, message.clone())).collect()
     }
 
-    /// The newest round that a majority has answered.
+    /// The newest round that a majority has acknowledged.
     pub(super) fn confirmed(&self, disk: &Disk) -> u64 {
         majority(disk.voters(), |voter| self.rounds.get(&voter).copied().unwrap_or_default())
     }
@@ -300,7 +299,7 @@ impl Raft {
         output
     }
 
-    /// Within a term a log only grows: a shorter one is older. One of a newer term replaces what is there.
+    /// Within a term a log only grows, so a shorter one is older. A log from a newer term replaces the local one.
     fn take_log(&mut self, disk: &mut Disk, log: &Log, commit: usize, term: u64) {
         let same_leader = disk.last_term() == term;
         if !same_leader || log.len() > disk.log.len() {

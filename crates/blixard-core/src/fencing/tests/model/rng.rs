@@ -1,4 +1,4 @@
-//! Random numbers from a seed (SplitMix64, by Sebastiano Vigna): the same seed, the same run.
+//! A deterministic random number generator (SplitMix64, by Sebastiano Vigna).
 
 #[derive(Debug, Clone)]
 pub(super) struct Rng(u64);
@@ -16,23 +16,22 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// Below `end`, which is not 0.
+    /// A number below `end`, which must not be 0.
     pub(super) fn below(&mut self, end: u64) -> u64 {
         self.next() % end
     }
 
-    /// From `low` to `high`, both included.
+    /// A number from `low` to `high`, inclusive.
     pub(super) fn range(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// Once in `n` times.
+    /// True with probability 1/`n`.
     pub(super) fn one_in(&mut self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// From a thousandth of `most` to `most`, each power of two as likely as the next: short ones are common,
-    /// long ones happen.
+    /// A log-uniform number from about `most` / 1000 to `most`, so that short delays are common and long ones occur.
     pub(super) fn spread(&mut self, most: u64) -> u64 {
         let bits = u64::from(most.ilog2());
         let power = 1_u64 << self.range(bits.saturating_sub(10), bits);

@@ -1,4 +1,4 @@
-//! The servers' part: elections, quorum rounds, grants, the leader's duties, and what is applied.
+//! Models the servers: elections, quorum rounds, grants, the leader's duties, and applying the log.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -19,7 +19,7 @@ use crate::state_machine::state::{ClusterState, LeaderStamp};
 
 const RAFT_EVERY: u64 = SECOND / 10;
 
-/// What a leader remembers besides its log.
+/// The leader's volatile state.
 #[derive(Debug)]
 pub(super) struct Leading {
     pub(super) leases: LeaderLeases,
@@ -45,7 +45,7 @@ impl Model {
             Step::RaftTick => {
                 let machine = &self.machines[node];
                 let raft = &machine.daemon.as_ref().unwrap().raft;
-                // Rounds ask again, too, for those whose answers were lost.
+                // Quorum rounds are repeated too, because replies may have been lost.
                 let (mut sent, disk) = (Vec::new(), &machine.disk);
                 if raft.leads() {
                     sent = raft.broadcast(node, disk);
@@ -91,7 +91,7 @@ impl Model {
         match message {
             Message::Raft { lineage, from, message } => {
                 let machine = &mut self.machines[to];
-                // A server that was removed, and does not know it, would stand for election for ever.
+                // A server that does not know of its removal would start elections indefinitely.
                 let removed = matches!(message, RaftMessage::Vote { .. })
                     && self.fault_level != FaultLevel::Chaos
                     && !machine.disk.voters().contains(&from);
@@ -136,7 +136,7 @@ impl Model {
         self.machines[node].daemon.as_ref().is_some_and(|daemon| daemon.entries_wait_until > self.now)
     }
 
-    /// What comes of a message or of a timeout: answers, entries to apply, a leadership to begin or to end.
+    /// Handles the effects of a message or timeout: sends replies, applies entries, and starts or ends a leadership.
     fn follow_up(&mut self, node: usize, output: Output) {
         if output.elected && self.late_entries && self.rng.one_in(2) {
             let until = self.now + self.rng.range(SECOND, 20 * SECOND);
@@ -174,7 +174,7 @@ impl Model {
         self.confirm(node);
     }
 
-    /// Applies what is committed. A flaw may change what applying means.
+    /// Applies the committed entries. An injected flaw may alter them.
     fn apply(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
@@ -222,7 +222,7 @@ impl Model {
         }
     }
 
-    /// A heartbeat comes in: its receipt is noted, and a quorum round begun after that.
+    /// Records when a heartbeat was received, and then starts a quorum round.
     fn hear(&mut self, node: usize, heartbeat: Rc<Heartbeat>) {
         let received = self.clock(node);
         let machine = &mut self.machines[node];
@@ -251,7 +251,7 @@ impl Model {
         }
     }
 
-    /// The heartbeats whose round is over are answered, each in its own time.
+    /// Schedules a grant, after a random delay, for each heartbeat whose quorum round has finished.
     fn confirm(&mut self, node: usize) {
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
@@ -320,13 +320,13 @@ impl Model {
         self.step(node, tick_ms * 1000, Step::LeaderTick);
     }
 
-    /// Between a decision and its proposal anything may happen.
+    /// Proposes after a random delay, because anything can happen between a decision and its proposal.
     pub(super) fn propose_soon(&mut self, node: usize, command: Command) {
         let (envelope, delay) = (self.envelope(command), self.task());
         self.step(node, delay, Step::Propose(envelope.into()));
     }
 
-    /// Appends where this node leads, and forwards where it does not.
+    /// Appends on the leader, and forwards to the leader elsewhere.
     fn propose(&mut self, node: usize, envelope: Rc<Envelope>) {
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
@@ -343,8 +343,8 @@ impl Model {
     }
 }
 
-/// The scheduler likes to go back to the last host, which no rule of leases relies on and which would hide
-/// what these runs look for: a vm on two hosts. So it is not told.
+/// Hides `last_host` from the scheduler. Its preference for the last host is irrelevant to the lease rules, and it
+/// would mask the violation that these runs look for: one VM on two hosts.
 fn placements(state: &ClusterState, wall: crate::ports::UnixMillis) -> Vec<Command> {
     let mut state = state.clone();
     state.vms.values_mut().for_each(|vm| vm.last_host = None);

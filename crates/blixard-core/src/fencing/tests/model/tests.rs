@@ -1,13 +1,13 @@
-//! Runs: storms that break nothing, flaws that are found, budgets that kill nothing.
+//! Model runs: faults never break the invariant, each injected flaw does, and tolerated delays kill no VM.
 
 use super::Flaw;
 use super::cluster::{Model, SECOND, VMS, FaultLevel, node_index};
 
-/// How long things go wrong, and how long everything may take to be as it should afterwards.
-const STORM_ENDS: u64 = 100 * SECOND;
+/// When fault injection ends, and when the cluster must have converged.
+const FAULTS_END: u64 = 100 * SECOND;
 const SETTLED_BY: u64 = 320 * SECOND;
 
-/// Seeds of a usual run; `BLIXARD_LEASE_SEEDS` says another number.
+/// Default number of seeds. `BLIXARD_LEASE_SEEDS` overrides it.
 const SEEDS: u64 = 34;
 
 fn seeds() -> std::ops::Range<u64> {
@@ -18,7 +18,7 @@ fn seeds() -> std::ops::Range<u64> {
     }
 }
 
-/// The seeds of runs in which little goes wrong.
+/// The seeds for runs with few faults.
 fn few() -> std::ops::Range<u64> {
     let all = seeds();
     all.start..all.end.min(all.start + 20)
@@ -30,13 +30,13 @@ fn new(seed: u64, flaw: Option<Flaw>, fault_level: FaultLevel) -> Model {
     model
 }
 
-/// What a storm with this seed has come to.
-fn storm(seed: u64, flaw: Option<Flaw>) -> (Model, Result<(), String>) {
+/// Runs one seed with all faults, heals the cluster, and returns the result.
+fn chaos_run(seed: u64, flaw: Option<Flaw>) -> (Model, Result<(), String>) {
     let mut model = new(seed, flaw, FaultLevel::Chaos);
-    model.run_until(STORM_ENDS);
+    model.run_until(FAULTS_END);
     model.heal();
-    // What was on its way for long still comes.
-    model.run_until(STORM_ENDS + 100 * SECOND);
+    // Long-delayed messages are still delivered.
+    model.run_until(FAULTS_END + 100 * SECOND);
     let mut outcome = Ok(());
     while model.violation.is_none() && model.now < SETTLED_BY {
         outcome = model.unsettled().map_or(Ok(()), Err);
@@ -50,10 +50,10 @@ fn storm(seed: u64, flaw: Option<Flaw>) -> (Model, Result<(), String>) {
 }
 
 #[test]
-fn at_most_one_machine_executes_a_vm_and_in_the_end_each_runs_once() {
+fn at_most_one_machine_runs_each_vm_under_faults() {
     let mut seen = std::collections::BTreeMap::new();
     for seed in seeds() {
-        let (model, outcome) = storm(seed, None);
+        let (model, outcome) = chaos_run(seed, None);
         if let Err(problem) = outcome {
             panic!("BLIXARD_LEASE_SEED={seed}: {problem}");
         }
@@ -61,7 +61,7 @@ fn at_most_one_machine_executes_a_vm_and_in_the_end_each_runs_once() {
             *seen.entry(what).or_insert(0) += count;
         }
     }
-    // Storms in which nothing of this happens would prove nothing.
+    // The runs prove nothing unless they reach each of these events.
     if seeds().end - seeds().start >= SEEDS {
         for what in
             ["start", "lapse", "lost", "back", "armed", "settled", "quarantine over", "voters changed"]
@@ -72,16 +72,16 @@ fn at_most_one_machine_executes_a_vm_and_in_the_end_each_runs_once() {
     println!("{seen:?}");
 }
 
-/// What the oracle finds, in the storm or of what comes late.
+/// The violation that the oracle finds during or shortly after fault injection.
 fn violation(seed: u64, flaw: Flaw) -> Option<String> {
     let mut model = new(seed, Some(flaw), FaultLevel::Chaos);
-    model.run_until(STORM_ENDS);
+    model.run_until(FAULTS_END);
     model.heal();
-    model.run_until(STORM_ENDS + 30 * SECOND);
+    model.run_until(FAULTS_END + 30 * SECOND);
     model.violation
 }
 
-/// Storms in which the flaw breaks the invariant; the one with this seed is known to.
+/// Asserts that some seed exposes the flaw. The seed `known` is tried first.
 #[track_caller]
 fn is_found(flaw: Flaw, known: u64) {
     for seed in std::iter::once(known).chain(0..500) {
@@ -93,67 +93,67 @@ fn is_found(flaw: Flaw, known: u64) {
 }
 
 #[test]
-fn a_relative_deadline_is_found() {
+fn oracle_detects_relative_deadline() {
     is_found(Flaw::RelativeFeed, 1119);
 }
 
 #[test]
-fn a_grant_without_a_quorum_round_is_found() {
+fn oracle_detects_grant_without_quorum_round() {
     is_found(Flaw::LeaderLease, 125);
 }
 
 #[test]
-fn a_new_leader_that_does_not_wait_is_found() {
+fn oracle_detects_missing_grace_after_election() {
     is_found(Flaw::NoGraceAtElection, 2);
 }
 
 #[test]
-fn a_grant_from_before_the_first_entry_of_a_term_is_applied_is_found() {
+fn oracle_detects_grant_before_first_entry() {
     is_found(Flaw::GrantBeforeFirstEntry, 1032);
 }
 
 #[test]
-fn a_grant_to_a_host_that_is_being_given_up_is_found() {
+fn oracle_detects_grant_while_declaring_lost() {
     is_found(Flaw::GrantWhileDeclaringLost, 104);
 }
 
 #[test]
-fn giving_up_in_a_term_that_has_not_waited_is_found() {
+fn oracle_detects_node_lost_from_other_term() {
     is_found(Flaw::LostInAnyTerm, 302);
 }
 
 #[test]
-fn pushed_assignments_are_found() {
+fn oracle_detects_pushed_assignments() {
     is_found(Flaw::Pushed, 84);
 }
 
 #[test]
-fn stopped_from_the_state_of_a_unit_is_found() {
+fn oracle_detects_stopped_report_from_unit_state() {
     is_found(Flaw::StoppedFromUnitState, 21);
 }
 
 #[test]
-fn a_clock_that_stands_still_in_a_suspend_is_found() {
+fn oracle_detects_clock_stopped_by_suspend() {
     is_found(Flaw::Monotonic, 26);
 }
 
 #[test]
-fn epochs_that_begin_again_after_a_restore_are_found() {
+fn oracle_detects_epoch_reuse_after_restore() {
     is_found(Flaw::SameIncarnation, 95);
 }
 
 #[test]
-fn a_start_that_outlives_its_lease_is_found() {
+fn oracle_detects_start_outliving_its_lease() {
     is_found(Flaw::StartAcrossLeases, 347);
 }
 
 #[test]
-fn a_start_that_outlives_its_epoch_is_found() {
+fn oracle_detects_start_outliving_its_epoch() {
     is_found(Flaw::EpochsStayOpen, 2395);
 }
 
 #[test]
-fn what_the_times_allow_for_kills_no_vm() {
+fn tolerated_delays_kill_no_vm() {
     for seed in few() {
         let mut model = new(seed, None, FaultLevel::Budget);
         model.run_until(30 * SECOND);
@@ -171,7 +171,7 @@ fn what_the_times_allow_for_kills_no_vm() {
 }
 
 #[test]
-fn a_leader_that_has_stalled_moves_nobody() {
+fn stalled_leader_declares_no_host_lost() {
     for seed in few() {
         let mut model = new(seed, None, FaultLevel::Calm);
         model.run_until(40 * SECOND);
