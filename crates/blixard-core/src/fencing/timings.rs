@@ -117,7 +117,7 @@ impl Default for LeaseTimings {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum TimingsError {
-    /// A timing is too small, or longer than a day.
+    /// A timing is too small, or longer than a day. `name` is part of the stored text, so it must not change.
     #[error("{name} is {ms} ms, but must be between {least_ms} and {LONGEST_MS} ms")]
     OutOfRange { name: &'static str, ms: u64, least_ms: u64 },
     /// A host could be declared lost while its VMs still run.
@@ -134,12 +134,29 @@ pub enum TimingsError {
         tick_ms: u64,
         least_ms: u64,
     },
-    /// A lease could expire on a healthy host.
+    /// A lease could expire on a healthy host. This message is also the stored text, so it must not change.
     #[error(
         "a lease of {lease_ms} ms is too short for a heartbeat every {heartbeat_ms} ms: two heartbeats, an election \
          of {election_ms} ms, two round trips of {ROUND_TRIP_MS} ms and a pause of {PAUSE_MS} ms take {least_ms} ms"
     )]
     TooShort { lease_ms: u64, heartbeat_ms: u64, election_ms: u64, least_ms: u64 },
+}
+
+impl TimingsError {
+    /// The text that `apply` stores in `Rejection::LeaseTimings`. It is part of the state digest and must not change.
+    pub(crate) fn stored_text(&self) -> String {
+        match self {
+            Self::OutOfRange { name, ms, least_ms } => {
+                format!("{name} is {ms} ms, it must be between {least_ms} and {LONGEST_MS}")
+            }
+            Self::Unsafe { heartbeat_timeout_ms, lease_ms, grace_ms, lasts_ms, tick_ms, least_ms } => format!(
+                "a host is given up after {heartbeat_timeout_ms} ms of silence, but a lease of {lease_ms} ms and a \
+                 grace of {grace_ms} ms, on clocks that are off by 1 % each, may last {lasts_ms} ms, and the leader \
+                 looks every {tick_ms} ms: it must be at least {least_ms} ms"
+            ),
+            Self::TooShort { .. } => self.to_string(),
+        }
+    }
 }
 
 impl LeaseTimings {
@@ -245,11 +262,11 @@ mod tests {
     #[test]
     fn stored_text_of_timing_errors_is_stable() {
         let mut timings = LeaseTimings { heartbeat_timeout_ms: 7000, ..LeaseTimings::default() };
-        insta::assert_snapshot!(timings.check().unwrap_err(), @"a host is given up after 7000 ms of silence, but a lease of 6000 ms and a grace of 1000 ms, on clocks that are off by 1 % each, may last 7142 ms, and the leader looks every 250 ms: it must be at least 7392 ms");
+        insta::assert_snapshot!(timings.check().unwrap_err().stored_text(), @"a host is given up after 7000 ms of silence, but a lease of 6000 ms and a grace of 1000 ms, on clocks that are off by 1 % each, may last 7142 ms, and the leader looks every 250 ms: it must be at least 7392 ms");
         timings = LeaseTimings { lease_ms: 2500, ..LeaseTimings::default() };
-        insta::assert_snapshot!(timings.check().unwrap_err(), @"a lease of 2500 ms is too short for a heartbeat every 1000 ms: two heartbeats, an election of 400 ms, two round trips of 50 ms and a pause of 500 ms take 3000 ms");
+        insta::assert_snapshot!(timings.check().unwrap_err().stored_text(), @"a lease of 2500 ms is too short for a heartbeat every 1000 ms: two heartbeats, an election of 400 ms, two round trips of 50 ms and a pause of 500 ms take 3000 ms");
         timings = LeaseTimings { grace_ms: 0, ..LeaseTimings::default() };
-        insta::assert_snapshot!(timings.check().unwrap_err(), @"the grace is 0 ms, it must be between 200 and 86400000");
+        insta::assert_snapshot!(timings.check().unwrap_err().stored_text(), @"the grace is 0 ms, it must be between 200 and 86400000");
     }
 
     #[test]

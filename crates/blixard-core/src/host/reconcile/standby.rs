@@ -1,4 +1,4 @@
-//! Copies for vms that run elsewhere: fetched beside whatever else the host does, and after what its own vms need.
+//! Prefetches standby copies for VMs that run elsewhere. The host's own VMs take priority.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::ports::BootMillis;
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
-/// Copies that are fetched at a time. One would wait for a peer that is slow.
-const AT_A_TIME: usize = 2;
+/// Number of concurrent prefetches. With only one, a slow peer would block all others.
+const MAX_CONCURRENT: usize = 2;
 
-/// Adds what is next for the host's copies.
+/// Adds the next actions for the host's standby copies.
 pub(super) fn plan(
     granted: &AssignmentSet,
     units: &BTreeMap<VmId, ObservedUnit>,
@@ -23,7 +23,7 @@ pub(super) fn plan(
     plan: &mut HostPlan,
 ) {
     let is_own = |vm: &VmId| granted.assignments.contains_key(vm);
-    let mut free = look_at_those_under_way(granted, memory, plan);
+    let mut free = cancel_obsolete_prefetches(granted, memory, plan);
     let nothing = VmMemory::default();
     for (vm, copy) in &granted.copies {
         let Some(wanted) = &copy.lacks else { continue };
@@ -37,16 +37,17 @@ pub(super) fn plan(
                 free -= 1;
                 plan.actions.insert(vm.clone(), action);
             }
-            // It is looked at again when something else is done.
+            // The plan runs again when another operation finishes.
             Step::Do(_) | Step::Wait(None) => {}
             Step::Wait(Some(until)) => plan.again_at = Some(plan.again_at.map_or(until, |at| at.min(until))),
         }
     }
 }
 
-/// Gives up the copies that are not wanted any more, or that a vm of the host would wait for: closures are fetched one after
-/// another. What has landed of a copy is there when it is begun again. Says how many more may be fetched.
-fn look_at_those_under_way(
+/// Cancels prefetches that are no longer wanted or that would delay one of the host's own VMs, because closures are
+/// fetched one at a time. Paths that were already fetched are kept for the next attempt. Returns how many more
+/// prefetches may start.
+fn cancel_obsolete_prefetches(
     granted: &AssignmentSet,
     memory: &BTreeMap<VmId, VmMemory>,
     plan: &mut HostPlan,
@@ -54,8 +55,8 @@ fn look_at_those_under_way(
     let is_own = |vm: &VmId| granted.assignments.contains_key(vm);
     let is_fetched = |memory: &VmMemory| matches!(memory.work, Work::Fetching { .. });
     let needs = |(vm, action): (&VmId, &Action)| is_waited_for(action, memory.get(vm));
-    let roll_back = plan.actions.iter().any(needs) || memory.values().any(is_fetched);
-    let (mut own, mut copying) = (roll_back || plan.actions.values().any(fetches), 0);
+    let must_yield = plan.actions.iter().any(needs) || memory.values().any(is_fetched);
+    let (mut own, mut copying) = (must_yield || plan.actions.values().any(fetches), 0);
     for (vm, memory) in memory {
         let under_way = memory.preparation.as_ref().filter(|one| one.is_under_way());
         let Some(preparation) = under_way else { continue };
@@ -68,17 +69,18 @@ fn look_at_those_under_way(
             let lacks = copy.lacks.as_ref().map(|lacks| lacks.generation);
             (copy.epoch, lacks) == (preparation.epoch, Some(preparation.generation))
         });
-        if wanted && !roll_back {
+        if wanted && !must_yield {
             plan.obsolete.remove(vm);
         } else {
             plan.obsolete.insert(vm.clone());
         }
     }
-    if own { 0 } else { AT_A_TIME.saturating_sub(copying) }
+    if own { 0 } else { MAX_CONCURRENT.saturating_sub(copying) }
 }
 
-/// Whether an action fetches what a vm of the host waits for. What could not be had before may never be: it is tried again
-/// beside the copies, or one of a single large path would begin anew each time, and never come.
+/// Whether an action fetches a closure that one of the host's VMs waits for. A retry of a failed prefetch does not
+/// count. It may never succeed, and each retry would cancel the standby copies, so that one with a single large path
+/// would never finish.
 fn is_waited_for(action: &Action, memory: Option<&VmMemory>) -> bool {
     match action {
         Action::Fetch { .. } => true,
@@ -98,12 +100,12 @@ fn fetches(action: &Action) -> bool {
 fn step(copy: &StandbyCopy, wanted: &WantedClosure, memory: &VmMemory, now: BootMillis) -> Step {
     let (epoch, generation) = (copy.epoch, wanted.generation);
     let fetch = || Step::Do(Action::Prepare { epoch, wanted: Box::new(wanted.clone()), fetch: true });
-    let said = |last_error| report(memory, epoch, VmReport::Prefetched { generation, last_error }, None);
+    let send_report = |last_error| report(memory, epoch, VmReport::Prefetched { generation, last_error }, None);
     let ours = memory.preparation.as_ref().filter(|one| (one.epoch, one.generation) == (epoch, generation));
     match ours.and_then(|one| one.outcome.as_ref()) {
         None | Some(Prepared::Lacking) => fetch(),
-        Some(Prepared::Ready) => said(None),
-        Some(Prepared::Failed { reason, at }) => match said(Some(reason.clone())) {
+        Some(Prepared::Ready) => send_report(None),
+        Some(Prepared::Failed { reason, at }) => match send_report(Some(reason.clone())) {
             Step::Wait(_) if now.since(*at) >= AGAIN_AFTER_MS => fetch(),
             Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(AGAIN_AFTER_MS)))),
             first @ Step::Do(_) => first,

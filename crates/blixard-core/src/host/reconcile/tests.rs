@@ -1,4 +1,4 @@
-//! Every case of the next step, as a table; what all of them come to together is in [`model`].
+//! Table tests of the next step. [`model`] tests the steps in combination.
 
 mod fetching;
 mod health;
@@ -56,7 +56,7 @@ fn started(epoch: u64, generation: u64) -> VmMemory {
     VmMemory { running: Some(started), ..nothing() }
 }
 
-/// It is known how this epoch ended.
+/// Memory of how this epoch ended.
 fn ended(epoch: u64, generation: u64) -> VmMemory {
     let (epoch, generation) = (Epoch(epoch), GenerationNumber(generation));
     VmMemory { ended: Some(Ended::failed(epoch, generation, "boom".to_owned())), ..nothing() }
@@ -71,7 +71,7 @@ fn shown_report(report: &VmReport) -> String {
         VmReport::Fetching { generation } => format!("fetching {generation}"),
         VmReport::Preparing { generation, last_error: None } => format!("preparing {generation}"),
         VmReport::Preparing { generation, last_error: Some(reason) } => {
-            format!("preparing {generation}, in vain: {reason}")
+            format!("preparing {generation}, failed: {reason}")
         }
         VmReport::Prefetched { generation, last_error: None } => format!("copied {generation}"),
         VmReport::Prefetched { generation, last_error: Some(reason) } => {
@@ -88,7 +88,7 @@ fn shown_report(report: &VmReport) -> String {
         VmReport::VolumeGone { volume } => format!("{volume} gone"),
         VmReport::Succeeded { generation } => format!("succeeded {generation}"),
         VmReport::Failed { generation, reason } => format!("failed {generation}: {reason}"),
-        VmReport::HostFailed { generation, reason } => format!("hindered {generation}: {reason}"),
+        VmReport::HostFailed { generation, reason } => format!("host failed {generation}: {reason}"),
     }
 }
 
@@ -134,7 +134,7 @@ fn shown(plan: &HostPlan) -> String {
     if words.is_empty() { "wait".to_owned() } else { words.join(", ") }
 }
 
-/// The next step of one vm at an instant.
+/// Checks the next step of one VM at `now`.
 #[track_caller]
 fn check_at(
     now: u64,
@@ -157,7 +157,7 @@ fn check(assignment: Option<Assignment>, unit: Option<ObservedUnit>, memory: VmM
 }
 
 #[test]
-fn what_no_assignment_speaks_of_is_stopped_and_nothing_is_said() {
+fn unassigned_unit_is_stopped_without_report() {
     for state in [UnitState::Activating, UnitState::Active, UnitState::Deactivating, gone()] {
         check(None, Some(unit(1, 1, state)), started(1, 1), "stop the orphan");
     }
@@ -168,7 +168,7 @@ fn what_no_assignment_speaks_of_is_stopped_and_nothing_is_said() {
 }
 
 #[test]
-fn what_should_run_and_never_did_is_announced_and_then_started() {
+fn start_is_reported_before_it_happens() {
     let check = |epoch, generation, memory: VmMemory| {
         let said = format!("report at {epoch}: starting {generation}");
         check(Some(run(epoch, generation)), None, memory.clone(), &said);
@@ -178,7 +178,7 @@ fn what_should_run_and_never_did_is_announced_and_then_started() {
     };
     check(1, 1, nothing());
     check(2, 3, nothing());
-    // What an earlier epoch or generation came to says nothing of this one.
+    // The result of an earlier epoch or generation does not affect this one.
     check(2, 1, started(1, 1));
     check(2, 1, ended(1, 1));
     check(2, 1, acknowledged(ended(1, 1), 1, failed(1, "boom")));
@@ -187,7 +187,7 @@ fn what_should_run_and_never_did_is_announced_and_then_started() {
 }
 
 #[test]
-fn what_has_ended_is_made_sure_of_then_said_and_never_started_again_at_that_epoch() {
+fn ended_run_is_reported_and_never_restarted() {
     let sure = "make sure that 1 at 1 has ended: its unit has ended with `exit-code`";
     check(Some(run(1, 1)), Some(unit(1, 1, gone())), started(1, 1), sure);
     let sure = "make sure that 1 at 1 has ended: its unit has ended, and systemd does not start it again";
@@ -195,24 +195,24 @@ fn what_has_ended_is_made_sure_of_then_said_and_never_started_again_at_that_epoc
     check(Some(run(1, 1)), None, ended(1, 1), "report at 1: failed 1: boom");
     let known = acknowledged(ended(1, 1), 1, failed(1, "boom"));
     check(Some(run(1, 1)), None, known.clone(), "wait");
-    // Not even for another generation: the epoch is over.
+    // Not even for another generation, because the epoch has ended.
     check(Some(run(1, 2)), None, ended(1, 1), "report at 1: failed 1: boom");
     check(Some(run(1, 2)), None, known, "wait");
 }
 
 #[test]
-fn what_runs_at_an_epoch_that_is_over_is_stopped() {
+fn unit_of_ended_epoch_is_stopped() {
     check(Some(run(1, 1)), Some(active(1, 1)), ended(1, 1), "stop what is withdrawn");
     check(Some(stop(1)), Some(active(1, 1)), ended(1, 1), "stop what is withdrawn");
 }
 
 #[test]
-fn what_should_stop_is_stopped_for_sure_before_that_is_said() {
+fn stop_completes_before_it_is_reported() {
     let told = "make sure that 0 at 1 has ended: it was told to stop";
     for state in [UnitState::Activating, UnitState::Active, UnitState::Deactivating, gone()] {
         check(Some(stop(1)), Some(unit(1, 1, state)), started(1, 1), told);
     }
-    // Also where nothing is seen: the daemon may have been restarted while a stop was under way.
+    // Also without a unit, because the daemon may have restarted during a stop.
     check(Some(stop(1)), None, nothing(), told);
     check(Some(stop(2)), Some(active(1, 1)), ended(1, 0), &told.replace("at 1", "at 2"));
     check(Some(stop(1)), None, ended(1, 0), "report at 1: stopped");
@@ -222,19 +222,19 @@ fn what_should_stop_is_stopped_for_sure_before_that_is_said() {
 }
 
 #[test]
-fn a_vm_that_was_told_to_stop_is_not_started_at_that_epoch_when_the_order_is_taken_back() {
-    // The report may be on its way, and what follows it may run elsewhere.
+fn stopped_vm_never_restarts_at_same_epoch() {
+    // The report may be in flight, and the next epoch may run elsewhere.
     check(Some(run(1, 1)), None, ended(1, 0), "report at 1: stopped");
     check(Some(run(1, 1)), None, acknowledged(ended(1, 0), 1, VmReport::Stopped), "wait");
     let next = acknowledged(ended(1, 0), 1, VmReport::Stopped);
     check(Some(run(2, 1)), None, next, "report at 2: starting 1");
-    // Not even when an earlier announcement of the same start is what was acknowledged last.
+    // Not even if the last acknowledged report announced this same start.
     let announced = acknowledged(ended(1, 0), 1, starting(1));
     check(Some(run(1, 1)), None, announced, "report at 1: stopped");
 }
 
 #[test]
-fn another_epoch_is_replaced_whatever_it_does_and_another_generation_unless_it_is_up() {
+fn stale_unit_is_replaced_unless_prefetch_comes_first() {
     for state in [UnitState::Activating, UnitState::Active, UnitState::Deactivating, gone()] {
         for (epoch, generation) in [(1, 2), (2, 1), (3, 2), (2, 3), (3, 3)] {
             let other = unit(epoch, generation, state.clone());
@@ -250,7 +250,7 @@ fn another_epoch_is_replaced_whatever_it_does_and_another_generation_unless_it_i
 }
 
 #[test]
-fn a_unit_that_is_there_is_adopted_and_not_touched() {
+fn existing_unit_is_adopted_unchanged() {
     check(Some(run(1, 1)), Some(active(1, 1)), nothing(), "report at 1: running 1, pending");
     let starts = unit(1, 1, UnitState::Activating);
     check(Some(run(1, 1)), Some(starts), nothing(), "report at 1: running 1, pending");
@@ -258,7 +258,7 @@ fn a_unit_that_is_there_is_adopted_and_not_touched() {
 }
 
 #[test]
-fn what_the_servers_know_is_not_said_again_and_what_they_do_not_is() {
+fn only_unacknowledged_reports_are_sent() {
     let pending = running(1, HealthStatus::Pending);
     let known = |epoch, report| acknowledged(started(1, 1), epoch, report);
     let assigned = || Some(run(1, 1));
@@ -272,7 +272,7 @@ fn what_the_servers_know_is_not_said_again_and_what_they_do_not_is() {
 }
 
 #[test]
-fn a_busy_vm_is_left_alone_whatever_is_granted_and_seen() {
+fn busy_vm_gets_no_action() {
     for assignment in [None, Some(run(1, 1)), Some(run(2, 1)), Some(stop(1))] {
         for seen in [None, Some(active(1, 1)), Some(unit(1, 1, gone()))] {
             for memory in [nothing(), started(1, 1), ended(1, 1)] {
@@ -284,7 +284,7 @@ fn a_busy_vm_is_left_alone_whatever_is_granted_and_seen() {
 }
 
 #[test]
-fn each_vm_has_its_own_step_and_the_earliest_wait_counts() {
+fn vms_are_planned_independently_with_earliest_wakeup() {
     let names = ["a", "b", "c", "d"];
     let assignments = BTreeMap::from([(vm("a"), run(1, 1)), (vm("b"), run(1, 1)), (vm("c"), run(1, 1))]);
     let granted = AssignmentSet { assignments, ..AssignmentSet::default() };

@@ -1,5 +1,5 @@
-//! A vm of which a newer server says what this version cannot read. It is left as it is: neither started nor stopped for
-//! that, and the servers are told what its host lacks. Its epoch is readable, so what ends one ends it here, too.
+//! Handles an assignment from a newer server that this version cannot decode. The VM is neither started nor stopped
+//! because of it, and the host reports the error. The epoch can be decoded, so epochs still end as usual.
 
 use blixard_types::{Epoch, GenerationNumber};
 
@@ -8,7 +8,7 @@ use crate::fencing::assignment::{Assignment, Intent, Unreadable};
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
-/// Whether what is done for this epoch goes on, whatever it is.
+/// Whether operations for this epoch continue because its assignment cannot be decoded.
 pub(super) fn leaves_alone(assignment: Option<&Assignment>, epoch: Epoch) -> bool {
     assignment.is_some_and(|one| one.epoch == epoch && matches!(one.intent, Intent::Unreadable(_)))
 }
@@ -21,25 +21,26 @@ pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>,
             report(memory, epoch, VmReport::Preparing { generation, last_error }, None)
         }),
         Some(runs) => down(epoch, runs, unit),
-        // It runs at an epoch that is over.
+        // The unit belongs to an epoch that has ended.
         None => Step::Do(Action::Stop(StopCause::Replaced)),
     }
 }
 
-/// Nothing of it runs. Another host may be able to run it, which begins with the end of this epoch.
+/// The VM has no unit. Ends the epoch, so that another host can run it.
 fn absent(epoch: Epoch, what: &Unreadable, memory: &VmMemory) -> Step {
     let reason = what.reason.clone();
     let ended = match (begun(epoch, memory), what.generation) {
-        // It may have written to new disks, which the servers forget of what was hindered.
+        // It may have written to new volumes, which the servers would forget after a host failure.
         (Some(ran), _) => Ended::failed(epoch, ran, reason),
         (None, Some(generation)) => Ended::host_failed(epoch, generation, reason),
-        // Servers count what hinders a generation, and pause. Without one they would place it here again at once, for ever.
+        // Servers count host failures per generation and back off. Without a generation they would place the VM here
+        // again immediately, in an endless loop.
         (None, None) => return Step::Wait(None),
     };
     Step::Do(Action::Stop(StopCause::Ended(ended)))
 }
 
-/// What this daemon has begun to run at this epoch.
+/// The generation that this daemon has begun to run at this epoch.
 fn begun(epoch: Epoch, memory: &VmMemory) -> Option<GenerationNumber> {
     let running = memory.running.filter(|started| started.epoch == epoch).map(|started| started.generation);
     running.or_else(|| match &memory.acknowledged {

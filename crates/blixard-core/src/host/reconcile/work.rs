@@ -1,44 +1,39 @@
-//! What is in flight for a vm, and whether it is still wanted.
+//! The operation in flight for a VM, and whether it is still wanted.
 //!
-//! An operation is left alone until it is done. A fetch and a start can take minutes, a start that its guest never
-//! notifies all of its deadline: these are given up when something else is wanted.
+//! Operations normally run to completion. But a fetch can take minutes, and a start whose guest never notifies takes
+//! its whole deadline, so these two are cancelled when the assignment changes.
 
 use blixard_types::{Epoch, GenerationNumber};
 
 use super::{Action, is_wanted, unreadable};
 use crate::fencing::assignment::Assignment;
 
-/// Whether an operation on a vm is in flight.
+/// The operation in flight on a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Work {
-    /// None is.
     #[default]
     Idle,
-    /// One is.
+    /// An operation that cannot be cancelled.
     Busy,
-    /// The closure of this generation is being fetched. That changes nothing of the vm.
+    /// The closure of this generation is being fetched. This does not affect the VM.
     Fetching {
-        /// The placement.
         epoch: Epoch,
-        /// What is fetched.
         generation: GenerationNumber,
     },
     /// This generation is being started.
     Starting {
-        /// The placement.
         epoch: Epoch,
-        /// What is started.
         generation: GenerationNumber,
     },
 }
 
 impl Work {
-    /// Whether it may leave a unit.
+    /// Whether the operation may leave a unit behind.
     pub(crate) fn is_on_units(self) -> bool {
         matches!(self, Self::Busy | Self::Starting { .. })
     }
 
-    /// What gives it up, if it is for nothing.
+    /// The action that cancels this operation, if it is no longer wanted.
     pub(super) fn is_futile(self, assignment: Option<&Assignment>) -> Option<Action> {
         match self {
             Self::Fetching { epoch, generation } if !is_wanted(assignment, epoch, generation) => {

@@ -179,7 +179,7 @@ impl ClusterState {
         if self.fencing.timings == timings {
             return Ok(Outcome::Unchanged);
         }
-        timings.check().map_err(|error| Rejection::LeaseTimings { reason: error.to_string() })?;
+        timings.check().map_err(|error| Rejection::LeaseTimings { reason: error.stored_text() })?;
         if self.fencing.pending_change.is_some() {
             return Err(Rejection::TimingChangePending);
         }

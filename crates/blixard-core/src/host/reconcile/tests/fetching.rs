@@ -1,4 +1,4 @@
-//! A vm whose closure is not there yet.
+//! A VM whose closure is not in the store yet.
 
 use super::*;
 
@@ -27,7 +27,7 @@ fn wanted(epoch: u64, generation: u64) -> AssignmentSet {
 }
 
 #[test]
-fn it_is_said_that_a_closure_is_fetched_and_then_it_is() {
+fn fetch_is_reported_before_it_starts() {
     let report = VmReport::Fetching { generation: GenerationNumber(2) };
     let said = next(&wanted(1, 2), lacking(1, 2));
     assert_eq!(said, Some(Action::Report { epoch: Epoch(1), report: report.clone() }));
@@ -36,7 +36,7 @@ fn it_is_said_that_a_closure_is_fetched_and_then_it_is() {
 }
 
 #[test]
-fn what_was_lacking_of_another_generation_or_epoch_is_tried_first() {
+fn missing_closure_of_other_run_is_ignored() {
     for memory in [lacking(1, 1), lacking(2, 2)] {
         let starting = VmReport::Starting { generation: GenerationNumber(2) };
         let said = next(&wanted(1, 2), memory);
@@ -45,7 +45,7 @@ fn what_was_lacking_of_another_generation_or_epoch_is_tried_first() {
 }
 
 #[test]
-fn a_fetch_goes_on_while_it_is_wanted_and_is_given_up_when_it_is_not() {
+fn fetch_is_cancelled_when_no_longer_wanted() {
     let busy = |work| VmMemory { work, ..VmMemory::default() };
     assert_eq!(next(&wanted(1, 2), busy(fetching(1, 2))), None);
     for other in [wanted(1, 3), wanted(2, 2), granted(1, Intent::Stop)] {

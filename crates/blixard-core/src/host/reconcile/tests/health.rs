@@ -1,4 +1,4 @@
-//! When a vm counts as healthy.
+//! When a VM counts as healthy.
 
 use blixard_types::spec::Check;
 use blixard_types::{Epoch, GenerationNumber};
@@ -14,7 +14,7 @@ use crate::state_machine::state::HealthStatus;
 const PENDING: &str = "report at 1: running 1, pending";
 const HEALTHY: &str = "report at 1: running 1, healthy";
 
-/// Active for 3 s counts, healthy within 10 s; started at 1000 unless the memory says otherwise.
+/// A VM that must be active for 3 s, with a health deadline of 10 s.
 fn assigned(notify: bool, checks: bool) -> Assignment {
     let Assignment { epoch, intent: Intent::Run(mut run) } = run(1, 1) else { panic!() };
     run.spec.notify = notify;
@@ -26,7 +26,7 @@ fn assigned(notify: bool, checks: bool) -> Assignment {
     Assignment { epoch, intent: Intent::Run(run) }
 }
 
-/// Started at 1000; active since `since`, if it is.
+/// Started at 1000, and active since `since`.
 fn memory(since: Option<u64>) -> VmMemory {
     let active =
         since.map(|since| ActiveSpell { main_pid: Some(100), restarts: 0, since: BootMillis(since) });
@@ -48,7 +48,7 @@ fn unhealthy(reason: &str) -> String {
 }
 
 #[test]
-fn a_runner_that_does_not_notify_must_stay_up_for_a_while() {
+fn runner_without_notify_must_stay_up() {
     let check = |now, expected: &str| {
         check_at(now, assigned(false, false), Some(active(1, 1)), memory(Some(2000)), expected);
     };
@@ -59,7 +59,7 @@ fn a_runner_that_does_not_notify_must_stay_up_for_a_while() {
 }
 
 #[test]
-fn what_is_known_to_be_pending_is_looked_at_when_that_may_change() {
+fn pending_health_wakes_at_next_possible_change() {
     let check = |now, since, expected: &str| {
         let memory = told(memory(since), HealthStatus::Pending);
         check_at(now, assigned(false, false), Some(active(1, 1)), memory, expected);
@@ -70,16 +70,16 @@ fn what_is_known_to_be_pending_is_looked_at_when_that_may_change() {
 }
 
 #[test]
-fn a_runner_that_notifies_is_healthy_as_soon_as_it_is_active() {
+fn notifying_runner_is_healthy_once_active() {
     let seen = |state| Some(unit(1, 1, state));
     check_at(2000, assigned(true, false), seen(UnitState::Active), memory(Some(2000)), HEALTHY);
     check_at(2000, assigned(true, false), seen(UnitState::Activating), memory(None), PENDING);
-    // An activating unit is not up, whatever is remembered of an earlier spell.
+    // An activating unit is not up, even if an earlier active period is recorded.
     check_at(2000, assigned(true, false), seen(UnitState::Activating), memory(Some(1500)), PENDING);
 }
 
 #[test]
-fn what_is_not_healthy_by_its_deadline_is_unhealthy_and_may_still_become_healthy() {
+fn vm_is_unhealthy_after_deadline_but_can_recover() {
     let not_up = unhealthy("it was not up within its deadline");
     let starts = || Some(unit(1, 1, UnitState::Activating));
     check_at(10_999, assigned(false, false), starts(), memory(None), PENDING);
@@ -95,7 +95,7 @@ fn what_is_not_healthy_by_its_deadline_is_unhealthy_and_may_still_become_healthy
 }
 
 #[test]
-fn a_restart_begins_a_new_spell() {
+fn restart_begins_new_active_period() {
     let again = |since| {
         let restarted = ObservedUnit { restarts: 1, main_pid: Some(200), ..active(1, 1) };
         let since = BootMillis(since);
@@ -105,13 +105,13 @@ fn a_restart_begins_a_new_spell() {
     let (seen, remembered) = again(6000);
     check_at(8999, assigned(false, false), seen.clone(), remembered.clone(), PENDING);
     check_at(9000, assigned(false, false), seen, remembered, HEALTHY);
-    // Until the spell of this process is known, that of the one before does not count.
+    // The active period of the previous process does not count for this one.
     let (seen, _) = again(6000);
     check_at(8000, assigned(false, false), seen, memory(Some(2000)), PENDING);
 }
 
 #[test]
-fn an_adopted_unit_gets_its_whole_deadline_from_when_it_was_found() {
+fn adopted_unit_gets_full_deadline() {
     let found = |since| {
         let mut memory = memory(Some(since));
         memory.running = memory.running.map(|started| Started { at: BootMillis(50_000), ..started });
@@ -123,14 +123,14 @@ fn an_adopted_unit_gets_its_whole_deadline_from_when_it_was_found() {
 }
 
 #[test]
-fn the_start_of_another_generation_does_not_count_for_the_deadline() {
+fn deadline_ignores_start_of_other_generation() {
     let mut memory = started(1, 7);
     memory.active = Some(ActiveSpell { main_pid: Some(100), restarts: 0, since: BootMillis(50_000) });
     check_at(50_000, assigned(false, false), Some(active(1, 1)), memory, PENDING);
 }
 
 #[test]
-fn checks_are_asked_once_it_is_up_and_again_every_second_until_they_pass() {
+fn checks_repeat_every_second_until_they_pass() {
     let check = |now, checks, expected: &str| {
         let memory = VmMemory { checks, ..memory(Some(2000)) };
         check_at(now, assigned(false, true), Some(active(1, 1)), memory, expected);
@@ -148,7 +148,7 @@ fn checks_are_asked_once_it_is_up_and_again_every_second_until_they_pass() {
 }
 
 #[test]
-fn between_two_rounds_of_checks_there_is_a_pause() {
+fn failed_checks_wait_before_next_round() {
     let failed = Checks::Failed { reason: "refused".to_owned(), at: BootMillis(5000) };
     let pending = told(VmMemory { checks: failed, ..memory(Some(2000)) }, HealthStatus::Pending);
     check_at(5100, assigned(false, true), Some(active(1, 1)), pending, "wait until 6000");

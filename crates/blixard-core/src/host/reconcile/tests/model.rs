@@ -1,8 +1,8 @@
-//! Hosts that follow the plan, servers that apply what they say, and everything between them late,
-//! lost or twice. The hosts execute as `blixard-host` does; the servers' state is the real one.
+//! A model of hosts that follow the plan and servers that apply their reports, with delayed, lost and duplicated
+//! messages. The hosts behave like `blixard-host`, and the servers use the real state machine.
 //!
-//! Safe at every instant: a vm has a process only on the host it is placed on. Live after healing:
-//! every vm that should run runs its target at its epoch, and nothing else does.
+//! Safety: a VM has a process only on the host where it is placed. Liveness after healing: every VM that should run
+//! runs its target generation at its epoch, and nothing else runs.
 
 mod host;
 
@@ -54,7 +54,7 @@ enum Event {
         vm: usize,
         good: bool,
     },
-    /// The message at this place arrives; its answer may be lost, and it may arrive once more.
+    /// Delivers the message at this index. Its reply may be lost, and it may be delivered again.
     Deliver {
         at: usize,
         answered: bool,
@@ -105,7 +105,7 @@ fn events() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// What is on its way to the servers.
+/// A message in flight to the servers.
 #[derive(Debug, Clone)]
 struct Message {
     command: Command,
@@ -117,7 +117,7 @@ struct Model {
     hosts: [Host; 2],
     wire: Vec<Message>,
     sent: u64,
-    /// Reports said so far, by any daemon: each daemon's own grow, which is what counts.
+    /// Number of reports sent by all daemons. It only needs to increase for each daemon.
     reported: u64,
     now: u64,
 }
@@ -181,7 +181,7 @@ impl Model {
         self.send(session(Self::node(host), self.hosts[host].starts, facts(10_000)));
     }
 
-    /// A grant is made for the daemon whose session is open, from the state of now.
+    /// Builds a grant from the current state, for the daemon with the open session.
     fn send_grant(&mut self, host: usize) {
         let node = NodeId(Self::node(host));
         let session = self.cluster.state.nodes[&node].session.as_ref().unwrap();
@@ -203,7 +203,7 @@ impl Model {
     fn deliver(&mut self, at: usize, answered: bool, again: bool) {
         let Some(Message { command, request }) = self.wire.get(at).cloned() else { return };
         if again {
-            // Proposed once more by someone who does not know the outcome: another call.
+            // A sender that does not know the outcome proposes it again with a new request ID.
             self.sent += 1;
             self.wire[at].request = RequestId((1 << 64 | u128::from(self.sent)).to_be_bytes());
         } else {
@@ -219,7 +219,7 @@ impl Model {
         }
     }
 
-    /// A vm has a process only where it is placed.
+    /// Asserts that a VM has a process only where it is placed.
     fn check(&self) {
         for (at, host) in self.hosts.iter().enumerate() {
             for (vm, unit) in &host.units {
@@ -231,7 +231,7 @@ impl Model {
         }
     }
 
-    /// No more faults: everything is delivered, executed and answered.
+    /// Stops injecting faults, and delivers, executes and acknowledges everything.
     fn heal(&mut self) {
         for host in 0..2 {
             self.hosts[host].hang_up();
@@ -267,7 +267,7 @@ impl Model {
         }
     }
 
-    /// A daemon that was superseded, be it by the late hello of a dead one, ends and is started anew.
+    /// A superseded daemon exits and restarts, even if a dead daemon's late session superseded it.
     fn replace_superseded(&mut self, host: usize) {
         let session = self.cluster.state.nodes[&NodeId(Self::node(host))].session.as_ref().unwrap();
         if session.daemon != self.daemon(host) {
@@ -291,7 +291,7 @@ impl Model {
         }
         let units = self.hosts.iter().map(|host| host.units.len()).sum::<usize>();
         let wanted = self.cluster.state.vms.values().filter(|vm| vm.wanted()).count();
-        assert_eq!(units, wanted, "what is not assigned is gone");
+        assert_eq!(units, wanted, "unassigned units are gone");
     }
 }
 
@@ -299,7 +299,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_vm_runs_only_where_it_is_placed_and_in_the_end_it_does(
+    fn vm_runs_only_where_placed_and_converges(
         events in prop::collection::vec(events(), 1..250),
     ) {
         let mut model = Model::new();
@@ -316,7 +316,7 @@ proptest! {
 }
 
 #[test]
-fn an_order_to_run_that_overtakes_a_late_stop_does_not_start_what_may_run_elsewhere() {
+fn delayed_stop_report_cannot_cause_double_run() {
     let mut model = Model::new();
     model.cluster.deploy("web", "a", spec(100));
     let here = |model: &mut Model| {
@@ -340,11 +340,11 @@ fn an_order_to_run_that_overtakes_a_late_stop_does_not_start_what_may_run_elsewh
     let said =
         |message: &Message| matches!(message.command, Command::Report { report: VmReport::Stopped, .. });
     assert_eq!(model.wire.iter().filter(|message| said(message)).count(), 1);
-    // The stream breaks with the report on its way; the same daemon comes back and is told to run it.
+    // The stream breaks while the report is in flight. The same daemon reconnects, and is assigned the VM again.
     model.step(&Event::HangUp { host: 0 });
     model.step(&Event::Desire { vm: 0, desired: Desired::Running });
     here(&mut model);
-    // What it says now is heard at once, what it said before is heard at last.
+    // Its new reports are delivered immediately, and the old one last.
     while model.wire.len() > 1 {
         model.deliver(1, true, false);
         here(&mut model);

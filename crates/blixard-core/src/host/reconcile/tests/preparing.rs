@@ -1,8 +1,8 @@
-//! A new generation on the host of the one before it.
+//! Prefetching a new generation on the host of the previous one.
 
 use super::*;
 
-/// Generation 1 runs at epoch 1, and this is known of its successor.
+/// Generation 1 runs at epoch 1, with this prefetch state for its successor.
 fn memory(generation: u64, outcome: Option<Prepared>) -> VmMemory {
     let (epoch, generation) = (Epoch(1), GenerationNumber(generation));
     VmMemory { preparation: Some(Preparation { epoch, generation, outcome }), ..started(1, 1) }
@@ -18,7 +18,7 @@ fn said(memory: VmMemory, last_error: Option<&str>) -> VmMemory {
 }
 
 #[test]
-fn what_runs_is_stopped_once_its_successor_is_there_and_not_before() {
+fn old_generation_stops_only_after_prefetch() {
     let next = |memory, expected| check(Some(run(1, 2)), Some(active(1, 1)), memory, expected);
     next(started(1, 1), "root 2 at 1 beside what runs");
     next(memory(2, None), "wait");
@@ -28,15 +28,15 @@ fn what_runs_is_stopped_once_its_successor_is_there_and_not_before() {
 }
 
 #[test]
-fn what_cannot_be_had_ends_nothing_and_is_said_and_tried_again() {
+fn failed_prefetch_is_reported_and_retried() {
     let next = |now, memory, expected| check_at(now, Some(run(1, 2)), Some(active(1, 1)), memory, expected);
-    next(500, memory(2, Some(failed_at(500))), "report at 1: preparing 2, in vain: n2 is away");
+    next(500, memory(2, Some(failed_at(500))), "report at 1: preparing 2, failed: n2 is away");
     next(500, said(memory(2, Some(failed_at(500))), Some("n2 is away")), "wait until 30500");
     next(30_500, said(memory(2, Some(failed_at(500))), Some("n2 is away")), "fetch 2 at 1 beside what runs");
 }
 
 #[test]
-fn what_was_prepared_of_another_generation_counts_for_nothing() {
+fn prefetch_of_other_generation_is_ignored() {
     for outcome in [Prepared::Ready, Prepared::Lacking] {
         let other = memory(3, Some(outcome));
         check(Some(run(1, 2)), Some(active(1, 1)), other, "root 2 at 1 beside what runs");
@@ -45,7 +45,7 @@ fn what_was_prepared_of_another_generation_counts_for_nothing() {
 }
 
 #[test]
-fn a_preparation_is_given_up_when_something_else_is_wanted_or_nothing_runs_any_more() {
+fn obsolete_prefetch_is_cancelled() {
     check(
         Some(stop(1)),
         Some(active(1, 1)),
@@ -64,7 +64,7 @@ fn a_preparation_is_given_up_when_something_else_is_wanted_or_nothing_runs_any_m
 }
 
 #[test]
-fn the_root_of_what_is_prepared_stays() {
+fn gc_root_is_kept_during_prefetch() {
     let rooted = [(vm("web"), GenerationNumber(2))].into();
     let (granted, units) = (AssignmentSet::default(), BTreeMap::new());
     let memories = |outcome| BTreeMap::from([(vm("web"), memory(2, outcome))]);

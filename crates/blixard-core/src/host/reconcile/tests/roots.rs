@@ -1,4 +1,4 @@
-//! Which roots and directories a host may drop.
+//! Which GC roots and directories a host may remove.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
 #[test]
-fn a_root_is_dropped_only_when_nobody_keeps_it_and_nothing_runs_of_it_or_is_in_the_making() {
+fn only_unused_gc_roots_are_stale() {
     let roots = |names: &[&str]| -> BTreeSet<_> {
         let both = |name: &&str| [(vm(name), GenerationNumber(1)), (vm(name), GenerationNumber(2))];
         names.iter().flat_map(both).collect()
@@ -36,7 +36,7 @@ fn a_root_is_dropped_only_when_nobody_keeps_it_and_nothing_runs_of_it_or_is_in_t
 }
 
 #[test]
-fn a_directory_is_forsaken_when_its_vm_has_left_the_host_and_nothing_of_it_goes_on() {
+fn directory_is_orphaned_once_vm_has_left() {
     let homes = ["busy", "gone", "kept", "placed", "runs"].map(vm).into();
     let seen = ObservedUnit { vm: vm("runs"), ..active(1, 1) };
     let busy = VmMemory { work: Work::Busy, ..VmMemory::default() };
@@ -55,7 +55,7 @@ fn a_directory_is_forsaken_when_its_vm_has_left_the_host_and_nothing_of_it_goes_
 }
 
 #[test]
-fn files_are_discarded_once_nothing_runs_and_that_is_said_until_it_is_heard() {
+fn files_are_discarded_after_stop_and_reported() {
     let granted =
         AssignmentSet { discarded: BTreeMap::from([(vm("web"), Epoch(3))]), ..AssignmentSet::default() };
     let next = |units: &[ObservedUnit], memory: VmMemory| {
@@ -69,7 +69,7 @@ fn files_are_discarded_once_nothing_runs_and_that_is_said_until_it_is_heard() {
     assert_eq!(next(&[active(3, 1)], VmMemory::default()), Some(Action::Stop(StopCause::Orphan)));
     assert_eq!(next(&[], VmMemory { work: Work::Busy, ..VmMemory::default() }), None);
     assert_eq!(next(&[], VmMemory::default()), discard);
-    // What was removed after an earlier placement has been made anew since.
+    // Files that were deleted after an earlier epoch have been created again since.
     assert_eq!(next(&[], gone(2)), discard);
     assert_eq!(next(&[], gone(3)), report);
     let heard = VmMemory { acknowledged: Some((Epoch(3), VmReport::FilesGone)), ..gone(3) };

@@ -1,4 +1,4 @@
-//! Copies for vms that run elsewhere.
+//! Standby copies for VMs that run elsewhere.
 
 use super::*;
 use crate::fencing::assignment::{StandbyCopy, WantedClosure};
@@ -20,7 +20,7 @@ fn prepared(epoch: u64, generation: u64, outcome: Option<Prepared>) -> VmMemory 
     VmMemory { preparation: Some(Preparation { epoch, generation, outcome }), ..nothing() }
 }
 
-/// What is done about these copies, with these assignments.
+/// The plan for these standby copies and assignments.
 fn next(
     copies: &[(&str, StandbyCopy)],
     assignments: &[(&str, Assignment)],
@@ -35,7 +35,7 @@ fn next(
 }
 
 #[test]
-fn a_copy_is_fetched_said_and_kept() {
+fn standby_copy_is_fetched_reported_and_kept() {
     let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
     assert_eq!(web(nothing(), 0), "fetch 1 at 3 beside what runs");
     assert_eq!(web(prepared(3, 1, None), 0), "wait");
@@ -45,7 +45,7 @@ fn a_copy_is_fetched_said_and_kept() {
 }
 
 #[test]
-fn a_copy_that_cannot_be_had_is_said_and_tried_again() {
+fn failed_standby_copy_is_reported_and_retried() {
     let failed = || prepared(3, 1, Some(Prepared::Failed { reason: "away".to_owned(), at: BootMillis(500) }));
     let said = || acknowledged(failed(), 3, copied(1, Some("away")));
     let web = |memory, now| next(&[("web", lacks(3, Some(1)))], &[], &[("web", memory)], now);
@@ -55,7 +55,7 @@ fn a_copy_that_cannot_be_had_is_said_and_tried_again() {
 }
 
 #[test]
-fn copies_are_fetched_two_at_a_time_and_after_what_runs_here() {
+fn two_copies_fetch_concurrently_after_own_vms() {
     let copies = ["a", "b", "c"].map(|name| (name, lacks(1, Some(1))));
     let fetch = "fetch 1 at 1 beside what runs";
     assert_eq!(next(&copies, &[], &[], 0), format!("{fetch}, {fetch}"));
@@ -66,7 +66,7 @@ fn copies_are_fetched_two_at_a_time_and_after_what_runs_here() {
 }
 
 #[test]
-fn no_vm_of_the_host_waits_for_copies_that_are_under_way() {
+fn own_fetch_cancels_standby_prefetches() {
     let copies = ["a", "b"].map(|name| (name, lacks(1, Some(1))));
     let beside = |own| [("a", prepared(1, 1, None)), ("b", prepared(1, 1, None)), ("web", own)];
     let lacking = VmMemory { lacking: Some((Epoch(1), GenerationNumber(1))), ..nothing() };
@@ -74,11 +74,11 @@ fn no_vm_of_the_host_waits_for_copies_that_are_under_way() {
     let web = [("web", run(1, 1))];
     let next = |own| next(&copies, &web, &beside(own), 0);
     assert_eq!(next(acknowledged(lacking, 1, said)), "prepare no more, prepare no more, fetch 1 at 1");
-    assert_eq!(next(nothing()), "report at 1: starting 1", "it may be here");
+    assert_eq!(next(nothing()), "report at 1: starting 1", "the closure may already be here");
 }
 
 #[test]
-fn a_copy_goes_on_while_its_host_tries_again_what_it_could_not_get() {
+fn retry_of_own_prefetch_keeps_standby_running() {
     let granted = AssignmentSet {
         assignments: [(vm("web"), run(1, 2))].into(),
         copies: [(vm("a"), lacks(1, Some(1)))].into(),
@@ -95,11 +95,11 @@ fn a_copy_goes_on_while_its_host_tries_again_what_it_could_not_get() {
     let failed = Prepared::Failed { reason: "away".to_owned(), at: BootMillis(0) };
     let fetch = "fetch 2 at 1 beside what runs";
     assert_eq!(next(failed, Some("away")), fetch);
-    assert_eq!(next(Prepared::Lacking, None), format!("prepare no more, {fetch}"), "it may be had at once");
+    assert_eq!(next(Prepared::Lacking, None), format!("prepare no more, {fetch}"), "a first attempt takes priority");
 }
 
 #[test]
-fn a_copy_that_is_not_wanted_any_more_is_given_up() {
+fn unwanted_standby_prefetch_is_cancelled() {
     let under_way = [("web", prepared(3, 1, None))];
     assert_eq!(next(&[], &[], &under_way, 0), "prepare no more");
     assert_eq!(next(&[("web", lacks(3, Some(2)))], &[], &under_way, 0), "prepare no more");
@@ -107,12 +107,12 @@ fn a_copy_that_is_not_wanted_any_more_is_given_up() {
     assert_eq!(
         next(&[], &[("web", run(4, 1))], &under_way, 0),
         "prepare no more, report at 4: starting 1",
-        "the vm has come"
+        "the VM was placed here"
     );
 }
 
 #[test]
-fn the_roots_of_copies_stay_and_nothing_else_of_the_vm_does() {
+fn standby_keeps_gc_roots_but_no_directory() {
     let granted = AssignmentSet { copies: [(vm("web"), lacks(1, None))].into(), ..AssignmentSet::default() };
     let rooted = [1, 2].map(|generation| (vm("web"), GenerationNumber(generation))).into();
     let stale = stale_generations(&rooted, &granted, &BTreeMap::new(), &BTreeMap::new());

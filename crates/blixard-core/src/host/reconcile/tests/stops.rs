@@ -1,9 +1,9 @@
-//! Which guests are asked before they are killed.
+//! Which guests get a graceful shutdown before they are killed.
 
 use super::*;
 use crate::host::unit::{ENV_RUNTIME_DIR, ENV_SHUTDOWN, ENV_STATE_DIR, ENV_STOP_TIMEOUT};
 
-/// A unit whose guest can be asked to shut down.
+/// A unit that supports a graceful shutdown.
 fn askable(epoch: u64, generation: u64, state: UnitState) -> ObservedUnit {
     let environment = [
         (ENV_SHUTDOWN, "/nix/store/x/bin/microvm-shutdown"),
@@ -16,17 +16,17 @@ fn askable(epoch: u64, generation: u64, state: UnitState) -> ObservedUnit {
 }
 
 #[test]
-fn a_guest_that_is_told_to_stop_is_asked_first() {
+fn requested_stop_is_graceful() {
     let told = "ask 100 for 3000 ms, make sure that 0 at 1 has ended: it was told to stop";
     for state in [UnitState::Active, UnitState::Activating] {
         check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), told);
     }
-    // Also one that this daemon has not started.
+    // Also for a unit that this daemon did not start.
     check(Some(stop(1)), Some(askable(1, 1, UnitState::Active)), nothing(), told);
 }
 
 #[test]
-fn the_old_generation_is_asked_before_the_new_one_replaces_it() {
+fn replaced_generation_stops_gracefully() {
     let asked = "ask 100 for 3000 ms, stop what is replaced";
     let (epoch, generation, outcome) = (Epoch(1), GenerationNumber(2), Some(Prepared::Ready));
     let memory = VmMemory { preparation: Some(Preparation { epoch, generation, outcome }), ..started(1, 1) };
@@ -34,7 +34,7 @@ fn the_old_generation_is_asked_before_the_new_one_replaces_it() {
 }
 
 #[test]
-fn a_run_that_may_go_on_elsewhere_gets_no_time() {
+fn run_that_may_have_successor_is_killed_immediately() {
     let old = Some(askable(1, 1, UnitState::Active));
     check(None, old.clone(), started(1, 1), "stop the orphan");
     check(Some(run(2, 1)), old.clone(), started(1, 1), "stop what is replaced");
@@ -44,18 +44,18 @@ fn a_run_that_may_go_on_elsewhere_gets_no_time() {
 }
 
 #[test]
-fn nobody_is_asked_where_nothing_runs() {
+fn no_graceful_stop_without_process() {
     let told = "make sure that 0 at 1 has ended: it was told to stop";
     for state in [UnitState::Deactivating, gone()] {
         check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), told);
     }
-    // systemd is about to start it again.
+    // systemd is about to restart it.
     let pause = ObservedUnit { main_pid: None, ..askable(1, 1, UnitState::Activating) };
     check(Some(stop(1)), Some(pause), started(1, 1), told);
 }
 
 #[test]
-fn a_record_that_lacks_something_leaves_nobody_to_ask() {
+fn incomplete_unit_environment_prevents_graceful_stop() {
     let told = "make sure that 0 at 1 has ended: it was told to stop";
     for name in [ENV_SHUTDOWN, ENV_STOP_TIMEOUT, ENV_STATE_DIR, ENV_RUNTIME_DIR] {
         let mut unit = askable(1, 1, UnitState::Active);
@@ -65,7 +65,7 @@ fn a_record_that_lacks_something_leaves_nobody_to_ask() {
 }
 
 #[test]
-fn a_start_goes_on_while_it_is_wanted_and_is_given_up_when_it_is_not() {
+fn start_is_cancelled_when_no_longer_wanted() {
     let work = Work::Starting { epoch: Epoch(1), generation: GenerationNumber(2) };
     let busy = VmMemory { work, ..nothing() };
     check(Some(run(1, 2)), None, busy.clone(), "wait");
@@ -80,7 +80,7 @@ fn killed_guest_is_reported_with_the_cause() {
     let StopCause::Ended(ended) = cause else { panic!("{cause:?}") };
     let memory = VmMemory { ended: Some(ended), ..nothing() };
     let report = failed(0, "killed without a clean shutdown: timeout");
-    // A VM that is started again during the stop is granted to run at the epoch that has ended.
+    // A VM that is started again during the stop is assigned at the epoch that has ended.
     for assignment in [stop(1), run(1, 1)] {
         let next = step(Some(&assignment), None, &memory, BootMillis(0));
         assert!(matches!(&next, Step::Do(Action::Report { report: sent, .. }) if *sent == report));

@@ -1,4 +1,4 @@
-//! What a newer server says of a vm in words that this version does not know.
+//! Assignments from a newer server that this version cannot decode.
 
 use super::*;
 use crate::fencing::assignment::Unreadable;
@@ -12,8 +12,8 @@ fn unreadable(epoch: u64, generation: Option<u64>) -> Assignment {
 }
 
 #[test]
-fn what_runs_runs_on_when_its_host_cannot_read_what_comes_next() {
-    let said = format!("report at 1: preparing 2, in vain: {REASON}");
+fn running_vm_survives_unreadable_assignment() {
+    let said = format!("report at 1: preparing 2, failed: {REASON}");
     for state in [UnitState::Activating, UnitState::Active] {
         check(Some(unreadable(1, Some(2))), Some(unit(1, 1, state.clone())), started(1, 1), &said);
         check(Some(unreadable(1, None)), Some(unit(1, 1, state)), started(1, 1), "wait");
@@ -24,17 +24,17 @@ fn what_runs_runs_on_when_its_host_cannot_read_what_comes_next() {
 }
 
 #[test]
-fn what_cannot_be_read_is_not_started_and_its_host_says_why() {
+fn unreadable_assignment_is_reported_not_started() {
     let sure = format!("make sure that 2 at 1 has ended: {REASON}");
     check(Some(unreadable(1, Some(2))), None, nothing(), &sure);
     let host_failed = Ended::host_failed(Epoch(1), GenerationNumber(2), REASON.to_owned());
     let memory = VmMemory { ended: Some(host_failed), ..nothing() };
-    check(Some(unreadable(1, Some(2))), None, memory, &format!("report at 1: hindered 2: {REASON}"));
+    check(Some(unreadable(1, Some(2))), None, memory, &format!("report at 1: host failed 2: {REASON}"));
     check(Some(unreadable(1, None)), None, nothing(), "wait");
 }
 
 #[test]
-fn what_may_have_written_to_its_disks_has_failed_and_was_not_hindered() {
+fn started_vm_counts_as_failure_not_host_failure() {
     for memory in [started(1, 1), acknowledged(nothing(), 1, starting(1))] {
         let sure = format!("make sure that 1 at 1 has ended: {REASON}");
         check(Some(unreadable(1, Some(2))), None, memory, &sure);
@@ -42,7 +42,7 @@ fn what_may_have_written_to_its_disks_has_failed_and_was_not_hindered() {
 }
 
 #[test]
-fn epochs_end_as_ever_where_the_rest_cannot_be_read() {
+fn epochs_still_end_with_unreadable_assignment() {
     let next = |unit, memory, expected| check(Some(unreadable(2, Some(2))), unit, memory, expected);
     next(Some(active(1, 1)), started(1, 1), "stop what is replaced");
     next(Some(active(2, 1)), ended(2, 1), "stop what is withdrawn");
@@ -54,7 +54,7 @@ fn epochs_end_as_ever_where_the_rest_cannot_be_read() {
 }
 
 #[test]
-fn a_start_that_is_under_way_goes_on() {
+fn start_in_flight_continues() {
     let work = Work::Starting { epoch: Epoch(1), generation: GenerationNumber(1) };
     let busy = VmMemory { work, ..nothing() };
     check(Some(unreadable(1, Some(2))), None, busy.clone(), "wait");

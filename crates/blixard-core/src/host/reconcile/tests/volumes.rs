@@ -1,4 +1,4 @@
-//! Volumes that go while their vm stays, or is gone.
+//! Deletion of volumes, whether or not their VM still exists.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn check(granted: &AssignmentSet, unit: Option<ObservedUnit>, memory: VmMemory, 
 }
 
 #[test]
-fn volumes_are_removed_one_by_one_and_each_is_said_to_be_gone() {
+fn volumes_are_deleted_and_reported_in_turn() {
     let gone = |names: &[(&str, u64)], memory: VmMemory| {
         let deleted = names.iter().map(|&(name, instance)| (name.parse().unwrap(), Epoch(instance)));
         VmMemory { deleted: deleted.collect(), ..memory }
@@ -35,12 +35,12 @@ fn volumes_are_removed_one_by_one_and_each_is_said_to_be_gone() {
     check(&going(), None, gone(&[("data", 1)], nothing()), "report at 1: data gone");
     let told = acknowledged(gone(&[("data", 1)], nothing()), 1, said("data"));
     check(&going(), None, told, "delete more of 2");
-    // One of another life is another one.
+    // Another instance of the volume does not count.
     check(&going(), None, gone(&[("data", 7)], nothing()), "delete data of 1");
 }
 
 #[test]
-fn what_runs_without_being_granted_is_stopped_before_a_volume_goes() {
+fn unassigned_unit_stops_before_volume_deletion() {
     check(&going(), Some(active(1, 1)), nothing(), "stop the orphan");
     let mut placed = going();
     placed.assignments.insert(vm("db"), run(1, 1));

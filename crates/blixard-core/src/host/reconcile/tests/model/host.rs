@@ -1,4 +1,4 @@
-//! A host that executes the plan as `blixard-host` does.
+//! A host that executes the plan like `blixard-host`.
 
 use std::collections::VecDeque;
 
@@ -10,19 +10,19 @@ pub(super) struct Host {
     pub(super) starts: u64,
     pub(super) held: Option<AssignmentSet>,
     pub(super) mail: VecDeque<AssignmentSet>,
-    /// What is there, and what was seen of it last.
+    /// The actual units. `view` is the last observation of them.
     pub(super) units: BTreeMap<VmId, ObservedUnit>,
     view: Option<BTreeMap<VmId, ObservedUnit>>,
     pub(super) memory: BTreeMap<VmId, VmMemory>,
-    /// Operations in flight, and those that wait for an observation.
+    /// Operations in flight. Those in `finished` wait for an observation.
     work: BTreeMap<VmId, Action>,
-    /// What is prepared beside them, and whether it is fetched.
+    /// Prefetches in flight, and whether each fetches missing paths.
     preparing: BTreeMap<VmId, bool>,
     finished: BTreeSet<VmId>,
     pub(super) open: BTreeMap<VmId, (Epoch, VmReport)>,
-    /// Vms whose last report was refused: they wait for the next grant.
+    /// VMs whose last report was rejected. They wait for the next grant.
     refused: BTreeSet<VmId>,
-    /// The epochs that this daemon has said to be over.
+    /// The epochs that this daemon has reported as ended.
     over: BTreeSet<(VmId, Epoch)>,
     pid: u32,
 }
@@ -41,7 +41,7 @@ impl Host {
         }
     }
 
-    /// The answer to the report that is open.
+    /// Handles the reply to the outstanding report.
     pub(super) fn hear(&mut self, vm: &VmId, accepted: bool) {
         let said = self.open.remove(vm);
         if !accepted {
@@ -74,7 +74,7 @@ impl Host {
         }
     }
 
-    /// Begins what is planned; gives the reports to send.
+    /// Starts the planned actions and returns the reports to send.
     pub(super) fn plan(&mut self, now: u64) -> Vec<(VmId, Epoch, VmReport)> {
         let (Some(held), Some(view)) = (&self.held, &self.view) else { return Vec::new() };
         let plan = super::super::plan(held, view, &self.memory, BootMillis(now));
@@ -107,10 +107,10 @@ impl Host {
                     reports.push((vm, epoch, report));
                 }
                 Action::Start { epoch, .. } => {
-                    assert!(!self.over.contains(&(vm.clone(), epoch)), "{vm} at {epoch} is over");
+                    assert!(!self.over.contains(&(vm.clone(), epoch)), "epoch {epoch} of {vm} has ended");
                     self.work.insert(vm, action);
                 }
-                // A guest that is asked and one that is not are gone alike.
+                // A graceful stop and a kill have the same result here.
                 Action::Shutdown { cause, .. } => drop(self.work.insert(vm, Action::Stop(cause))),
                 Action::Stop(_)
                 | Action::Probe(_)
@@ -119,20 +119,20 @@ impl Host {
                 | Action::Fetch { .. } => {
                     self.work.insert(vm, action);
                 }
-                Action::Prepare { .. } => unreachable!("it is begun above"),
+                Action::Prepare { .. } => unreachable!("handled above"),
                 Action::CancelFetch | Action::CancelStart => {
-                    panic!("{vm}: nothing else is begun than what is busy")
+                    panic!("{vm}: the model has no cancellable operations")
                 }
             }
         }
         reports
     }
 
-    /// Every other successor is not in the store, and some fetches fail.
+    /// Odd generations are missing from the store, and some fetches fail.
     fn prepared(&mut self, vm: &VmId, good: bool, now: u64) {
         let Some(fetch) = self.preparing.remove(vm) else { return };
         let memory = self.memory.entry(vm.clone()).or_default();
-        let preparation = memory.preparation.as_mut().expect("it is under way");
+        let preparation = memory.preparation.as_mut().expect("a prefetch is in progress");
         let lacks = preparation.generation.0 % 2 == 1 && !fetch;
         preparation.outcome = Some(match (lacks, good) {
             (true, _) => Prepared::Lacking,
@@ -151,7 +151,7 @@ impl Host {
             Action::Start { epoch, run } if good => {
                 memory.running = Some(Started { epoch, generation: run.generation, at });
             }
-            // Every other epoch finds that its closure is not there.
+            // Odd epochs find their closure missing.
             Action::Start { epoch, run } if epoch.0 % 2 == 1 && memory.lacking.is_none() => {
                 memory.lacking = Some((epoch, run.generation));
             }
@@ -163,7 +163,7 @@ impl Host {
             }
             Action::Fetch { epoch, run } => {
                 memory.lacking = None;
-                let reason = "nobody has it".to_owned();
+                let reason = "no node has it".to_owned();
                 memory.ended = Some(Ended::host_failed(epoch, run.generation, reason));
             }
             Action::Stop(cause) if good => {
@@ -192,7 +192,7 @@ impl Host {
         self.finished.insert(vm.clone());
     }
 
-    /// What systemd has done by the time an operation is over.
+    /// Applies the effect of a finished operation on systemd.
     fn take_effect(&mut self, vm: &VmId, action: &Action, good: bool) {
         match action {
             Action::Start { epoch, run } if good => {
@@ -220,7 +220,7 @@ impl Host {
         }
     }
 
-    /// A new daemon knows nothing; what the old one had begun is done or is not.
+    /// A new daemon starts without memory. The old one's operations took effect if `done`.
     pub(super) fn restart(&mut self, done: bool) {
         for (vm, action) in std::mem::take(&mut self.work) {
             self.take_effect(&vm, &action, done);
