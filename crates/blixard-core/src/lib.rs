@@ -1,12 +1,19 @@
-//! Decisions: cluster state and `apply`, scheduling, the host's reconcile plan.
+//! The decision logic of Blixard, as pure functions of state, observations, time and a seed.
 //!
-//! Owns: every rule of the cluster, as pure functions of state, observations, time and seed, and the
-//! ports through which effects come in. Refuses to know: tokio, clocks, randomness, environment, file
-//! system, network.
+//! This crate does not use tokio, clocks, randomness, the environment, the file system or the network.
 //!
-//! The path of a deployment, by module: [`eligibility`] checks what a flake gave, [`apply`] makes its
-//! generations, [`schedule`] picks hosts, [`drain`] empties them, [`assignment`] says what a host is granted, [`reconcile`]
-//! what the host does about it, [`mod@unit`] what systemd is told, [`rollout`] how far it has come.
+//! | module | contents |
+//! |---|---|
+//! | [`state_machine`] | the replicated state, its commands, and `apply`, the only function that changes it |
+//! | [`deploy`] | validation of an evaluated flake, dry runs and rollout progress |
+//! | [`scheduler`] | placement, preemption, draining, rebalancing and standby copies |
+//! | [`fencing`] | leases, heartbeats, grants and each host's assignments |
+//! | [`host`] | a host's reconcile plan, and its systemd units, shares and images |
+//! | [`store`] | closure transfers, GC roots and the disk reserve of the Nix store |
+//! | [`cluster`] | Raft membership, the node directory and recovery |
+//! | [`ports`] | the traits through which other crates provide effects |
+//!
+//! A deployment passes through the first five in that order.
 
 pub mod cluster;
 pub mod deploy;

@@ -1,7 +1,7 @@
-//! What core asks of the outside: narrow traits with boxed futures, one outside thing each.
+//! Ports: narrow traits with boxed futures, one for each external system.
 //!
-//! An adapter crate implements one; `blixard-fakes` holds a fake that passes the same contract
-//! tests; `blixardd` hands them in. No implementation decides anything.
+//! An adapter crate implements each port, `blixard-fakes` has a fake that passes the same contract tests, and
+//! `blixardd` wires them together. Implementations make no decisions.
 
 pub mod accounts;
 pub mod clock;

@@ -1,7 +1,7 @@
-//! From the shares of a spec to what serves them on this host. Pure.
+//! Maps the shares of a spec to the units that serve them on this host.
 //!
-//! What a flake says is never executed as root: the host's own virtiofsd is started, with arguments that are written here. A
-//! share by 9p is served by the hypervisor itself, with the rights of its account.
+//! Code from a flake never runs as root: the host's own virtiofsd is started, with arguments built here. The hypervisor
+//! serves 9p shares itself, with the permissions of its account.
 
 use blixard_types::VmId;
 use blixard_types::spec::{Share, ShareProtocol};
@@ -12,13 +12,13 @@ use crate::host::paths::HostLayout;
 use crate::ports::units::{FilesUnit, TransientUnit};
 use crate::state_machine::state::{NoShare, ShareRequirement};
 
-/// The word of `blixard-lease` that serves directories.
+/// The `blixard-lease` subcommand that serves directories.
 pub const SERVE: &str = "serve";
 
-/// Adds to the run unit of a vm what its shares need.
+/// Adds a VM's shares to its run unit.
 ///
 /// # Errors
-/// When this host does not let vms share one of them.
+/// Fails if the host policy forbids one of the shares.
 pub fn with_shares(
     unit: TransientUnit,
     vm: &VmId,
@@ -38,12 +38,12 @@ pub fn with_shares(
     Ok(TransientUnit { writable, files, ..unit })
 }
 
-/// The directory, if guests write to it.
+/// The source directory, if the guest may write to it.
 fn written(share: &Share) -> Option<String> {
     (!share.read_only && !share.is_store()).then(|| share.source.clone())
 }
 
-/// As the runner, it is executed only if it may still start.
+/// Like the runner, virtiofsd runs behind the guard that checks whether the VM may still start.
 fn argv(unit: &TransientUnit, served: &[&Share], layout: &HostLayout) -> Vec<String> {
     let guard = unit.argv.split_last().map(|(_, guard)| guard.to_vec()).unwrap_or_default();
     let serve = [layout.lease_program.clone(), SERVE.to_owned(), layout.virtiofsd.clone()];
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn directories_are_served_by_a_unit_that_looks_whether_it_may_start_and_writes_where_the_guest_may() {
+    fn virtiofs_unit_is_guarded_and_respects_read_only() {
         let media = Share { read_only: true, ..share("/srv/media", ShareProtocol::Virtiofs) };
         let all = ["/nix/store", "/srv/work"].map(|source| share(source, ShareProtocol::Virtiofs));
         let files = unit_of([&all[..], &[media]].concat(), &host()).unwrap().files.unwrap();
@@ -92,14 +92,14 @@ mod tests {
     }
 
     #[test]
-    fn what_the_hypervisor_serves_itself_needs_no_unit_and_is_written_to_by_it() {
+    fn hypervisor_serves_9p_shares_without_unit() {
         let all = ["/nix/store", "/srv/work"].map(|source| share(source, ShareProtocol::NineP));
         let unit = unit_of(all.into(), &host()).unwrap();
         assert_eq!((unit.files, unit.writable), (None, vec!["/srv/work".to_owned()]));
     }
 
     #[test]
-    fn a_host_serves_nothing_that_it_does_not_share_whoever_has_chosen_it() {
+    fn host_policy_is_enforced_at_start() {
         for protocol in [ShareProtocol::NineP, ShareProtocol::Virtiofs] {
             let refused = unit_of(vec![share("/etc", protocol)], &host()).unwrap_err();
             assert_eq!(refused, NoShare::NotNamed { directory: "/etc".to_owned() });

@@ -1,4 +1,4 @@
-//! What systemd is told: the transient unit that runs one generation of a vm.
+//! Builds the transient systemd unit that runs one generation of a VM.
 
 use std::collections::BTreeMap;
 
@@ -16,70 +16,69 @@ use crate::ports::units::{GracefulStop, ObservedUnit, Readiness, RestartPolicy, 
 
 pub use crate::host::paths::HostLayout;
 
-/// The environment variable that names the vm, `tenant/name`.
+/// Environment variable: the VM, as `tenant/name`.
 pub const ENV_VM: &str = "BLIXARD_VM";
-/// The environment variable with the generation that runs.
+/// Environment variable: the running generation.
 pub const ENV_GENERATION: &str = "BLIXARD_GENERATION";
-/// The environment variable with the placement's epoch.
+/// Environment variable: the epoch of the placement.
 pub const ENV_EPOCH: &str = "BLIXARD_EPOCH";
-/// The environment variable with the directory for sockets; empty at each start.
+/// Environment variable: the directory for sockets, which is empty at each start.
 pub const ENV_RUNTIME_DIR: &str = "BLIXARD_RUNTIME_DIR";
-/// The environment variable with the directory for what outlives a start.
+/// Environment variable: the directory for data that persists across starts.
 pub const ENV_STATE_DIR: &str = "BLIXARD_STATE_DIR";
-/// The environment variable with the directory of the vm's secrets; absent if it has none.
+/// Environment variable: the directory of the VM's credentials. Unset if it has none.
 pub const ENV_CREDENTIALS_DIR: &str = "BLIXARD_CREDENTIALS_DIR";
 
-/// Where a runner finds the vm's secrets: one path for all vms, which each sees its own at, so that it can be written into
-/// a runner when that is built.
+/// Where a runner finds its credentials. Each VM sees its own at this same path, so the path can be built into a
+/// runner.
 pub const CREDENTIALS_DIR: &str = "/run/blixard-credentials";
 
-/// The environment variable with the program that asks the guest to shut down; absent if none does.
+/// Environment variable: the program that asks the guest to shut down. Unset if there is none.
 pub const ENV_SHUTDOWN: &str = "BLIXARD_SHUTDOWN";
-/// The environment variable that says how long that may take, in milliseconds.
+/// Environment variable: the shutdown timeout in milliseconds.
 pub const ENV_STOP_TIMEOUT: &str = "BLIXARD_STOP_TIMEOUT_MS";
-/// The environment variable with the account that the unit runs under, `user:group`. Units of before vms had accounts of
-/// their own lack it, and run as root.
+/// Environment variable: the unit's account, as `user:group`. Units that predate per-VM accounts lack it and run as
+/// root.
 pub const ENV_ACCOUNT: &str = "BLIXARD_ACCOUNT";
-/// The environment variable of a unit that goes on in a partition.
+/// Environment variable: set if the unit keeps running in a partition.
 pub const ENV_KEPT: &str = "BLIXARD_KEPT";
-/// The environment variable that tells the shutdown program the hypervisor's process.
+/// Environment variable: the hypervisor's PID, for the shutdown program.
 pub const ENV_MAIN_PID: &str = "MAINPID";
-/// What the names of all of our variables begin with.
+/// The prefix of all Blixard environment variables.
 pub const ENV_PREFIX: &str = "BLIXARD_";
 
-/// The runner's program that asks the guest to shut down, below its store path.
+/// The runner's shutdown program, relative to its store path.
 pub const SHUTDOWN_PROGRAM: &str = "bin/microvm-shutdown";
-/// The runner's program, below its store path.
+/// The runner's main program, relative to its store path.
 pub const RUN_PROGRAM: &str = "bin/microvm-run";
 
-/// How long a stop may take where no lease says it. A stop is a SIGKILL; what takes time is the kernel
-/// freeing the guest's memory, about 0.2 s per GiB.
+/// Stop timeout of a unit without a lease. A stop is a SIGKILL, and the time goes into the kernel freeing the guest's
+/// memory, at about 0.2 s per GiB.
 const STOP_TIMEOUT_MS: u64 = 20_000;
 /// How long systemd may take to execute a runner that does not notify.
 const EXEC_TIMEOUT_MS: u64 = 90_000;
-/// Threads and processes of a hypervisor: some per vcpu and per disk, and QEMU's pool of 64.
+/// Limit for a hypervisor's threads and processes: a few per vCPU and per disk, plus QEMU's pool of 64.
 const TASKS_MAX: u64 = 1024;
-/// What one processor gives in a second, in microseconds.
-const PROCESSOR: u64 = 1_000_000;
-/// Processors for what a hypervisor does beside its vcpus: disks, networks, the console.
-const BESIDE_VCPUS: u64 = 1;
-/// systemd's usual weight, for each vcpu. Units with limits share processors by weight, and not by threads: with the same
-/// weight a vm of many vcpus would get as much as a vm of one.
+/// The quota of one CPU, in microseconds per second.
+const ONE_CPU_US: u64 = 1_000_000;
+/// Additional CPUs for the hypervisor's own work: disks, network and console.
+const OVERHEAD_CPUS: u64 = 1;
+/// systemd's default CPU weight, applied per vCPU. Units with limits share CPUs by weight and not by thread, so with
+/// equal weights a VM with many vCPUs would get no more than a VM with one.
 const CPU_WEIGHT: u64 = 100;
-/// The largest that systemd takes.
+/// The largest weight that systemd accepts.
 const CPU_WEIGHT_MAX: u64 = 10_000;
 
 /// The lease that a unit is started under.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitLease {
-    /// Which.
     pub name: LeaseName,
-    /// G: how long the kernel may take to end everything once it is over, in milliseconds.
+    /// G: the time that the kernel may take to kill the VM after the lease expires.
     pub grace_ms: u64,
 }
 
-/// The unit that runs this generation at this epoch, under the lease that this host holds. What is kept in
-/// a partition needs none.
+/// The unit that runs a generation at an epoch, under this host's lease. A VM that keeps running in a partition ignores
+/// the lease.
 #[must_use]
 pub fn run_unit(
     vm: &VmId,
@@ -95,7 +94,7 @@ pub fn run_unit(
     let (working_directory, runtime_directory) = (layout.vm_state_dir(vm), layout.vm_runtime_dir(vm));
     TransientUnit {
         name: RunUnitName::of(vm),
-        description: format!("Blixard microVM {vm}, generation {}", run.generation),
+        description: format!("Blixard VM {vm}, generation {}", run.generation),
         slice: slice(vm, kept),
         account: spec.account.clone(),
         argv: argv(vm, epoch, run, layout, lease),
@@ -108,7 +107,7 @@ pub fn run_unit(
         restart: restart(spec, lease.is_some()),
         memory_max: (spec.resources.memory_mib + spec.resources.overhead_mib) << 20,
         tasks_max: TASKS_MAX,
-        cpu_quota: (vcpus + BESIDE_VCPUS) * PROCESSOR,
+        cpu_quota: (vcpus + OVERHEAD_CPUS) * ONE_CPU_US,
         cpu_weight: (vcpus * CPU_WEIGHT).min(CPU_WEIGHT_MAX),
         devices: devices(spec).into_iter().chain(shared_devices(run, layout)).collect(),
         writable: shared_paths(run, layout),
@@ -124,9 +123,9 @@ fn slice(vm: &VmId, kept: bool) -> String {
     if kept { tenant_keep_slice(vm.tenant()) } else { tenant_slice(vm.tenant()) }
 }
 
-/// The runner is executed by a program that looks whether it may still start: a start may be carried out long
-/// after it was decided, when its epoch was ended, or its lease. It looks in the unit that is stopped with the
-/// epoch, and in the cgroup that is killed with the lease.
+/// The runner is executed by a guard that checks whether it may still start, because a start can execute long after it
+/// was decided, when its epoch or lease has ended. The guard runs inside the unit that is stopped with the epoch, and
+/// inside the cgroup that is killed with the lease.
 fn argv(
     vm: &VmId,
     epoch: Epoch,
@@ -145,8 +144,8 @@ fn argv(
     guard.into_iter().chain([layout.epoch_mark(vm), epoch.to_string(), runner]).collect()
 }
 
-/// What a unit records of itself: enough to adopt it, and to stop it as its own generation wants to be
-/// stopped, whatever is known of the vm by then.
+/// The unit's environment also serves as its record. It has enough to adopt the unit, and to stop it as its own
+/// generation specifies, regardless of the VM's later state.
 fn environment(
     vm: &VmId,
     epoch: Epoch,
@@ -180,13 +179,13 @@ fn environment(
     variables.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-/// How the guest of a unit is asked to shut down; `None` where nothing runs or nothing can ask it.
+/// How to shut down a unit's guest gracefully. `None` if nothing runs or the unit does not support it.
 #[must_use]
 pub fn graceful_stop(unit: &ObservedUnit) -> Option<GracefulStop> {
     if !matches!(unit.state, UnitState::Active | UnitState::Activating) {
         return None;
     }
-    let told = |name: &str| unit.environment.get(name).cloned();
+    let variable = |name: &str| unit.environment.get(name).cloned();
     let main_pid = unit.main_pid?;
     let mut environment = unit.environment.clone();
     environment.insert(ENV_MAIN_PID.to_owned(), main_pid.to_string());
@@ -194,17 +193,17 @@ pub fn graceful_stop(unit: &ObservedUnit) -> Option<GracefulStop> {
         run: RunUnitName::of(&unit.vm),
         name: StopUnitName::of(&unit.vm),
         slice: slice(&unit.vm, unit.environment.contains_key(ENV_KEPT)),
-        account: told(ENV_ACCOUNT).map(account).transpose().ok()?,
-        program: told(ENV_SHUTDOWN)?,
-        working_directory: told(ENV_STATE_DIR)?,
-        runtime_directory: told(ENV_RUNTIME_DIR)?,
+        account: variable(ENV_ACCOUNT).map(account).transpose().ok()?,
+        program: variable(ENV_SHUTDOWN)?,
+        working_directory: variable(ENV_STATE_DIR)?,
+        runtime_directory: variable(ENV_RUNTIME_DIR)?,
         environment,
         main_pid,
-        timeout_ms: told(ENV_STOP_TIMEOUT)?.parse().ok()?,
+        timeout_ms: variable(ENV_STOP_TIMEOUT)?.parse().ok()?,
     })
 }
 
-/// An account as [`environment`] writes it.
+/// Parses an account in the format that [`environment`] writes.
 fn account(text: String) -> Result<Account, String> {
     match text.split_once(':') {
         Some((user, group)) => Ok(Account { user: user.to_owned(), group: group.to_owned() }),
@@ -212,7 +211,7 @@ fn account(text: String) -> Result<Account, String> {
     }
 }
 
-/// The taps that the runner of a spec opens, on the host's bridge unless they name another.
+/// The taps that a spec's runner opens. They use the host's bridge unless they name another.
 #[must_use]
 pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
     let tap = |interface: &Interface| Tap {
@@ -224,8 +223,8 @@ pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
     spec.interfaces.iter().filter(|interface| interface.kind == InterfaceKind::Tap).map(tap).collect()
 }
 
-/// Least pause before a restart under a lease: what the lease's end has killed is not to come back before
-/// systemd has stopped its unit.
+/// Minimum restart delay under a lease. A VM that was killed at lease expiry must not restart before systemd has
+/// stopped its unit.
 const LEASED_DELAY_MS: u64 = 1000;
 
 fn restart(spec: &Spec, leased: bool) -> RestartPolicy {
@@ -272,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vm_runs_in_its_tenants_slice_with_its_placement_recorded() {
+    fn unit_uses_tenant_slice_and_records_placement() {
         let unit = run_unit(
             &"a-b/web".parse().unwrap(),
             Epoch(2),
@@ -331,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn the_secrets_of_a_vm_are_its_tenants_and_it_is_told_where_it_finds_them() {
+    fn credentials_come_from_tenant_directory() {
         let mut spec = Spec::minimal(1, 128);
         spec.credentials = [("key".to_owned(), "web/key".to_owned())].into();
         let unit =
@@ -342,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vm_that_stops_in_a_partition_runs_under_its_lease_and_one_that_is_kept_under_none() {
+    fn only_fenced_vm_is_bound_to_lease() {
         let (vm, layout): (VmId, _) = ("web".parse().unwrap(), HostLayout::default());
         let lease = UnitLease { name: LeaseName("7-1".to_owned()), grace_ms: 1000 };
         let mut spec = Spec::minimal(1, 128);
@@ -361,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_says_by_itself_how_its_guest_is_asked_to_shut_down() {
+    fn unit_environment_describes_graceful_stop() {
         let mut spec = Spec::minimal(1, 128);
         (spec.can_shutdown, spec.stop_timeout_ms) = (true, 7000);
         let (vm, layout): (VmId, _) = ("a-b/web".parse().unwrap(), HostLayout::default());
@@ -389,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_says_by_itself_under_which_account_its_guest_is_asked() {
+    fn graceful_stop_uses_recorded_account() {
         let mut spec = Spec::minimal(1, 128);
         let account = Account { user: "microvm".to_owned(), group: "kvm".to_owned() };
         (spec.can_shutdown, spec.account) = (true, Some(account.clone()));
@@ -406,13 +405,13 @@ mod tests {
             environment: unit.environment,
         };
         assert_eq!(graceful_stop(&observed).unwrap().account, Some(account));
-        // Rather not asked than asked as root.
+        // Skipping the graceful stop is better than running it as root.
         observed.environment.insert(ENV_ACCOUNT.to_owned(), "nonsense".to_owned());
         assert_eq!(graceful_stop(&observed), None);
     }
 
     #[test]
-    fn taps_are_put_on_their_own_bridge_or_the_hosts_and_belong_to_the_account() {
+    fn taps_use_own_or_default_bridge_and_account() {
         let mut spec = Spec::minimal(2, 128);
         spec.account = Some(Account { user: "microvm".to_owned(), group: "kvm".to_owned() });
         let interface = |kind, id: &str, bridge: Option<&str>| Interface {
@@ -438,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vm_that_is_kept_in_a_partition_is_not_below_the_slice_that_the_fence_kills() {
+    fn keep_vm_runs_outside_fenced_slice() {
         let mut spec = Spec::minimal(1, 128);
         spec.placement.on_partition = OnPartition::Keep;
         let unit = run_unit(&"web".parse().unwrap(), Epoch(1), &intent(spec), &HostLayout::default(), None);
@@ -446,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn the_runtime_directory_of_a_vm_outlives_the_daemons_own() {
+    fn vm_runtime_directory_is_outside_daemon_directory() {
         let layout = HostLayout::default();
         assert!(!layout.vm_runtime_dir(&"web".parse().unwrap()).starts_with("/run/blixard/"));
     }

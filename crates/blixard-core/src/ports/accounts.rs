@@ -1,50 +1,45 @@
-//! The host's users, as far as vms are concerned that run under one of their own.
+//! Dedicated user accounts for the VMs on a host.
 
 use blixard_types::VmId;
 use blixard_types::spec::Account;
 
 use super::BoxFuture;
 
-/// Why a vm has no account of its own.
+/// Why a VM could not get a dedicated account.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
-    /// Who starts programs would not find it.
+    /// The account does not resolve, so systemd could not start a unit with it.
     #[error(
-        "this host does not find the accounts that vms get ({reason}): install libnss-systemd, and have `passwd:` and \
-         `group:` in /etc/nsswitch.conf name `systemd`"
+        "this host cannot resolve VM accounts ({reason}): install libnss-systemd, and add `systemd` to \
+         `passwd:` and `group:` in /etc/nsswitch.conf"
     )]
     NotFound {
-        /// What was asked for, and what came.
         reason: String,
     },
-    /// Every number is taken.
-    #[error("every account for vms is taken by a directory below {vms_dir}")]
+    /// Every UID of the range is in use.
+    #[error("no free VM account: each one owns a directory under {vms_dir}")]
     AllTaken {
-        /// Where the directories of vms are.
         vms_dir: String,
     },
-    /// The disk refuses.
+    /// A file system operation failed.
     #[error("cannot {action} {path}")]
     Disk {
-        /// What was tried.
         action: &'static str,
-        /// Where.
         path: String,
-        /// Why not.
         #[source]
         cause: std::io::Error,
     },
 }
 
-/// Gives vms accounts of their own: a user and a group that are no other vm's on this host.
+/// Gives each VM a user and a group that no other VM on this host has.
 ///
-/// The directory of a vm belongs to its account, and that is what makes it the vm's: it is the same for as long as the
-/// directory is there, and free when that is gone.
+/// Ownership of the VM's directory is the record of the allocation. The account stays the same while the directory
+/// exists, and is free once it is gone.
 pub trait Accounts: Send + Sync + 'static {
-    /// The account of a vm, which the host knows from now on. The vm's directory is there, and is the account's with
-    /// all that is in it. Nothing of the vm runs.
+    /// Returns a VM's account and makes it resolvable on the host. Afterwards the VM's directory exists, and the
+    /// account owns it recursively. The VM must not be running.
     fn open(&self, vm: VmId) -> BoxFuture<'_, Result<Account, AccountError>>;
 
-    /// The host need not know the account of a vm any more, of which nothing runs; none there is no error.
+    /// Unregisters the account of a VM that is not running. Succeeds if there is none.
     fn close(&self, vm: VmId) -> BoxFuture<'_, Result<(), AccountError>>;
 }

@@ -1,42 +1,41 @@
-//! Time and randomness: the two inputs that make a run repeatable when they are handed in.
+//! Time and randomness. Injecting both makes a run reproducible.
 
 use serde::{Deserialize, Serialize};
 
-/// An instant of wall-clock time, in milliseconds since the Unix epoch. For people and for backoff,
-/// never for a lease.
+/// Wall-clock time in milliseconds since the Unix epoch. Used for display and backoff, never for a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct UnixMillis(pub u64);
 
 impl UnixMillis {
-    /// Milliseconds from `earlier` to this, 0 if it is not earlier.
+    /// Milliseconds since `earlier`, saturating at 0.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// An instant of `CLOCK_BOOTTIME` of one machine, in milliseconds: it never jumps and counts suspend.
+/// One node's `CLOCK_BOOTTIME` in milliseconds. It never jumps, and it includes time spent suspended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct BootMillis(pub u64);
 
 impl BootMillis {
-    /// Milliseconds from `earlier` to this, 0 if it is not earlier.
+    /// Milliseconds since `earlier`, saturating at 0.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// An instant of `CLOCK_MONOTONIC_RAW` of one machine, in milliseconds: nobody slews it, and it stands
-/// still while the machine is suspended. Only to compare the boot clock with.
+/// One node's `CLOCK_MONOTONIC_RAW` in milliseconds. It is never slewed, and it stops during suspend. Only used to
+/// check the boot clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct RawMillis(pub u64);
 
-/// How often two clocks are read for one moment.
+/// Maximum attempts to read two clocks at the same instant.
 const READINGS: u32 = 8;
 
-/// Tells the time.
+/// A source of time.
 pub trait Clock: Send + Sync + 'static {
     /// The wall clock.
     fn wall(&self) -> UnixMillis;
@@ -45,7 +44,8 @@ pub trait Clock: Send + Sync + 'static {
     /// The raw monotonic clock.
     fn raw(&self) -> RawMillis;
 
-    /// The last two at one moment. Who loses the processor between them would take that for a clock that runs wrong.
+    /// Reads the boot clock and the raw clock at the same instant. It retries if the thread was preempted in between,
+    /// which would look like clock drift.
     fn boot_and_raw(&self) -> (BootMillis, RawMillis) {
         let mut boot = self.boot();
         for _ in 0..READINGS {
@@ -59,8 +59,8 @@ pub trait Clock: Send + Sync + 'static {
     }
 }
 
-/// Draws random numbers.
+/// A source of randomness.
 pub trait Entropy: Send + Sync + 'static {
-    /// 128 random bits, for an id.
+    /// 128 random bits, for an ID.
     fn id(&self) -> [u8; 16];
 }

@@ -1,4 +1,4 @@
-//! Closures that other nodes have.
+//! Fetching closures from other nodes.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -8,10 +8,10 @@ use blixard_types::{ClosureRef, NodeId};
 use super::BoxFuture;
 use crate::store::transfer::{InsufficientCapacity, PeerFault, Progress};
 
-/// Takes progress. Called often; must not block.
+/// Receives progress. It is called often and must not block.
 pub type FetchProgress = Arc<dyn Fn(Progress) + Send + Sync>;
 
-/// A closure that is in the store, and cannot be collected until this is dropped. Make a root before.
+/// Protects a closure in the store from garbage collection until dropped. Add a GC root first.
 pub struct HeldClosure(pub Box<dyn Any + Send + Sync>);
 
 impl std::fmt::Debug for HeldClosure {
@@ -20,22 +20,21 @@ impl std::fmt::Debug for HeldClosure {
     }
 }
 
-/// Why a closure was not fetched. Nothing of it is registered in the store then.
+/// Why a fetch failed. No path of the closure is registered in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    /// There is nobody to ask.
+    /// There is no peer to fetch from.
     #[error("no other node has it")]
     NoPeers,
-    /// No peer could serve it, or all were caught.
+    /// Every peer failed or sent invalid data.
     #[error("no peer could serve it: {}", list(.0))]
     Peers(Vec<(NodeId, PeerFault)>),
-    /// It does not fit.
+    /// There is not enough free space.
     #[error(transparent)]
     InsufficientCapacity(#[from] InsufficientCapacity),
-    /// It cannot be put into the store.
-    #[error("it cannot be put into the store: {reason}")]
+    /// The import into the store failed.
+    #[error("cannot import it into the Nix store: {reason}")]
     Import {
-        /// What the importer says.
         reason: String,
     },
 }
@@ -47,7 +46,7 @@ fn list(faults: &[(NodeId, PeerFault)]) -> String {
 
 /// Fetches closures into the local store.
 pub trait ClosureFetcher: Send + Sync + 'static {
-    /// Fetches what the store lacks of a closure, from these nodes, in the order of their worth.
+    /// Fetches the missing paths of a closure from `peers`, which are in order of preference.
     fn fetch(
         &self,
         closure: ClosureRef,

@@ -1,4 +1,4 @@
-//! The replicated log, as bytes: who proposes, what is applied, when a read is linearizable.
+//! The replicated log as opaque bytes: proposals, applying entries, and linearizable reads.
 
 use std::sync::Arc;
 
@@ -7,28 +7,27 @@ use blixard_types::{LogPosition, NodeId};
 use super::members::{Change, Member};
 use super::{BoxFuture, BoxStream};
 
-/// Encodes a state that was captured cheaply; run off the apply path.
+/// Encodes a cheaply captured state. It runs outside the apply path.
 pub type Checkpoint = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
-/// What the log is applied to. The log's owner calls these in order, never two at once.
+/// The state machine that the log is applied to. Its methods are called in order and never concurrently.
 ///
-/// Determinism is the implementor's: the same entries in the same order give the same state.
+/// Implementations must be deterministic: the same entries in the same order give the same state.
 pub trait ReplicatedMachine: Send + Sync + 'static {
-    /// Applies one command that is committed at `position`; returns the encoded outcome, which goes
-    /// back to the proposer and nowhere else.
+    /// Applies the command committed at `position`. Returns the encoded outcome, which only the proposer receives.
     ///
     /// # Errors
-    /// When the command cannot be understood (a newer version, say): the node stops, because skipping
-    /// a command would let replicas diverge.
+    /// Fails if the command cannot be decoded, for example because it is from a newer version. The node then stops,
+    /// because skipping a command would make replicas diverge.
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt>;
 
     /// Captures the state as of the last applied entry.
     fn checkpoint(&self) -> Checkpoint;
 
-    /// Replaces the state by one that `checkpoint` encoded, here or on another node.
+    /// Replaces the state with one that `checkpoint` encoded on any node.
     ///
     /// # Errors
-    /// When the bytes are not a state of a version that this program reads; the old state is kept.
+    /// Fails, and keeps the old state, if this version cannot decode the bytes.
     fn restore(&self, checkpoint: &[u8]) -> Result<(), RestoreError>;
 }
 
@@ -36,9 +35,7 @@ pub trait ReplicatedMachine: Send + Sync + 'static {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot apply the command at {position}: {reason}")]
 pub struct ApplyHalt {
-    /// Where the command stands.
     pub position: LogPosition,
-    /// What is wrong with it.
     pub reason: String,
 }
 
@@ -46,52 +43,49 @@ pub struct ApplyHalt {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read the checkpoint: {reason}")]
 pub struct RestoreError {
-    /// What is wrong with it.
     pub reason: String,
 }
 
-/// What became of a command that was appended.
+/// The result of a committed command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// The encoded outcome, as [`ReplicatedMachine::apply`] gave it.
+    /// The encoded outcome from [`ReplicatedMachine::apply`].
     pub outcome: Vec<u8>,
-    /// Where the command stands in the log. A node that has applied this position shows what the command
-    /// has changed; [`RaftStatus::applied`] may still be behind it when the proposal returns.
+    /// The command's position in the log. Any node that has applied this position shows its effects.
+    /// [`RaftStatus::applied`] may still be behind it when the proposal returns.
     pub position: LogPosition,
 }
 
-/// The replicated log as its users see it.
+/// The client interface of the replicated log.
 pub trait Consensus: Send + Sync + 'static {
     /// Appends a command and waits until it is durable on a quorum and applied here.
     fn propose(&self, command: Vec<u8>) -> BoxFuture<'_, Result<Applied, ProposeError>>;
 
-    /// Runs one quorum round that begins after this call, and waits until this node has applied all
-    /// that was committed then. A read of the local state afterwards is linearizable.
+    /// Runs a quorum round that starts after this call, and waits until this node has applied everything committed by
+    /// then. A subsequent read of the local state is linearizable.
     fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
-    /// The same at a lower price, while the clocks of all nodes run at about the same rate: a leader
-    /// that heard from a quorum within its lease asks nobody. Without a lease it asks, as
-    /// [`linearize`](Self::linearize) does.
+    /// A cheaper variant that assumes similar clock rates on all nodes. A leader that a quorum acknowledged within its
+    /// leader lease skips the round. Otherwise it behaves like [`linearize`](Self::linearize).
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
-    /// How this node stands now.
+    /// The current status of this node.
     fn raft_status(&self) -> RaftStatus;
 
-    /// How this node stands, now and at each change. The stream ends when the node stops.
+    /// The current status, followed by each change. The stream ends when the node stops.
     fn standings(&self) -> BoxStream<'static, RaftStatus>;
 }
 
-/// A handle to the log, shared by all who propose or read.
+/// A shared handle to the log.
 pub type SharedConsensus = Arc<dyn Consensus>;
 
-/// How a node stands in the consensus group.
+/// A node's status in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
-    /// This node.
     pub node: NodeId,
     /// The newest term it knows.
     pub term: u64,
-    /// Who leads that term, if known.
+    /// The leader of that term, if known.
     pub leader: Option<NodeId>,
     /// The last entry in its log.
     pub last_log: Option<LogPosition>,
@@ -99,13 +93,13 @@ pub struct RaftStatus {
     pub applied: Option<LogPosition>,
     /// The last entry its newest snapshot covers.
     pub snapshot: Option<LogPosition>,
-    /// Who votes; while the membership changes, who votes before or after.
+    /// The voters. During a membership change, both the old and the new ones.
     pub voters: Vec<NodeId>,
-    /// All members, learners included, by their node.
+    /// All members including learners, ordered by node ID.
     pub members: Arc<[Member]>,
-    /// Whether a change of the voters is under way.
+    /// Whether a change of voters is in progress.
     pub change: Change,
-    /// Set when the node has stopped for good, with the reason.
+    /// The reason, if the node has stopped permanently.
     pub stopped: Option<String>,
 }
 
@@ -117,40 +111,36 @@ impl RaftStatus {
     }
 }
 
-/// Why a proposal was not applied, as far as is known.
+/// Why a proposal is not known to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Another node leads; nothing was appended.
-    #[error("this node does not lead{}", leader_suffix(.leader.as_ref()))]
+    /// This node is not the leader. Nothing was appended.
+    #[error("this node is not the leader{}", leader_suffix(.leader.as_ref()))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The command is over the limit; nothing was appended.
-    #[error("the command has {size} bytes, the limit is {limit}")]
+    /// The command exceeds the size limit. Nothing was appended.
+    #[error("the change is too large for the Raft log: {size} bytes, the limit is {limit}")]
     TooLarge {
-        /// Bytes of the command.
         size: usize,
-        /// Bytes allowed.
         limit: usize,
     },
-    /// The entry may or may not be committed later: ask again with the same request id.
-    #[error("the outcome is unknown: the entry lost its leader")]
+    /// The entry may still be committed. Retry with the same request ID.
+    #[error("the outcome is unknown: the leader changed before the entry was committed")]
     OutcomeUnknown,
-    /// No leader that a majority follows was found in time. As with [`Self::OutcomeUnknown`], the entry
-    /// may be committed later.
-    #[error("the majority of the servers does not answer; the change may still be made once it does")]
+    /// No leader with a quorum was found in time. As with [`Self::OutcomeUnknown`], the entry may still be committed.
+    #[error("no quorum: a majority of the servers is unreachable; the change may still be applied when they \
+         return")]
     NoQuorum,
-    /// The leader refuses the command as it is.
-    #[error("the leader refuses the command: {reason}")]
+    /// The leader rejected the command.
+    #[error("the leader rejected the command: {reason}")]
     Refused {
-        /// What it says.
         reason: String,
     },
     /// The node has stopped. As with [`Self::OutcomeUnknown`], the entry may be applied after a restart.
     #[error("the consensus node has stopped: {reason}")]
     Stopped {
-        /// Why.
         reason: String,
     },
 }
@@ -158,23 +148,22 @@ pub enum ProposeError {
 /// Why a linearizable read cannot be served here now.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinearizeError {
-    /// Another node leads.
-    #[error("this node does not lead{}", leader_suffix(.leader.as_ref()))]
+    /// This node is not the leader.
+    #[error("this node is not the leader{}", leader_suffix(.leader.as_ref()))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The leader cannot reach a quorum.
-    #[error("the majority of the servers does not answer")]
+    #[error("no quorum: a majority of the servers is unreachable")]
     NoQuorum,
     /// The node has stopped.
     #[error("the consensus node has stopped: {reason}")]
     Stopped {
-        /// Why.
         reason: String,
     },
 }
 
 pub(super) fn leader_suffix(leader: Option<&NodeId>) -> String {
-    leader.map_or_else(|| "; no leader is known".to_owned(), |node| format!("; node {node} does"))
+    leader.map_or_else(|| "; no leader is known".to_owned(), |node| format!("; the leader is node {node}"))
 }

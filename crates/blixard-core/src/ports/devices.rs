@@ -1,76 +1,67 @@
-//! The host's PCI devices, as far as vms have them.
+//! PCI passthrough of host devices to VMs.
 
 use blixard_types::VmId;
 use blixard_types::spec::{Account, NoAccount};
 
 use super::BoxFuture;
 
-/// Why a vm cannot have a device.
+/// Why a device cannot be passed to a VM.
 #[derive(Debug, thiserror::Error)]
 pub enum DeviceError {
-    /// There is none at that address.
+    /// There is no device at that address.
     #[error("this host has no PCI device {device}")]
     NotThere {
-        /// Its address.
         device: String,
     },
-    /// Nothing keeps it out of the host's memory.
+    /// Without an IOMMU, the device could access the host's memory.
     #[error(
-        "{device} is in no IOMMU group: switch the IOMMU on, in the firmware and, on Intel, by the kernel's parameter \
-         `intel_iommu=on`"
+        "{device} is not in an IOMMU group: enable the IOMMU in the firmware and, on Intel, add the kernel \
+         parameter `intel_iommu=on`"
     )]
     NoIommu {
-        /// The device.
         device: String,
     },
-    /// Another vm has it, or another device of its group.
-    #[error("{device} belongs to vm {vm}, with its whole IOMMU group")]
+    /// Another VM has this device, or another one in its IOMMU group.
+    #[error("{device} and its IOMMU group are in use by VM {vm}")]
     Taken {
-        /// The device.
         device: String,
-        /// The vm.
         vm: VmId,
     },
-    /// The host uses another device that cannot be told from it.
+    /// The host uses another device in the same IOMMU group.
     #[error(
-        "{device} goes with its whole IOMMU group, and the host uses {other} of that by {driver}: name that one among the \
-         vm's devices, too"
+        "{device} shares its IOMMU group with {other}, which the host uses with the driver {driver}: add \
+         {other} to the VM's devices too"
     )]
     InUse {
-        /// The device.
         device: String,
-        /// The other one.
+        /// The other device in the group.
         other: String,
-        /// Its driver.
+        /// The driver of `other`.
         driver: String,
     },
-    /// The driver that hands devices over is not there, or does not take this one.
-    #[error("vfio-pci does not take {device}: `modprobe vfio-pci`, and see what the kernel says")]
+    /// vfio-pci is not loaded, or did not bind to the device.
+    #[error("cannot bind {device} to vfio-pci: run `modprobe vfio-pci` and check `dmesg`")]
     NotBound {
-        /// The device.
         device: String,
     },
-    /// The account of the vm is not there.
+    /// The VM's account does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
-    /// The kernel refuses.
+    /// A sysfs or device operation failed.
     #[error("cannot {action} {path}")]
     Refused {
-        /// What was tried.
         action: &'static str,
-        /// Where.
         path: String,
-        /// Why not.
         #[source]
         cause: std::io::Error,
     },
 }
 
-/// Hands devices to vms. They go by IOMMU groups, because the devices of one can reach each other. What a vm has, also a
-/// daemon knows that starts anew.
+/// Assigns devices to VMs by whole IOMMU groups, because devices in one group can access each other. Assignments
+/// survive a daemon restart.
 pub trait Devices: Send + Sync + 'static {
-    /// Gives a vm, of which nothing runs, these devices and no others, by their addresses. What its hypervisor has to open
-    /// for them belongs to this account, or to root, and is what comes back.
+    /// Assigns exactly these devices, by address, to a VM that is not running. Returns the device files that its
+    /// hypervisor must open, which then belong to `account`, or to root.
     fn prepare(
         &self,
         vm: VmId,
@@ -78,7 +69,7 @@ pub trait Devices: Send + Sync + 'static {
         devices: Vec<String>,
     ) -> BoxFuture<'_, Result<Vec<String>, DeviceError>>;
 
-    /// Takes all devices of a vm back; one that has none is no error. They are for vms from then on: the host gets none of
-    /// them for itself.
+    /// Releases all devices of a VM. Succeeds if it has none. They stay reserved for VMs and are not returned to the
+    /// host's drivers.
     fn release(&self, vm: VmId) -> BoxFuture<'_, Result<(), DeviceError>>;
 }

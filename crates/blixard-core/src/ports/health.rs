@@ -1,21 +1,20 @@
-//! Whether something in a guest answers.
+//! Health checks of services in a guest.
 
 use blixard_types::spec::Check;
 
 use super::BoxFuture;
 
-/// A check that did not pass.
+/// A failed health check.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{check} did not pass: {reason}")]
+#[error("{check} failed: {reason}")]
 pub struct CheckFailure {
-    /// What was asked.
+    /// A description of the check.
     pub check: String,
-    /// What came instead.
     pub reason: String,
 }
 
-/// Asks guests.
+/// Runs health checks.
 pub trait HealthProbe: Send + Sync + 'static {
-    /// Runs one check once; gives up after a few seconds.
+    /// Runs one check once, with a timeout of a few seconds.
     fn check(&self, check: Check) -> BoxFuture<'_, Result<(), CheckFailure>>;
 }

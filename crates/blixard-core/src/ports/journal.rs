@@ -1,4 +1,4 @@
-//! What the units of vms have printed.
+//! The console output of VMs, from the journal.
 
 use blixard_types::unit::RunUnitName;
 
@@ -7,18 +7,17 @@ use super::{BoxFuture, BoxStream, UnixMillis};
 /// One line of a guest's console.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLine {
-    /// When it was printed.
     pub at: UnixMillis,
-    /// The line, without its end; bytes that are no UTF-8 are replaced.
+    /// The line without its terminator. Invalid UTF-8 is replaced.
     pub text: String,
 }
 
-/// Which lines are wanted.
+/// Which lines to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogQuery {
-    /// The newest lines that are there already; all if absent.
+    /// How many of the newest existing lines to return. `None` returns all.
     pub tail: Option<u32>,
-    /// Whether to go on with lines as they come.
+    /// Whether to keep streaming new lines.
     pub follow: bool,
 }
 
@@ -26,15 +25,14 @@ pub struct LogQuery {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot read the journal: {reason}")]
 pub struct JournalError {
-    /// Why.
     pub reason: String,
 }
 
 /// Lines, oldest first.
 pub type LogLines = BoxStream<'static, Result<LogLine, JournalError>>;
 
-/// Reads consoles.
+/// Reads console output.
 pub trait Journal: Send + Sync + 'static {
-    /// Lines of a unit, over all its starts. Dropping the stream ends the reading.
+    /// Streams the lines of a unit across all its starts. Dropping the stream stops the reader.
     fn lines(&self, unit: RunUnitName, query: LogQuery) -> BoxFuture<'_, Result<LogLines, JournalError>>;
 }

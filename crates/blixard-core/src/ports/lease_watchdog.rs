@@ -1,44 +1,40 @@
-//! The holder of a host's lease: a process of its own, which keeps its word whatever becomes of the daemon.
+//! The lease watchdog: a separate process that enforces the host's lease deadline even if the daemon hangs or dies.
 
 use blixard_types::lease_watchdog::{LeaseName, Until};
 
 use super::BoxFuture;
 
-/// Why no lease is held, as far as is known.
+/// Why the lease watchdog has not confirmed a deadline.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
-    /// This machine has no holder.
+    /// Its unit is not installed.
     #[error("{unit} is not installed on this host")]
     NotInstalled {
-        /// Its unit.
         unit: &'static str,
     },
-    /// It could not be started.
+    /// Its unit failed to start.
     #[error("cannot start {unit}: {reason}")]
     Start {
-        /// Its unit.
         unit: &'static str,
-        /// Why not.
         reason: String,
     },
-    /// It could not be told.
-    #[error("cannot tell the holder of the lease")]
+    /// The deadline could not be sent.
+    #[error("cannot send the deadline to the lease watchdog")]
     Tell {
-        /// Why not.
         #[source]
         cause: std::io::Error,
     },
-    /// It was told, and has not said that it has heard.
-    #[error("the holder of the lease does not say that it holds until {until}")]
+    /// The deadline was sent but not confirmed.
+    #[error("the lease watchdog did not confirm the deadline {until}")]
     Unheard {
-        /// What it was told.
+        /// The deadline that was sent.
         until: Until,
     },
 }
 
-/// The holder, as the host agent speaks to it.
+/// The host agent's interface to the lease watchdog.
 pub trait LeaseWatchdog: Send + Sync + 'static {
-    /// Tells the holder until when what may stop may run, and starts one if there is none. Gives the
-    /// lease that it then holds: another one if it has lapsed since.
+    /// Sends the deadline for all fenced VMs, and starts the watchdog if necessary. Returns the name of the current
+    /// lease, which changes if the previous one has expired.
     fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>>;
 }

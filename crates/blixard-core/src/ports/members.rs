@@ -1,7 +1,6 @@
-//! Who is in the consensus group, and how far each one is.
+//! Membership of the Raft group, and each member's replication progress.
 //!
-//! Owns the mechanics of a change: one at a time, each safe by itself. Refuses to know who should be
-//! in it, and how many should vote.
+//! This port executes changes, one at a time and each safe on its own. Out of scope: who should be a member or a voter.
 
 use std::collections::BTreeSet;
 
@@ -9,72 +8,68 @@ use blixard_types::NodeId;
 
 use super::BoxFuture;
 
-/// A member of the consensus group.
+/// A member of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// Which node.
     pub node: NodeId,
-    /// Its name.
     pub name: String,
-    /// Where its consensus endpoint is reached; empty in a cluster of one that does not listen.
+    /// The address of its Raft endpoint. Empty in a single-node cluster that does not listen.
     pub address: String,
-    /// Whether it votes.
     pub role: MemberRole,
 }
 
 /// Whether a member votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberRole {
-    /// It is sent everything, and has no say.
+    /// Receives the log but does not vote.
     Learner,
-    /// A quorum is counted over these.
+    /// Counts towards the quorum.
     Voter,
 }
 
 /// Whether the set of voters is changing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Change {
-    /// One set of voters counts.
+    /// A single set of voters applies.
     #[default]
     Settled,
-    /// Two sets count. A leader that is lost in the midst leaves it so: [`Membership::set_voters`]
-    /// again, on the next one, ends it.
+    /// Joint consensus: two sets apply. If the leader fails in this state, the next one finishes the change by calling
+    /// [`Membership::set_voters`] again.
     UnderWay,
 }
 
-/// How far a member is, as its leader knows it.
+/// A member's replication progress, as the leader knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// Who.
     pub member: Member,
-    /// The last entry that it is known to hold as the leader does; none if it has answered nothing yet.
+    /// The last entry known to match the leader's log. `None` until the member has responded.
     pub matched: Option<u64>,
-    /// How many entries of the leader's log it lacks, as far as is known.
+    /// How many entries of the leader's log it is missing.
     pub lag: u64,
-    /// Milliseconds since it answered; 0 for the leader itself, none if it never did in this term.
+    /// Time since its last response. 0 for the leader, and `None` if it has not responded in this term.
     pub silent_ms: Option<u64>,
 }
 
-/// What this node keeps on its disk.
+/// The disk usage of this node's Raft storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StorageUse {
-    /// Bytes of the log's file. It does not shrink; what is purged is used again.
+    /// Size of the log file. It never shrinks, but purged space is reused.
     pub log_bytes: u64,
-    /// Bytes of the checkpoints, one that is being received included.
+    /// Size of all checkpoints, including one that is being received.
     pub checkpoint_bytes: u64,
     /// Entries in the log.
     pub log_entries: u64,
-    /// How often the log was made durable since the node was opened; many entries share one time.
+    /// Number of log syncs since the node was opened. One sync can cover many entries.
     pub durable_commits: u64,
 }
 
-/// Changes who is in the consensus group. Only the leader can; one change at a time.
+/// Changes the membership of the Raft group. Only the leader can do this, one change at a time.
 pub trait Membership: Send + Sync + 'static {
-    /// Forms a cluster of this node alone. Does nothing when the node belongs to one already.
+    /// Bootstraps a single-node cluster. Does nothing if the node is already in a cluster.
     fn form(&self) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Adds a member that does not vote; returns when the cluster has agreed to it. One that is a member
-    /// already keeps its role, and its name and address become these.
+    /// Adds a learner and waits until the change is committed. An existing member keeps its role, and gets this name
+    /// and address.
     fn add_learner(
         &self,
         node: NodeId,
@@ -82,75 +77,69 @@ pub trait Membership: Send + Sync + 'static {
         address: String,
     ) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Waits until a member lacks at most `lag` entries. As long as it is away, this waits.
+    /// Waits until a member lags by at most `lag` entries. There is no timeout.
     fn caught_up(&self, node: NodeId, lag: u64) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Makes these the voters: learners of them are promoted, voters that are not of them become
-    /// learners. Returns when only the new set counts. Also ends a change that another leader began.
+    /// Makes exactly these members the voters, promoting and demoting as needed. Returns when only the new set applies.
+    /// Also finishes a change that another leader started.
     fn set_voters(&self, voters: BTreeSet<NodeId>) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Removes a member, voter or learner. One that is no member is gone already.
+    /// Removes a voter or learner. Succeeds if the node is not a member.
     fn remove(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// Hands the leadership to a voter that is caught up, and waits until it leads. If it does not take
-    /// over in time, this node goes on or stands again.
+    /// Transfers leadership to an up-to-date voter, and waits until it leads. If it does not take over in time, this
+    /// node continues to lead or starts an election.
     fn transfer_leadership(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// How far each member is; none unless this node leads.
+    /// The progress of each member, or `None` unless this node leads.
     fn progress(&self) -> Option<Vec<Progress>>;
 
-    /// What this node keeps on its disk.
+    /// The disk usage of this node's Raft storage.
     fn storage(&self) -> BoxFuture<'_, Result<StorageUse, std::io::Error>>;
 }
 
-/// Why the membership was not changed, as far as is known.
+/// Why a membership change is not known to be applied.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// Another node leads; nothing was changed.
-    #[error("this node does not lead{}", super::consensus::leader_suffix(.leader.as_ref()))]
+    /// This node is not the leader. Nothing was changed.
+    #[error("this node is not the leader{}", super::consensus::leader_suffix(.leader.as_ref()))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// Another change is not finished; nothing was changed.
-    #[error("another change of the membership is under way")]
+    #[error("another membership change is in progress")]
     InProgress,
-    /// It has to be added first.
-    #[error("node {node} is no member")]
+    /// The node must be added first.
+    #[error("node {node} is not a member")]
     NotAMember {
-        /// Who.
         node: NodeId,
     },
     /// Only a voter can lead.
-    #[error("node {node} does not vote")]
+    #[error("node {node} is not a voter")]
     NotAVoter {
-        /// Who.
         node: NodeId,
     },
-    /// A cluster needs one.
+    /// A cluster needs at least one voter.
     #[error("no voter would be left")]
     NoVoters,
-    /// It has to hand over before it goes.
-    #[error("node {node} leads: transfer the leadership first")]
+    /// The leader cannot be removed or demoted.
+    #[error("node {node} is the leader: transfer the leadership first")]
     Leads {
-        /// Who.
         node: NodeId,
     },
-    /// The leadership was not taken over in time.
+    /// The leadership transfer timed out.
     #[error("node {node} did not take over: {reason}")]
     NotTakenOver {
-        /// Who should have.
         node: NodeId,
-        /// What is known of why.
         reason: String,
     },
-    /// The change may or may not be made later: look at the members, then ask again.
-    #[error("the outcome is unknown: the change lost its leader")]
+    /// The change may still be applied. Check the members, then retry.
+    #[error("the outcome is unknown: the leader changed before the membership change was committed")]
     OutcomeUnknown,
     /// The node has stopped. As with [`Self::OutcomeUnknown`], the change may be made after a restart.
     #[error("the consensus node has stopped: {reason}")]
     Stopped {
-        /// Why.
         reason: String,
     },
 }

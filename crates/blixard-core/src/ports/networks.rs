@@ -1,4 +1,4 @@
-//! The host's network, as far as vms' interfaces are concerned.
+//! The tap interfaces of VMs on a host.
 
 use std::collections::BTreeSet;
 
@@ -7,73 +7,64 @@ use blixard_types::spec::Account;
 
 use super::BoxFuture;
 
-/// A tap of a vm, as data.
+/// The configuration of one tap interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tap {
-    /// Its name, at most 15 bytes.
+    /// The interface name, at most 15 bytes.
     pub id: String,
-    /// Who may open it beside root.
+    /// The account that may open it, in addition to root.
     pub account: Option<Account>,
-    /// Whether it has several queues.
+    /// Whether it has multiple queues.
     pub multi_queue: bool,
-    /// The bridge it is put on; on none if absent.
+    /// The bridge to attach it to, if any.
     pub bridge: Option<String>,
 }
 
-/// Why the host's network is not as it should be.
+/// Why a network interface could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
-    /// An interface of that name is there, and is not ours.
-    #[error("the interface {id} is there already, and Blixard has not made it")]
+    /// An interface with that name exists, and Blixard did not create it.
+    #[error("interface {id} already exists and was not created by Blixard")]
     Foreign {
-        /// The interface.
         id: String,
     },
-    /// The interface belongs to another vm.
-    #[error("the interface {id} belongs to vm {vm}")]
+    /// The interface belongs to another VM.
+    #[error("interface {id} belongs to VM {vm}")]
     Taken {
-        /// The interface.
         id: String,
-        /// The vm.
         vm: VmId,
     },
     /// There is no such bridge.
-    #[error("there is no bridge {bridge} on this host")]
+    #[error("bridge {bridge} does not exist on this host")]
     NoBridge {
-        /// Its name.
         bridge: String,
     },
-    /// A change was refused.
+    /// An operation on the interface failed.
     #[error("cannot {action} the interface {id}: {reason}")]
     Refused {
-        /// What was asked.
         action: &'static str,
-        /// The interface.
         id: String,
-        /// What was said.
         reason: String,
     },
-    /// The host does not tell what it has.
+    /// The host's interfaces could not be listed.
     #[error("cannot list the host's interfaces: {reason}")]
     List {
-        /// Why.
         reason: String,
     },
 }
 
-/// Makes and removes the interfaces of vms. What it has made it recognises by a mark on the interface
-/// itself, so that a daemon that starts anew finds what one before it has left.
+/// Creates and removes the interfaces of VMs. Each interface carries a marker, so that a restarted daemon recognises
+/// those of its predecessor.
 pub trait Networks: Send + Sync + 'static {
-    /// Gives a vm these taps and no others, made anew: nothing of the vm runs yet. After a failure some of
-    /// them may be there.
+    /// Recreates exactly these taps for a VM that is not running. After a failure, some of them may exist.
     fn prepare(&self, vm: VmId, taps: Vec<Tap>) -> BoxFuture<'_, Result<(), NetworkError>>;
 
-    /// Removes all that was made for a vm; nothing there is no error.
+    /// Removes all interfaces of a VM. Succeeds if there are none.
     fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>>;
 
-    /// A program with its arguments that removes this tap without the daemon, and no interface of that name that another has made.
+    /// A command line that removes this tap without the daemon. It leaves a foreign interface with the same name alone.
     fn removal(&self, tap: &Tap) -> Vec<String>;
 
-    /// The vms that something was made for.
+    /// The VMs that have interfaces.
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>>;
 }

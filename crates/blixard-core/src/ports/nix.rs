@@ -1,4 +1,4 @@
-//! Nix: evaluating a flake, building, and what the local store holds.
+//! Nix: evaluating flakes, building, and querying the local store.
 
 mod restriction;
 mod vm_errors;
@@ -19,7 +19,7 @@ pub use vm_errors::group_vm_errors;
 pub struct LockedSource {
     /// The source tree in the store.
     pub path: StorePath,
-    /// Its NAR hash: what makes the evaluation pure.
+    /// Its NAR hash, which makes the evaluation pure.
     pub nar_hash: Sha256Hash,
     /// The git revision, if the tree is clean and of a git repository.
     pub rev: Option<String>,
@@ -27,7 +27,7 @@ pub struct LockedSource {
     pub rev_count: Option<u64>,
     /// When the source was last changed, in seconds since the Unix epoch.
     pub last_modified: Option<u64>,
-    /// The folder of `flake.nix` within the tree, empty for the top.
+    /// The directory of `flake.nix` within the tree. Empty for the root.
     pub subdir: String,
     /// A lock file in the local store that is used instead of the one in the tree, which lacks inputs.
     pub lock: Option<StorePath>,
@@ -44,18 +44,18 @@ pub struct GitTree {
     pub submodules: bool,
 }
 
-/// Which vms of a flake are wanted.
+/// Which VMs of a flake to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Selection {
     /// All of `microvms`, and the configurations that `blixard.microvmNix` lists.
     All,
-    /// Those of these names.
+    /// Only these names.
     Named(Vec<String>),
     /// `nixosConfigurations.<name>` for each of these, listed or not.
     Configurations(Vec<String>),
 }
 
-/// The output of a flake that defines a vm.
+/// The flake output that defines a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlakeOutput {
     /// `microvms`.
@@ -65,7 +65,6 @@ pub enum FlakeOutput {
 }
 
 impl FlakeOutput {
-    /// Its name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -75,36 +74,34 @@ impl FlakeOutput {
     }
 }
 
-/// One vm as a flake defines it, not yet checked.
+/// One VM as a flake defines it, before validation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EvaluatedVm {
     /// The output it comes from.
     pub output: FlakeOutput,
-    /// The attribute under that.
+    /// The attribute in that output.
     pub attribute: String,
     /// The runner's derivation.
     pub drv: StorePath,
-    /// The runner.
+    /// The runner's output path.
     pub out: StorePath,
-    /// The platform it is built for, `x86_64-linux`.
+    /// The platform, such as `x86_64-linux`.
     pub system: String,
     /// Its `blixard` attribute; null if it has none.
     pub spec: Value,
 }
 
-/// What a long Nix command is doing, told while it does it.
+/// Progress of a long-running Nix command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NixProgress {
     /// Of `expected` derivations, `done` are built.
     Builds {
-        /// Finished.
         done: u64,
-        /// Known to be needed.
+        /// Builds known to be needed so far.
         expected: u64,
     },
     /// A build has begun.
     BuildStarted {
-        /// Its derivation.
         drv: String,
     },
     /// A line of a build's log.
@@ -116,7 +113,6 @@ pub enum NixProgress {
     },
     /// Inputs that are locked but not in the store are being fetched.
     Fetching {
-        /// How many.
         inputs: u64,
     },
     /// A warning or trace of the evaluation.
@@ -126,7 +122,7 @@ pub enum NixProgress {
     },
 }
 
-/// Takes progress. Called from the task that reads Nix's output; must not block.
+/// Receives progress. It is called from the task that reads Nix's output, and must not block.
 pub type ProgressSink = Arc<dyn Fn(NixProgress) + Send + Sync>;
 
 /// Where in a user's tree an evaluation failed.
@@ -140,26 +136,25 @@ pub struct SourcePosition {
     pub column: u64,
 }
 
-/// Why a flake gave no vms.
+/// Why the evaluation of a flake failed.
 #[derive(Debug, thiserror::Error)]
 pub enum EvaluateError {
     /// The flake has no `microvms` output.
     #[error("the flake has no output `microvms`")]
     NoMicrovms,
-    /// A named vm is not there.
+    /// A requested VM is not defined.
     #[error("the flake has no output `{}.{attribute}`", .output.name())]
     NoSuchVm {
-        /// Where it was looked for.
+        /// The output that was searched.
         output: FlakeOutput,
-        /// The attribute asked for.
+        /// The requested attribute.
         attribute: String,
     },
-    /// Nix refused the expression.
+    /// Nix reported an evaluation error.
     #[error("evaluation failed: {message}")]
     Failed {
-        /// What Nix said, without colours and trace.
+        /// Nix's message, without colours or trace.
         message: String,
-        /// Where.
         position: Option<SourcePosition>,
         /// The first error with its stack frames, as `--show-trace` prints it. May be empty.
         trace: String,
@@ -179,42 +174,37 @@ pub enum EvaluateError {
     /// A build for import-from-derivation was stopped.
     #[error(transparent)]
     Build(BuildError),
-    /// It took too long.
+    /// The evaluation timed out.
     #[error("the evaluation was stopped: it took longer than {seconds} s")]
     TimeLimit {
-        /// The limit.
         seconds: u64,
     },
-    /// It needed too much memory.
+    /// The evaluation exceeded its memory limit.
     #[error("the evaluation{} was stopped: it needed more than {mib} MiB of memory", of(.vm.as_deref()))]
     MemoryLimit {
-        /// The limit.
         mib: u64,
-        /// The vm that needs it all by itself, as an attribute of the flake.
+        /// The flake attribute of the VM that exceeds the limit on its own, if known.
         vm: Option<String>,
     },
-    /// Its result or its messages are too long.
+    /// The result or the messages exceeded the output limit.
     #[error("the evaluation was stopped: it printed more than {mib} MiB")]
     OutputLimit {
-        /// The limit.
         mib: u64,
     },
-    /// The builder is not set up to fetch inputs.
+    /// The flake's inputs could not be fetched.
     #[error("the flake's inputs could not be fetched: {message}")]
     Fetch {
-        /// What Nix said, without colours and trace.
+        /// Nix's message, without colours or trace.
         message: String,
     },
-    /// Fetching took too long.
+    /// Fetching the inputs timed out.
     #[error("fetching the flake's inputs was stopped: it took longer than {seconds} s")]
     FetchTimeLimit {
-        /// The limit.
         seconds: u64,
     },
-    /// The result has another shape than asked for.
-    #[error("the evaluation's result cannot be read: {reason}")]
+    /// The result has an unexpected structure.
+    #[error("cannot parse the evaluation result: {reason}")]
     Malformed {
-        /// What is wrong with it.
         reason: String,
     },
     /// The command could not be run.
@@ -232,68 +222,61 @@ pub enum NixCommandError {
     /// It could not be started.
     #[error("cannot start {program}")]
     Start {
-        /// The program.
         program: String,
-        /// Why.
         #[source]
         cause: std::io::Error,
     },
     /// Its output could not be read, or its input not written.
     #[error("lost contact with {program}")]
     Io {
-        /// The program.
         program: String,
-        /// Why.
         #[source]
         cause: std::io::Error,
     },
     /// It failed.
     #[error("{command} failed: {message}")]
     Failed {
-        /// The program and its verb.
+        /// The program and its subcommand.
         command: String,
-        /// Its last words.
+        /// The end of its error output.
         message: String,
     },
-    /// It was stopped at a limit.
+    /// It exceeded a limit and was killed.
     #[error("{command} was stopped: {limit}")]
     Limit {
-        /// The program and its verb.
+        /// The program and its subcommand.
         command: String,
-        /// Which one.
         limit: LimitReached,
     },
-    /// It could not be started in confinement, or its end is not known.
-    #[error("cannot run {command} in confinement: {reason}")]
+    /// It could not be started in the sandbox, or its result is unknown.
+    #[error("cannot run {command} in the sandbox: {reason}")]
     Sandbox {
-        /// The program and its verb.
+        /// The program and its subcommand.
         command: String,
-        /// Why.
         reason: String,
     },
-    /// It printed something else than it should.
+    /// Its output could not be parsed.
     #[error("{command} printed something unexpected: {reason}")]
     Unexpected {
-        /// The program and its verb.
+        /// The program and its subcommand.
         command: String,
-        /// What was wrong.
         reason: String,
     },
 }
 
-/// What a flake gives.
+/// The result of evaluating a flake.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Evaluated {
-    /// The selected vms, sorted by attribute.
+    /// The selected VMs, sorted by attribute.
     pub vms: Vec<EvaluatedVm>,
-    /// The names under `nixosConfigurations`, if all vms were asked for and the flake can list them. Guests of microvm.nix
-    /// may be among them that the flake does not list, and that are deployed by their names.
+    /// The names under `nixosConfigurations`, if all VMs were selected and the flake can list them. They may include
+    /// microvm.nix guests that the flake does not list and that were deployed by name.
     pub configurations: Option<Vec<String>>,
 }
 
 /// Evaluates flakes, purely. Untrusted code runs behind this port.
 pub trait FlakeEvaluator: Send + Sync + 'static {
-    /// Evaluates the selected vms together; their derivations are in the store afterwards.
+    /// Evaluates the selected VMs together. Afterwards their derivations are in the store.
     fn evaluate(
         &self,
         source: LockedSource,
@@ -317,37 +300,35 @@ pub enum BuildError {
     Failed {
         /// The first derivation that failed.
         drv: String,
-        /// What Nix said.
+        /// Nix's message.
         message: String,
         /// The last lines of its log.
         log_tail: Vec<String>,
     },
-    /// A builder took too long, or was silent for too long.
+    /// A builder exceeded its time limit, or printed nothing for too long.
     #[error("building {} was stopped: {message}", .drv.as_deref().unwrap_or("a derivation"))]
     TimeLimit {
         /// The derivation, if Nix names it.
         drv: Option<String>,
-        /// What Nix said.
+        /// Nix's message.
         message: String,
     },
-    /// The builders printed too much.
-    #[error("the build was stopped: its logs have more than {mib} MiB")]
+    /// The build logs exceeded the output limit.
+    #[error("the build was stopped: its logs exceed {mib} MiB")]
     OutputLimit {
-        /// The limit.
         mib: u64,
     },
-    /// The builders wrote too much.
-    #[error("the build was stopped: the disk of the store has no more than {mib} MiB left")]
+    /// The build reached the free space reserve of the store.
+    #[error("the build was stopped: only {mib} MiB is left on the disk of the Nix store")]
     DiskFull {
-        /// What it left.
+        /// The remaining free space.
         mib: u64,
     },
-    /// A builder found a disk full before it could be stopped: that of the store, or of the folder it builds in.
-    #[error("building {drv} failed for a full disk: {said}")]
+    /// A builder filled the store's disk or the build directory's before it could be stopped.
+    #[error("building {drv} failed because a disk is full: {said}")]
     NoSpace {
-        /// The derivation.
         drv: String,
-        /// The line that says so.
+        /// The log line that reports the full disk.
         said: String,
     },
     /// The command could not be run.
@@ -361,15 +342,12 @@ pub enum ClosureError {
     /// The store does not have the root.
     #[error("{path} is not in the store")]
     NotValid {
-        /// The path.
         path: StorePath,
     },
-    /// What the store says is not a closure.
-    #[error("the store's records of {root} are not a closure")]
+    /// The store's records do not form a closure.
+    #[error("the store's records of {root} do not form a closure")]
     Manifest {
-        /// The root.
         root: StorePath,
-        /// Why.
         #[source]
         cause: ManifestError,
     },
@@ -378,82 +356,79 @@ pub enum ClosureError {
     Command(#[from] NixCommandError),
 }
 
-/// Why a store path does not have a program that can be run.
+/// Why a store path does not contain a runnable program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProgramError {
-    /// Nothing is there, or a link to nothing.
-    #[error("is not there")]
+    /// The path is missing, or is a dangling link.
+    #[error("does not exist")]
     Missing,
-    /// A link to what another machine may not have.
-    #[error("leads out of the store")]
+    /// A link to a path outside the store, which other nodes may not have.
+    #[error("links to a path outside the Nix store")]
     Elsewhere,
-    /// A folder, for example.
-    #[error("is no file")]
+    /// For example, a directory.
+    #[error("is not a regular file")]
     NoFile,
-    /// A file without the mode of a program.
+    /// The file has no execute permission.
     #[error("is not executable")]
     NotExecutable,
 }
 
-/// A garbage collector root of ours, named by a path below our directory of roots.
+/// The name of a Blixard GC root: a path relative to the directory of roots.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RootName(pub String);
 
-/// Why a root could not be made, listed or removed.
+/// Why a GC root could not be created, listed or removed.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action} the garbage collector root {root}")]
 pub struct RootError {
-    /// What was tried.
     pub action: &'static str,
     /// The root's file.
     pub root: String,
-    /// Why.
     #[source]
     pub cause: std::io::Error,
 }
 
-/// Whether a root could be made beside another.
+/// The result of [`NixStore::share_root`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sharing {
-    /// The path cannot be collected.
+    /// The path is protected from garbage collection.
     Shared,
-    /// The holder does not keep that path: only [`NixStore::add_roots`] makes sure of it.
+    /// The other root does not protect that path. Use [`NixStore::add_roots`] instead.
     NotHeld,
 }
 
-/// Paths that nothing needs.
+/// Store paths that no GC root reaches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Garbage {
-    /// How many.
     pub paths: u64,
-    /// The bytes of their NARs.
+    /// The total size of their NARs.
     pub bytes: u64,
 }
 
 /// The local store's garbage collector.
 pub trait GarbageCollector: Send + Sync + 'static {
-    /// What would be removed if these roots of ours were gone.
+    /// The garbage that would be collected if these Blixard roots were removed.
     fn dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
 
-    /// Removes what nothing needs.
+    /// Runs a garbage collection.
     fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>>;
 }
 
 /// The local store.
 pub trait NixStore: Send + Sync + 'static {
-    /// Builds these derivations (all their outputs) and what they need.
+    /// Builds all outputs of these derivations, and their dependencies.
     fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> BoxFuture<'_, Result<(), BuildError>>;
 
-    /// Which of these paths the store does not have, in their order.
+    /// Returns the paths that the store does not have, in input order.
     fn missing(&self, paths: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<StorePath>, NixCommandError>>;
 
     /// The NAR hash that the store has recorded for a path, `None` if it does not have the path.
     fn nar_hash(&self, path: StorePath) -> BoxFuture<'_, Result<Option<Sha256Hash>, NixCommandError>>;
 
-    /// The closures of these roots, in their order.
+    /// The closures of these roots, in input order.
     fn closures(&self, roots: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<Manifest>, ClosureError>>;
 
-    /// Looks for a program, by its path below a store path.
+    /// Checks that `below`, relative to a store path, is a runnable program.
     fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>>;
 
     /// The closure of a root.
@@ -464,22 +439,21 @@ pub trait NixStore: Send + Sync + 'static {
         })
     }
 
-    /// Makes a root or points it elsewhere, durably: when this returns the path cannot be collected.
+    /// Durably creates or updates a GC root. On return, the path is protected.
     fn add_root(&self, name: RootName, path: StorePath) -> BoxFuture<'_, Result<(), RootError>> {
         self.add_roots(vec![(name, path)])
     }
 
-    /// Makes roots or points them elsewhere, durably: when this returns their paths cannot be collected.
-    /// After a failure some of them may be there.
+    /// Durably creates or updates GC roots. On return, their paths are protected. After a failure, some may exist.
     fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>>;
 
-    /// Makes roots of paths whether they are there or not: what is there keeps, and what comes later will.
-    /// A collection that runs already may not see them.
+    /// Creates GC roots for paths that may not exist yet. Each path is protected as soon as it exists. A garbage
+    /// collection that is already running may not see these roots.
     fn reserve_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>>;
 
-    /// Makes a root of a path that another root of ours, the holder, keeps already; costs no process. One that keeps
-    /// the path itself is left as it is.
-    /// The holder may go as soon as this has returned, if it was made before the new root was asked for.
+    /// Creates a GC root for a path that the Blixard root `holder` already protects, without spawning a process. A root
+    /// that already protects the path is left unchanged. `holder` may be removed as soon as this returns, provided that
+    /// it was created before this call.
     fn share_root(
         &self,
         name: RootName,
@@ -487,9 +461,9 @@ pub trait NixStore: Send + Sync + 'static {
         holder: RootName,
     ) -> BoxFuture<'_, Result<Sharing, RootError>>;
 
-    /// Removes a root; one that is not there is no error.
+    /// Removes a GC root. Succeeds if it does not exist.
     fn remove_root(&self, name: RootName) -> BoxFuture<'_, Result<(), RootError>>;
 
-    /// All roots of ours, with what they point at.
+    /// All Blixard GC roots, with their targets.
     fn roots(&self) -> BoxFuture<'_, Result<Vec<(RootName, StorePath)>, RootError>>;
 }

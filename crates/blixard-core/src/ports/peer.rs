@@ -1,7 +1,7 @@
-//! Between the consensus nodes of one cluster: bytes out ([`PeerTransport`]), bytes in ([`PeerEndpoint`]).
+//! Raft traffic between nodes: outgoing ([`PeerTransport`]) and incoming ([`PeerEndpoint`]).
 //!
-//! Owns the shape of the traffic: one long stream of appended entries, calls that ask once, and
-//! snapshots. Refuses to know what the bytes mean, and how a peer is reached.
+//! There are three kinds: one long-lived stream of appended entries, unary calls, and snapshots. Out of scope: the
+//! meaning of the bytes, and how peers connect.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,55 +11,55 @@ use bytes::Bytes;
 
 use super::{BoxFuture, BoxStream};
 
-/// A peer, and where it is reached.
+/// A peer and its address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerAddress {
-    /// Who it is. The transport makes sure that it is this one that answers.
+    /// The transport verifies that this node is the one that responds.
     pub node: NodeId,
-    /// Where its consensus endpoint is reached, as the membership records it.
+    /// The address of its Raft endpoint, as recorded in the membership.
     pub address: String,
 }
 
-/// What is asked once.
+/// The unary Raft calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerCall {
-    /// A leader shows that it lives. Never held up by appended entries or snapshots.
+    /// A leader's heartbeat. Appended entries and snapshots never delay it.
     Heartbeat,
     /// A candidate asks for a vote.
     Vote,
-    /// Who would stand asks whether it would be voted for.
+    /// A would-be candidate asks whether it would get a vote.
     PreVote,
-    /// A leader asks who follows to take over.
+    /// A leader asks a follower to take over.
     TransferLeadership,
 }
 
 impl PeerCall {
-    /// Every one.
+    /// All variants.
     pub const ALL: [Self; 4] = [Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeadership];
 }
 
-/// Messages on their way to a peer, or from one.
+/// A stream of outgoing messages.
 pub type Outgoing = BoxStream<'static, Bytes>;
-/// Answers of a peer; ends after the first error.
+/// A peer's responses. The stream ends after the first error.
 pub type Incoming = BoxStream<'static, Result<Bytes, PeerError>>;
-/// Messages of a peer as they arrive here; ends after the first error. An end without one is the sender's
-/// own: what it sent has arrived whole.
+/// Incoming messages from a peer. The stream ends after the first error. An end without an error means that the sender
+/// finished and everything arrived.
 pub type Arriving = BoxStream<'static, Result<Bytes, SenderGone>>;
 
-/// Reaches the peers of this node.
+/// Sends Raft traffic to peers.
 ///
-/// A peer that falls silent is noticed here, within seconds: streams and calls then end with an
-/// error. A call is given up by dropping its future.
+/// An unresponsive peer is detected within seconds, and its streams and calls then fail. Dropping a future cancels the
+/// call.
 pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
-    /// Opens a stream of appended entries. Messages arrive whole and in order, many at a time on
-    /// their way; the answers come in the order of the messages. Dropping the answers ends it.
+    /// Opens a stream of appended entries. Messages are pipelined and arrive complete and in order. Responses come in
+    /// the same order. Dropping the response stream closes it.
     fn append(
         &self,
         peer: &PeerAddress,
         messages: Outgoing,
     ) -> BoxFuture<'static, Result<Incoming, PeerError>>;
 
-    /// Asks once.
+    /// Makes a unary call.
     fn call(
         &self,
         peer: &PeerAddress,
@@ -67,8 +67,8 @@ pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
         message: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// Sends a snapshot in pieces, as fast as the peer takes them; the answer comes when it has
-    /// installed it. Dropping the future ends it, and the peer forgets what it has.
+    /// Sends a snapshot in chunks, with backpressure. The response comes once the peer has installed it. Dropping the
+    /// future cancels the transfer, and the peer discards what it has received.
     fn send_snapshot(
         &self,
         peer: &PeerAddress,
@@ -76,92 +76,82 @@ pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 }
 
-/// A handle to the peers.
+/// A shared handle to the transport.
 pub type SharedPeerTransport = Arc<dyn PeerTransport>;
 
-/// Answers peers.
+/// Handles Raft traffic from peers.
 pub trait PeerEndpoint: Send + Sync + 'static {
-    /// Takes appended entries. The answers come in the order of the messages, and end with the messages
-    /// or after an error; a sender that gets an end opens a new stream.
+    /// Receives appended entries. Responses come in message order, and end with the messages or after an error. The
+    /// sender then opens a new stream.
     fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>>;
 
-    /// Answers one call.
+    /// Handles a unary call.
     fn answer(&self, call: PeerCall, message: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 
-    /// Takes a snapshot, and answers when it is installed. Memory is bounded by the size of a piece.
+    /// Receives a snapshot, and responds once it is installed. Memory use is bounded by the chunk size.
     fn take_snapshot(&self, pieces: Arriving) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 }
 
-/// Whoever answers peers.
+/// A shared handle to the endpoint.
 pub type SharedPeerEndpoint = Arc<dyn PeerEndpoint>;
 
-/// Why a peer gave no answer.
+/// Why a request to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
     /// There is no connection, and nothing was sent.
-    #[error("node {node} cannot be reached: {reason}")]
+    #[error("node {node} is unreachable: {reason}")]
     Unreachable {
-        /// Who.
         node: NodeId,
-        /// Why.
         reason: String,
     },
     /// The connection broke; what was sent may have arrived.
     #[error("the connection to node {node} broke: {reason}")]
     Broken {
-        /// Who.
         node: NodeId,
-        /// Why.
         reason: String,
     },
-    /// It answered, and refused.
-    #[error("node {node} refuses: {reason}")]
+    /// The peer rejected the request.
+    #[error("node {node} rejected the request: {reason}")]
     Refused {
-        /// Who.
         node: NodeId,
-        /// What it says.
         reason: String,
     },
 }
 
-/// Whoever sent was gone before the end.
+/// The sender disconnected before the end of its stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the sender has gone: {reason}")]
+#[error("the sender disconnected: {reason}")]
 pub struct SenderGone {
-    /// How.
     pub reason: String,
 }
 
-/// Why an endpoint refuses a message.
+/// Why an endpoint rejects a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefusal {
-    /// The message is for another node: an address changed hands.
+    /// The message is for another node, because an address was reassigned.
     #[error("this is node {this}, the message is for node {meant}")]
     NotThisNode {
-        /// Who was reached.
+        /// The node that received the message.
         this: NodeId,
-        /// Who was meant.
+        /// The intended recipient.
         meant: NodeId,
     },
-    /// The message cannot be read, by this version at least.
-    #[error("the message cannot be read: {reason}")]
+    /// This version cannot decode the message.
+    #[error("cannot decode the message: {reason}")]
     BadMessage {
-        /// What is wrong with it.
         reason: String,
     },
-    /// A snapshot was not taken: it came incomplete or damaged, or cannot be written here.
-    #[error("the snapshot is not taken: {reason}")]
+    /// A snapshot was incomplete or corrupt, or could not be written.
+    #[error("cannot install the snapshot: {reason}")]
     Snapshot {
-        /// Why.
         reason: String,
     },
-    /// The sender went away in the midst.
+    /// The sender disconnected mid-stream.
     #[error(transparent)]
     SenderGone(#[from] SenderGone),
     /// The node has stopped.
     #[error("the consensus node has stopped: {reason}")]
     Stopped {
-        /// Why.
         reason: String,
     },
 }

@@ -1,8 +1,8 @@
-//! Programs that run code of strangers: started apart from the daemon, as nobody, within limits.
+//! The sandbox for untrusted code, such as the evaluation of a flake.
 //!
-//! What a flake says is evaluated behind this port. A confined program has a user of its own, a
-//! read-only file system without what is Blixard's, no capability, no input, and dies with all its
-//! children at any limit, at its end, and when nobody waits for it any more.
+//! A sandboxed program runs outside the daemon, as a dedicated unprivileged user, with no capabilities and no input.
+//! Its file system is read-only and hides Blixard's data. It is killed with all its children when it reaches a limit,
+//! when it exits, and when the caller stops waiting.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,51 +10,49 @@ use std::path::PathBuf;
 
 use super::BoxFuture;
 
-/// What a confined program may reach.
+/// The network access of a sandboxed program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
-    /// Nothing but Unix sockets in the file system.
+    /// Only Unix sockets in the file system.
     None,
-    /// What the machine reaches.
+    /// The host's network.
     Host,
 }
 
-/// How much a confined program may take.
+/// Resource limits of a sandboxed program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// How long it may run, in milliseconds; `u64::MAX` for ever.
+    /// Maximum run time. `u64::MAX` means no limit.
     pub time_ms: u64,
-    /// Its memory and that of its children, in bytes.
+    /// Maximum memory of the program and its children, in bytes.
     pub memory_max: u64,
-    /// Its threads and processes.
+    /// Maximum number of threads and processes.
     pub tasks_max: u64,
-    /// What it may print on standard output, in bytes; all of it is kept.
+    /// Maximum bytes on standard output. All of it is buffered.
     pub stdout_max: u64,
-    /// What it may print on standard error, in bytes.
+    /// Maximum bytes on standard error.
     pub stderr_max: u64,
 }
 
 /// One run of one program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxedProgram {
-    /// One lower-case word for what it does; in the unit's name.
+    /// One lower-case word that describes the program. It becomes part of the unit name.
     pub purpose: &'static str,
-    /// The program, absolute, and its arguments, which are taken as they are.
+    /// The absolute program path and its arguments, passed verbatim.
     pub argv: Vec<String>,
-    /// Variables to set. What is not here is set by the implementation, never by the daemon's own
-    /// environment.
+    /// Variables to set. The implementation sets any others. The daemon's own environment is never inherited.
     pub environment: BTreeMap<String, String>,
-    /// Files that it may read although its user may not: each of these variables says where it finds a copy.
+    /// Files that the program may read although its user may not. Each key is a variable that is set to the path of a
+    /// copy.
     pub files: BTreeMap<String, PathBuf>,
-    /// Groups that it is in besides its own.
+    /// Supplementary groups.
     pub groups: Vec<u32>,
-    /// What it may reach.
     pub network: Network,
-    /// How much it may take.
     pub limits: Limits,
 }
 
-/// How a program ended by itself.
+/// How a program ended, if no limit killed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgramEnd {
     /// With this exit status.
@@ -63,10 +61,9 @@ pub enum ProgramEnd {
     Killed(i32),
 }
 
-/// A program that has ended.
+/// The result of a finished program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxOutput {
-    /// How.
     pub end: ProgramEnd,
     /// All of its standard output.
     pub stdout: Vec<u8>,
@@ -75,11 +72,11 @@ pub struct SandboxOutput {
 /// A limit that ended a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitReached {
-    /// It ran for this long, in milliseconds.
+    /// The time limit, in milliseconds.
     Time(u64),
-    /// It needed more than this memory, in bytes.
+    /// The memory limit, in bytes.
     Memory(u64),
-    /// It printed more than this on one of its streams, in bytes.
+    /// The output limit of one stream, in bytes.
     Output(u64),
 }
 
@@ -93,32 +90,30 @@ impl fmt::Display for LimitReached {
     }
 }
 
-/// Why a confined program has no end of its own.
+/// Why a sandboxed program has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxError {
-    /// It was stopped at a limit.
+    /// It exceeded a limit and was killed.
     #[error("{0}")]
     Limit(LimitReached),
-    /// It could not be started in confinement.
+    /// It could not be started in the sandbox.
     #[error("{reason}")]
     Start {
-        /// Why.
         reason: String,
     },
-    /// How it ended, or what it printed, is not known.
+    /// Its exit status or output is unknown.
     #[error("{reason}")]
     Lost {
-        /// Why.
         reason: String,
     },
 }
 
-/// Takes standard error as it comes, in pieces of any size.
+/// Receives standard error as it arrives, in chunks of any size.
 pub type StderrSink<'a> = &'a mut (dyn FnMut(&[u8]) + Send);
 
-/// Runs programs in confinement.
+/// Runs programs in a sandbox.
 pub trait Sandbox: fmt::Debug + Send + Sync + 'static {
-    /// Runs a program to its end. A future that is dropped takes the program with it.
+    /// Runs a program to completion. Dropping the future kills the program.
     fn run<'a>(
         &'a self,
         program: SandboxedProgram,

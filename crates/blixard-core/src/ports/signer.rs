@@ -1,10 +1,10 @@
-//! The node's own key.
+//! The node's signing key.
 
 use crate::state_machine::signature::NodeKey;
 
-/// Signs with the node's key, which nobody else sees.
+/// Signs with the node's private key, which is never exposed.
 pub trait Signer: Send + Sync + 'static {
-    /// The public half.
+    /// The public key.
     fn key(&self) -> NodeKey;
 
     /// An ed25519 signature of these bytes.

@@ -13,7 +13,7 @@ use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
 /// Delay before a failed prefetch is retried. The fetch has already made several attempts.
-pub(super) const AGAIN_AFTER_MS: u64 = 30_000;
+pub(super) const RETRY_AFTER_MS: u64 = 30_000;
 
 /// The prefetch of the closure of the next generation.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,8 +76,8 @@ pub(super) fn replace(
             first @ Step::Do(_) => first,
         },
         Some(Prepared::Failed { reason, at }) => match send_report(Some(reason.clone())) {
-            Step::Wait(_) if now.since(*at) >= AGAIN_AFTER_MS => prepare(true),
-            Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(AGAIN_AFTER_MS)))),
+            Step::Wait(_) if now.since(*at) >= RETRY_AFTER_MS => prepare(true),
+            Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(RETRY_AFTER_MS)))),
             first @ Step::Do(_) => first,
         },
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_types::VmId;
 
-use super::prepare::AGAIN_AFTER_MS;
+use super::prepare::RETRY_AFTER_MS;
 use super::{Action, HostPlan, Prepared, Step, VmMemory, Work, report};
 use crate::fencing::assignment::{AssignmentSet, StandbyCopy, WantedClosure};
 use crate::ports::BootMillis;
@@ -106,8 +106,8 @@ fn step(copy: &StandbyCopy, wanted: &WantedClosure, memory: &VmMemory, now: Boot
         None | Some(Prepared::Lacking) => fetch(),
         Some(Prepared::Ready) => send_report(None),
         Some(Prepared::Failed { reason, at }) => match send_report(Some(reason.clone())) {
-            Step::Wait(_) if now.since(*at) >= AGAIN_AFTER_MS => fetch(),
-            Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(AGAIN_AFTER_MS)))),
+            Step::Wait(_) if now.since(*at) >= RETRY_AFTER_MS => fetch(),
+            Step::Wait(_) => Step::Wait(Some(BootMillis(at.0.saturating_add(RETRY_AFTER_MS)))),
             first @ Step::Do(_) => first,
         },
     }

@@ -188,9 +188,9 @@ fn start_is_reported_before_it_happens() {
 
 #[test]
 fn ended_run_is_reported_and_never_restarted() {
-    let sure = "make sure that 1 at 1 has ended: its unit has ended with `exit-code`";
+    let sure = "make sure that 1 at 1 has ended: the VM exited with result `exit-code`";
     check(Some(run(1, 1)), Some(unit(1, 1, gone())), started(1, 1), sure);
-    let sure = "make sure that 1 at 1 has ended: its unit has ended, and systemd does not start it again";
+    let sure = "make sure that 1 at 1 has ended: the VM exited";
     check(Some(run(1, 1)), None, started(1, 1), sure);
     check(Some(run(1, 1)), None, ended(1, 1), "report at 1: failed 1: boom");
     let known = acknowledged(ended(1, 1), 1, failed(1, "boom"));
@@ -208,7 +208,7 @@ fn unit_of_ended_epoch_is_stopped() {
 
 #[test]
 fn stop_completes_before_it_is_reported() {
-    let told = "make sure that 0 at 1 has ended: it was told to stop";
+    let told = "make sure that 0 at 1 has ended: stopped on request";
     for state in [UnitState::Activating, UnitState::Active, UnitState::Deactivating, gone()] {
         check(Some(stop(1)), Some(unit(1, 1, state)), started(1, 1), told);
     }

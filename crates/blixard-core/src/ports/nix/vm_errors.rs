@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_of_vms_is_counted() {
+    fn long_vm_list_is_truncated_with_count() {
         let grouped = |count: u32| group_vm_errors((0..count).map(|n| (format!("v{n}"), "typo".to_owned())));
         assert_eq!(grouped(5), "v0, v1, v2, v3, v4: typo");
         assert_eq!(grouped(40), "v0, v1, v2, v3, v4 and 35 more: typo");

@@ -80,16 +80,16 @@ fn notifying_runner_is_healthy_once_active() {
 
 #[test]
 fn vm_is_unhealthy_after_deadline_but_can_recover() {
-    let not_up = unhealthy("it was not up within its deadline");
+    let not_up = unhealthy("did not start before the health deadline");
     let starts = || Some(unit(1, 1, UnitState::Activating));
     check_at(10_999, assigned(false, false), starts(), memory(None), PENDING);
     check_at(11_000, assigned(false, false), starts(), memory(None), &not_up);
-    let not_long = unhealthy("it did not stay up long enough within its deadline");
+    let not_long = unhealthy("did not stay up long enough before the health deadline");
     let up = || Some(active(1, 1));
     check_at(10_999, assigned(false, false), up(), memory(Some(9000)), PENDING);
     check_at(11_000, assigned(false, false), up(), memory(Some(9000)), &not_long);
     check_at(12_000, assigned(false, false), up(), memory(Some(9000)), HEALTHY);
-    let reason = "it did not stay up long enough within its deadline".to_owned();
+    let reason = "did not stay up long enough before the health deadline".to_owned();
     let known = told(memory(Some(9000)), HealthStatus::Unhealthy { reason });
     check_at(11_000, assigned(false, false), up(), known, "wait until 12000");
 }

@@ -50,7 +50,7 @@ fn obsolete_prefetch_is_cancelled() {
         Some(stop(1)),
         Some(active(1, 1)),
         memory(2, None),
-        "prepare no more, make sure that 0 at 1 has ended: it was told to stop",
+        "prepare no more, make sure that 0 at 1 has ended: stopped on request",
     );
     check(None, Some(active(1, 1)), memory(2, None), "prepare no more, stop the orphan");
     check(

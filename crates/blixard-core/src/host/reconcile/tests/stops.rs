@@ -17,7 +17,7 @@ fn askable(epoch: u64, generation: u64, state: UnitState) -> ObservedUnit {
 
 #[test]
 fn requested_stop_is_graceful() {
-    let told = "ask 100 for 3000 ms, make sure that 0 at 1 has ended: it was told to stop";
+    let told = "ask 100 for 3000 ms, make sure that 0 at 1 has ended: stopped on request";
     for state in [UnitState::Active, UnitState::Activating] {
         check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), told);
     }
@@ -39,13 +39,13 @@ fn run_that_may_have_successor_is_killed_immediately() {
     check(None, old.clone(), started(1, 1), "stop the orphan");
     check(Some(run(2, 1)), old.clone(), started(1, 1), "stop what is replaced");
     check(Some(run(1, 1)), old.clone(), ended(1, 1), "stop what is withdrawn");
-    let sure = "make sure that 0 at 2 has ended: it was told to stop";
+    let sure = "make sure that 0 at 2 has ended: stopped on request";
     check(Some(stop(2)), old, started(1, 1), sure);
 }
 
 #[test]
 fn no_graceful_stop_without_process() {
-    let told = "make sure that 0 at 1 has ended: it was told to stop";
+    let told = "make sure that 0 at 1 has ended: stopped on request";
     for state in [UnitState::Deactivating, gone()] {
         check(Some(stop(1)), Some(askable(1, 1, state)), started(1, 1), told);
     }
@@ -56,7 +56,7 @@ fn no_graceful_stop_without_process() {
 
 #[test]
 fn incomplete_unit_environment_prevents_graceful_stop() {
-    let told = "make sure that 0 at 1 has ended: it was told to stop";
+    let told = "make sure that 0 at 1 has ended: stopped on request";
     for name in [ENV_SHUTDOWN, ENV_STOP_TIMEOUT, ENV_STATE_DIR, ENV_RUNTIME_DIR] {
         let mut unit = askable(1, 1, UnitState::Active);
         unit.environment.remove(name);

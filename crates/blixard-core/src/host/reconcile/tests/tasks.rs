@@ -30,20 +30,20 @@ fn completed_task_is_reported_and_not_restarted() {
 
 #[test]
 fn completion_of_unwanted_task_is_not_success() {
-    let sure = "make sure that 0 at 1 has ended: it was told to stop";
+    let sure = "make sure that 0 at 1 has ended: stopped on request";
     check(Some(stop(1)), Some(completed(1, 1)), started(1, 1), sure);
     check(Some(task(1, 2)), Some(completed(1, 1)), started(1, 1), "stop what is replaced");
     check(Some(task(2, 1)), Some(completed(1, 1)), started(1, 1), "stop what is replaced");
     check(None, Some(completed(1, 1)), started(1, 1), "stop the orphan");
     // It was shut down with its host, or killed when the lease expired.
     let fenced = VmMemory { fenced: Some(Epoch(1)), ..started(1, 1) };
-    let lease = "make sure that 0 at 1 has ended: the lease of its host was over";
+    let lease = "make sure that 0 at 1 has ended: the host's lease expired";
     check(Some(task(1, 1)), Some(completed(1, 1)), fenced, lease);
 }
 
 #[test]
 fn task_with_error_result_has_failed() {
-    let failed = "make sure that 1 at 1 has ended: its unit has ended with `exit-code`";
+    let failed = "make sure that 1 at 1 has ended: the VM exited with result `exit-code`";
     check(Some(task(1, 1)), Some(unit(1, 1, gone())), started(1, 1), failed);
 }
 

@@ -47,10 +47,10 @@ fn epochs_still_end_with_unreadable_assignment() {
     next(Some(active(1, 1)), started(1, 1), "stop what is replaced");
     next(Some(active(2, 1)), ended(2, 1), "stop what is withdrawn");
     next(None, ended(2, 1), "report at 2: failed 1: boom");
-    let sure = "make sure that 1 at 2 has ended: its unit has ended with `exit-code`";
+    let sure = "make sure that 1 at 2 has ended: the VM exited with result `exit-code`";
     next(Some(unit(2, 1, gone())), started(2, 1), sure);
     let fenced = VmMemory { fenced: Some(Epoch(2)), ..started(2, 1) };
-    next(None, fenced, "make sure that 0 at 2 has ended: the lease of its host was over");
+    next(None, fenced, "make sure that 0 at 2 has ended: the host's lease expired");
 }
 
 #[test]
