@@ -1,13 +1,12 @@
-//! Where vms are placed, and what the others wait for.
+//! The scheduler: places VMs on hosts, and explains why the others are pending.
 //!
-//! Owns: which hosts will do and which of them is better (`choose`), backoff after failures, the reasons
-//! of every decision ([`explain`]). Refuses to know: how a placement is carried out. The same state and
-//! time give the same plan.
+//! It filters and ranks hosts, applies backoff after failures, and gives the reasons for each decision ([`explain`]).
+//! The same state and time always give the same plan. Out of scope: executing a placement.
 //!
-//! A host will do if its state, its platform, its terms, its labels and its room allow it (`filter`); of
-//! those the one with the most points (`score`) is taken; of those with equal points the one with the most
-//! free memory, or with the least that suffices, as the vm's strategy says; and then the lower number. Where none will do,
-//! a vm goes back to the host where it was, if that is only closed to new ones.
+//! A host is eligible if its state, platform, policy, labels and capacity allow the VM (`filter`). The eligible host
+//! with the highest score wins (`score`). Ties go to the host with the most free memory, or the least that suffices,
+//! depending on the VM's strategy, and then to the lower node ID. If no host is eligible, a VM may return to its
+//! previous host, provided that it is merely cordoned.
 
 mod affinity;
 mod choose;
@@ -36,71 +35,69 @@ pub use reason::{HostRefusal, REFUSALS_SHOWN, RefusalReason, WaitingOn};
 use requirements::Requirement;
 pub use score::Points;
 
-/// Pause before a service that failed is placed again, doubled with each failure in a row. Tasks say it themselves.
+/// Delay before a failed service is placed again. It doubles with each consecutive failure. Tasks set their own.
 pub const BACKOFF_FIRST_MS: u64 = 10_000;
-/// Longest such pause.
+/// Maximum backoff.
 pub const BACKOFF_MAX_MS: u64 = 300_000;
-/// The clocks of two servers that lead one after another differ by less than this, unless one is wrong.
+/// Maximum difference between the clocks of successive leaders, unless one of them is wrong.
 const CLOCKS_DIFFER_MS: u64 = 10_000;
-/// Failures in a row after which a service waits for a person.
+/// Number of consecutive failures after which a service waits for an operator.
 pub const FAILURES_MAX: u32 = 5;
 
-/// What to place now, and why the rest is not.
+/// The placements to make now, and why the other VMs are pending.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SchedulePlan {
     /// Placements to propose, in this order.
     pub placements: Vec<PlacementDecision>,
-    /// The vms that should run and are not placed by this plan.
+    /// The VMs that should run but are not placed by this plan.
     pub waiting: BTreeMap<VmId, WaitingOn>,
-    /// When to plan again although nothing has changed.
+    /// When to plan again even if nothing changes.
     pub again_at: Option<UnixMillis>,
 }
 
-/// One vm goes to one host.
+/// The placement of one VM on one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementDecision {
-    /// The vm.
     pub vm: VmId,
-    /// The host.
     pub node: NodeId,
     /// The new epoch.
     pub epoch: Epoch,
 }
 
-/// Plans placements for every vm that should run and is on no host.
+/// Plans a placement for every VM that should run and has no host.
 #[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> SchedulePlan {
     Planner::of(state).plan(state, now)
 }
 
-/// Whether the state of a host lets it be given something to run.
+/// Checks that a host's state allows new placements.
 pub(crate) fn admits(node: &Node) -> Result<(), RefusalReason> {
     filter::admits(node)
 }
 
-/// Whether a host that is given nothing new is given this vm back.
+/// Whether a cordoned host accepts this VM back.
 pub(crate) fn takes_back(id: NodeId, node: &Node, vm: &Vm) -> bool {
     filter::takes_back(id, node, vm)
 }
 
-/// Whether a host is what a vm's target generation requires, room apart: what the planner chooses by, for
-/// `apply` to check again.
+/// Checks that a host meets the requirements of a VM's target generation, except capacity. `apply` uses this to verify
+/// the planner's choice.
 pub(crate) fn meets(state: &ClusterState, vm: &Vm, node: &Node) -> Result<(), RefusalReason> {
     let target = vm.target_generation().zip(state.target_spec(vm));
     target.map_or(Ok(()), |(generation, spec)| suits(node, &generation.system, spec))
 }
 
-/// Whether a host is what a spec requires, room apart.
+/// Checks that a host meets the requirements of a spec, except capacity.
 pub(crate) fn suits(node: &Node, system: &str, spec: &Spec) -> Result<(), RefusalReason> {
     filter::meets(node, &Requirement::of(system, spec))
 }
 
-/// What a vm that has failed waits for before it is tried again.
+/// What a failed VM waits for before it is retried.
 fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> {
     let Run::Unplaced { why: Unplaced::Failed { at, host_failed, .. } } = &vm.run else {
         return None;
     };
-    // A new generation resets the count: it is tried at once.
+    // A new generation resets the count, so it is tried immediately.
     let (failures, tried) = (vm.failures, vm.tries());
     if tried == 0 {
         return None;
@@ -109,13 +106,13 @@ fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> 
         Some(spec) if spec.kind == VmKind::Task => (spec.restart.burst, spec.restart.delay_ms),
         _ => (FAILURES_MAX, BACKOFF_FIRST_MS),
     };
-    // What hindered its host may be over at any time, and nobody is asked to say so.
+    // A host failure may clear at any time, so it is retried without an operator.
     if failures >= tries && !host_failed {
         return Some(WaitingOn::Operator { failures });
     }
     let doubled = first_ms.saturating_mul(1 << (tried - 1).min(20));
     let pause = doubled.min(BACKOFF_MAX_MS.max(first_ms));
-    // The clock that said when it failed was ahead, and has been set since: nobody knows how long ago that was.
+    // The failure has a timestamp in the future, from a clock that has since been corrected. Its age is unknown.
     if now.0.saturating_add(CLOCKS_DIFFER_MS) < at.0 {
         return None;
     }

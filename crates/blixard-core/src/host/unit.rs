@@ -284,7 +284,7 @@ mod tests {
             name: RunUnitName(
                 "blixard-vm-a\\x2db-web-run.service",
             ),
-            description: "Blixard microVM a-b/web, generation 3",
+            description: "Blixard VM a-b/web, generation 3",
             slice: "blixard-a\\x2db.slice",
             account: None,
             argv: [

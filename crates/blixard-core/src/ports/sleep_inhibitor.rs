@@ -1,17 +1,17 @@
-//! What keeps a machine from sleeping.
+//! Prevents a host from suspending.
 
 use std::any::Any;
 use std::fmt;
 
 use super::BoxFuture;
 
-/// The machine does not sleep until this is dropped, whoever asks it to.
+/// Blocks all suspend requests until it is dropped.
 pub struct InhibitGuard {
     _held: Box<dyn Any + Send>,
 }
 
 impl InhibitGuard {
-    /// Whatever it is that is held.
+    /// Wraps the adapter's inhibitor lock.
     #[must_use]
     pub fn holding(what: impl Any + Send) -> Self {
         Self { _held: Box::new(what) }
@@ -24,16 +24,15 @@ impl fmt::Debug for InhibitGuard {
     }
 }
 
-/// Nothing keeps it from sleeping.
+/// The inhibitor lock could not be taken.
 #[derive(Debug, thiserror::Error)]
-#[error("nothing keeps this machine from sleeping: {reason}")]
+#[error("cannot prevent this host from suspending: {reason}")]
 pub struct InhibitError {
-    /// Why not.
     pub reason: String,
 }
 
-/// Whoever decides on this machine whether it may sleep.
+/// The service that controls suspend on this host.
 pub trait SleepInhibitor: Send + Sync + 'static {
-    /// Has it not sleep.
+    /// Takes an inhibitor lock.
     fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>>;
 }

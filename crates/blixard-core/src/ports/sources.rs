@@ -1,11 +1,10 @@
-//! Sources of flakes that callers send, because the store of the builder lacks them.
+//! Uploads of flake sources that the builder's store does not have.
 //!
-//! Owns: which path a source may have, and what is promised of one that is taken. Refuses to know: who
-//! sends it.
+//! Defines which store path a source may have, and the guarantees of an accepted upload. Out of scope: who sends it.
 //!
 //! ```text
-//! take ─▶ piece ─▶ piece ─▶ … ─▶ finish: hash checked, then registered
-//!   └── dropped: nothing of it is left, nothing was registered
+//! take ─▶ piece ─▶ piece ─▶ … ─▶ finish: hash verified, then registered
+//!   └── dropped: nothing remains, and nothing was registered
 //! ```
 
 use blixard_types::{Sha256Hash, StorePath};
@@ -13,25 +12,23 @@ use blixard_types::{Sha256Hash, StorePath};
 use super::BoxFuture;
 use super::nix::NixCommandError;
 
-/// A source tree by its content: the path is made of the hash, so that it can be nothing else.
+/// A content-addressed source tree. Its store path is verified to be the one that its hash determines.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ContentSource {
     path: StorePath,
     nar_hash: Sha256Hash,
 }
 
-/// A path that is not the one of a source with this hash.
+/// A store path that does not match the source's hash.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path} is not the path of a source with the hash {nar_hash}")]
 pub struct NotItsPath {
-    /// The path.
     pub path: StorePath,
-    /// The hash.
     pub nar_hash: Sha256Hash,
 }
 
 impl ContentSource {
-    /// Checks that the path is the one that the hash gives.
+    /// Checks that the hash determines this path.
     pub fn new(path: StorePath, nar_hash: Sha256Hash) -> Result<Self, NotItsPath> {
         if StorePath::of_source(nar_hash).as_ref() == Ok(&path) {
             Ok(Self { path, nar_hash })
@@ -40,7 +37,7 @@ impl ContentSource {
         }
     }
 
-    /// Where it is in the store.
+    /// The store path.
     pub fn path(&self) -> &StorePath {
         &self.path
     }
@@ -51,67 +48,61 @@ impl ContentSource {
     }
 }
 
-/// Why a source was not taken. Nothing of it is in the store then.
+/// Why an upload failed. Nothing of it is in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
-    /// It is larger than sources may be.
-    #[error("the source {path} has more than {mib} MiB")]
+    /// The source exceeds the size limit.
+    #[error("the source {path} is larger than the limit of {mib} MiB")]
     TooLarge {
-        /// The source.
         path: StorePath,
-        /// The limit.
         mib: u64,
     },
-    /// It would take what is kept free.
+    /// The source would use the reserved free space.
     #[error(
-        "the source {path} does not fit: {mib} MiB of the disk with {dir} stay free, and it is kept there and in the store"
+        "not enough space for the source {path}: it is written to {dir} and to the Nix store, and {mib} \
+         MiB must stay free"
     )]
     InsufficientCapacity {
-        /// The source.
         path: StorePath,
-        /// Where it is kept.
+        /// The spool directory.
         dir: String,
-        /// What stays free.
+        /// The reserved free space.
         mib: u64,
     },
-    /// Something else was sent.
-    #[error("what was sent for {path} has the hash {found}, not {wanted}")]
+    /// The content does not match the hash.
+    #[error("the upload for {path} has the hash {found}, expected {wanted}")]
     WrongHash {
-        /// The source.
         path: StorePath,
-        /// The hash it was offered with.
+        /// The declared hash.
         wanted: Sha256Hash,
-        /// The hash of what came.
+        /// The hash of the received content.
         found: Sha256Hash,
     },
-    /// It could not be kept until it was whole.
-    #[error("cannot keep the source {path} in {dir}")]
+    /// The upload could not be written to the spool directory.
+    #[error("cannot write the source {path} to {dir}")]
     Spool {
-        /// The source.
         path: StorePath,
-        /// Where.
         dir: String,
-        /// Why.
         #[source]
         cause: std::io::Error,
     },
-    /// Nix did not take it.
+    /// Nix failed to import it.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }
 
-/// A source of which not all has come yet. Dropping it leaves nothing.
+/// An upload in progress. Dropping it discards everything.
 pub trait IncomingSource: Send {
-    /// Takes the next bytes of its NAR.
+    /// Appends the next bytes of the NAR.
     fn piece<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TakeError>>;
 
-    /// All has come. When this returns well, the source is in the store and its content has the hash.
+    /// Completes the upload. On success, the source is in the store and its hash is verified.
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<(), TakeError>>;
 }
 
-/// Takes sources.
+/// Receives uploaded sources.
 pub trait UploadSpool: Send + Sync + 'static {
-    /// Begins to take one.
+    /// Starts an upload.
     fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>>;
 }
 
@@ -120,8 +111,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_source_has_the_path_that_its_hash_gives_and_no_other() {
-        // As Nix 2.26.3 has it.
+    fn source_path_must_match_hash() {
+        // Values from Nix 2.26.3.
         let path: StorePath = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source".parse().unwrap();
         let hash: Sha256Hash = "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=".parse().unwrap();
         assert!(ContentSource::new(path.clone(), hash).is_ok());

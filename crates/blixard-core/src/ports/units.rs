@@ -1,4 +1,4 @@
-//! The service manager: transient units, as data, and what is known of those that run.
+//! The service manager: descriptions of transient units, and the observed state of running ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,137 +13,128 @@ use super::{BoxFuture, BoxStream};
 pub enum Readiness {
     /// As soon as its program is executed (`Type=exec`).
     Executed,
-    /// When its program says READY=1 (`Type=notify`, `NotifyAccess=all`).
+    /// When its program sends READY=1 (`Type=notify`, `NotifyAccess=all`).
     Notified,
 }
 
-/// Whether systemd starts the program again after an exit.
+/// Whether systemd restarts the program after an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartPolicy {
     /// On any exit, with a burst limit.
     Always {
-        /// Pause before each start, in milliseconds.
+        /// Delay before each restart.
         delay_ms: u64,
         /// Starts allowed within the window.
         burst: u32,
-        /// The window, in milliseconds.
+        /// The window of the burst limit.
         within_ms: u64,
     },
-    /// Never: it runs once, and how it has ended is seen until it is stopped.
+    /// The program runs once. Its result stays visible until the unit is stopped.
     Never,
 }
 
-/// Everything that one transient service needs. The adapter adds nothing that is not written here,
-/// except `CollectMode=`, `RemainAfterExit=` of what is never restarted, `KillMode=control-group` and `KillSignal=SIGKILL`:
-/// stopping a unit is the fence.
+/// The complete description of a transient service. The adapter only adds `CollectMode=`, `RemainAfterExit=` for units
+/// that never restart, `KillMode=control-group` and `KillSignal=SIGKILL`. The last two make stopping a unit the fence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransientUnit {
-    /// Its name.
     pub name: RunUnitName,
     /// What `systemctl status` shows.
     pub description: String,
-    /// The slice it is in.
     pub slice: String,
-    /// The account its program runs under; root if absent. Its directories are that one's too.
+    /// The account that runs the program and owns its directories. `None` means root.
     pub account: Option<Account>,
-    /// The program, absolute, and its arguments.
+    /// The absolute program path and its arguments.
     pub argv: Vec<String>,
-    /// Its environment.
     pub environment: BTreeMap<String, String>,
-    /// The directory it is started in, absolute; the adapter makes it (mode 0700) if absent.
+    /// Absolute. The adapter creates it with mode 0700 if it is missing.
     pub working_directory: String,
-    /// A directory for sockets, absolute, below `/run`; made anew for each start.
+    /// An absolute directory for sockets under `/run`. It is recreated for each start.
     pub runtime_directory: String,
-    /// When it counts as started.
     pub readiness: Readiness,
-    /// How long a start may take, in milliseconds.
     pub start_timeout_ms: u64,
-    /// How long a stop may take, in milliseconds.
     pub stop_timeout_ms: u64,
-    /// What happens after an exit.
     pub restart: RestartPolicy,
     /// `MemoryMax`, in bytes.
     pub memory_max: u64,
     /// `TasksMax`.
     pub tasks_max: u64,
-    /// `CPUQuota`, in microseconds of processor time a second: a million is one processor.
+    /// `CPUQuota`, in microseconds of CPU time per second. One million is one CPU.
     pub cpu_quota: u64,
-    /// `CPUWeight`: its part of processors that too many want.
+    /// `CPUWeight`: its share of the CPUs under contention.
     pub cpu_weight: u64,
-    /// Devices it may open, read and write: `/dev/kvm`.
+    /// Devices that it may open for reading and writing, such as `/dev/kvm`.
     pub devices: Vec<String>,
-    /// Directories it may write to besides its own two.
+    /// Directories that it may write to, in addition to its working and runtime directories.
     pub writable: Vec<String>,
-    /// Secrets that it is handed, below the directory of [`crate::host::unit::CREDENTIALS_DIR`].
+    /// Credentials, which it finds under [`crate::host::unit::CREDENTIALS_DIR`].
     pub credentials: Vec<Credential>,
-    /// The unit without which it does not run, and after which it is started; stopped with it.
+    /// The unit that it is bound to. It starts after that unit and stops with it.
     pub bound_to: Option<&'static str>,
-    /// The unit that is stopped before it is, when the machine goes down.
+    /// The unit that must stop before this one when the host shuts down.
     pub before: &'static str,
-    /// The unit that serves it directories of the host, if it has any by virtiofs.
+    /// The unit that serves its virtiofs shares, if it has any.
     pub files: Option<FilesUnit>,
-    /// What removes each of its taps, as [`super::networks::Networks::removal`] gives it. If there is any, a unit beside it
-    /// runs them once it has ended for good, whoever has ended it.
+    /// The commands that remove its taps, from [`super::networks::Networks::removal`]. If there are any, a companion
+    /// unit runs them once this unit has ended permanently, for any reason.
     pub tap_removals: Vec<Vec<String>>,
 }
 
-/// A unit that serves directories to a run unit. It is root's, and sees no network and no device; for the rest it is as its run
-/// unit: same slice, environment and limits, bound to the same lease. It is ready before the run unit starts, outlives its
-/// restarts, and is stopped once that is. When it fails, both are started again: a guest does not get over a file server that
-/// went away.
+/// A unit that serves virtiofs shares to a run unit. It runs as root without network or devices. Otherwise it matches
+/// the run unit: same slice, environment, limits and lease.
+///
+/// It is ready before the run unit starts, survives its restarts, and stops after it. If it fails, both units restart,
+/// because a guest cannot recover from losing its file server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilesUnit {
-    /// Its name.
     pub name: FilesUnitName,
-    /// The program, absolute, and its arguments. It says READY=1 when the hypervisor may connect.
+    /// The absolute program path and its arguments. It sends READY=1 when the hypervisor may connect.
     pub argv: Vec<String>,
     /// Directories that the guest may write to.
     pub writable: Vec<String>,
 }
 
-/// A secret of a unit. Only the service manager reads it, when the unit starts.
+/// A credential of a unit. Only the service manager reads it, when the unit starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// Its name for the program.
+    /// The name that the program sees.
     pub name: String,
-    /// The file on this host, absolute; or, with `.cred` behind it, the file in which it is sealed to this host.
+    /// The absolute path on this host. The same path with the suffix `.cred` holds the encrypted form.
     pub file: String,
 }
 
-/// What a run unit of ours does.
+/// The state of a run unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitState {
-    /// systemd starts it, or waits before it starts it again.
+    /// systemd is starting it, or waiting to restart it.
     Activating,
     /// Its program runs.
     Active,
     /// It is being stopped.
     Deactivating,
-    /// Its program was to run once, and has ended with status 0. Processes of it may be left.
+    /// A run-once program has exited with status 0. Other processes may remain.
     Completed,
-    /// It has ended and systemd will not start it again.
+    /// It has ended, and systemd will not restart it.
     Ended {
         /// systemd's result: `success`, `exit-code`, `start-limit-hit` …
         result: String,
     },
 }
 
-/// A run unit of ours as the service manager knows it.
+/// A run unit as the service manager reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedUnit {
-    /// The vm, from the unit's name.
+    /// The VM, from the unit's name.
     pub vm: VmId,
-    /// The placement it was started for, from its environment; `None` if that cannot be read.
+    /// The epoch, from the unit's environment. `None` if it cannot be read.
     pub epoch: Option<Epoch>,
-    /// The generation it runs, from its environment; `None` if that cannot be read.
+    /// The generation, from the unit's environment. `None` if it cannot be read.
     pub generation: Option<GenerationNumber>,
-    /// What it does.
     pub state: UnitState,
-    /// How often systemd has started it again.
+    /// How often systemd has restarted it.
     pub restarts: u32,
-    /// The process id of the hypervisor, if it runs.
+    /// The hypervisor's PID, if it runs.
     pub main_pid: Option<u32>,
-    /// What it was told when it was started: the variables of its environment that are ours.
+    /// The Blixard variables in the unit's environment.
     pub environment: BTreeMap<String, String>,
 }
 
@@ -155,54 +146,53 @@ impl ObservedUnit {
     }
 }
 
-/// How the guest of a run unit is asked to shut down. The program runs as a unit of its own, as
-/// confined as the hypervisor that it speaks to, and outlives the daemon that started it.
+/// How to shut down the guest of a run unit gracefully. The shutdown program runs as a separate unit, in the same
+/// sandbox as the hypervisor, and outlives the daemon that started it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GracefulStop {
-    /// The unit whose guest is asked.
+    /// The unit whose guest is shut down.
     pub run: RunUnitName,
-    /// The unit that asks.
+    /// The unit that runs the shutdown program.
     pub name: StopUnitName,
-    /// The slice it is in.
     pub slice: String,
-    /// The account it runs under: the run unit's.
+    /// The run unit's account.
     pub account: Option<Account>,
-    /// The program, absolute.
+    /// The absolute path of the shutdown program.
     pub program: String,
-    /// Its environment: that of the run unit, and `MAINPID`.
+    /// The run unit's environment, plus `MAINPID`.
     pub environment: BTreeMap<String, String>,
-    /// The directory it is started in: the run unit's.
+    /// The run unit's working directory.
     pub working_directory: String,
     /// The run unit's directory for sockets.
     pub runtime_directory: String,
-    /// The process that should end.
+    /// The process that should exit.
     pub main_pid: u32,
-    /// How long all of it may take, in milliseconds.
+    /// Timeout for the whole shutdown.
     pub timeout_ms: u64,
 }
 
-/// What asking a guest to shut down has come to.
+/// The result of a graceful shutdown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Asked {
-    /// Its hypervisor has ended.
+    /// The hypervisor has exited.
     Ended,
-    /// Its hypervisor still runs.
+    /// The hypervisor is still running.
     Runs {
-        /// Why nobody waits for it any longer.
+        /// Why the wait ended.
         reason: String,
     },
 }
 
-/// Something about a run unit may have changed: observe again.
+/// A run unit may have changed, so it must be observed again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitChange {
-    /// This vm's unit.
+    /// This VM's unit.
     Unit(VmId),
     /// Any unit: signals were lost, or the service manager was re-executed.
     Any,
 }
 
-/// What the name of a file ends with in which a secret is sealed; systemd-creds(1).
+/// The suffix of an encrypted credential file. See systemd-creds(1).
 pub const SEALED: &str = ".cred";
 
 /// Why a unit operation failed.
@@ -211,85 +201,72 @@ pub enum UnitError {
     /// The service manager cannot be reached.
     #[error("cannot reach systemd over D-Bus: {reason}")]
     Unreachable {
-        /// What D-Bus said.
         reason: String,
     },
-    /// The service manager refused.
+    /// The service manager rejected the request.
     #[error("systemd refused to {action} {unit}: {reason}")]
     Refused {
-        /// What was asked.
         action: &'static str,
-        /// The unit.
         unit: String,
-        /// What it said.
         reason: String,
     },
-    /// The job ended without success.
+    /// The job did not succeed.
     #[error("the job to {action} {unit} ended with `{result}`")]
     Job {
-        /// What was asked.
         action: &'static str,
-        /// The unit.
         unit: String,
         /// systemd's result: `failed`, `timeout`, `canceled`, `dependency` …
         result: String,
     },
-    /// The account of the unit is not there.
+    /// The unit's account does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
-    /// A secret of the unit is not there.
+    /// A credential file does not exist.
     #[error(
-        "this host has no credential {name}: put it into {file}, or sealed into {file}{SEALED} by \
-         `systemd-creds encrypt --name={name}`"
+        "credential {name} is missing on this host: write it to {file}, or encrypt it to {file}{SEALED} \
+         with `systemd-creds encrypt --name={name}`"
     )]
     NoCredential {
-        /// Its name.
         name: String,
-        /// Where it is looked for.
+        /// The expected path.
         file: String,
     },
-    /// A secret of the unit is there and cannot be had.
-    #[error("the credential {name} cannot be handed over: {file} {problem}")]
+    /// A credential file exists but is unusable.
+    #[error("cannot load credential {name}: {file} {problem}")]
     Credential {
-        /// Its name.
         name: String,
-        /// Its file.
         file: String,
-        /// What is wrong with that.
         problem: String,
     },
-    /// A directory of the unit could not be made.
-    #[error("cannot make the directory {path}")]
+    /// A directory of the unit could not be created.
+    #[error("cannot create the directory {path}")]
     Directory {
-        /// The directory.
         path: String,
-        /// Why.
         #[source]
         cause: std::io::Error,
     },
 }
 
-/// The service manager, as far as run units are concerned.
+/// Manages run units.
 pub trait UnitManager: Send + Sync + 'static {
-    /// Starts a transient unit and waits for its job. A unit of that name must not be loaded.
+    /// Starts a transient unit and waits for its job. No unit with that name may be loaded.
     fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>>;
 
-    /// Stops a unit and waits for its job; one that is not loaded is no error. Returns only when the
-    /// unit's cgroup is unpopulated, so that "stopped" is true of every process.
+    /// Stops a unit and waits for its job. Succeeds if the unit is not loaded. Returns only when the unit's cgroup is
+    /// unpopulated, so that no process is left.
     fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>>;
 
-    /// Asks the guest of a run unit to shut down, and waits until its main process has ended, the
-    /// asking has failed, or the time is over. Where a daemon before this one is asking already, its
-    /// order counts. Nothing of the asking is left afterwards; the run unit is, and may be about to
-    /// start again: stop it.
+    /// Asks the guest to shut down, and waits until its main process exits, the shutdown program fails, or the timeout
+    /// expires. If a previous daemon has already started a shutdown, that one applies. Afterwards the shutdown unit is
+    /// gone. The run unit remains and may be about to restart, so the caller must stop it.
     fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<Asked, UnitError>>;
 
-    /// All run units of ours that are loaded.
+    /// All loaded run units.
     fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
 
-    /// As [`Self::observe`], of these vms alone: one that has no unit loaded is not among them.
+    /// Like [`Self::observe`], but only for these VMs. VMs without a loaded unit are omitted.
     fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
 
-    /// Changes from now on. A slow reader loses details, never the fact: it gets [`UnitChange::Any`].
+    /// A stream of changes from now on. A slow reader gets [`UnitChange::Any`] in place of the changes that it missed.
     fn changes(&self) -> BoxStream<'static, UnitChange>;
 }

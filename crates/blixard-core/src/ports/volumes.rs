@@ -1,4 +1,4 @@
-//! The host's disk, as far as volumes of vms are concerned.
+//! Volume images on a host's disk.
 
 use blixard_types::spec::{Account, FileSystem, NoAccount};
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
@@ -32,63 +32,55 @@ pub trait ImportWriter: Send {
 /// The image of a volume, as a runner expects it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeImage {
-    /// The volume.
     pub name: VolumeName,
-    /// The file, relative to the vm's directory; a shared one may be absolute.
+    /// The file, relative to the VM's directory. A shared image may have an absolute path.
     pub image: String,
-    /// Its size in MiB. A local one that is larger is left as it is, an ephemeral one is made anew.
+    /// If the existing image is larger, a local one is left as it is and an ephemeral one is recreated.
     pub size_mib: u64,
-    /// Where it comes from.
     pub origin: ImageOrigin,
-    /// The file system of a new one.
+    /// The file system of a new image.
     pub fs_type: Option<FileSystem>,
-    /// The label of that.
+    /// The file system label.
     pub label: Option<String>,
 }
 
-/// Where an image comes from.
+/// The lifetime and origin of an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageOrigin {
-    /// It stays. One of another life is set aside.
+    /// A persistent image. An image of another instance is moved aside.
     Local {
-        /// The placement that it was made for, or is made for.
+        /// The epoch that identifies the instance.
         instance: Epoch,
-        /// Whether it was made before.
+        /// Whether the image was already created.
         made: Creation,
     },
-    /// It is of this placement. One of another is removed.
+    /// An image for this epoch only. One from another epoch is deleted.
     Ephemeral {
-        /// The placement.
         instance: Epoch,
     },
-    /// It is there already.
+    /// An existing file or device that Blixard does not manage.
     Shared {
-        /// Where.
         path: String,
     },
 }
 
-/// Why a volume is not as it should be.
+/// Why a volume operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// It was made, and is gone.
+    /// The image was created, and has since disappeared.
     #[error(
-        "the image {image} of volume {volume} was made here and is missing; put it back, with the volume's file below \
-         `volumes` in the state directory if that is gone, too; or `blixard volume forget` gives it up, and the vm begins \
-         with an empty one"
+        "the image {image} of volume {volume} is missing: restore it (and its record under `volumes` in \
+         the state directory, if that is missing too), or run `blixard volume forget` to start the VM with \
+         an empty volume"
     )]
     Missing {
-        /// The volume.
         volume: VolumeName,
-        /// The file.
         image: String,
     },
-    /// Something is there that is not ours.
+    /// A file that Blixard did not create is in the image's place.
     #[error("{image} exists, but Blixard did not create it for volume {volume}; move it away")]
     Foreign {
-        /// The volume.
         volume: VolumeName,
-        /// The file.
         image: String,
     },
     /// An unknown file is in the place of a local volume. It may be the disk that the VM should use.
@@ -98,7 +90,6 @@ pub enum VolumeError {
         volume.name
     )]
     NotImported {
-        /// The volume.
         volume: VolumeId,
         /// The file, absolute.
         path: String,
@@ -119,9 +110,8 @@ pub enum VolumeError {
     /// An import would take the place of a disk.
     #[error("volume {volume} already has a disk: {path}")]
     Exists {
-        /// The volume.
         volume: VolumeId,
-        /// That disk, absolute.
+        /// The absolute path of the existing disk.
         path: String,
     },
     /// An import would fill the file system, on which the Raft log and other volumes may be.
@@ -132,49 +122,41 @@ pub enum VolumeError {
         /// The space that an import leaves free.
         reserve_mib: u64,
     },
-    /// A path that leads out, or to what is no file.
-    #[error("{image} is not a plain file below the vm's directory")]
+    /// The path escapes the VM's directory, or is not a regular file.
+    #[error("{image} is not a regular file inside the VM's directory")]
     NotPlain {
-        /// The file.
         image: String,
     },
-    /// A shared volume is not where it should be.
-    #[error("the shared volume {volume} is not at {path}")]
+    /// A shared volume is not at its configured path.
+    #[error("shared volume {volume} does not exist at {path}")]
     NotThere {
-        /// The volume.
         volume: VolumeName,
-        /// Where it should be.
         path: String,
     },
-    /// A user or a group that is not there.
+    /// The user or group does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
-    /// The file system was not made.
-    #[error("cannot make a file system on volume {volume}: {reason}")]
+    /// The file system could not be created.
+    #[error("cannot create a file system on volume {volume}: {reason}")]
     Format {
-        /// The volume.
         volume: VolumeName,
-        /// Why.
         reason: String,
     },
-    /// The disk refuses.
+    /// A file system operation failed.
     #[error("cannot {action} {path}")]
     Disk {
-        /// What was tried.
         action: &'static str,
-        /// Where.
         path: String,
-        /// Why not.
         #[source]
         cause: std::io::Error,
     },
 }
 
-/// Makes and removes images. What it has made it knows by a register of its own, out of reach of the vms, so
-/// that no file of another life, and nobody else's, is taken for a volume.
+/// Creates and deletes images. It records its images in a register that VMs cannot reach, so that it never mistakes a
+/// foreign file or another instance for a volume.
 pub trait Volumes: Send + Sync + 'static {
-    /// Has every image there, whole and on the disk, for the account that the vm runs under (root without one).
-    /// Nothing of the vm runs. Gives the volumes whose images it has made; if it fails, it has made none.
+    /// Ensures that every image exists durably and belongs to the VM's account, or to root without one. The VM must not
+    /// be running. Returns the volumes whose images it created. If it fails, it has created none.
     fn prepare(
         &self,
         vm: VmId,
@@ -183,18 +165,17 @@ pub trait Volumes: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>>;
 
     /// Begins an import. The next [`Self::prepare`] with that local volume makes the committed disk its image, and
-    /// renames a file in its place to `<volume>.replaced-<n>`. An imported image does not count as made there: the
-    /// caller deletes made images when the start fails.
+    /// renames a file in its place to `<volume>.replaced-<n>`. An imported image is not returned as created, because
+    /// the caller deletes created images when the start fails.
     fn import(&self, import: Import) -> BoxFuture<'_, Result<Box<dyn ImportWriter>, VolumeError>>;
 
-    /// A placement is over: what is ephemeral goes.
+    /// Deletes a VM's ephemeral images at the end of a placement.
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;
 
-    /// Removes a local volume of this life, also where it was set aside; nothing there, or one of another life, is no
-    /// error.
+    /// Deletes this instance of a local volume, even if it was moved aside. Succeeds if the instance does not exist.
     fn delete(&self, vm: VmId, volume: VolumeName, instance: Epoch)
     -> BoxFuture<'_, Result<(), VolumeError>>;
 
-    /// Forgets all of a vm whose directory is gone.
+    /// Deletes all records of a VM whose directory is gone.
     fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>>;
 }

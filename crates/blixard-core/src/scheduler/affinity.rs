@@ -1,4 +1,4 @@
-//! Where the vms are that affinities speak of.
+//! An index of VM locations for affinity rules.
 
 use std::collections::BTreeMap;
 
@@ -6,11 +6,11 @@ use blixard_types::{NodeId, VmId};
 
 use super::requirements::Peers;
 
-/// The vms that are on hosts.
+/// The hosts of placed VMs, by VM ID and by label.
 #[derive(Debug, Default)]
 pub(super) struct AffinityIndex {
     vms: BTreeMap<VmId, NodeId>,
-    /// By label and value, how many are on each host.
+    /// Number of VMs on each host, by label key and value.
     labels: BTreeMap<String, BTreeMap<String, BTreeMap<NodeId, usize>>>,
 }
 
@@ -43,17 +43,17 @@ impl AffinityIndex {
         }
     }
 
-    /// The hosts that have some of these, and how many.
-    pub(super) fn each(&self, peers: &Peers, mut tell: impl FnMut(NodeId, usize)) {
+    /// Calls `visit` for each host that has any of these peers, with their number.
+    pub(super) fn each(&self, peers: &Peers, mut visit: impl FnMut(NodeId, usize)) {
         match peers {
             Peers::Named(vm) => {
                 if let Some(&node) = self.vms.get(vm) {
-                    tell(node, 1);
+                    visit(node, 1);
                 }
             }
             Peers::Labelled(key, value) => {
                 let hosts = self.labels.get(key).and_then(|values| values.get(value));
-                hosts.into_iter().flatten().for_each(|(&node, &count)| tell(node, count));
+                hosts.into_iter().flatten().for_each(|(&node, &count)| visit(node, count));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! The hosts that will do for vms of one requirement, in order, so that a choice looks at a few of them.
+//! Keeps the eligible hosts for one requirement sorted, so that a choice inspects only a few of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,11 +8,11 @@ use blixard_types::spec::Strategy;
 
 use crate::state_machine::state::{Capacity, Usage};
 
-/// A host's place among others, the best last: points, then room, then the lower number.
+/// A host's sort key. Greater is better: by score, then by free memory, then by the lower node ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     points: i32,
-    /// Free memory where vms are spread; what lacks to the most that there can be where they are packed.
+    /// Free memory for the spread strategy, and `u64::MAX` minus free memory for bin packing.
     room: u64,
     node: Reverse<NodeId>,
 }
@@ -34,12 +34,12 @@ impl Rank {
         self.points
     }
 
-    /// The place with these points.
+    /// This rank with the given score.
     pub(super) fn with(self, points: i32) -> Self {
         Self { points, ..self }
     }
 
-    /// The best place without points that a host can have which has this much free.
+    /// The best rank, at score 0, of a host that has `needed_mib` free.
     fn ceiling(strategy: Strategy, needed_mib: u64) -> Self {
         let room = match strategy {
             Strategy::Spread => u64::MAX,
@@ -49,14 +49,14 @@ impl Rank {
     }
 }
 
-/// Whether a host is hardly worse than the best one, or the same: it has as many points, and at least half as much free
-/// memory. Where vms are packed, at most twice as much.
+/// Whether a host is about as good as the best one: it has the same score, and its free memory is within a factor of
+/// two.
 pub(super) fn comes_close(one: (i32, u64), best: (i32, u64)) -> bool {
     let half = |of: u64, other: u64| of.saturating_mul(2) >= other;
     one.0 == best.0 && half(one.1, best.1) && half(best.1, one.1)
 }
 
-/// What a host has and what is taken of it.
+/// A host's capacity and its current usage.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FreeCapacity {
     pub(super) capacity: Capacity,
@@ -73,8 +73,7 @@ impl FreeCapacity {
     }
 }
 
-/// The order of the hosts for one requirement, by room alone: points are of a few hosts, which are looked at
-/// beside it.
+/// The hosts for one requirement, sorted by free memory only. The few hosts with a score are compared separately.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     ranks: BTreeSet<Rank>,
@@ -82,7 +81,7 @@ pub(super) struct Order {
 }
 
 impl Order {
-    /// Puts a host at its place, or takes it out if it will not do.
+    /// Updates a host's rank, or removes the host if it is not eligible.
     pub(super) fn set(&mut self, node: NodeId, rank: Option<Rank>) {
         let before = match rank {
             Some(rank) => self.of.insert(node, rank),
@@ -101,7 +100,7 @@ impl Order {
         self.of.get(&node).copied()
     }
 
-    /// The best host with room but for those that are looked at beside.
+    /// The best host with enough capacity, skipping those for which `beside` is true.
     pub(super) fn best(
         &self,
         strategy: Strategy,

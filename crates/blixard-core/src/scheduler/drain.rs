@@ -1,14 +1,13 @@
-//! Emptying a host: its vms are moved to others a few at a time, each gated on the ones before being healthy.
+//! Drains a host: moves its VMs to other hosts a few at a time, waiting for earlier ones to become healthy.
 //!
-//! Owns: which vms leave a draining host next, and why the others do not. Refuses to know: how a move is
-//! carried out (stopped where it is, then placed elsewhere by the scheduler, one epoch later).
+//! Plans which VMs leave next, and why the others do not. Out of scope: executing a move, in which the VM stops and the
+//! scheduler places it elsewhere at the next epoch.
 //!
 //! ```text
 //! placed ── MoveVm ──▶ stopping ── Stopped ──▶ unplaced ── Place ──▶ elsewhere ── healthy ──▶ moved
 //! ```
-//! A vm leaves once the host where it goes has what it runs (`moving`), and counts as on its way until it is
-//! healthy, so that one that does not come up stops the drain. Past its deadline all that is left is stopped, whether it
-//! can run elsewhere or not.
+//! A VM leaves once its destination has its closure. It counts as moving until it is healthy, so a VM that fails to
+//! start pauses the drain. After the deadline, all remaining VMs are stopped, whether or not they can run elsewhere.
 
 use std::collections::BTreeMap;
 
@@ -19,42 +18,41 @@ use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange, WaitingOn};
 use crate::state_machine::state::{ClusterState, Eligibility, Run, Vm};
 
-/// What leaves draining hosts now, and what does not.
+/// The VMs that leave draining hosts now, and those that wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DrainPlan {
-    /// Placements that are to end, for the vm to go elsewhere.
+    /// Placements to end, so that their VMs move.
     pub moves: Vec<(VmId, Epoch)>,
-    /// The hosts that are to have what the next vms run, before those leave.
+    /// Standby copies that destinations must prefetch before the next VMs leave.
     pub copies: Vec<StandbyChange>,
-    /// The vms that stay on draining hosts for now.
+    /// The VMs that stay on draining hosts for now.
     pub staying: BTreeMap<VmId, Stays>,
-    /// When to plan again although nothing has changed.
+    /// When to plan again even if nothing changes.
     pub again_at: Option<UnixMillis>,
 }
 
-/// Why a vm stays on a draining host for now.
+/// Why a VM has not left a draining host yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stays {
-    /// As many are on their way as may be.
-    #[error("{} on the way first, until healthy", list(.0))]
+    /// The limit of parallel moves is reached.
+    #[error("waiting for {} to move and become healthy", list(.0))]
     Others(Vec<VmId>),
-    /// It would find no place.
+    /// No other host is eligible.
     #[error(transparent)]
     NoHost(WaitingOn),
-    /// The host where it goes does not have its closure yet.
-    #[error("waits until {host} has what it runs{}", last_error.as_ref().map(|why| format!(", which fails: {why}")).unwrap_or_default())]
+    /// The destination does not have the closure yet.
+    #[error("waiting for {host} to fetch the closure{}", last_error.as_ref().map(|why| format!(" (last error: {why})")).unwrap_or_default())]
     Closure {
-        /// That host.
         host: String,
-        /// Why it could not have it so far. It is tried again.
+        /// The last fetch error. The fetch is retried.
         last_error: Option<String>,
     },
     /// It is being stopped.
-    #[error("is being stopped")]
+    #[error("stopping")]
     Stopping,
-    /// It is a task.
+    /// A task is not moved, because it would start from the beginning.
     #[error(
-        "is a task, which would begin anew elsewhere; it runs to its end here, or until the drain's deadline"
+        "tasks are not moved; it runs here until it finishes or the drain's deadline passes"
     )]
     Task,
 }
@@ -64,7 +62,7 @@ fn list(vms: &[VmId]) -> String {
     if let [one] = names.as_slice() { format!("{one} is") } else { format!("{} are", names.join(", ")) }
 }
 
-/// Plans the next moves away from hosts that are drained.
+/// Plans the next moves off draining hosts.
 #[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     let mut plan = DrainPlan::default();
@@ -76,7 +74,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     if drains.is_empty() {
         return plan;
     }
-    // Whatever is on its way already has its place before anything else is sent after it.
+    // Reserve capacity for the VMs that are already moving before more are sent.
     let mut planner = Planner::of(state);
     planner.placements(state, now);
     for (id, _) in state.vms.iter().filter(|(_, vm)| is_leaving(vm)) {
@@ -92,7 +90,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     plan
 }
 
-/// The moves away from one host: so many at a time, or all.
+/// Plans the moves off one host: `at_a_time` in parallel, or all if it is `None`.
 fn drain(
     state: &ClusterState,
     planner: &mut Planner,

@@ -1,4 +1,4 @@
-//! Every decision with its reasons: what each host lacks for a vm, or how many points it has.
+//! Explains a placement: the score of each eligible host, and why the other hosts are not eligible.
 
 use blixard_types::{NodeId, NodeName, VmId};
 
@@ -10,42 +10,39 @@ use super::score::Points;
 use crate::ports::UnixMillis;
 use crate::state_machine::state::{ClosureThere, ClusterState, Run};
 
-/// Where a vm would go if it were placed now, and why.
+/// Where a VM would be placed now, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// Where it is.
+    /// Its current host.
     pub host: Option<NodeId>,
-    /// What it waits for, if it should run and is on no host and no host is chosen for it.
+    /// What it waits for, if it should run, has no host, and the plan does not place it.
     pub waiting: Option<WaitingOn>,
-    /// The host that would be chosen, if any will do. One that is running is looked at as if it were not.
+    /// The host that would be chosen, if any. A running VM's own usage is ignored.
     pub best: Option<NodeId>,
-    /// Every node: those that will do first, the best first; then the others, in the order of their numbers.
+    /// All nodes: the eligible ones, best first, and then the others by node ID.
     pub verdicts: Vec<Verdict>,
 }
 
-/// What is to be said of a node.
+/// The scheduler's verdict on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// The node.
     pub node: NodeId,
-    /// Its name.
     pub name: NodeName,
-    /// Why it will not do, or how good it is.
+    /// Its score, or why it is not eligible.
     pub result: Result<HostScore, RefusalReason>,
 }
 
-/// How good a host is.
+/// How an eligible host ranks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostScore {
-    /// Its points.
     pub points: Points,
-    /// Its free memory without the vm, in MiB.
+    /// Its free memory without the VM.
     pub free_mib: u64,
-    /// Whether it has what the vm should run: such a host goes before others that are hardly better.
+    /// Whether it has the VM's closure. Such a host is preferred over hosts that are only slightly better.
     pub closure: ClosureThere,
 }
 
-/// Why a vm is where it is, or is on no host; `None` if there is no such vm.
+/// Explains why a VM is on its host, or has none. Returns `None` if the VM does not exist.
 #[must_use]
 pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Explanation> {
     let vm = state.vms.get(id)?;
@@ -72,7 +69,7 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
     Some(Explanation { host: vm.run.host(), waiting, best, verdicts })
 }
 
-/// Puts the host first that is taken because it has the closure.
+/// Moves the host that wins because it has the closure to the front.
 fn prefer_copy(good: &mut [(Rank, Verdict)]) {
     let score = |(rank, verdict): &(Rank, Verdict)| {
         let score = verdict.result.as_ref().ok()?;

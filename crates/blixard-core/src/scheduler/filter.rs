@@ -1,4 +1,4 @@
-//! Which hosts will do: what does not depend on the other vms there. Room is [`crate::state_machine::state::Capacity`]'s.
+//! Eligibility checks that do not depend on other VMs. [`crate::state_machine::state::Capacity`] checks capacity.
 
 use blixard_types::NodeId;
 
@@ -8,7 +8,7 @@ use crate::state_machine::state::{
     ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm, offers,
 };
 
-/// Whether the state of a host lets it be given something to run.
+/// Checks that a host's state allows new placements.
 pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
     if !node.roles.contains(&Role::Host) {
         return Err(RefusalReason::Role);
@@ -25,13 +25,13 @@ pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
     Ok(())
 }
 
-/// Whether a host that is given nothing new is given a vm back that was there last, and was not to leave it.
+/// Whether a cordoned host accepts a VM back: the VM last ran there and was not being moved away.
 pub(super) fn takes_back(id: NodeId, node: &Node, vm: &Vm) -> bool {
     let stayed = vm.last_host == Some(id) && vm.moves_from != Some(id);
     stayed && node.eligibility == Eligibility::Cordoned
 }
 
-/// Whether a host is what a vm requires, room apart.
+/// Checks that a host meets a VM's requirements, except capacity.
 pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), RefusalReason> {
     let facts = &node.session.as_ref().ok_or(RefusalReason::NoSession)?.facts;
     if facts.system != requirement.system {
@@ -59,12 +59,12 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
     }
 }
 
-/// What leases allow: nothing, one host, or all.
+/// The placements that leases allow: none, on one host, or on all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// Grants of an earlier incarnation may still be obeyed.
+    /// Leases of an earlier incarnation may still be valid.
     Quarantine,
-    /// Hosts without a lease: one of them may be given vms if it is the only one, and no other may.
+    /// Up to two of the unfenced hosts. If there is only one, it alone may receive VMs. Otherwise no host may.
     Unfenced(NodeId, Option<NodeId>),
     /// Every host holds a lease, or is the only one.
     Open,
@@ -82,7 +82,7 @@ impl Gate {
         }
     }
 
-    /// The host whose lease has to be waited for before this one is given anything.
+    /// The host that must be fenced before `node` may receive VMs.
     fn waits_for(self, node: NodeId) -> Option<NodeId> {
         match self {
             Self::Unfenced(first, second) => {

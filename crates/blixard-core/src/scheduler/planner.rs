@@ -1,8 +1,7 @@
-//! The planner: what it knows of the hosts and of the vms on them, kept in step with the state.
+//! The planner: an incremental view of the hosts and their VMs.
 //!
-//! All of it follows from the state; it is kept only so that a decision does not look at every host and
-//! every vm. What has changed is read from the events; where those are forgotten all is read anew. The
-//! test `a_planner_that_follows_plans_like_one_made_anew` holds it to that.
+//! The view is derived from the state, so that a decision does not scan every host and VM. It is updated from events,
+//! and rebuilt if they have expired. A property test compares a followed planner with a rebuilt one.
 
 mod devices;
 mod ranking;
@@ -30,49 +29,49 @@ use crate::state_machine::state::{ClusterState, Node, Preemption, Usage, Vm};
 use ranking::Orders;
 pub use standby::{StandbyChange, StandbyPlan};
 
-/// Plans placements, and remembers what it has read of the state.
+/// Plans placements from a cached view of the state.
 #[derive(Debug, Default)]
 pub struct Planner {
-    /// The newest change that it knows.
+    /// The newest revision that the view includes.
     seen: Revision,
     hosts: BTreeMap<NodeId, Host>,
     vms: BTreeMap<VmId, Known>,
-    /// What is counted of each vm's volumes.
+    /// The usage counted for each VM's volumes, per host.
     volumes: BTreeMap<VmId, BTreeMap<NodeId, Usage>>,
-    /// The vms to place: higher priority first, then those that can be on one host only, then by name.
+    /// The VMs to place: higher priority first, then those pinned to one host, then by name.
     pending: BTreeSet<(Reverse<i32>, Reverse<bool>, VmId)>,
-    /// What generations ask for, by the digest of the spec and the platform.
+    /// Cached requirements of generations, by spec digest and platform.
     shapes: BTreeMap<Sha256Hash, BTreeMap<String, Arc<VmRequirements>>>,
     orders: Orders,
-    /// The hosts whose place in the orders is not that of their load any more.
+    /// The hosts whose rank is out of date.
     unsorted: BTreeSet<NodeId>,
     affinity_index: AffinityIndex,
-    /// The vms that the last plan has placed here and the state may not have.
+    /// The VMs that the last plan placed in this view, but that the state may not have placed.
     tentative: Vec<VmId>,
 }
 
-/// A host, and what is taken of it.
+/// A host's capacity and usage.
 #[derive(Debug, Default)]
 struct Host {
-    /// None before its daemon has spoken, and where nothing is to be placed.
+    /// `None` if the host has no session or accepts no placements.
     capacity: Option<crate::state_machine::state::Capacity>,
     used: Usage,
 }
 
-/// A vm as it was when it was looked at.
+/// The planner's view of one VM.
 #[derive(Debug)]
 struct Known {
     host: Option<NodeId>,
-    /// What is counted of it there.
+    /// The usage counted on its host.
     takes: Usage,
-    /// The host's devices that it has there; of one that is on none, those that it wants.
+    /// The devices that it holds on its host, or that it needs if it has no host.
     devices: BTreeSet<String>,
     requirements: Arc<VmRequirements>,
-    /// Whether a host has volumes of it. That room cannot be had elsewhere.
+    /// Whether it has volumes on a host, which pins it there.
     tied: bool,
 }
 
-/// Whether a plan says what is waited for.
+/// Whether a plan includes the reasons why VMs are pending.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reasons {
     Given,
@@ -80,7 +79,7 @@ enum Reasons {
 }
 
 impl Planner {
-    /// One that knows this state.
+    /// Builds a planner for this state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut planner = Self::default();
@@ -88,17 +87,17 @@ impl Planner {
         planner
     }
 
-    /// Plans placements, with what the other vms wait for.
+    /// Plans placements, and gives the reason for each pending VM.
     pub fn plan(&mut self, state: &ClusterState, now: UnixMillis) -> SchedulePlan {
         self.decide(state, now, usize::MAX, Reasons::Given)
     }
 
-    /// Plans placements. What vms wait for is said only where it is a time or a person.
+    /// Plans placements. Reasons are only given for VMs that wait for a backoff or an operator.
     pub fn placements(&mut self, state: &ClusterState, now: UnixMillis) -> SchedulePlan {
         self.decide(state, now, usize::MAX, Reasons::LeftOut)
     }
 
-    /// The same up to so many placements: those after them are not decided yet.
+    /// Like [`Self::placements`], but stops after `most` placements.
     pub fn next_placements(&mut self, state: &ClusterState, now: UnixMillis, most: usize) -> SchedulePlan {
         self.decide(state, now, most, Reasons::LeftOut)
     }
@@ -112,8 +111,8 @@ impl Planner {
     ) -> SchedulePlan {
         self.follow(state);
         let (mut plan, gate) = (SchedulePlan::default(), Gate::of(state));
-        // Read once, and only if somebody waits for room.
-        let mut makers = None;
+        // Computed once, and only if a VM finds no host.
+        let mut victims = None;
         let mut next = self.pending.first().cloned();
         while let Some(key) = next.filter(|_| plan.placements.len() < most) {
             next = self.pending.range((Bound::Excluded(&key), Bound::Unbounded)).next().cloned();
@@ -127,11 +126,11 @@ impl Planner {
                 self.tentative.push(id.clone());
                 None
             } else {
-                let makers = makers.get_or_insert_with(|| making_room(state)).get(&id);
-                let makers = makers.map(Vec::as_slice).unwrap_or_default();
+                let victims = victims.get_or_insert_with(|| preemption_victims(state)).get(&id);
+                let victims = victims.map(Vec::as_slice).unwrap_or_default();
                 let given = reasons == Reasons::Given;
-                let waiting = given.then(|| self.refusals_beside(state, &id, makers)).flatten();
-                self.keep_room(state, (&id, vm), makers);
+                let waiting = given.then(|| self.refusals_given(state, &id, victims)).flatten();
+                self.reserve_capacity(state, (&id, vm), victims);
                 waiting
             };
             if let Some(WaitingOn::Backoff { until, .. }) = waiting {
@@ -142,14 +141,15 @@ impl Planner {
         plan
     }
 
-    /// While others make room for a vm, nobody else is put where it is made: they do not all stop at once.
-    fn keep_room(&mut self, state: &ClusterState, (id, vm): (&VmId, &Vm), makers: &[Maker<'_>]) {
-        let Some(&(_, node)) = makers.first() else { return };
+    /// Reserves the host on which VMs are being preempted for this one. They do not stop at the same time, and no other
+    /// VM may take the capacity meanwhile.
+    fn reserve_capacity(&mut self, state: &ClusterState, (id, vm): (&VmId, &Vm), victims: &[Victim<'_>]) {
+        let Some(&(_, node)) = victims.first() else { return };
         self.take(id, node, Tie::of(state, id, vm).new);
         self.tentative.push(id.clone());
     }
 
-    /// The best host that will do, and what new volumes will take of it.
+    /// The best eligible host, and the usage that new volumes will add there.
     pub(super) fn choose(
         &mut self,
         state: &ClusterState,
@@ -183,7 +183,7 @@ impl Planner {
             let points = points.get(&node).map_or(0, |points| points.total());
             Some(order.get(node)?.with(points))
         };
-        // Points come before room: one with less than none is no match for a host without any.
+        // Score outranks free memory, so a host with a negative score cannot beat one without a score.
         let beside = points.iter().filter(|(_, points)| plain.is_none() || points.total() >= 0);
         let beside = beside.filter_map(|(&node, _)| place(node));
         let Some(best) = beside.chain(plain).max() else {
@@ -198,12 +198,12 @@ impl Planner {
         Some((standby::or_copy(vm, best, place, free).node(), tie.new))
     }
 
-    /// Where a vm would go that has to leave its host; it is there from now on, as far as this planner is
-    /// concerned, and gone if there is no such place.
+    /// Chooses a destination for a VM that must leave its host, and moves it there in this view. Without a destination,
+    /// the VM stays.
     pub(crate) fn move_away(&mut self, state: &ClusterState, id: &VmId) -> Option<NodeId> {
         self.tentative.push(id.clone());
         let vm = state.vms.get(id)?;
-        self.look_at_vm(state, id);
+        self.refresh_vm(state, id);
         let before = self.vms.get(id).and_then(|known| Some((known.host?, known.takes)));
         self.leave(id);
         let found = self.choose(state, Gate::of(state), id, vm);
@@ -215,7 +215,7 @@ impl Planner {
         found.map(|(node, _)| node)
     }
 
-    /// Takes a vm off its host.
+    /// Removes a VM from its host in this view.
     pub(super) fn leave(&mut self, id: &VmId) {
         let Some(known) = self.vms.get_mut(id) else { return };
         let Some(node) = known.host.take() else { return };
@@ -227,10 +227,10 @@ impl Planner {
         self.load_changed(node);
     }
 
-    /// Puts a vm on a host, as far as this planner is concerned.
+    /// Places a VM on a host in this view.
     pub(super) fn take(&mut self, id: &VmId, node: NodeId, new: Usage) {
         let Some(known) = self.vms.get_mut(id) else { return };
-        // What it runs where it was stays there.
+        // On the new host it needs the devices of its target generation, not of the one that it ran.
         known.devices.clone_from(&known.requirements.requirement.devices);
         let takes = known.requirements.takes;
         if let Some(host) = self.hosts.get_mut(&node).filter(|_| new != Usage::default()) {
@@ -241,7 +241,7 @@ impl Planner {
         self.put(id, node, takes);
     }
 
-    /// The same for one that takes this there, its volumes apart.
+    /// Adds a VM with this usage to a host, without its volumes.
     fn put(&mut self, id: &VmId, node: NodeId, takes: Usage) {
         let (Some(known), Some(host)) = (self.vms.get_mut(id), self.hosts.get_mut(&node)) else { return };
         (known.host, known.takes) = (Some(node), takes);
@@ -250,14 +250,14 @@ impl Planner {
         self.load_changed(node);
     }
 
-    /// Hosts and why they will not do, as many as are shown.
+    /// Why hosts are not eligible for a VM, up to the display limit.
     pub(crate) fn refusals(&self, state: &ClusterState, id: &VmId) -> Option<WaitingOn> {
-        self.refusals_beside(state, id, making_room(state).get(id).map(Vec::as_slice).unwrap_or_default())
+        self.refusals_given(state, id, preemption_victims(state).get(id).map(Vec::as_slice).unwrap_or_default())
     }
 
-    /// The same, where it is known who makes room for the vm.
-    fn refusals_beside(&self, state: &ClusterState, id: &VmId, makers: &[Maker<'_>]) -> Option<WaitingOn> {
-        let refused = self.host_refusals(state, id, makers)?;
+    /// Like `refusals`, given the VMs that are being preempted for this one.
+    fn refusals_given(&self, state: &ClusterState, id: &VmId, victims: &[Victim<'_>]) -> Option<WaitingOn> {
+        let refused = self.host_refusals(state, id, victims)?;
         let by = state.vms.get(id)?.preempted_by.clone();
         Some(match by {
             Some(by) => WaitingOn::Preempted { by, then: Box::new(refused) },
@@ -265,9 +265,9 @@ impl Planner {
         })
     }
 
-    fn host_refusals(&self, state: &ClusterState, id: &VmId, makers: &[Maker<'_>]) -> Option<WaitingOn> {
-        if !makers.is_empty() {
-            return Some(WaitingOn::FreeCapacity { vms: makers.iter().map(|&(vm, _)| vm.clone()).collect() });
+    fn host_refusals(&self, state: &ClusterState, id: &VmId, victims: &[Victim<'_>]) -> Option<WaitingOn> {
+        if !victims.is_empty() {
+            return Some(WaitingOn::FreeCapacity { vms: victims.iter().map(|&(vm, _)| vm.clone()).collect() });
         }
         let (gate, requirements) = (Gate::of(state), &self.vms.get(id)?.requirements);
         let tie = Tie::of(state, id, state.vms.get(id)?);
@@ -285,7 +285,7 @@ impl Planner {
         Some(WaitingOn::Host { refusals, others })
     }
 
-    /// Whether a host will do for a vm that is on none.
+    /// Checks that a host is eligible for an unplaced VM.
     fn verdict(
         &self,
         state: &ClusterState,
@@ -308,7 +308,7 @@ impl Planner {
         facts.capacity().fits(used, requirements.takes.and(tie.new)).map_err(RefusalReason::FreeCapacity)
     }
 
-    /// A host's place among those that will do for a vm that this planner does as if it were not there.
+    /// A host's rank and score for a VM that has been removed from this view.
     pub(super) fn score(
         &self,
         state: &ClusterState,
@@ -324,18 +324,18 @@ impl Planner {
         let free_mib = FreeCapacity { capacity, used: host.used }.free_mib();
         let points =
             score::points(state, &self.affinity_index, requirements, vm).remove(&node).unwrap_or_default();
-        // Where nothing new is placed, it goes back only if no other host will do.
+        // A VM returns to a cordoned host only if no other host is eligible.
         let counts = if host.capacity.is_some() { points.total() } else { i32::MIN };
         let rank = Rank::new(requirements.requirement.strategy, free_mib, node).with(counts);
         Ok((rank, HostScore { points, free_mib, closure: vm.closure_at(node) }))
     }
 
-    /// Something came or went there. Between two choices that happens several times to one host.
+    /// Marks a host for re-sorting. Its usage can change several times between two choices.
     fn load_changed(&mut self, node: NodeId) {
         self.unsorted.insert(node);
     }
 
-    /// Puts the hosts whose load has changed at their place in each order.
+    /// Updates the rank of the marked hosts in each order.
     fn sort(&mut self) {
         while let Some(node) = self.unsorted.pop_first() {
             let Some(room) = self.hosts.get(&node).and_then(Host::room) else { continue };
@@ -348,21 +348,21 @@ impl Planner {
     }
 }
 
-/// A vm that is being stopped for another one, and its host.
-type Maker<'a> = (&'a VmId, NodeId);
+/// A VM that is being preempted, and its host.
+type Victim<'a> = (&'a VmId, NodeId);
 
-/// Who makes room, by whom it is for.
-fn making_room(state: &ClusterState) -> BTreeMap<&VmId, Vec<Maker<'_>>> {
-    let mut makers: BTreeMap<&VmId, Vec<Maker<'_>>> = BTreeMap::new();
+/// The VMs that are being preempted, keyed by the VM that they yield to.
+fn preemption_victims(state: &ClusterState) -> BTreeMap<&VmId, Vec<Victim<'_>>> {
+    let mut victims: BTreeMap<&VmId, Vec<Victim<'_>>> = BTreeMap::new();
     if state.preemption == Preemption::Off {
-        return makers;
+        return victims;
     }
     for (id, vm) in state.vms.iter().filter(|(_, vm)| !vm.wanted_there()) {
         if let Some((by, node)) = vm.preempted_by.as_ref().zip(vm.run.host()) {
-            makers.entry(by).or_default().push((id, node));
+            victims.entry(by).or_default().push((id, node));
         }
     }
-    makers
+    victims
 }
 
 impl Host {
@@ -371,7 +371,7 @@ impl Host {
     }
 }
 
-/// A host's place in the order for a shape; none if it will not do whatever its room is.
+/// A host's rank for a requirement, or `None` if it is not eligible regardless of capacity.
 fn rank(
     hosts: &BTreeMap<NodeId, Host>,
     state: &ClusterState,

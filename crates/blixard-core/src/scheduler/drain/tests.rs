@@ -16,7 +16,7 @@ fn draining(max_parallel: u32, deadline: Option<u64>) -> Eligibility {
     Eligibility::Draining { max_parallel, deadline: deadline.map(UnixMillis) }
 }
 
-/// Every host that is asked for a copy gets it at once.
+/// Completes every requested standby copy immediately.
 fn copy_all(cluster: &mut Cluster) {
     loop {
         let copies = plan(&cluster.state, UnixMillis(0)).copies;
@@ -29,7 +29,7 @@ fn copy_all(cluster: &mut Cluster) {
     }
 }
 
-/// What is planned once the copies are there.
+/// The plan once all standby copies exist.
 fn shown(cluster: &Cluster, now: u64) -> String {
     let mut cluster = cluster.clone();
     copy_all(&mut cluster);
@@ -54,7 +54,7 @@ fn shown_now(cluster: &Cluster, now: u64) -> String {
     out
 }
 
-/// Three vms on host 1, of which host 2 has room for two and host 3 for one.
+/// Three VMs on host 1. Host 2 has capacity for two of them, and host 3 for one.
 fn cluster(max_parallel: u32, deadline: Option<u64>) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 200), (3, 100)]);
     for name in ["a", "b", "c"] {
@@ -66,7 +66,7 @@ fn cluster(max_parallel: u32, deadline: Option<u64>) -> Cluster {
     cluster
 }
 
-/// The leader's part: moves, then placements. Gives where each vm was placed.
+/// Acts as the leader: applies moves, then placements. Returns where each VM was placed.
 fn lead(cluster: &mut Cluster) -> Vec<(String, u64)> {
     copy_all(cluster);
     for (vm, epoch) in plan(&cluster.state, UnixMillis(0)).moves {
@@ -82,14 +82,14 @@ fn lead(cluster: &mut Cluster) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn one_vm_after_another_leaves_each_when_the_one_before_is_healthy() {
+fn each_vm_leaves_after_previous_is_healthy() {
     let mut cluster = cluster(1, None);
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a leaves at 1
     default/b stays: default/a is on the way first, until healthy
     default/c stays: default/a is on the way first, until healthy
     ");
-    assert_eq!(lead(&mut cluster), vec![], "it is not placed anew before it has stopped");
+    assert_eq!(lead(&mut cluster), vec![], "it is not placed again before it has stopped");
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a stays: is being stopped
     default/b stays: default/a is on the way first, until healthy
@@ -111,7 +111,7 @@ fn one_vm_after_another_leaves_each_when_the_one_before_is_healthy() {
 }
 
 #[test]
-fn a_vm_that_does_not_come_up_stops_the_drain_and_one_that_is_stopped_does_not() {
+fn failed_vm_pauses_drain_until_stopped() {
     let mut cluster = cluster(1, None);
     lead(&mut cluster);
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
@@ -129,7 +129,7 @@ fn a_vm_that_does_not_come_up_stops_the_drain_and_one_that_is_stopped_does_not()
 }
 
 #[test]
-fn a_vm_that_came_back_to_a_host_is_not_on_its_way_from_it() {
+fn returned_vm_does_not_count_as_moving() {
     let mut cluster = cluster(1, None);
     lead(&mut cluster);
     cluster.ok(eligibility(1, Eligibility::Open));
@@ -145,7 +145,7 @@ fn a_vm_that_came_back_to_a_host_is_not_on_its_way_from_it() {
 }
 
 #[test]
-fn only_what_has_a_place_elsewhere_is_stopped_until_the_deadline() {
+fn vm_without_destination_stays_until_deadline() {
     let mut cluster = cluster(9, Some(5000));
     cluster.deploy("d", "a", spec(100));
     cluster
@@ -168,8 +168,8 @@ fn only_what_has_a_place_elsewhere_is_stopped_until_the_deadline() {
 }
 
 #[test]
-fn what_is_on_its_way_keeps_its_place() {
-    // Both may go at once; there is room for all three elsewhere, and for no fourth.
+fn moving_vms_keep_their_reserved_capacity() {
+    // Two may move at once. The other hosts have capacity for exactly three.
     let mut cluster = cluster(2, None);
     lead(&mut cluster);
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
@@ -182,7 +182,7 @@ fn what_is_on_its_way_keeps_its_place() {
     default/c leaves at 1
     default/b stays: is being stopped
     ");
-    // A host less: what is on its way takes what there is.
+    // With one host fewer, the moving VMs take the remaining capacity.
     cluster.ok(eligibility(2, Eligibility::Cordoned));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b stays: is being stopped
@@ -191,7 +191,7 @@ fn what_is_on_its_way_keeps_its_place() {
 }
 
 #[test]
-fn a_move_is_of_one_placement() {
+fn move_applies_to_one_epoch_only() {
     let mut cluster = cluster(1, None);
     let of = |epoch| Command::MoveVm { vm: vm("a"), epoch: Epoch(epoch) };
     assert!(cluster.apply(of(2)).is_err());
@@ -205,14 +205,14 @@ fn a_move_is_of_one_placement() {
 }
 
 #[test]
-fn nothing_is_planned_where_nothing_drains() {
+fn plan_is_empty_without_draining_host() {
     let mut cluster = cluster(1, None);
     cluster.ok(eligibility(1, Eligibility::Cordoned));
     assert_eq!(plan(&cluster.state, UnixMillis(u64::MAX)), DrainPlan::default());
 }
 
 #[test]
-fn the_place_of_one_that_is_being_stopped_is_not_given_to_the_next() {
+fn capacity_for_stopping_vm_is_not_reused() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 100)]);
     for name in ["a", "b"] {
         cluster.deploy(name, "a", spec(100));
@@ -224,12 +224,12 @@ fn the_place_of_one_that_is_being_stopped_is_not_given_to_the_next() {
     assert_eq!(plan(&cluster.state, UnixMillis(0)).moves, [(vm("a"), Epoch(1))]);
     cluster.ok(Command::MoveVm { vm: vm("a"), epoch: Epoch(1) });
     let plan = plan(&cluster.state, UnixMillis(0));
-    assert_eq!(plan.moves, [], "b would be stopped, and find no place");
+    assert_eq!(plan.moves, [], "b would be stopped without a destination");
     assert!(matches!(plan.staying[&vm("b")], Stays::NoHost(_)), "{:?}", plan.staying);
 }
 
 #[test]
-fn the_time_of_a_drain_runs_by_the_clock_of_the_leader() {
+fn drain_deadline_uses_leader_clock() {
     let mut cluster = cluster(1, None);
     cluster.at = UnixMillis(70_000);
     cluster.ok(Command::Fence(FenceCommand::Drain {
@@ -241,7 +241,7 @@ fn the_time_of_a_drain_runs_by_the_clock_of_the_leader() {
 }
 
 #[test]
-fn a_vm_leaves_once_the_host_where_it_goes_has_what_it_runs_or_the_deadline_is_over() {
+fn vm_leaves_after_prefetch_or_deadline() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("a", "a", spec(100));
     cluster.ok(place("a", 1, 1));

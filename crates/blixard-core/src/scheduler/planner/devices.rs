@@ -1,4 +1,4 @@
-//! Devices of hosts: one vm has each, also among those that the planner has just placed.
+//! Host devices are exclusive to one VM, including the VMs that the planner has just placed.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::{Known, Planner};
 use crate::scheduler::requirements::VmRequirements;
 use crate::state_machine::state::NoDevice;
 
-/// Whether no vm that is on a host has a device that this shape wants. Few want any, so that nothing is counted ahead.
+/// Checks that no VM on the host holds a required device. Few VMs need devices, so there is no index.
 pub(super) fn are_free(
     vms: &BTreeMap<VmId, Known>,
     node: NodeId,
@@ -26,7 +26,7 @@ pub(super) fn are_free(
 }
 
 impl Planner {
-    /// The same, of a host and a vm that is on none.
+    /// Checks the devices of a host for an unplaced VM.
     pub(in crate::scheduler) fn has_devices(
         &self,
         node: NodeId,

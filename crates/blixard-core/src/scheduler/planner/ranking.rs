@@ -1,12 +1,11 @@
-//! The orders of the hosts, one for each requirement that was asked for not long ago.
+//! An LRU cache of host orders, one per requirement.
 
 use std::collections::BTreeMap;
 
 use crate::scheduler::choose::Order;
 use crate::scheduler::requirements::Requirement;
 
-/// Orders kept. Each is put right for every host where something came or went; making one anew takes as long as
-/// looking at every host.
+/// Number of cached orders. Each is updated whenever a host's usage changes, and rebuilding one scans every host.
 const ORDERS_KEPT: usize = 64;
 
 #[derive(Debug, Default)]
@@ -16,7 +15,7 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    /// The order for a requirement, filled if it is not there.
+    /// The order for a requirement. `fill` builds it if it is not cached.
     pub(super) fn get(&mut self, requirement: &Requirement, fill: impl FnOnce(&mut Order)) -> &Order {
         self.asked += 1;
         if !self.orders.contains_key(requirement) {

@@ -14,7 +14,7 @@ impl Planner {
     /// Comes to know what has changed since it last looked.
     pub(super) fn follow(&mut self, state: &ClusterState) {
         for id in std::mem::take(&mut self.tentative) {
-            self.look_at_vm(state, &id);
+            self.refresh_vm(state, &id);
         }
         let revision = state.applied.revision();
         if revision == self.seen {
@@ -26,7 +26,7 @@ impl Planner {
         }
         for event in events {
             match event.kind.subject() {
-                Subject::Vm(id) => self.look_at_vm(state, id),
+                Subject::Vm(id) => self.refresh_vm(state, id),
                 Subject::Node(id) => self.look_at_node(state, id),
                 Subject::Everything => return self.rebuild(state),
                 Subject::Nothing => {}
@@ -66,7 +66,7 @@ impl Planner {
         self.orders.update(|requirement, order| order.set(id, rank(hosts, state, requirement, id)));
     }
 
-    pub(super) fn look_at_vm(&mut self, state: &ClusterState, id: &VmId) {
+    pub(super) fn refresh_vm(&mut self, state: &ClusterState, id: &VmId) {
         self.forget(id);
         self.count_volumes(state, id);
         if let Some(vm) = state.vms.get(id) {
