@@ -20,7 +20,7 @@ impl InhibitGuard {
 
 impl fmt::Debug for InhibitGuard {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Awake").finish_non_exhaustive()
+        out.debug_struct("InhibitGuard").finish_non_exhaustive()
     }
 }
 

@@ -58,8 +58,7 @@ pub enum Stays {
 }
 
 fn list(vms: &[VmId]) -> String {
-    let names: Vec<String> = vms.iter().map(ToString::to_string).collect();
-    if let [one] = names.as_slice() { format!("{one} is") } else { format!("{} are", names.join(", ")) }
+    vms.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Plans the next moves off draining hosts.

@@ -1,9 +1,9 @@
-//! Room for higher priorities: which vms are stopped for one that finds no host.
+//! Preemption: chooses the lower-priority VMs to stop for a VM that finds no host.
 //!
-//! Owns: who has to go. Refuses to know: how a vm is stopped and placed again, which is as for a restart. Nothing
-//! is stopped unless the cluster says so, the vm's spec says `placement.preempts`, and all that is missing on a host
-//! is room, which vms of lower priority have. The host is taken whose highest victim is lowest, then the one with
-//! the fewest; nobody is stopped whose room is not needed. What is being stopped already has made its room.
+//! A VM preempts others only if the cluster enables preemption, its spec sets `placement.preempts`, and a host lacks
+//! only capacity that lower-priority VMs use. The host whose highest victim has the lowest priority wins, then the one
+//! with the fewest victims. No VM is stopped unless its capacity is needed, and VMs that are already stopping count as
+//! gone. Out of scope: stopping and rescheduling the victims, which works like a restart.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,20 +17,19 @@ use super::volumes::Tie;
 use crate::ports::UnixMillis;
 use crate::state_machine::state::{ClusterState, Preemption, Run, Usage, Vm};
 
-/// A vm that is stopped for another one.
+/// A VM that is stopped for a higher-priority VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
-    /// The vm.
     pub vm: VmId,
-    /// The placement that ends.
+    /// The epoch that ends.
     pub epoch: Epoch,
     /// Its host.
     pub node: NodeId,
-    /// The one that has a higher priority.
+    /// The higher-priority VM.
     pub by: VmId,
 }
 
-/// A vm that could make room.
+/// A VM that could be preempted.
 #[derive(Debug, Clone)]
 struct Victim {
     priority: i32,
@@ -39,10 +38,10 @@ struct Victim {
     takes: Usage,
 }
 
-/// Who could make room on each host: the lowest first, and of those the largest, because few have to go.
+/// The possible victims on each host: lowest priority first, then largest first, so that few are stopped.
 type Candidates = BTreeMap<NodeId, Vec<Victim>>;
 
-/// Plans who is stopped now. Nobody, where the cluster does not preempt.
+/// Plans the VMs to preempt now. Returns none if preemption is off.
 #[must_use]
 pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     let asks = |vm: &Vm| vm.run.host().is_none() && preempts(state, vm).is_some();
@@ -62,7 +61,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     for (id, _) in state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && !vm.wanted_there()) {
         planner.leave(id);
     }
-    // Once for all that wait: entries and grants wait while this is planned.
+    // Computed once for all pending VMs, because log entries and grants are blocked during planning.
     let mut candidates = candidates(state, &planner);
     let mut evictions = Vec::new();
     for (priority, id) in waits {
@@ -81,14 +80,14 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     evictions
 }
 
-/// The priority of a vm that may ask others to make room. One that has failed since it was last well may not:
-/// others would be stopped at each of its tries.
+/// The priority of a VM that may preempt others. A VM that has failed since it was last healthy may not, or each of its
+/// retries would stop other VMs.
 fn preempts(state: &ClusterState, vm: &Vm) -> Option<i32> {
     let placement = &state.target_spec(vm)?.placement;
     (placement.preempts && vm.tries() == 0).then_some(placement.priority)
 }
 
-/// Takes the room for a vm, and gives those who make it; none if it has room once others are gone, or never.
+/// Reserves capacity for a VM and returns its victims. Returns `None` if it needs no victims, or if none suffice.
 fn room_for(
     state: &ClusterState,
     planner: &mut Planner,
@@ -105,7 +104,7 @@ fn room_for(
     let takes = requirements.takes.and(tie.new);
     let mut best: Option<((i32, usize, NodeId), Vec<Victim>)> = None;
     for (&node, there) in &*candidates {
-        // The lowest come first.
+        // The candidates are sorted by ascending priority.
         let lower = there.partition_point(|victim| victim.priority < priority);
         let lower = there.get(..lower).unwrap_or_default();
         let Some(victims) = victims(state, planner, gate, (node, &requirements, &tie), (takes, lower)) else {
@@ -121,7 +120,7 @@ fn room_for(
     for victim in &victims {
         planner.leave(&victim.vm);
     }
-    // One that goes for another already is not there any more.
+    // A victim cannot be preempted twice.
     if let Some(there) = candidates.get_mut(&node) {
         there.retain(|one| victims.iter().all(|victim| victim.vm != one.vm));
     }
@@ -129,7 +128,7 @@ fn room_for(
     Some(victims.into_iter().map(|victim| (node, victim)).collect())
 }
 
-/// The vms of a host that make room for one, as few and as low as will do; none if they do not suffice.
+/// A minimal set of low-priority victims on one host, or `None` if all of them together do not suffice.
 fn victims(
     state: &ClusterState,
     planner: &Planner,
@@ -149,7 +148,7 @@ fn victims(
         planner.fits_without(node, freed, takes)
     })?;
     let mut needed: Vec<&Victim> = lower.iter().take(last + 1).collect();
-    // The highest of them may not be needed once lower ones have gone.
+    // Drop the victims that turn out to be unnecessary, highest priority first.
     for at in (0..needed.len()).rev() {
         let mut fewer = needed.clone();
         fewer.remove(at);
@@ -161,7 +160,7 @@ fn victims(
     Some(needed.into_iter().cloned().collect())
 }
 
-/// The vms that are on hosts to stay.
+/// The placed VMs that are not already stopping.
 fn candidates(state: &ClusterState, planner: &Planner) -> Candidates {
     let mut candidates = Candidates::new();
     for (id, vm) in state.vms.iter().filter(|(_, vm)| vm.wanted_there()) {

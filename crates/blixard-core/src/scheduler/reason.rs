@@ -1,4 +1,7 @@
-//! Why a vm is on no host, and why a host will not do.
+//! Why a VM is pending, and why a host is not eligible.
+//!
+//! These types are stored in the state as part of a `Rejection`. Their messages are not stored, but their `String`
+//! fields are.
 
 use blixard_types::{VmId, VolumeName};
 use serde::{Deserialize, Serialize};
@@ -6,175 +9,167 @@ use serde::{Deserialize, Serialize};
 use crate::ports::UnixMillis;
 use crate::state_machine::state::{NoDevice, NoShare, Shortage};
 
-/// Hosts that are named in [`WaitingOn::Host`]; `vm explain` names all.
+/// Number of hosts listed in [`WaitingOn::Host`]. `vm explain` lists all.
 pub const REFUSALS_SHOWN: usize = 8;
 
-/// Why a vm that should run is on no host.
+/// Why a VM that should run has no host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "waitingOn")]
 pub enum WaitingOn {
-    /// No host will do.
-    #[error("no host will do: {}", list(.refusals, *.others))]
+    /// No host is eligible.
+    #[error("no eligible node: {}", list(.refusals, *.others))]
     Host {
-        /// Hosts, and why not.
+        /// The listed hosts, each with its reason.
         refusals: Vec<HostRefusal>,
-        /// So many more than are named.
+        /// Number of hosts that are not listed.
         others: usize,
     },
-    /// The one host that it may run on.
-    #[error("its {} on {host}, which {reason}{}", count(.volumes), cure(.vm, .volumes, .reason))]
+    /// Its volumes pin it to a host that is not eligible.
+    #[error("its {} on {host}, which {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
     Volume {
-        /// The vm.
         vm: VmId,
         /// That host.
         host: String,
-        /// Its volumes that are there.
+        /// The VM's volumes on that host.
         volumes: Vec<VolumeName>,
-        /// Why it will not do now.
+        /// Why the host is not eligible.
         reason: RefusalReason,
     },
-    /// Others are stopped for it.
+    /// Other VMs are being preempted for it.
     #[error("{} for it, {} a lower priority", makes_room(.vms), if .vms.len() == 1 { "which has" } else { "which have" })]
     #[serde(rename = "room")]
     FreeCapacity {
-        /// Those that are stopped.
+        /// The preempted VMs.
         vms: Vec<VmId>,
     },
-    /// It was stopped for another.
-    #[error("it has made room for {by}, which has a higher priority; {then}")]
+    /// It was preempted.
+    #[error("preempted by higher-priority {by}; {then}")]
     Preempted {
-        /// The other.
+        /// The VM that preempted it.
         by: VmId,
         /// What it waits for now.
         then: Box<WaitingOn>,
     },
-    /// It failed not long ago.
-    #[error("failed {failures} times, tried again later")]
+    /// It failed recently.
+    #[error("failed {}, will retry")]
     Backoff {
-        /// How often in a row.
+        /// Number of consecutive failures.
         failures: u32,
-        /// When it is tried again.
+        /// When it is retried.
         until: UnixMillis,
     },
     /// It failed too often.
-    #[error("failed {failures} times in a row; `blixard vm start` or a new generation tries again")]
+    #[error("failed {} in a row; to retry, run `blixard vm start` or deploy a new generation")]
     Operator {
-        /// How often in a row.
+        /// Number of consecutive failures.
         failures: u32,
     },
 }
 
-/// A host that will not do for a vm.
+/// A host that is not eligible for a VM.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[error("{name}: {reason}")]
 pub struct HostRefusal {
-    /// The host's name.
     pub name: String,
-    /// Why not.
     pub reason: RefusalReason,
 }
 
-/// Why a host will not do.
+/// Why a host is not eligible.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RefusalReason {
-    /// It has not the role `host`.
-    #[error("does not run vms")]
+    /// It does not have the role `host`.
+    #[error("does not run VMs")]
     Role,
-    /// It is to leave the cluster.
+    /// It is being removed from the cluster.
     #[error("is leaving the cluster")]
     Leaving,
-    /// No daemon has spoken there yet.
-    #[error("its daemon has not reported yet")]
+    /// Its daemon has not opened a session.
+    #[error("has not reported yet")]
     NoSession,
-    /// It is lost, or a person says so.
+    /// It timed out, or an operator declared it lost.
     #[error("is lost")]
     Lost,
-    /// It takes no new vms.
-    #[error("takes no new vms")]
+    /// It is cordoned or draining.
+    #[error("accepts no new VMs")]
     Cordoned,
-    /// Another host could not be cut off safely.
+    /// Another host is not fenced yet.
     #[error(
-        "waits for {other} to hold a lease (if that takes minutes, `blixard vm restart` each vm that runs there)"
+        "is waiting for {other} to hold a lease (if this takes minutes, run `blixard vm restart` for each \
+         VM there)"
     )]
     BesideUnfenced {
         /// That host.
         other: String,
     },
-    /// What was granted before the cluster was recovered or restored may still run.
-    #[error("waits for leases from before the cluster was recovered or restored to end")]
+    /// VMs from before a recovery or restore may still run.
+    #[error("is waiting for the leases from before the recovery or restore to expire")]
     Quarantine,
     /// The runner is built for another platform.
-    #[error("is {host}, the vm is built for {vm}")]
+    #[error("is {host}, but the VM is built for {vm}")]
     System {
         /// The host's platform.
         host: String,
-        /// The vm's.
+        /// The VM's platform.
         vm: String,
     },
-    /// The vm requires KVM.
-    #[error("has no usable KVM, which the vm requires")]
+    /// The VM requires KVM.
+    #[error("has no usable KVM, which the VM requires")]
     Kvm,
     /// The host's configuration does not allow the hypervisor.
     #[error("does not allow {hypervisor}")]
     Hypervisor {
-        /// The hypervisor.
         hypervisor: String,
     },
     /// The host's configuration does not allow the tenant.
-    #[error("takes no vms of the tenant {tenant}")]
+    #[error("does not accept VMs of tenant {tenant}")]
     Tenant {
-        /// The tenant.
         tenant: String,
     },
-    /// A constraint of the vm does not hold.
-    #[error("does not meet: {constraint}")]
+    /// A placement constraint does not match.
+    #[error("does not match the constraint: {constraint}")]
     Constraint {
-        /// The constraint, in words.
+        /// The rendered constraint. It is stored in the state, so `Constraint`'s `Display` must not change.
         constraint: String,
     },
-    /// Too little is free.
+    /// There is not enough free capacity.
     #[error("{0}")]
     #[serde(rename = "room")]
     FreeCapacity(Shortage),
-    /// The vm's volume is elsewhere.
-    #[error("does not have the volume {volume}, which is on {host}")]
+    /// The VM's volume is on another host.
+    #[error("does not have volume {volume}, which is on {host}")]
     VolumeElsewhere {
-        /// The volume.
         volume: VolumeName,
         /// The host that has it.
         host: String,
     },
-    /// Its configuration does not name the shared volume.
+    /// The host's configuration does not list the shared volume.
     #[error("does not have the shared volume {volume}")]
     NotShared {
-        /// The volume.
         volume: VolumeName,
     },
-    /// Its configuration does not let the vm share one of its directories.
+    /// The host policy forbids one of the VM's shares.
     #[error("{0}")]
     Share(NoShare),
-    /// Its configuration does not give the vm one of its devices, or another vm has it.
+    /// The host policy does not offer one of the VM's devices, or another VM has it.
     #[error("{0}")]
     Device(NoDevice),
-    /// The vm was lost with its host.
-    #[error("waits until {host}, which is lost, cannot write to the shared volume {volume} any more")]
+    /// The VM's lost host may still write to its shared volume.
+    #[error("is waiting until the lost host {host} can no longer write to the shared volume {volume}")]
     MayBeWritten {
-        /// The volume.
         volume: VolumeName,
         /// The lost host.
         host: String,
     },
-    /// The vm's volume is about to be removed.
-    #[error("waits for the volume {volume} to be deleted")]
+    /// The VM's volume is being deleted.
+    #[error("is waiting for volume {volume} to be deleted")]
     VolumeGoing {
-        /// The volume.
         volume: VolumeName,
     },
 }
 
 impl WaitingOn {
-    /// Whether no host will do for it, while it could be placed on one otherwise.
+    /// Whether the VM only lacks an eligible host.
     pub(crate) fn is_for_a_host(&self) -> bool {
         match self {
             Self::Host { .. } | Self::Volume { .. } => true,
@@ -199,24 +194,24 @@ fn count(volumes: &[VolumeName]) -> String {
     }
 }
 
-/// What a person can do where waiting may be in vain. Each volume is named: without a name all that the vm has
-/// anywhere would be given up.
-fn cure(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
+/// A hint for cases in which waiting may not help. It names each volume, because without a name `volume forget` would
+/// abandon all volumes of the VM on every host.
+fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
     let forget = |volume: &VolumeName| format!("`blixard volume forget {vm}:{volume}`");
     match reason {
         RefusalReason::Lost => {
             let each: Vec<String> = volumes.iter().map(forget).collect();
             let (gives, them) = if volumes.len() == 1 { ("gives", "it") } else { ("give", "them") };
-            format!(": it waits for that host to be back; {} {gives} {them} up", each.join(" and "))
+            format!("; wait for that host to return, or abandon {them} with {}", each.join(" and "))
         }
-        // It may only be about to speak, or may never come back.
+        // The host may be about to report, or may never return.
         RefusalReason::NoSession | RefusalReason::Role => {
             let each: Vec<String> = volumes.iter().map(forget).collect();
             let (gives, them) = if volumes.len() == 1 { ("gives", "it") } else { ("give", "them") };
-            format!("; if that host does not come back, {} {gives} {them} up", each.join(" and "))
+            format!("; if that host does not return, abandon {them} with {}", each.join(" and "))
         }
         RefusalReason::VolumeGoing { volume } => {
-            format!("; if that host does not come back, {} does not wait for it", forget(volume))
+            format!("; if that host does not return, run {} to stop waiting", forget(volume))
         }
         _ => String::new(),
     }

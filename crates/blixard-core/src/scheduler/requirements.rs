@@ -1,4 +1,4 @@
-//! What the scheduler has to know of a vm's generation, found once for all vms that are alike.
+//! The scheduler's summary of a generation, computed once for all identical VMs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use blixard_types::{Spec, TenantName, VmId, VolumeName};
 
 use crate::state_machine::state::{Generation, ShareRequirement, Usage};
 
-/// What a generation asks of a host. Generations with equal requirements share one order of the hosts.
+/// What a generation requires of a host. Generations with equal requirements share one order of hosts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Requirement {
     pub(super) system: String,
@@ -38,12 +38,12 @@ impl Requirement {
     }
 }
 
-/// The vms that an affinity speaks of.
+/// The VMs that an affinity rule selects.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Peers {
-    /// The one of this name.
+    /// The VM with this ID.
     Named(VmId),
-    /// Those with a label of this value.
+    /// The VMs with this label key and value.
     Labelled(String, String),
 }
 
@@ -55,7 +55,7 @@ fn peers(labels: &BTreeMap<String, String>) -> Vec<Peers> {
     labels.iter().map(peers).collect()
 }
 
-/// Whether a host without KVM will do.
+/// Whether the host must have KVM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Kvm {
     Needed,

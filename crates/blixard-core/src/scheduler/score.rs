@@ -1,5 +1,5 @@
-//! Which of the hosts that will do is better. Only a few have points for a vm: those with vms that its affinities
-//! speak of, and the one it was on last. All hosts are looked at only for a vm that has preferences.
+//! Scores the eligible hosts for a VM. Only a few hosts get a score: those with VMs that its affinities select, and
+//! those that it ran on. All hosts are scanned only for a VM with preferences.
 
 use std::collections::BTreeMap;
 
@@ -9,48 +9,48 @@ use super::affinity::AffinityIndex;
 use super::requirements::VmRequirements;
 use crate::state_machine::state::{ClusterState, Run, Unplaced, Vm};
 
-/// For each preference that the host's labels meet.
+/// For each preference that the host's labels match.
 const PREFERENCE: i32 = 10;
-/// For each affinity that a vm there meets.
+/// For each affinity that a VM on the host matches.
 const AFFINITY: i32 = 10;
-/// For each vm there that an anti-affinity speaks of.
+/// For each VM on the host that an anti-affinity selects.
 const ANTI_AFFINITY: i32 = -10;
-/// For the host that it was on last: its closure is there, and it need not move.
+/// For the VM's last host, which already has the closure.
 const STAYS: i32 = 5;
-/// For the host that it failed on last: another may do better.
+/// For the host of its latest failure, because another may do better.
 const FAILED_HERE: i32 = -50;
-/// For the hosts that it failed on before, since it was last well or changed: one that it was never tried on goes first.
+/// For hosts of earlier failures since it was last healthy or changed, so that untried hosts come first.
 const FAILED_BEFORE: i32 = -25;
-/// For the host that it was told to leave: another was found before.
+/// For the host that it is being moved away from.
 const LEAVES: i32 = -50;
 
-/// Why a host is better or worse for a vm than others.
+/// The components of a host's score for a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Points {
-    /// Preferences that are met.
+    /// From matching preferences.
     pub preference: i32,
-    /// Affinities that are met.
+    /// From matching affinities.
     pub affinity: i32,
-    /// Vms there that it is better placed away from.
+    /// From VMs on the host that it should avoid.
     pub anti_affinity: i32,
-    /// What its runs say of this host.
+    /// From its earlier runs on the host.
     pub history: i32,
 }
 
 impl Points {
-    /// All together.
+    /// The total score.
     #[must_use]
     pub fn total(self) -> i32 {
         self.by_spec().saturating_add(self.history)
     }
 
-    /// Those that its spec gives, wherever it has run.
+    /// The part of the score that depends only on the spec.
     pub(super) fn by_spec(self) -> i32 {
         self.preference.saturating_add(self.affinity).saturating_add(self.anti_affinity)
     }
 }
 
-/// The points of the hosts that have any for this vm; all others have none.
+/// The scores of the hosts that have one for this VM. All others score 0.
 pub(super) fn points(
     state: &ClusterState,
     affinity_index: &AffinityIndex,
@@ -82,12 +82,12 @@ pub(super) fn points(
     points
 }
 
-/// The points for what a vm's last run says of the host it was on.
+/// The VM's last host, and the score that its last run gives it.
 fn history(vm: &Vm) -> Option<(NodeId, i32)> {
     let points = match &vm.run {
         _ if vm.moves_from.is_some() && vm.moves_from == vm.last_host => LEAVES,
         Run::Unplaced { why: Unplaced::Failed { generation, .. } } if *generation == vm.target => FAILED_HERE,
-        // What was lost once is no reason to come back.
+        // A host that was lost gets no bonus.
         Run::Unplaced { why: Unplaced::Lost { .. } } => 0,
         Run::Unplaced { .. } | Run::Placed { .. } => STAYS,
     };

@@ -86,27 +86,27 @@ fn each_vm_leaves_after_previous_is_healthy() {
     let mut cluster = cluster(1, None);
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a leaves at 1
-    default/b stays: default/a is on the way first, until healthy
-    default/c stays: default/a is on the way first, until healthy
+    default/b stays: waiting for default/a to move and become healthy
+    default/c stays: waiting for default/a to move and become healthy
     ");
     assert_eq!(lead(&mut cluster), vec![], "it is not placed again before it has stopped");
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/a stays: is being stopped
-    default/b stays: default/a is on the way first, until healthy
-    default/c stays: default/a is on the way first, until healthy
+    default/a stays: stopping
+    default/b stays: waiting for default/a to move and become healthy
+    default/c stays: waiting for default/a to move and become healthy
     ");
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     assert_eq!(lead(&mut cluster), [("a".to_owned(), 2)]);
     assert_eq!(cluster.vm("a").last_epoch, Epoch(2));
     cluster.ok(report(2, "a", 2, running(1, HealthStatus::Pending)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: default/a is on the way first, until healthy
-    default/c stays: default/a is on the way first, until healthy
+    default/b stays: waiting for default/a to move and become healthy
+    default/c stays: waiting for default/a to move and become healthy
     ");
     cluster.ok(report(2, "a", 2, running(1, HealthStatus::Healthy)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b leaves at 1
-    default/c stays: default/b is on the way first, until healthy
+    default/c stays: waiting for default/b to move and become healthy
     ");
 }
 
@@ -118,13 +118,13 @@ fn failed_vm_pauses_drain_until_stopped() {
     lead(&mut cluster);
     cluster.ok(report(2, "a", 2, failed(1, "boom")));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: default/a is on the way first, until healthy
-    default/c stays: default/a is on the way first, until healthy
+    default/b stays: waiting for default/a to move and become healthy
+    default/c stays: waiting for default/a to move and become healthy
     ");
     cluster.ok(desired("a", Desired::Stopped));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b leaves at 1
-    default/c stays: default/b is on the way first, until healthy
+    default/c stays: waiting for default/b to move and become healthy
     ");
 }
 
@@ -139,8 +139,8 @@ fn returned_vm_does_not_count_as_moving() {
     cluster.ok(eligibility(1, draining(1, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/a leaves at 2
-    default/b stays: default/a is on the way first, until healthy
-    default/c stays: default/a is on the way first, until healthy
+    default/b stays: waiting for default/a to move and become healthy
+    default/c stays: waiting for default/a to move and become healthy
     ");
 }
 
@@ -174,18 +174,18 @@ fn moving_vms_keep_their_reserved_capacity() {
     lead(&mut cluster);
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: is being stopped
-    default/c stays: default/a, default/b are on the way first, until healthy
+    default/b stays: stopping
+    default/c stays: waiting for default/a, default/b to move and become healthy
     ");
     cluster.ok(eligibility(1, draining(3, None)));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/c leaves at 1
-    default/b stays: is being stopped
+    default/b stays: stopping
     ");
     // With one host fewer, the moving VMs take the remaining capacity.
     cluster.ok(eligibility(2, Eligibility::Cordoned));
     insta::assert_snapshot!(shown(&cluster, 0), @"
-    default/b stays: is being stopped
+    default/b stays: stopping
     default/c stays: no host will do: n1: takes no new vms; n2: takes no new vms; n3: needs 100 MiB of memory, 0 free
     ");
 }
@@ -249,13 +249,13 @@ fn vm_leaves_after_prefetch_or_deadline() {
     cluster.ok(eligibility(1, draining(1, Some(5000))));
     insta::assert_snapshot!(shown_now(&cluster, 0), @"
     2 gets default/a
-    default/a stays: waits until n2 has what it runs
+    default/a stays: waiting for n2 to fetch the closure
     again at 5000
     ");
     let asked = plan(&cluster.state, UnixMillis(0)).copies.remove(0);
     cluster.copy(&asked, Some("its disk is full"));
     insta::assert_snapshot!(shown_now(&cluster, 4999), @"
-    default/a stays: waits until n2 has what it runs, which fails: its disk is full
+    default/a stays: waiting for n2 to fetch the closure (last error: its disk is full)
     again at 5000
     ");
     insta::assert_snapshot!(shown_now(&cluster, 5000), @"default/a leaves at 1");

@@ -1,9 +1,8 @@
-//! Which host keeps a copy of what a vm runs: the one where it would most likely go if its own were lost.
+//! Chooses the host for a VM's standby copy: the one that the VM would most likely move to if its host were lost.
 //!
-//! A host that is chosen stays so until it will not do any more: every change of mind is a transfer. Of the hosts that will
-//! do, a few after the vm's own are looked at, and the best of them is taken, as the scheduler would, with the room
-//! that is promised to others there counted as taken. So the vms of a host that dies go to many, and no host
-//! has the copies of all.
+//! A chosen host is kept as long as it is eligible, because each change costs a transfer. The candidates are a few
+//! eligible hosts that follow the VM's own in ID order. They are ranked as the scheduler would rank them, with the
+//! memory reserved for other standby copies counted as used. This spreads the VMs of a failed host over many hosts.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,32 +16,31 @@ use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
 use crate::state_machine::state::{ClosureThere, ClusterState, Phase, Run, Vm};
 
-/// Hosts that will do, of which the best is taken.
-const LOOKED_AT: usize = 16;
-/// How much more the vms of one host count, which would come at the same time, than those of others.
+/// Number of eligible hosts that are compared.
+const CANDIDATES: usize = 16;
+/// Extra weight of reservations from the same host, whose VMs would fail over at the same time.
 const SAME_HOST: i128 = 4;
 
-/// What is to change about copies now.
+/// The changes to make to standby copies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StandbyPlan {
-    /// The hosts that are to have copies, and the vms that need none any more.
+    /// New standby hosts, and VMs that no longer need one.
     pub changes: Vec<StandbyChange>,
-    /// After which vm the next look goes on; none if it begins anew.
+    /// The VM after which the next pass continues. `None` starts from the beginning.
     pub left: Option<VmId>,
 }
 
-/// Another host is to have a copy of what a vm runs, or none is.
+/// Sets or clears the standby host of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyChange {
-    /// The vm.
     pub vm: VmId,
-    /// Its placement.
+    /// The VM's current epoch.
     pub epoch: Epoch,
-    /// The host.
+    /// The standby host, or `None` to release it.
     pub node: Option<NodeId>,
 }
 
-/// The host that is taken in place of the best one because it has the closure, or is to get it: one that is hardly worse.
+/// Prefers a host that has or is fetching the closure over the best host, if it is about as good.
 pub(super) fn or_copy(
     vm: &Vm,
     best: Rank,
@@ -56,21 +54,21 @@ pub(super) fn or_copy(
     close.max().map_or(best, |(_, rank)| rank)
 }
 
-/// What a vm needs.
+/// What a VM's standby copy needs.
 enum Need {
     Nothing,
-    /// It has its host, where this much memory is to be free for it.
+    /// It keeps this standby host, where its memory counts as reserved.
     Kept(NodeId),
     Host,
-    /// It can never go there.
+    /// The VM can never fail over, so its copies are released.
     Release,
 }
 
-/// The memory that copies would take of their hosts if the vms came.
+/// The memory that VMs would use on their standby hosts after a failover.
 #[derive(Debug, Default)]
 struct Reserved {
     all: BTreeMap<NodeId, u64>,
-    /// By the host of the vms and that of their copies.
+    /// Keyed by the VMs' host and their standby host.
     between: BTreeMap<(NodeId, NodeId), u64>,
 }
 
@@ -80,7 +78,7 @@ impl Reserved {
         *self.between.entry((from, to)).or_default() += requirements.takes.memory_mib;
     }
 
-    /// How much of a host counts as taken for a vm of another one. What comes at the same time counts more.
+    /// The memory of `to` that counts as used for a VM on `from`. VMs that would fail over together weigh more.
     fn at(&self, from: NodeId, to: NodeId) -> i128 {
         let all = self.all.get(&to).copied().unwrap_or_default();
         let together = self.between.get(&(from, to)).copied().unwrap_or_default();
@@ -89,7 +87,7 @@ impl Reserved {
 }
 
 impl Planner {
-    /// Chooses hosts for copies. At most so many vms are decided, beginning after the one where the last look ended.
+    /// Chooses standby hosts for at most `most` VMs, starting after the VM `after`.
     pub fn standbys(&mut self, state: &ClusterState, after: Option<&VmId>, most: usize) -> StandbyPlan {
         self.follow(state);
         let mut reserved = Reserved::default();
@@ -130,19 +128,19 @@ impl Planner {
     ) -> Need {
         let Some(spec) = state.target_spec(vm) else { return Need::Nothing };
         let next = vm.standbys.next.as_ref().map(|next| next.node);
-        // A task begins anew, which is not urgent; a vm with a local volume is nowhere else.
+        // A task restarts from the beginning, which is not urgent. A VM with a local volume cannot move.
         if state.is_task(vm) || !spec.volumes.is_empty() && state.pin(id, vm, spec).is_some() {
             return if vm.standbys.is_empty() { Need::Nothing } else { Need::Release };
         }
         match next {
-            Some(node) if !runs || self.would_do(state, node, requirements) => Need::Kept(node),
+            Some(node) if !runs || self.could_host(state, node, requirements) => Need::Kept(node),
             _ if !runs || spec.keeps_in_partition() => Need::Nothing,
             _ => Need::Host,
         }
     }
 
-    /// Whether a host would take one more of this shape.
-    fn would_do(&self, state: &ClusterState, node: NodeId, requirements: &VmRequirements) -> bool {
+    /// Whether a host could take one more VM with these requirements.
+    fn could_host(&self, state: &ClusterState, node: NodeId, requirements: &VmRequirements) -> bool {
         let room = self.hosts.get(&node).and_then(super::Host::room);
         let fits = room.is_some_and(|room| room.has(requirements.takes))
             && self.has_devices(node, requirements).is_ok();
@@ -157,10 +155,10 @@ impl Planner {
         from: NodeId,
         reserved: &Reserved,
     ) -> Option<NodeId> {
-        let good = |node: &NodeId| *node != from && self.would_do(state, *node, requirements);
+        let good = |node: &NodeId| *node != from && self.could_host(state, *node, requirements);
         let later = self.hosts.range((Excluded(from), Unbounded)).chain(self.hosts.range(..from));
         let points = score::points(state, &self.affinity_index, requirements, vm);
-        let near = later.map(|(&node, _)| node).filter(good).take(LOOKED_AT);
+        let near = later.map(|(&node, _)| node).filter(good).take(CANDIDATES);
         let beside = points.keys().copied().filter(good);
         near.chain(beside).max_by_key(|node| {
             let free = self.hosts.get(node).and_then(super::Host::room).map_or(0, |room| room.free_mib());

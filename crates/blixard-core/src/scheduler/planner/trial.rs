@@ -1,4 +1,4 @@
-//! What would be if: trying places for a vm that is somewhere, without its being moved.
+//! What-if queries: tries other hosts for a placed VM without moving it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,18 +22,18 @@ impl Planner {
         self.vms.get(id).map(|known| Arc::clone(&known.requirements))
     }
 
-    /// What is counted of a vm on its host: more than it is to take, while something larger runs.
+    /// The usage counted for a VM on its host. It exceeds the target generation's while a larger generation still runs.
     pub(in crate::scheduler) fn takes_of(&self, id: &VmId) -> Option<Usage> {
         self.vms.get(id).map(|known| known.takes)
     }
 
-    /// How full the memory of each host is that takes vms.
+    /// The memory utilisation of each host that accepts VMs.
     pub(in crate::scheduler) fn shares(&self) -> BTreeMap<NodeId, Share> {
         let share = |&node: &NodeId| Some((node, self.share_with(node, |used| used)?));
         self.hosts.keys().filter_map(share).collect()
     }
 
-    /// How full a host would be with another use of it.
+    /// A host's memory utilisation after `change` is applied to its usage.
     pub(in crate::scheduler) fn share_with(
         &self,
         node: NodeId,
@@ -44,13 +44,13 @@ impl Planner {
         Some(Share::of(change(host.used).memory_mib, capacity.memory_mib))
     }
 
-    /// Whether this has room on a host once so much of it is free.
+    /// Whether `takes` fits on a host once `freed` is released.
     pub(in crate::scheduler) fn fits_without(&self, node: NodeId, freed: Usage, takes: Usage) -> bool {
         let Some(host) = self.hosts.get(&node) else { return false };
         host.capacity.is_some_and(|capacity| capacity.fits(host.used.without(freed), takes).is_ok())
     }
 
-    /// Asks something while a vm is on no host, and puts it back.
+    /// Runs `ask` with the VM temporarily removed from its host.
     pub(in crate::scheduler) fn aside<T>(&mut self, id: &VmId, ask: impl FnOnce(&mut Self) -> T) -> T {
         let before = self.vms.get(id).and_then(|known| Some((known.host?, known.takes)));
         self.leave(id);
@@ -61,8 +61,7 @@ impl Planner {
         answer
     }
 
-    /// The other host where a vm would go if it left its own for the sake of balance; it is there from now on, as far as this planner is
-    /// concerned.
+    /// The other host that a VM would move to in a rebalance. The VM is moved there in this view.
     pub(crate) fn would_leave(&mut self, state: &ClusterState, id: &VmId) -> Option<NodeId> {
         let (vm, from) = state.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)))?;
         let vm = leaving(vm, from);
@@ -71,12 +70,12 @@ impl Planner {
         other.inspect(|&node| self.relocate(id, node))
     }
 
-    /// What a vm that is on a host would wait for if it had to leave it.
+    /// What a placed VM would wait for if it had to leave its host.
     pub(crate) fn refusals_aside(&mut self, state: &ClusterState, id: &VmId) -> Option<WaitingOn> {
         self.aside(id, |planner| planner.refusals(state, id))
     }
 
-    /// Takes a vm to be on another host from now on.
+    /// Moves a VM to another host in this view.
     pub(in crate::scheduler) fn relocate(&mut self, id: &VmId, to: NodeId) {
         self.leave(id);
         self.take(id, to, Usage::default());

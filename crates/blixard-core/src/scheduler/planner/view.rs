@@ -1,4 +1,4 @@
-//! Reading the state: all of it, or what has changed since.
+//! Builds the planner's view from the state, in full or incrementally.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::scheduler::{filter, volumes};
 use crate::state_machine::state::{ClusterState, Generation, Subject, Vm};
 
 impl Planner {
-    /// Comes to know what has changed since it last looked.
+    /// Updates the view from the events since the last call.
     pub(super) fn follow(&mut self, state: &ClusterState) {
         for id in std::mem::take(&mut self.tentative) {
             self.refresh_vm(state, &id);
@@ -27,13 +27,13 @@ impl Planner {
         for event in events {
             match event.kind.subject() {
                 Subject::Vm(id) => self.refresh_vm(state, id),
-                Subject::Node(id) => self.look_at_node(state, id),
+                Subject::Node(id) => self.refresh_node(state, id),
                 Subject::Everything => return self.rebuild(state),
                 Subject::Nothing => {}
             }
         }
         self.seen = revision;
-        // Of generations that are gone nothing is kept.
+        // Evict the requirements of generations that no longer exist.
         if self.shapes.len() > 2 * state.specs.len() + 16 {
             self.shapes
                 .retain(|_, shapes| shapes.values().any(|requirements| Arc::strong_count(requirements) > 1));
@@ -43,7 +43,7 @@ impl Planner {
     pub(super) fn rebuild(&mut self, state: &ClusterState) {
         *self = Self { seen: state.applied.revision(), ..Self::default() };
         for &id in state.nodes.keys() {
-            self.look_at_node(state, id);
+            self.refresh_node(state, id);
         }
         for id in state.volumes.keys().chain(state.abandoned.keys()) {
             self.count_volumes(state, id);
@@ -53,7 +53,7 @@ impl Planner {
         }
     }
 
-    fn look_at_node(&mut self, state: &ClusterState, id: NodeId) {
+    fn refresh_node(&mut self, state: &ClusterState, id: NodeId) {
         let Some(node) = state.nodes.get(&id) else {
             self.hosts.remove(&id);
             self.orders.update(|_, order| order.set(id, None));
@@ -74,7 +74,7 @@ impl Planner {
         }
     }
 
-    /// Counts what the volumes of a vm take of hosts as it is now.
+    /// Recounts the usage of a VM's volumes on each host.
     fn count_volumes(&mut self, state: &ClusterState, id: &VmId) {
         let taken = volumes::taken(state, id);
         for (node, was) in self.volumes.remove(id).into_iter().flatten() {
@@ -92,7 +92,7 @@ impl Planner {
         }
     }
 
-    /// Does as if a vm were not there.
+    /// Removes a VM from this view.
     pub(in crate::scheduler) fn forget(&mut self, id: &VmId) {
         self.leave(id);
         if let Some(Known { requirements, tied, .. }) = self.vms.remove(id) {

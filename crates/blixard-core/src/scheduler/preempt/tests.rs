@@ -1,4 +1,4 @@
-//! Who makes room for whom.
+//! Which VMs are preempted, and for which VM.
 
 use blixard_types::GenerationNumber;
 use proptest::prelude::*;
@@ -28,7 +28,7 @@ fn wants(cluster: &mut Cluster, name: &str, memory: u64, priority: i32) {
     cluster.deploy(name, name, spec);
 }
 
-/// Two hosts of 400 MiB, full of vms of priorities from 0 to 3.
+/// Two hosts of 400 MiB, filled with VMs of priorities 0 to 3.
 fn full() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 400), (2, 400)]);
     runs(&mut cluster, "low", 1, 100, 0);
@@ -48,7 +48,7 @@ fn evict(name: &str, by: &str) -> Command {
 }
 
 #[test]
-fn nobody_is_stopped_unless_the_cluster_says_so() {
+fn preemption_must_be_enabled() {
     let mut cluster = full();
     wants(&mut cluster, "vip", 100, 9);
     assert_eq!(planned(&cluster), [] as [&str; 0]);
@@ -60,7 +60,7 @@ fn nobody_is_stopped_unless_the_cluster_says_so() {
 }
 
 #[test]
-fn one_that_has_failed_stops_nobody_at_its_next_try() {
+fn failed_vm_does_not_preempt_on_retry() {
     let mut cluster = full();
     cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
@@ -75,11 +75,11 @@ fn one_that_has_failed_stops_nobody_at_its_next_try() {
     let later = UnixMillis(1 << 40);
     assert_eq!(plan(&cluster.state, later), []);
     cluster.state.vms.get_mut(&vm("vip")).unwrap().failures = 0;
-    assert_eq!(plan(&cluster.state, later).len(), 1, "only its failure keeps it");
+    assert_eq!(plan(&cluster.state, later).len(), 1, "only its failure prevented preemption");
 }
 
 #[test]
-fn the_lowest_go_and_only_those_whose_room_is_needed() {
+fn only_necessary_lowest_priority_vms_are_preempted() {
     for (memory, expected) in [
         (100, vec!["low at 1 for vip"]),
         (300, vec!["mid at 1 for vip"]),
@@ -94,7 +94,7 @@ fn the_lowest_go_and_only_those_whose_room_is_needed() {
 }
 
 #[test]
-fn one_that_still_runs_something_larger_than_it_should_makes_all_of_that_room() {
+fn victim_frees_size_of_running_generation() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(preemption(Preemption::On));
     runs(&mut cluster, "low", 1, 900, 0);
@@ -104,7 +104,7 @@ fn one_that_still_runs_something_larger_than_it_should_makes_all_of_that_room() 
 }
 
 #[test]
-fn an_equal_or_a_higher_one_makes_no_room_and_who_does_not_ask_gets_none() {
+fn preemption_needs_higher_priority_and_opt_in() {
     let mut cluster = full();
     cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "equal", 300, 1);
@@ -121,14 +121,14 @@ fn an_equal_or_a_higher_one_makes_no_room_and_who_does_not_ask_gets_none() {
 }
 
 #[test]
-fn the_room_that_is_made_is_for_whom_it_was_made_and_is_not_made_twice() {
+fn freed_capacity_goes_to_preempting_vm() {
     let mut cluster = full();
     cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
     cluster.ok(evict("low", "vip"));
-    assert_eq!(planned(&cluster), [] as [&str; 0], "what is being stopped makes the room");
+    assert_eq!(planned(&cluster), [] as [&str; 0], "the stopping VM frees the capacity");
     let waits = scheduler::plan(&cluster.state, UnixMillis(0)).waiting;
-    assert_eq!(waits[&vm("vip")].to_string(), "default/low makes room for it, which has a lower priority");
+    assert_eq!(waits[&vm("vip")].to_string(), "waiting for lower-priority default/low to stop");
     cluster.ok(report(1, "low", 1, VmReport::Stopped));
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
     let placed: Vec<_> = plan.placements.iter().map(|one| (one.vm.clone(), one.node.0)).collect();
@@ -137,14 +137,14 @@ fn the_room_that_is_made_is_for_whom_it_was_made_and_is_not_made_twice() {
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
     assert_eq!(
         plan.waiting[&vm("low")].to_string(),
-        "it has made room for default/vip, which has a higher priority; no host will do: \
-         n1: needs 100 MiB of memory, 0 free; n2: needs 100 MiB of memory, 0 free"
+        "preempted by higher-priority default/vip; no eligible node: n1: needs 100 MiB of memory, 0 free; \
+         n2: needs 100 MiB of memory, 0 free"
     );
-    assert_eq!(planned(&cluster), [] as [&str; 0], "it does not take its room back");
+    assert_eq!(planned(&cluster), [] as [&str; 0], "the victim does not preempt in return");
 }
 
 #[test]
-fn those_who_make_room_one_after_another_do_not_take_it_back() {
+fn early_victim_does_not_reclaim_capacity() {
     for [first, second] in [["low", "mid"], ["mid", "low"]] {
         let mut cluster = full();
         cluster.ok(preemption(Preemption::On));
@@ -154,7 +154,7 @@ fn those_who_make_room_one_after_another_do_not_take_it_back() {
         cluster.ok(evict("mid", "vip"));
         cluster.ok(report(1, first, 1, VmReport::Stopped));
         let plan = scheduler::plan(&cluster.state, UnixMillis(0));
-        assert_eq!(plan.placements, [], "the room is not whole yet");
+        assert_eq!(plan.placements, [], "not all victims have stopped");
         assert_eq!(planned(&cluster), [] as [&str; 0]);
         cluster.ok(report(1, second, 1, VmReport::Stopped));
         let plan = scheduler::plan(&cluster.state, UnixMillis(0));
@@ -164,7 +164,7 @@ fn those_who_make_room_one_after_another_do_not_take_it_back() {
 }
 
 #[test]
-fn one_that_is_stopped_and_started_again_meanwhile_is_asked_again() {
+fn restarted_victim_is_preempted_again() {
     let mut cluster = full();
     cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
@@ -176,7 +176,7 @@ fn one_that_is_stopped_and_started_again_meanwhile_is_asked_again() {
 }
 
 #[test]
-fn one_that_has_room_elsewhere_stops_nobody() {
+fn vm_that_fits_elsewhere_preempts_nothing() {
     let mut cluster = full();
     cluster.ok(preemption(Preemption::On));
     cluster.ok(report(2, "two", 1, VmReport::Stopped));
@@ -186,7 +186,7 @@ fn one_that_has_room_elsewhere_stops_nobody() {
 }
 
 #[test]
-fn a_decision_that_is_late_stops_nobody() {
+fn late_preemption_is_rejected() {
     let mut cluster = full();
     cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
@@ -198,7 +198,7 @@ fn a_decision_that_is_late_stops_nobody() {
 }
 
 #[test]
-fn a_decision_for_a_placement_does_not_stop_the_one_after_it() {
+fn preemption_applies_to_one_epoch_only() {
     let mut cluster = full();
     cluster.ok(preemption(Preemption::On));
     wants(&mut cluster, "vip", 100, 9);
@@ -211,7 +211,7 @@ fn a_decision_for_a_placement_does_not_stop_the_one_after_it() {
 
 proptest! {
     #[test]
-    fn whoever_is_stopped_is_lower_is_needed_and_makes_room_that_is_taken(
+    fn preemption_converges_and_uses_freed_capacity(
         there in prop::collection::vec((1..3_u64, 1..5_u64, 0..4_i32), 0..8),
         waiting in prop::collection::vec((1..6_u64, 0..5_i32), 1..4),
     ) {
@@ -229,7 +229,7 @@ proptest! {
             wants(&mut cluster, &format!("vip-{at}"), memory * 100, priority);
         }
         cluster.ok(preemption(Preemption::On));
-        // Everything settles: who is stopped stops, and what has room is placed.
+        // Run until stable: victims stop, and VMs that fit are placed.
         for _ in 0..20 {
             for one in scheduler::plan(&cluster.state, UnixMillis(0)).placements {
                 cluster.ok(place(&one.vm.to_string(), one.node.0, one.epoch.0));
@@ -245,8 +245,8 @@ proptest! {
                 cluster.ok(stopped);
             }
             let placed = scheduler::plan(&cluster.state, UnixMillis(0)).placements;
-            prop_assert!(!placed.is_empty(), "somebody was stopped for nobody");
+            prop_assert!(!placed.is_empty(), "a VM was preempted, but none was placed");
         }
-        prop_assert!(false, "vms push each other around for ever");
+        prop_assert!(false, "VMs preempt each other endlessly");
     }
 }

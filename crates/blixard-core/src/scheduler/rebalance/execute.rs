@@ -1,14 +1,14 @@
-//! Carrying a rebalancing out: its moves, a few at a time, each gated on the ones before being healthy.
+//! Executes a rebalance: starts its moves a few at a time, waiting for earlier ones to become healthy.
 //!
-//! Owns: which moves are made next, and when it is over. Refuses to know: what is out of balance
-//! ([`crate::scheduler::rebalance::plan`]), and how a move is carried out, which is as for a drain.
+//! Decides which moves start next, and when the rebalance ends. Out of scope: choosing the moves
+//! ([`crate::scheduler::rebalance::plan`]) and executing one, which works as in a drain.
 //!
 //! ```text
-//! Begin(moves) ──▶ under way ── MoveVm for each, in order ──▶ none left ──▶ over
-//!                      └── End: a person, or no move can be made any more ──▲
+//! Begin(moves) ──▶ running ── MoveVm for each, in order ──▶ none left ──▶ finished
+//!                     └── End: cancelled, or no remaining move is possible ──▲
 //! ```
-//! A vm leaves once the host where it goes has what it runs. A move names the placement that it ends. One whose vm has been placed anew since, is not wanted any more, or has
-//! no other host left, is not made.
+//! A VM leaves once its destination has its closure. Each move names the epoch that it ends. A move is skipped if its
+//! VM has been placed again, should no longer run, or has no other eligible host.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,40 +19,40 @@ use crate::scheduler::standby::moves::Destination;
 use crate::scheduler::{Planner, StandbyChange};
 use crate::state_machine::state::{ClusterState, Phase, Run};
 
-/// Most moves of one rebalancing: all of them have to fit into a command.
+/// Maximum number of moves in one rebalance, so that they fit into one command.
 pub const MOVES_MAX: usize = 256;
 
-/// A rebalancing that is under way.
+/// A rebalance in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rebalancing {
-    /// How many vms may be on their way at a time.
+    /// Maximum number of VMs that move at the same time.
     pub max_parallel: u32,
-    /// The placements that are to end, in this order, and have not been told to.
+    /// The placements still to end, in order.
     pub moves: VecDeque<(VmId, Epoch)>,
-    /// The vms that it has told to move.
+    /// The VMs whose move has started.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub moved: BTreeSet<VmId>,
 }
 
-/// What is to be done for a rebalancing now.
+/// The next step of a rebalance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Next {
-    /// Nothing: none is under way, or its next moves wait for others to be healthy.
+    /// No rebalance is running, or earlier moves must become healthy first.
     Wait,
-    /// These vms leave their hosts.
+    /// These VMs leave their hosts.
     Moves(Vec<(VmId, Epoch)>),
-    /// These hosts are to have what the next vms run, before those leave their own.
+    /// These destinations must prefetch a closure before the next VMs leave.
     Copies(Vec<StandbyChange>),
-    /// It is over: no move is left that can be made.
+    /// No remaining move is possible.
     End,
 }
 
-/// What is to be done now.
+/// Returns the next step of the running rebalance.
 #[must_use]
 pub fn next(state: &ClusterState) -> Next {
     let Some(rebalancing) = &state.rebalancing else { return Next::Wait };
-    let on_the_way = rebalancing.moved.iter().filter(|id| is_on_its_way(state, id)).count();
+    let on_the_way = rebalancing.moved.iter().filter(|id| is_moving(state, id)).count();
     let at_a_time = rebalancing.max_parallel.max(1) as usize;
     let left: Vec<_> = rebalancing.moves.iter().filter(|(vm, epoch)| is_due(state, vm, *epoch)).collect();
     if left.is_empty() {
@@ -71,7 +71,7 @@ pub fn next(state: &ClusterState) -> Next {
         let Some((vm, to)) = state.vms.get(id).zip(to) else { continue };
         match Destination::of(id, vm, to) {
             Destination::Ready => moves.push((id.clone(), *epoch)),
-            // It is left out: the others need not wait for it.
+            // Skip it, so that it does not block the other moves.
             Destination::Lacks { last_error: Some(_), .. } => {}
             Destination::Lacks { ask, last_error: None } => {
                 coming += 1;
@@ -83,14 +83,14 @@ pub fn next(state: &ClusterState) -> Next {
         (false, ..) => Next::Moves(moves),
         (true, false, _) => Next::Copies(copies),
         (true, true, 0) => Next::End,
-        // What is on its way may make room.
+        // Moves in progress may free capacity.
         (true, true, _) => Next::Wait,
     }
 }
 
-/// Whether a vm that was told to move has yet to come up elsewhere. What waits for the one host that has its volumes may
-/// wait for ever, and nobody else waits for that.
-fn is_on_its_way(state: &ClusterState, id: &VmId) -> bool {
+/// Whether a moved VM has yet to become healthy elsewhere. A VM that waits for the host of its volumes does not count,
+/// because it may wait indefinitely.
+fn is_moving(state: &ClusterState, id: &VmId) -> bool {
     let Some(vm) = state.vms.get(id).filter(|vm| vm.moves_from.is_some() && vm.wanted()) else {
         return false;
     };
@@ -98,7 +98,7 @@ fn is_on_its_way(state: &ClusterState, id: &VmId) -> bool {
     vm.run.host().is_some() || !pinned()
 }
 
-/// Whether the placement is still the one that was to end.
+/// Whether the VM still runs at the epoch that the move names.
 fn is_due(state: &ClusterState, id: &VmId, of: Epoch) -> bool {
     state.vms.get(id).is_some_and(|vm| match &vm.run {
         Run::Placed { epoch, phase: Phase::Running { .. }, .. } => *epoch == of && vm.wanted_there(),

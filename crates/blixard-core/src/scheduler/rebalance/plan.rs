@@ -1,12 +1,13 @@
-//! Which vms would be better elsewhere now, and as few moves as will do.
+//! Plans a rebalance: a small set of moves that puts VMs on better hosts.
 //!
-//! Owns: what is out of balance, and where each vm that moves would go. Refuses to know: how a move is carried out,
-//! and how many at a time ([`crate::scheduler::rebalance::execute`]).
+//! A VM moves for one of three reasons, checked in this order:
+//! 1. Its host no longer meets its requirements.
+//! 2. Another host scores higher on preferences and affinities.
+//! 3. Its host is fuller than others. This step is greedy: it moves the VM off the fullest host that minimises the
+//!    utilisation of the fuller of the two hosts, until no move gains enough.
 //!
-//! A vm moves for one of three reasons, looked for in this order: its host is not what it requires any more; another
-//! host has more points by preferences and affinities; or its host is fuller than others. The last is greedy: of the vms on the
-//! fullest host the one is taken that leaves the fuller of the two hosts least full, until no move gains enough. A
-//! vm moves once at most, and goes where the scheduler would place it: the same choice, after the moves before it.
+//! A VM moves at most once, to the host that the scheduler would choose after the earlier moves.
+//! [`crate::scheduler::rebalance::execute`] runs the moves.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,11 +23,10 @@ use crate::scheduler::rebalance::execute::MOVES_MAX;
 use crate::scheduler::score;
 use crate::state_machine::state::{ClusterState, Eligibility, HealthStatus, Phase, Run, Vm};
 
-/// How much less full the fuller of two hosts has to be after a move for the sake of room: a guest's restart is not
-/// free.
+/// The minimum by which a move must lower the utilisation of the fuller host to justify a guest restart.
 pub const GAIN: Share = Share(50);
 
-/// A part of a host's memory, in thousandths.
+/// A fraction of a host's memory, in thousandths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Share(pub u64);
 
@@ -42,67 +42,63 @@ impl fmt::Display for Share {
     }
 }
 
-/// What moves, and what that comes to.
+/// The planned moves and their effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RebalancePlan {
-    /// In the order in which they are made.
+    /// In execution order.
     pub moves: Vec<Move>,
-    /// How full each host that takes vms is, and would be.
+    /// The memory utilisation of each host that accepts VMs, before and after.
     pub hosts: BTreeMap<NodeId, (Share, Share)>,
 }
 
-/// A vm goes to another host.
+/// The move of one VM to another host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
-    /// The vm.
     pub vm: VmId,
-    /// The placement that ends.
+    /// The epoch that ends.
     pub epoch: Epoch,
-    /// Where it is.
     pub from: NodeId,
-    /// Where it goes.
     pub to: NodeId,
-    /// Why.
     pub reason: MoveReason,
 }
 
-/// Why a vm is better elsewhere.
+/// Why a VM is moved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MoveReason {
-    /// It would not be placed there any more.
+    /// Its host is no longer eligible.
     #[error("its host {0}")]
     Unfit(RefusalReason),
-    /// More of its preferences and affinities are met elsewhere.
-    #[error("{there:+} points by affinities there, {here:+} here")]
+    /// The destination meets more of its preferences and affinities.
+    #[error("its affinity score improves from {here:+} to {there:+}")]
     AffinityIndex {
-        /// Points where it is.
+        /// The score on its current host.
         here: i32,
-        /// Points where it goes.
+        /// The score on the destination.
         there: i32,
     },
-    /// Its host is fuller.
-    #[error("its host is {from} full, the other {to}; {from_then} and {to_then} with it there")]
+    /// Its host is fuller than the destination.
+    #[error("memory use goes from {from} to {from_then} on its host, and from {to} to {to_then} on the other")]
     FreeCapacity {
-        /// Its host.
+        /// The source before the move.
         from: Share,
-        /// The other one.
+        /// The destination before the move.
         to: Share,
-        /// Its host, without it.
+        /// The source after the move.
         from_then: Share,
-        /// The other one, with it.
+        /// The destination after the move.
         to_then: Share,
     },
 }
 
-/// Plans as few moves as will do. Nothing moves that is on its way, is not healthy, or has its volumes where it is;
-/// nor from hosts that are drained or cordoned. What is left after [`MOVES_MAX`] is found by the next plan.
+/// Plans a small set of moves. It skips VMs that are moving, unhealthy or pinned by volumes, and hosts that are
+/// draining or cordoned. Moves beyond [`MOVES_MAX`] are left to the next plan.
 #[must_use]
 pub fn plan(state: &ClusterState) -> RebalancePlan {
     let mut rebalancer = Rebalancer::of(state);
     let before = rebalancer.planner.shares();
-    rebalancer.leave_unfit_hosts();
+    rebalancer.leave_ineligible_hosts();
     rebalancer.seek_affinities();
-    rebalancer.seek_room();
+    rebalancer.balance_memory();
     let after = rebalancer.planner.shares();
     let share = |of: &BTreeMap<NodeId, Share>, node| of.get(&node).copied().unwrap_or_default();
     let hosts = before.keys().map(|&node| (node, (share(&before, node), share(&after, node)))).collect();
@@ -113,12 +109,12 @@ struct Rebalancer<'a> {
     state: &'a ClusterState,
     gate: Gate,
     planner: Planner,
-    /// The vms that may move and have not.
+    /// The movable VMs that have not been moved yet.
     settled: BTreeMap<VmId, (NodeId, Epoch)>,
     moves: Vec<Move>,
 }
 
-/// A host that a vm could go to.
+/// A possible destination for a VM.
 struct Candidate {
     to: NodeId,
     here: i32,
@@ -132,7 +128,7 @@ impl<'a> Rebalancer<'a> {
             node.is_some_and(|node| node.eligibility == Eligibility::Open && filter::admits(node).is_ok())
         };
         let settled = state.vms.iter().filter_map(|(id, vm)| Some((id.clone(), settled(vm)?)));
-        // A task would begin anew.
+        // A task would restart from the beginning.
         let is_task = |id: &VmId| state.vms.get(id).is_some_and(|vm| state.is_task(vm));
         let settled = settled.filter(|(id, (node, _))| open(*node) && !is_task(id)).collect();
         let (gate, planner) = (Gate::of(state), Planner::of(state));
@@ -143,7 +139,7 @@ impl<'a> Rebalancer<'a> {
         self.settled.iter().map(|(id, (node, _))| (id.clone(), *node)).collect()
     }
 
-    fn leave_unfit_hosts(&mut self) {
+    fn leave_ineligible_hosts(&mut self) {
         for (id, from) in self.candidates() {
             let Some(vm) = self.state.vms.get(&id) else { continue };
             let Some(host) = self.state.nodes.get(&from) else { continue };
@@ -154,7 +150,7 @@ impl<'a> Rebalancer<'a> {
         }
     }
 
-    /// One that has moved may change the points of others, so it is looked at until nobody wants to move.
+    /// Repeats until nothing moves, because a move can change the scores of other VMs.
     fn seek_affinities(&mut self) {
         loop {
             let before = self.moves.len();
@@ -170,16 +166,16 @@ impl<'a> Rebalancer<'a> {
         }
     }
 
-    fn seek_room(&mut self) {
+    fn balance_memory(&mut self) {
         while self.moves.len() < MOVES_MAX
-            && let Some((id, to, reason)) = self.best_for_room()
+            && let Some((id, to, reason)) = self.best_balancing_move()
         {
             self.settle_on(&id, to, reason);
         }
     }
 
-    /// The move that gains most for the fullest host that gains by any.
-    fn best_for_room(&mut self) -> Option<(VmId, NodeId, MoveReason)> {
+    /// The best move off the fullest host that has any worthwhile move.
+    fn best_balancing_move(&mut self) -> Option<(VmId, NodeId, MoveReason)> {
         let shares = self.planner.shares();
         let mut fullest: Vec<(Share, Reverse<NodeId>)> =
             shares.iter().map(|(&node, &share)| (share, Reverse(node))).collect();
@@ -196,7 +192,7 @@ impl<'a> Rebalancer<'a> {
         None
     }
 
-    /// How full the fuller of the two hosts is after this vm's move, if that is enough less than before.
+    /// The utilisation of the fuller of the two hosts after this VM moves, if it improves by at least [`GAIN`].
     fn for_room(
         &mut self,
         shares: &BTreeMap<NodeId, Share>,
@@ -219,7 +215,7 @@ impl<'a> Rebalancer<'a> {
         gains.then_some((fuller, id, to, reason))
     }
 
-    /// Where a vm would be placed if it had to leave its host, and the points that its spec gives here and there.
+    /// Where a VM would go if it left its host, with its spec's score on both hosts.
     fn candidate(&mut self, id: &VmId, from: NodeId) -> Option<Candidate> {
         let vm = leaving(self.state.vms.get(id)?, from);
         let requirements = self.planner.requirements_of(id)?;
@@ -241,7 +237,7 @@ impl<'a> Rebalancer<'a> {
     }
 }
 
-/// Where a vm is that may be moved.
+/// The placement of a VM that may be moved.
 fn settled(vm: &Vm) -> Option<(NodeId, Epoch)> {
     let Run::Placed { node, epoch, phase: Phase::Running { generation, health } } = &vm.run else {
         return None;
@@ -250,8 +246,8 @@ fn settled(vm: &Vm) -> Option<(NodeId, Epoch)> {
     (well && vm.wanted_there() && vm.moves_from.is_none()).then_some((*node, *epoch))
 }
 
-/// A vm as it is once it has been told to move. Where copies are is no reason to crowd a host: there is time to make
-/// another before it moves.
+/// The VM as it would be once its move has started. Standby copies do not affect the choice, because there is time to
+/// prefetch before the move.
 pub(crate) fn leaving(vm: &Vm, from: NodeId) -> Vm {
     Vm { moves_from: Some(from), balances: true, ..vm.clone() }
 }

@@ -1,53 +1,51 @@
-//! Which nodes have what a vm should run, and why it is only one.
+//! Which nodes have a VM's closure, and why there is no second copy.
 
 use blixard_types::{NodeId, VmId};
 
 use crate::state_machine::state::{ClusterState, HealthStatus, Phase, Presence, Run, Vm};
 
-/// Who has the closure of the generation that a vm should run.
+/// The nodes that have the closure of a VM's target generation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClosureLocations {
-    /// The nodes that have it and are there, the vm's own first.
+    /// The present nodes that have it, the VM's host first.
     pub nodes: Vec<NodeId>,
-    /// Why it is not on two of them.
+    /// Why fewer than two nodes have it.
     pub alone: Option<NoStandbyReason>,
 }
 
-/// Why no second node has what a vm should run: without that one it could not start anywhere.
+/// Why no second node has a VM's closure. If the only copy is lost, the VM cannot start anywhere.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoStandbyReason {
-    /// A deployment makes it anew.
-    #[error("no node that is there has it; `blixard deploy` builds it again")]
+    /// No present node has it.
+    #[error("no reachable node has it; run `blixard deploy` to rebuild it")]
     Nobody,
-    /// Another host is getting it.
-    #[error("{0} is getting a copy")]
-    Coming(String),
-    /// Another host cannot get it.
-    #[error("{host} cannot get a copy: {last_error}")]
-    Trouble {
-        /// That host.
+    /// This host is prefetching it.
+    #[error("{0} is fetching a copy")]
+    Fetching(String),
+    /// The standby host failed to prefetch it.
+    #[error("{host} cannot fetch a copy: {last_error}")]
+    FetchFailed {
         host: String,
-        /// Why.
         last_error: String,
     },
-    /// Its volumes are on that one.
-    #[error("its volumes keep it on one host")]
+    /// Its volumes pin it to one host.
+    #[error("its volumes pin it to one host")]
     Volumes,
     /// It is a task.
-    #[error("it is a task, for which no copies are kept")]
+    #[error("tasks get no standby copy")]
     Task,
-    /// Its spec says that it stays.
-    #[error("its `placement.onPartition` keeps it on its host")]
+    /// It keeps running in a partition, so it does not fail over.
+    #[error("`placement.onPartition` keeps it on its host")]
     Stays,
-    /// It does not run.
-    #[error("copies are made once it runs")]
+    /// It is not healthy yet.
+    #[error("a standby copy is made once it is running")]
     NotYet,
-    /// The others refuse it.
-    #[error("no other host could take it: `blixard vm explain {0}` says why")]
+    /// No other host is eligible.
+    #[error("no other node is eligible; see `blixard vm explain {0}`")]
     NoHost(VmId),
 }
 
-/// Who has what a vm should run.
+/// Finds the nodes that have a VM's closure.
 #[must_use]
 pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLocations {
     let builder = vm.target_generation().and_then(|target| target.builder);
@@ -63,7 +61,7 @@ pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLoc
     ClosureLocations { nodes, alone }
 }
 
-/// The host of a vm once it has started what it should run.
+/// The VM's host, if it runs the target generation.
 fn on_its_host(vm: &Vm) -> Option<NodeId> {
     match &vm.run {
         Run::Placed { node, phase: Phase::Running { generation, .. }, .. } if *generation == vm.target => {
@@ -87,8 +85,8 @@ fn why(state: &ClusterState, id: &VmId, vm: &Vm, nobody: bool) -> NoStandbyReaso
     if let Some(next) = &vm.standbys.next {
         let host = state.nodes.get(&next.node).map(|node| node.name.to_string()).unwrap_or_default();
         return match &next.last_error {
-            Some(last_error) => NoStandbyReason::Trouble { host, last_error: last_error.clone() },
-            None => NoStandbyReason::Coming(host),
+            Some(last_error) => NoStandbyReason::FetchFailed { host, last_error: last_error.clone() },
+            None => NoStandbyReason::Fetching(host),
         };
     }
     match &vm.run {

@@ -10,7 +10,7 @@ use crate::state_machine::state::{Desired, Eligibility, HealthStatus, VmReport};
 use blixard_types::spec::VolumeKind;
 use blixard_types::{NodeId, Spec};
 
-/// Four vms on host 1, which has room for no more; host 2 is empty.
+/// Four VMs fill host 1. Host 2 is empty.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 400), (2, 400)]);
     for name in ["a", "b", "c", "d"] {
@@ -38,7 +38,7 @@ fn due(names: &[&str]) -> Next {
     Next::Moves(names.iter().map(|name| (vm(name), Epoch(1))).collect())
 }
 
-/// What is next once every host that is asked for a copy has it.
+/// The next step once all requested standby copies exist.
 fn copied(cluster: &Cluster) -> Next {
     let mut cluster = cluster.clone();
     loop {
@@ -53,7 +53,7 @@ fn copied(cluster: &Cluster) -> Next {
     }
 }
 
-/// The host stops it, and it is placed anew and starts.
+/// Stops the VM, places it on host 2 and starts it there.
 fn starts_elsewhere(cluster: &mut Cluster, name: &str) {
     cluster.ok(report(1, name, 1, VmReport::Stopped));
     let placed = scheduler::plan(&cluster.state, UnixMillis(0)).placements;
@@ -66,7 +66,7 @@ fn starts_elsewhere(cluster: &mut Cluster, name: &str) {
 }
 
 #[test]
-fn what_was_placed_anew_since_it_was_decided_is_not_moved() {
+fn vm_placed_again_since_planning_is_skipped() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a", "b"], 1);
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
@@ -76,7 +76,7 @@ fn what_was_placed_anew_since_it_was_decided_is_not_moved() {
 }
 
 #[test]
-fn what_does_not_run_yet_is_not_moved() {
+fn vm_that_is_not_running_is_skipped() {
     let mut cluster = Cluster::with_hosts(&[(1, 400), (2, 400)]);
     for name in ["a", "b"] {
         cluster.deploy(name, name, spec(100));
@@ -88,7 +88,7 @@ fn what_does_not_run_yet_is_not_moved() {
 }
 
 #[test]
-fn moves_are_made_a_few_at_a_time_and_the_next_when_those_before_are_healthy() {
+fn next_move_waits_for_previous_to_be_healthy() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a", "b", "c"], 1);
     assert_eq!(copied(&cluster), due(&["a"]));
@@ -107,7 +107,7 @@ fn moves_are_made_a_few_at_a_time_and_the_next_when_those_before_are_healthy() {
 }
 
 #[test]
-fn as_many_are_on_their_way_as_was_said_and_no_more() {
+fn parallel_moves_respect_limit() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a", "b", "c"], 2);
     assert_eq!(copied(&cluster), due(&["a", "b"]));
@@ -118,7 +118,7 @@ fn as_many_are_on_their_way_as_was_said_and_no_more() {
 }
 
 #[test]
-fn what_was_placed_anew_or_is_not_wanted_any_more_is_not_moved() {
+fn rebalance_ends_when_all_moves_are_obsolete() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a", "b"], 4);
     cluster.ok(desired("a", Desired::Stopped));
@@ -127,14 +127,14 @@ fn what_was_placed_anew_or_is_not_wanted_any_more_is_not_moved() {
     assert_eq!(copied(&cluster), Next::End);
     assert_eq!(
         cluster.apply(moved("b", 1)).unwrap_err().to_string(),
-        "vm default/b is not at epoch 1 on node 2"
+        "VM default/b is not at epoch 1 on node 2"
     );
     cluster.ok(end());
     assert_eq!(cluster.state.rebalancing, None);
 }
 
 #[test]
-fn a_move_without_a_place_elsewhere_is_not_made() {
+fn move_without_destination_is_skipped() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a"], 1);
     let cordon = FenceCommand::SetEligibility { node: NodeId(2), eligibility: Eligibility::Cordoned };
@@ -143,7 +143,7 @@ fn a_move_without_a_place_elsewhere_is_not_made() {
 }
 
 #[test]
-fn nobody_moves_a_vm_for_a_drain_or_a_rebalancing_that_is_over() {
+fn move_after_drain_or_rebalance_is_rejected() {
     let mut cluster = cluster();
     let not_leaving = Rejection::NotLeaving { vm: vm("a"), node: NodeId(1) };
     assert_eq!(cluster.apply(moved("a", 1)), Err(not_leaving.clone()));
@@ -159,7 +159,7 @@ fn nobody_moves_a_vm_for_a_drain_or_a_rebalancing_that_is_over() {
 }
 
 #[test]
-fn a_rebalancing_names_placements_that_there_are() {
+fn rebalance_must_name_existing_placements() {
     let mut cluster = cluster();
     let refused = |cluster: &mut Cluster, moves: Vec<(VmId, Epoch)>| {
         let command = Command::Placement(PlacementCommand::Rebalance { moves, max_parallel: 1 });
@@ -167,17 +167,17 @@ fn a_rebalancing_names_placements_that_there_are() {
         assert_eq!(cluster.state.rebalancing, None);
         refused.to_string()
     };
-    assert_eq!(refused(&mut cluster, vec![(vm("nobody"), Epoch(1))]), "there is no vm default/nobody");
+    assert_eq!(refused(&mut cluster, vec![(vm("nobody"), Epoch(1))]), "VM default/ghost does not exist");
     assert_eq!(
         refused(&mut cluster, vec![(vm("a"), Epoch(1)), (vm("b"), Epoch(2))]),
-        "vm default/b is not at epoch 2 on node 1"
+        "VM default/b is not at epoch 2 on node 1"
     );
     let many = vec![(vm("a"), Epoch(1)); MOVES_MAX + 1];
-    assert_eq!(refused(&mut cluster, many), "257 moves are more than one rebalancing makes");
+    assert_eq!(refused(&mut cluster, many), "too many moves for one rebalance: 257");
 }
 
 #[test]
-fn a_vm_that_was_told_to_leave_does_not_come_back_while_there_is_another_host() {
+fn moved_vm_avoids_its_previous_host() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 300)]);
     cluster.deploy("a", "a", spec(100));
     cluster.ok(place("a", 1, 1));
@@ -188,17 +188,17 @@ fn a_vm_that_was_told_to_leave_does_not_come_back_while_there_is_another_host() 
 }
 
 #[test]
-fn a_vm_that_is_stuck_holds_up_no_rebalancing() {
+fn stuck_vm_does_not_block_rebalance() {
     let mut cluster = cluster();
     let eligibility =
         |eligibility| Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility });
-    // One that a drain has moved, and that has not come up since, is none of its business.
+    // A VM that a drain moved and that is not up yet does not count.
     cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
     cluster.ok(moved("d", 1));
     cluster.ok(eligibility(Eligibility::Open));
     begin(&mut cluster, &["a", "b"], 1);
     assert_eq!(copied(&cluster), due(&["a"]));
-    // Nor is one that waits for the host of its volume.
+    // Nor does a VM that waits for the host of its volume.
     cluster.ok(moved("a", 1));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     let volumes = vec![volume("data", 1, VolumeKind::Local)];
@@ -211,7 +211,7 @@ fn a_vm_that_is_stuck_holds_up_no_rebalancing() {
 }
 
 #[test]
-fn a_vm_is_moved_once_the_other_host_has_what_it_runs_and_left_out_if_that_cannot_have_it() {
+fn move_waits_for_prefetch_and_skips_failed_one() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a", "b"], 1);
     let Next::Copies(copies) = next(&cluster.state) else { panic!("{:?}", next(&cluster.state)) };
@@ -229,7 +229,7 @@ fn a_vm_is_moved_once_the_other_host_has_what_it_runs_and_left_out_if_that_canno
 }
 
 #[test]
-fn a_vm_that_moves_for_balance_goes_to_the_emptiest_host_wherever_its_copy_is() {
+fn rebalance_picks_emptiest_host_over_standby() {
     let mut cluster = Cluster::with_hosts(&[(1, 400), (2, 400), (3, 400)]);
     for (name, host) in [("a", 1), ("b", 1), ("c", 2)] {
         cluster.deploy(name, name, spec(100));

@@ -1,4 +1,4 @@
-//! What is out of balance, and what is done about it.
+//! Which moves a rebalance plans.
 
 use std::fmt::Write as _;
 
@@ -14,7 +14,7 @@ use crate::scheduler::rebalance::execute::{Next, next};
 use crate::state_machine::command::{Command, FenceCommand, PlacementCommand};
 use crate::state_machine::state::VmReport;
 
-/// Places vms, which are healthy.
+/// Deploys and places a healthy VM.
 fn runs(cluster: &mut Cluster, name: &str, node: u64, spec: Spec) {
     cluster.deploy(name, name, spec);
     cluster.ok(place(name, node, 1));
@@ -40,7 +40,7 @@ fn labelled(cluster: &mut Cluster, node: u64, start: u64, zone: &str) {
 }
 
 #[test]
-fn a_fuller_host_gives_to_an_emptier_one_as_few_as_will_do() {
+fn fuller_host_sheds_as_few_vms_as_possible() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     for (name, memory) in [("a", 100), ("b", 400), ("c", 100), ("d", 200)] {
         runs(&mut cluster, name, 1, spec(memory));
@@ -52,7 +52,7 @@ fn a_fuller_host_gives_to_an_emptier_one_as_few_as_will_do() {
 }
 
 #[test]
-fn what_gains_little_is_not_worth_a_restart() {
+fn small_gain_causes_no_move() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     runs(&mut cluster, "a", 1, spec(40));
     runs(&mut cluster, "b", 1, spec(500));
@@ -61,7 +61,7 @@ fn what_gains_little_is_not_worth_a_restart() {
 }
 
 #[test]
-fn a_vm_leaves_a_host_that_is_not_what_it_requires_any_more() {
+fn vm_leaves_host_that_no_longer_matches() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     labelled(&mut cluster, 1, 2, "a");
     labelled(&mut cluster, 2, 2, "a");
@@ -86,7 +86,7 @@ fn a_vm_leaves_a_host_that_is_not_what_it_requires_any_more() {
 }
 
 #[test]
-fn vms_that_avoid_each_other_part_and_one_that_likes_another_follows() {
+fn moves_follow_affinity_and_anti_affinity() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let replica = || {
         let mut spec = spec(10);
@@ -108,7 +108,7 @@ fn vms_that_avoid_each_other_part_and_one_that_likes_another_follows() {
 }
 
 #[test]
-fn a_vm_goes_to_a_host_that_it_prefers_and_does_not_leave_it_for_room() {
+fn preference_outranks_memory_balance() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let prefers = |memory_mib| {
         let mut spec = spec(memory_mib);
@@ -127,7 +127,7 @@ fn a_vm_goes_to_a_host_that_it_prefers_and_does_not_leave_it_for_room() {
 }
 
 #[test]
-fn what_is_packed_or_pinned_or_on_its_way_or_not_well_stays() {
+fn packed_pinned_and_unhealthy_vms_stay() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     let mut packed = spec(200);
     packed.placement.strategy = blixard_types::spec::Strategy::Binpack;
@@ -141,7 +141,7 @@ fn what_is_packed_or_pinned_or_on_its_way_or_not_well_stays() {
 }
 
 #[test]
-fn a_host_that_is_cordoned_keeps_what_it_has_and_is_given_nothing() {
+fn cordoned_host_neither_loses_nor_gains_vms() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     runs(&mut cluster, "a", 1, spec(400));
     runs(&mut cluster, "b", 1, spec(400));
@@ -152,7 +152,7 @@ fn a_host_that_is_cordoned_keeps_what_it_has_and_is_given_nothing() {
     insta::assert_snapshot!(shown(&cluster), @"n3 0 % -> 0 %;");
 }
 
-/// Carries a rebalancing out, as leader and hosts do; gives where each vm went.
+/// Executes a rebalance as the leader and the hosts would. Returns where each VM went.
 fn carry_out(cluster: &mut Cluster, moves: &[Move]) -> Vec<(VmId, NodeId)> {
     let named = moves.iter().map(|one| (one.vm.clone(), one.epoch)).collect();
     cluster.ok(Command::Placement(PlacementCommand::Rebalance { moves: named, max_parallel: 1 }));
@@ -189,7 +189,7 @@ fn carry_out(cluster: &mut Cluster, moves: &[Move]) -> Vec<(VmId, NodeId)> {
 
 proptest! {
     #[test]
-    fn every_vm_goes_where_it_was_foretold_once_and_then_nothing_moves(
+    fn execution_matches_plan(
         vms in prop::collection::vec((1..4_u64, 1..30_u64, 0..3_u8), 1..14),
         memories in prop::collection::vec(300..1200_u64, 3),
     ) {
@@ -215,7 +215,7 @@ proptest! {
         let foretold: Vec<_> = planned.moves.iter().map(|one| (one.vm.clone(), one.to)).collect();
         names.sort();
         names.dedup();
-        prop_assert_eq!(names.len(), planned.moves.len(), "a vm moves twice");
+        prop_assert_eq!(names.len(), planned.moves.len(), "a VM moves twice");
         prop_assert!(planned.moves.iter().all(|one| one.from != one.to));
         if planned.moves.is_empty() {
             return Ok(());
@@ -227,6 +227,6 @@ proptest! {
         prop_assert!(cluster.state.rebalancing.is_none());
         let then: BTreeMap<_, _> = plan(&cluster.state).hosts.iter().map(|(&node, share)| (node, share.0)).collect();
         let said: BTreeMap<_, _> = planned.hosts.iter().map(|(&node, share)| (node, share.1)).collect();
-        prop_assert_eq!(then, said, "hosts are not as full as was foretold");
+        prop_assert_eq!(then, said, "the hosts' utilisation differs from the plan");
     }
 }
