@@ -51,7 +51,7 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
     if let Some(volume) = requirement.shared.iter().find(|name| !facts.shared.contains_key(*name)) {
         return Err(RefusalReason::NotShared { volume: volume.clone() });
     }
-    policy.sharing.grants(&requirement.desired_state_requests).map_err(RefusalReason::Share)?;
+    policy.sharing.grants(&requirement.shares).map_err(RefusalReason::Share)?;
     offers(&policy.devices, &requirement.devices).map_err(RefusalReason::Device)?;
     match requirement.constraints.iter().find(|one| !one.holds(node.label(&one.label))) {
         Some(constraint) => Err(RefusalReason::Constraint { constraint: constraint.to_string() }),

@@ -187,9 +187,9 @@ impl Planner {
         let beside = points.iter().filter(|(_, points)| plain.is_none() || points.total() >= 0);
         let beside = beside.filter_map(|(&node, _)| place(node));
         let Some(best) = beside.chain(plain).max() else {
-            let state_dir =
-                tie.state_dir.filter(|&node| self.verdict(state, gate, node, &requirements, &tie).is_ok());
-            return state_dir.map(|node| (node, tie.new));
+            let previous_host =
+                tie.previous_host.filter(|&node| self.verdict(state, gate, node, &requirements, &tie).is_ok());
+            return previous_host.map(|node| (node, tie.new));
         };
         if vm.balances && vm.moves_from.is_some() {
             return Some((best.node(), tie.new));
@@ -297,7 +297,7 @@ impl Planner {
         let of = state.nodes.get(&node).ok_or(RefusalReason::Role)?;
         tie.admits(state, node)?;
         match filter::admits(of) {
-            Err(RefusalReason::Cordoned) if tie.state_dir == Some(node) => {}
+            Err(RefusalReason::Cordoned) if tie.previous_host == Some(node) => {}
             admitted => admitted?,
         }
         filter::meets(of, &requirements.requirement)?;

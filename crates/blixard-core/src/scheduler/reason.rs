@@ -36,7 +36,7 @@ pub enum WaitingOn {
         reason: RefusalReason,
     },
     /// Other VMs are being preempted for it.
-    #[error("{} for it, {} a lower priority", makes_room(.vms), if .vms.len() == 1 { "which has" } else { "which have" })]
+    #[error("waiting for lower-priority {} to stop", names(.vms))]
     #[serde(rename = "room")]
     FreeCapacity {
         /// The preempted VMs.
@@ -51,7 +51,7 @@ pub enum WaitingOn {
         then: Box<WaitingOn>,
     },
     /// It failed recently.
-    #[error("failed {}, will retry")]
+    #[error("failed {}, will retry", blixard_types::text::count(.failures, "time"))]
     Backoff {
         /// Number of consecutive failures.
         failures: u32,
@@ -59,7 +59,7 @@ pub enum WaitingOn {
         until: UnixMillis,
     },
     /// It failed too often.
-    #[error("failed {} in a row; to retry, run `blixard vm start` or deploy a new generation")]
+    #[error("failed {} in a row; to retry, run `blixard vm start` or deploy a new generation", blixard_types::text::count(.failures, "time"))]
     Operator {
         /// Number of consecutive failures.
         failures: u32,
@@ -179,9 +179,8 @@ impl WaitingOn {
     }
 }
 
-fn makes_room(vms: &[VmId]) -> String {
-    let names: Vec<String> = vms.iter().map(ToString::to_string).collect();
-    format!("{} {} room", names.join(", "), if vms.len() == 1 { "makes" } else { "make" })
+fn names(vms: &[VmId]) -> String {
+    vms.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 fn count(volumes: &[VolumeName]) -> String {
@@ -201,13 +200,13 @@ fn hint(vm: &VmId, volumes: &[VolumeName], reason: &RefusalReason) -> String {
     match reason {
         RefusalReason::Lost => {
             let each: Vec<String> = volumes.iter().map(forget).collect();
-            let (gives, them) = if volumes.len() == 1 { ("gives", "it") } else { ("give", "them") };
+            let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
             format!("; wait for that host to return, or abandon {them} with {}", each.join(" and "))
         }
         // The host may be about to report, or may never return.
         RefusalReason::NoSession | RefusalReason::Role => {
             let each: Vec<String> = volumes.iter().map(forget).collect();
-            let (gives, them) = if volumes.len() == 1 { ("gives", "it") } else { ("give", "them") };
+            let them = if volumes.len() == 1 { "the volume" } else { "the volumes" };
             format!("; if that host does not return, abandon {them} with {}", each.join(" and "))
         }
         RefusalReason::VolumeGoing { volume } => {

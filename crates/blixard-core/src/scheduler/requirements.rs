@@ -17,7 +17,7 @@ pub(super) struct Requirement {
     pub(super) constraints: Vec<Constraint>,
     pub(super) strategy: Strategy,
     pub(super) shared: BTreeSet<VolumeName>,
-    pub(super) desired_state_requests: BTreeSet<ShareRequirement>,
+    pub(super) shares: BTreeSet<ShareRequirement>,
     pub(super) devices: BTreeSet<String>,
 }
 
@@ -32,7 +32,7 @@ impl Requirement {
             constraints: placement.constraints.clone(),
             strategy: placement.strategy,
             shared: spec.volumes_of(VolumeKind::Shared).map(|(name, _)| name).collect(),
-            desired_state_requests: ShareRequirement::of(spec),
+            shares: ShareRequirement::of(spec),
             devices: spec.devices.iter().cloned().collect(),
         }
     }

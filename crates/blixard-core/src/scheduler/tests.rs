@@ -1,4 +1,4 @@
-//! Refusals, order, backoff; and that `apply` accepts whatever is planned.
+//! Ineligibility reasons, ordering and backoff, and that `apply` accepts every plan.
 
 mod planner;
 mod scores;
@@ -17,7 +17,7 @@ use crate::fixture::{
 };
 use crate::state_machine::state::{Desired, HealthStatus, Role, VmReport};
 
-/// The plan as text: placements in order, then who waits for what.
+/// The plan as text: placements in order, then the pending VMs with their reasons.
 fn shown(state: &ClusterState, now: u64) -> String {
     let plan = plan(state, UnixMillis(now));
     let mut out = String::new();
@@ -34,7 +34,7 @@ fn shown(state: &ClusterState, now: u64) -> String {
 }
 
 #[test]
-fn each_host_that_will_not_do_says_why() {
+fn each_ineligible_host_has_reason() {
     let mut cluster = Cluster::with_hosts(&[(1, 100)]);
     cluster.ok(register(2, &[Role::Server]));
     cluster.ok(session(2, 1, facts(9000)));
@@ -61,7 +61,7 @@ fn each_host_that_will_not_do_says_why() {
 }
 
 #[test]
-fn a_host_that_waits_for_the_lease_of_another_says_what_helps() {
+fn unfenced_host_reason_includes_hint() {
     let mut cluster = Cluster::with_hosts(&[(1, 100)]);
     cluster.ok(register(2, &[Role::Host]));
     cluster.ok(session(2, 1, facts(9000)));
@@ -72,14 +72,14 @@ fn a_host_that_waits_for_the_lease_of_another_says_what_helps() {
 }
 
 #[test]
-fn a_cluster_without_nodes_says_so() {
+fn empty_cluster_has_own_reason() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(1));
     insta::assert_snapshot!(shown(&cluster.state, 0), @"default/web: no host will do: the cluster has no nodes");
 }
 
 #[test]
-fn a_vm_that_merely_prefers_kvm_does_without() {
+fn preferred_kvm_is_not_required() {
     for (kvm, placed) in [(KvmUse::Required, 0), (KvmUse::Preferred, 1), (KvmUse::Unused, 1)] {
         let mut cluster = Cluster::with_hosts(&[]);
         cluster.ok(register(1, &[Role::Host]));
@@ -94,7 +94,7 @@ fn a_vm_that_merely_prefers_kvm_does_without() {
 }
 
 #[test]
-fn higher_priority_goes_first_then_the_name_and_each_to_the_emptiest_host() {
+fn order_is_priority_then_name_onto_emptiest_host() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1500), (3, 1000)]);
     for (name, memory_mib, priority) in
         [("a", 600, 0), ("b", 600, 0), ("c", 600, -1), ("d", 600, 5), ("b/a", 400, 5)]
@@ -113,7 +113,7 @@ fn higher_priority_goes_first_then_the_name_and_each_to_the_emptiest_host() {
 }
 
 #[test]
-fn what_runs_is_stopped_or_is_going_is_not_planned() {
+fn placed_stopped_and_deleted_vms_are_not_planned() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     for name in ["runs", "halted", "going"] {
         cluster.deploy(name, "a", spec(100));
@@ -125,7 +125,7 @@ fn what_runs_is_stopped_or_is_going_is_not_planned() {
     assert_eq!(plan(&cluster.state, UnixMillis(0)), SchedulePlan::default());
 }
 
-/// A vm on host 1 that has failed this often in a row, the last time at 1000.
+/// A VM on host 1 with this many consecutive failures, the last at time 1000.
 fn failed_times(times: u64) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.at = UnixMillis(1000);
@@ -138,7 +138,7 @@ fn failed_times(times: u64) -> Cluster {
 }
 
 #[test]
-fn the_pause_after_a_failure_doubles_until_a_person_is_needed() {
+fn backoff_doubles_until_operator_is_needed() {
     let mut out = String::new();
     for times in 0..=6 {
         let _ = write!(out, "{times} failures: {}", shown(&failed_times(times).state, 1000));
@@ -159,7 +159,7 @@ fn the_pause_after_a_failure_doubles_until_a_person_is_needed() {
 }
 
 #[test]
-fn a_vm_is_placed_again_exactly_when_its_pause_is_over() {
+fn vm_is_placed_exactly_when_backoff_expires() {
     for (times, pause) in [(1, 10_000), (2, 20_000), (3, 40_000), (4, 80_000)] {
         let cluster = failed_times(times);
         let before = plan(&cluster.state, UnixMillis(1000 + pause - 1));
@@ -174,7 +174,7 @@ fn a_vm_is_placed_again_exactly_when_its_pause_is_over() {
 }
 
 #[test]
-fn the_next_look_is_due_when_the_first_pause_is_over() {
+fn plan_wakes_at_earliest_backoff_expiry() {
     let mut cluster = failed_times(3);
     cluster.deploy("db", "a", spec(100));
     cluster.ok(place("db", 1, 1));
@@ -184,7 +184,7 @@ fn the_next_look_is_due_when_the_first_pause_is_over() {
 }
 
 #[test]
-fn a_new_generation_or_a_person_ends_the_wait_at_once() {
+fn new_generation_or_start_resets_backoff() {
     for change in [deploy(vec![definition("web", "b", spec(100))]), desired("web", Desired::Running)] {
         let mut cluster = failed_times(5);
         assert!(plan(&cluster.state, UnixMillis(1000)).placements.is_empty());
@@ -193,7 +193,7 @@ fn a_new_generation_or_a_person_ends_the_wait_at_once() {
     }
 }
 
-/// What becomes of one vm before the plan is made.
+/// The history of one VM before the plan is made.
 #[derive(Debug, Clone)]
 struct Past {
     memory_mib: u64,
@@ -201,7 +201,7 @@ struct Past {
     kvm: bool,
     priority: i32,
     system: bool,
-    /// Placements that have ended, in failure or not.
+    /// Its ended placements: `true` for a stop, `false` for a failure.
     ends: Vec<bool>,
     placed: Option<u64>,
     desired: Desired,
@@ -267,7 +267,7 @@ fn cluster_of(hosts: &[(u64, bool, bool)], pasts: &[Past]) -> Cluster {
 
 proptest! {
     #[test]
-    fn whatever_is_planned_is_accepted_in_its_order_and_nothing_fits_besides(
+    fn plan_is_accepted_and_complete(
         hosts in prop::collection::vec((1..1500_u64, any::<bool>(), prop::bool::weighted(0.8)), 1..4),
         pasts in prop::collection::vec(pasts(), 0..12),
         now in 0..100_000_u64,
@@ -283,7 +283,7 @@ proptest! {
             prop_assert!(facts.kvm || !needs_kvm);
             cluster.ok(place(&vm.to_string(), node.0, epoch.0));
         }
-        // Every vm that should run is placed or waits; a second look places nothing more.
+        // Every VM that should run is placed or pending, and a second plan places nothing.
         let unplaced = cluster.state.vms.iter().filter(|(_, vm)| vm.wanted() && vm.run.host().is_none());
         let unplaced: Vec<_> = unplaced.map(|(id, _)| id.clone()).collect();
         prop_assert_eq!(made.waiting.keys().cloned().collect::<Vec<_>>(), unplaced);
@@ -292,36 +292,36 @@ proptest! {
 }
 
 #[test]
-fn what_hindered_its_host_is_tried_again_for_ever_and_no_more_often_than_every_five_minutes() {
+fn host_failures_retry_indefinitely_with_capped_backoff() {
     let mut cluster = failed_times(7);
     let host_failed = |epoch| {
-        let (generation, reason) = (GenerationNumber(1), "nobody has it".to_owned());
+        let (generation, reason) = (GenerationNumber(1), "no node has it".to_owned());
         report(1, "web", epoch, VmReport::HostFailed { generation, reason })
     };
     cluster.ok(place("web", 1, 8));
     cluster.ok(host_failed(8));
     let text = shown(&cluster.state, 1000);
     assert_eq!(text, "default/web: failed 8 times, tried again later\nagain at 301000\n");
-    // A guest that fails then is left to a person, as before.
+    // A guest failure after that still waits for an operator.
     cluster.ok(place("web", 1, 9));
     cluster.ok(report(1, "web", 9, failed(1, "boom")));
-    assert!(shown(&cluster.state, u64::MAX).contains("tries again"), "{}", shown(&cluster.state, u64::MAX));
+    assert!(shown(&cluster.state, u64::MAX).contains("to retry"), "{}", shown(&cluster.state, u64::MAX));
 }
 
 #[test]
-fn a_clock_that_was_ahead_holds_nobody_back_once_it_is_set() {
+fn failure_timestamp_in_future_causes_no_backoff() {
     let mut cluster = failed_times(1);
     let year = 365 * 24 * 3_600_000;
     cluster.ok(place("web", 1, 2));
     cluster.at = UnixMillis(1000 + year);
     cluster.ok(report(1, "web", 2, failed(1, "boom")));
     assert_eq!(shown(&cluster.state, 1000), "default/web -> 1 at 3\n");
-    // Another server's clock may be a little behind.
+    // A small difference between servers' clocks is tolerated.
     assert!(shown(&cluster.state, year - 8000).contains("tried again later"));
 }
 
 #[test]
-fn what_hinders_its_hosts_uses_up_none_of_a_guests_own_tries() {
+fn host_failures_do_not_count_towards_limit() {
     let mut cluster = failed_times(1);
     for epoch in 2..=20 {
         cluster.ok(place("web", 1, epoch));

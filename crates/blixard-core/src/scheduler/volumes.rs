@@ -1,4 +1,4 @@
-//! Volumes as the scheduler sees them: the one host that a vm may be on, and what is taken of disks.
+//! Volumes in scheduling: the host that they pin a VM to, and the disk space that they use.
 
 use std::collections::BTreeMap;
 
@@ -6,49 +6,49 @@ use blixard_types::{NodeId, Spec, VmId};
 
 use super::filter;
 use super::reason::RefusalReason;
-use crate::state_machine::state::{ClusterState, Hold, Pin, Usage, Vm};
+use crate::state_machine::state::{ClusterState, PinReason, Pin, Usage, Vm};
 
-/// What a vm's volumes, and where it was, ask of its next host.
+/// The constraints that a VM's volumes and previous host put on its next host.
 #[derive(Debug, Default)]
 pub(super) struct Tie {
-    /// The one host that will do, if not any.
+    /// The only eligible host, if the VM is pinned.
     pub(super) pin: Option<Pin>,
-    /// Why none will, whatever it has.
-    going: Option<RefusalReason>,
-    /// What its new volumes take.
+    /// Set while a volume is being deleted, which makes every host ineligible.
+    deleting: Option<RefusalReason>,
+    /// The usage of its new volumes.
     pub(super) new: Usage,
-    /// The host that takes it back although it takes no new vms.
-    pub(super) state_dir: Option<NodeId>,
+    /// Its previous host, if that is cordoned but accepts it back.
+    pub(super) previous_host: Option<NodeId>,
 }
 
 impl Tie {
     pub(super) fn of(state: &ClusterState, id: &VmId, vm: &Vm) -> Self {
         let takes_back =
             |&id: &NodeId| state.nodes.get(&id).is_some_and(|node| filter::takes_back(id, node, vm));
-        let state_dir = vm.last_host.filter(takes_back);
+        let previous_host = vm.last_host.filter(takes_back);
         let Some(spec) = state.target_spec(vm).filter(|spec| !spec.volumes.is_empty()) else {
-            return Self { state_dir, ..Self::default() };
+            return Self { previous_host, ..Self::default() };
         };
-        let going = state.going_volume(id, spec);
+        let deleting = state.going_volume(id, spec);
         Self {
             pin: state.pin(id, vm, spec),
-            going: going.map(|volume| RefusalReason::VolumeGoing { volume }),
+            deleting: deleting.map(|volume| RefusalReason::VolumeGoing { volume }),
             new: new(state, id, spec),
-            state_dir,
+            previous_host,
         }
     }
 
-    /// Whether this host is where the volumes are, or may be.
+    /// Checks that the VM's volumes allow this host.
     pub(super) fn admits(&self, state: &ClusterState, node: NodeId) -> Result<(), RefusalReason> {
-        if let Some(going) = &self.going {
-            return Err(going.clone());
+        if let Some(deleting) = &self.deleting {
+            return Err(deleting.clone());
         }
         let Some(pin) = self.pin.as_ref().filter(|pin| pin.node != node) else { return Ok(()) };
         let Some(volume) = pin.volumes.first().cloned() else { return Ok(()) };
         let host = name(state, pin.node);
         Err(match pin.hold {
-            Hold::Has => RefusalReason::VolumeElsewhere { volume, host },
-            Hold::MayWrite => RefusalReason::MayBeWritten { volume, host },
+            PinReason::Has => RefusalReason::VolumeElsewhere { volume, host },
+            PinReason::MayWrite => RefusalReason::MayBeWritten { volume, host },
         })
     }
 }
@@ -62,7 +62,7 @@ fn new(state: &ClusterState, id: &VmId, spec: &Spec) -> Usage {
     state.needs(id, spec).without(Usage::of(spec))
 }
 
-/// What the volumes of a vm take, by host, those that were given up included; also of one that is gone.
+/// The disk usage of a VM's volumes per host, including abandoned ones. The VM may have been deleted.
 pub(super) fn taken(state: &ClusterState, id: &VmId) -> BTreeMap<NodeId, Usage> {
     let mut taken = BTreeMap::<NodeId, Usage>::new();
     for (_, volume) in state.images_of(id) {

@@ -1,8 +1,8 @@
-//! `apply`: the one place where the cluster's state changes.
+//! `apply`: the only place where the cluster state changes.
 //!
-//! Owns: every invariant of the state, checked here because two proposers may race and only the log
-//! decides who was first. Refuses to know: the clock (time is in the command), randomness, and who
-//! proposed: who asked for a change is kept with it, and decides nothing. A refused command changes nothing except that its outcome is remembered.
+//! Every invariant of the state is checked here, because proposers can race and only the log decides who was first.
+//! Time comes from the command, and there is no randomness. The principal is recorded with a change but never affects
+//! it. A rejected command changes nothing, except that its outcome is stored for deduplication.
 
 mod claims;
 mod deploy;
@@ -30,7 +30,7 @@ use crate::state_machine::command::{Command, Envelope, Outcome};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{ClusterState, Event, EventKind};
 
-/// Where and when a command is applied.
+/// The log position, time and principal of the command being applied.
 #[derive(Debug, Clone, Copy)]
 struct ApplyContext {
     revision: Revision,
@@ -42,10 +42,10 @@ struct ApplyContext {
 impl ClusterState {
     /// Applies one committed command.
     ///
-    /// The same call applied again, by request id, gives the outcome of the first time.
+    /// A repeated request ID returns the outcome of its first application.
     ///
     /// # Errors
-    /// When an invariant forbids the change; the state is as before.
+    /// Fails, without changing the state, if an invariant forbids the change.
     pub fn apply(&mut self, envelope: &Envelope, position: LogPosition) -> Result<Outcome, Rejection> {
         self.applied = position;
         self.requests.advance(position.term, envelope.at);
@@ -53,7 +53,7 @@ impl ClusterState {
             return outcome.clone();
         }
         if self.requests.is_full(envelope.command.caller()) {
-            // Not remembered: asked again, it may be taken.
+            // This outcome is not stored, so a retry can succeed.
             return Err(Rejection::TooManyCalls);
         }
         let (revision, term) = (position.revision(), position.term);
@@ -97,7 +97,7 @@ impl ClusterState {
             Command::Fence(command) => self.fence(command, context),
             Command::Membership(command) => self.change_membership(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
-            // What it says is compared by whoever holds the state; the state itself is not changed.
+            // The replica compares the digest. The state does not change.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),
         }
     }
@@ -110,7 +110,7 @@ impl ClusterState {
     }
 }
 
-/// Who reports, and the how-manieth time.
+/// The sender and sequence number of a report.
 #[derive(Debug, Clone, Copy)]
 struct Reporter {
     node: NodeId,

@@ -70,7 +70,7 @@ pub enum MoveReason {
     Unfit(RefusalReason),
     /// The destination meets more of its preferences and affinities.
     #[error("its affinity score improves from {here:+} to {there:+}")]
-    AffinityIndex {
+    Affinity {
         /// The score on its current host.
         here: i32,
         /// The score on the destination.
@@ -157,7 +157,7 @@ impl<'a> Rebalancer<'a> {
             for (id, from) in self.candidates() {
                 let Some(Candidate { to, here, there }) = self.candidate(&id, from) else { continue };
                 if there > here {
-                    self.settle_on(&id, to, MoveReason::AffinityIndex { here, there });
+                    self.settle_on(&id, to, MoveReason::Affinity { here, there });
                 }
             }
             if self.moves.len() == before {

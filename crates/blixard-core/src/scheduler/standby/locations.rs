@@ -18,7 +18,7 @@ pub struct ClosureLocations {
 pub enum NoStandbyReason {
     /// No present node has it.
     #[error("no reachable node has it; run `blixard deploy` to rebuild it")]
-    Nobody,
+    NoCopy,
     /// This host is prefetching it.
     #[error("{0} is fetching a copy")]
     Fetching(String),
@@ -40,6 +40,9 @@ pub enum NoStandbyReason {
     /// It is not healthy yet.
     #[error("a standby copy is made once it is running")]
     NotYet,
+    /// The cluster has one node.
+    #[error("no other node")]
+    SingleNode,
     /// No other host is eligible.
     #[error("no other node is eligible; see `blixard vm explain {0}`")]
     NoHost(VmId),
@@ -71,9 +74,12 @@ fn on_its_host(vm: &Vm) -> Option<NodeId> {
     }
 }
 
-fn why(state: &ClusterState, id: &VmId, vm: &Vm, nobody: bool) -> NoStandbyReason {
-    if nobody {
-        return NoStandbyReason::Nobody;
+fn why(state: &ClusterState, id: &VmId, vm: &Vm, no_copy: bool) -> NoStandbyReason {
+    if no_copy {
+        return NoStandbyReason::NoCopy;
+    }
+    if state.nodes.len() == 1 {
+        return NoStandbyReason::SingleNode;
     }
     let spec = state.target_spec(vm);
     if state.is_task(vm) {

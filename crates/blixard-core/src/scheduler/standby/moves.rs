@@ -1,36 +1,34 @@
-//! A vm that moves is stopped once the host where it goes has what it runs: it is down for a stop and a start, and not
-//! for a transfer.
+//! Prefetching for a move. A VM is stopped only once its destination has its closure, so the downtime does not include
+//! the transfer.
 //!
-//! Owns: what is asked of that host first. Refuses to know: which vms move ([`crate::scheduler::drain`], [`crate::scheduler::rebalance::execute`]), and
-//! where they go ([`crate::scheduler`]).
+//! Out of scope: which VMs move ([`crate::scheduler::drain`], [`crate::scheduler::rebalance::execute`]) and where they
+//! go ([`crate::scheduler`]).
 
 use blixard_types::{NodeId, VmId};
 
 use crate::scheduler::StandbyChange;
 use crate::state_machine::state::{ClosureThere, Run, Vm};
 
-/// How far the host is where a vm goes.
+/// Whether the destination of a move has the VM's closure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Destination {
-    /// It has what the vm runs.
     Ready,
-    /// It does not.
     Lacks {
-        /// That it is to get it, if it has not been told.
+        /// The prefetch to request, unless it was already requested.
         ask: Option<StandbyChange>,
-        /// Why it could not so far.
+        /// The last prefetch error.
         last_error: Option<String>,
     },
 }
 
 impl Destination {
-    /// What is known of the host that a vm would go to.
+    /// The status of the host that a VM would move to.
     pub(crate) fn of(id: &VmId, vm: &Vm, to: NodeId) -> Self {
         if vm.closure_at(to) == ClosureThere::Yes {
             return Self::Ready;
         }
         let told = vm.standbys.next.as_ref().filter(|next| next.node == to);
-        // A recovery gives every vm a higher last epoch, and leaves what is kept where and as it is.
+        // A recovery raises every VM's last epoch, but a `keep` VM continues at its old one.
         let epoch = match vm.run {
             Run::Placed { epoch, .. } => epoch,
             Run::Unplaced { .. } => vm.last_epoch,
@@ -54,7 +52,7 @@ mod tests {
     use crate::state_machine::state::HealthStatus;
 
     #[test]
-    fn a_copy_is_asked_for_at_the_epoch_that_runs_also_after_a_recovery() {
+    fn prefetch_uses_running_epoch_after_recovery() {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
         let mut kept = spec(100);
         kept.placement.on_partition = OnPartition::Keep;

@@ -1,4 +1,4 @@
-//! The planner's index against the rules said plainly, and against itself made anew.
+//! Property tests of the incremental planner against a rebuilt one, and against its explanations.
 
 use blixard_types::spec::Strategy as Order;
 use blixard_types::{Incarnation, Revision, Sha256Hash};
@@ -15,7 +15,7 @@ use crate::state_machine::version::SUPPORTED_VERSIONS;
 const NODES: u64 = 4;
 const VMS: u64 = 8;
 
-/// Something that happens to a cluster.
+/// A random event in a cluster.
 #[derive(Debug, Clone)]
 enum Happening {
     Deploy {
@@ -34,9 +34,9 @@ enum Happening {
     Report(u64, u8),
     PlaceAsPlanned,
     Place(u64, u64),
-    /// A host is to have a copy.
+    /// A host becomes the standby.
     Standby(u64, u64),
-    /// The next one has it.
+    /// The standby host finishes its prefetch.
     Prefetched(u64),
     Session {
         node: u64,
@@ -49,7 +49,7 @@ enum Happening {
     Back(u64),
     Incarnation,
     EndQuarantine,
-    /// Nothing is said of it by an event, and it takes its number.
+    /// A command that takes a revision but emits no event.
     Token,
 }
 
@@ -89,7 +89,7 @@ fn happenings() -> impl Strategy<Value = Happening> {
     ]
 }
 
-/// What a host is to run, and what it is to stop.
+/// The VMs that a host must run or stop.
 fn epochs(set: &AssignmentSet) -> Vec<(&VmId, Epoch, bool)> {
     let of = |(vm, one): (_, &Assignment)| (vm, one.epoch, one.intent == Intent::Stop);
     set.assignments.iter().map(|(vm, one)| of((vm, one))).collect()
@@ -99,13 +99,13 @@ fn name(vm: u64) -> String {
     format!("vm{vm}")
 }
 
-/// What a happening comes to; refusals are part of it.
+/// Applies a random event. Rejections are ignored.
 fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
     let authority = LeaderStamp { incarnation: cluster.state.incarnation(), term: 1 };
     let command = match *happening {
         Happening::Deploy { vm, memory_mib, label, near, far, pack, priority } => {
             let mut wanted = spec(memory_mib);
-            // 0 is none.
+            // 0 means no label.
             let labels = |number: u8| {
                 let some = Some(("app".to_owned(), number.to_string())).filter(|_| number > 0);
                 some.into_iter().collect::<BTreeMap<_, _>>()
@@ -125,7 +125,7 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
             let epoch = cluster.state.vms.get(&vm(&name(of))).map_or(Epoch(0), |vm| vm.last_epoch);
             Command::MoveVm { vm: vm(&name(of)), epoch }
         }
-        Happening::Report(vm, what) => return say(cluster, vm, what),
+        Happening::Report(vm, what) => return send_report(cluster, vm, what),
         Happening::PlaceAsPlanned => {
             for decided in planner.plan(&cluster.state, UnixMillis(u64::MAX)).placements {
                 cluster.ok(place(&decided.vm.to_string(), decided.node.0, decided.epoch.0));
@@ -176,8 +176,8 @@ fn happen(cluster: &mut Cluster, happening: &Happening, planner: &mut Planner) {
     cluster.arm();
 }
 
-/// The host that has a vm says something of it.
-fn say(cluster: &mut Cluster, of: u64, what: u8) {
+/// The VM's host sends a report.
+fn send_report(cluster: &mut Cluster, of: u64, what: u8) {
     let Some(Run::Placed { node, epoch, .. }) =
         cluster.state.vms.get(&vm(&name(of))).map(|vm| vm.run.clone())
     else {
@@ -208,7 +208,7 @@ fn cluster() -> Cluster {
 
 proptest! {
     #[test]
-    fn a_planner_that_follows_plans_like_one_made_anew(
+    fn incremental_planner_matches_rebuilt_planner(
         happenings in prop::collection::vec(happenings(), 1..60),
         looks in prop::collection::vec(any::<bool>(), 60),
     ) {
@@ -218,7 +218,7 @@ proptest! {
             if look {
                 let now = UnixMillis(u64::MAX);
                 prop_assert_eq!(planner.plan(&cluster.state, now), plan(&cluster.state, now));
-                // Asked again it says the same, and nothing was decided by asking.
+                // Planning again gives the same result, so planning has no side effects.
                 let again = planner.placements(&cluster.state, now);
                 prop_assert_eq!(again.placements, plan(&cluster.state, now).placements);
             }
@@ -226,7 +226,7 @@ proptest! {
     }
 
     #[test]
-    fn an_index_that_follows_grants_like_one_made_anew(
+    fn incremental_index_matches_rebuilt_index(
         happenings in prop::collection::vec(happenings(), 1..60),
         looks in prop::collection::vec(any::<bool>(), 60),
     ) {
@@ -243,12 +243,12 @@ proptest! {
                 for node in 1..=NODES {
                     let at = usize::try_from(node - 1).unwrap();
                     prop_assert_eq!(&index.assignments(&cluster.state, NodeId(node)), &now[at]);
-                    // Who has a closure besides may change without a word.
+                    // The sources of a closure may change without notification.
                     let told = match &touched {
                         Touched::All => true,
                         Touched::Hosts(hosts) => hosts.contains(&NodeId(node)),
                     };
-                    prop_assert!(told || epochs(&before[at]) == epochs(&now[at]), "host {} is not told", node);
+                    prop_assert!(told || epochs(&before[at]) == epochs(&now[at]), "host {} is not notified", node);
                 }
                 before = now;
             }
@@ -256,14 +256,14 @@ proptest! {
     }
 
     #[test]
-    fn copies_that_are_planned_are_accepted_and_then_nothing_is_left_to_change(
+    fn standby_plan_is_accepted_and_converges(
         happenings in prop::collection::vec(happenings(), 1..60),
     ) {
         let (mut cluster, mut planner) = (cluster(), Planner::default());
         for happening in &happenings {
             happen(&mut cluster, happening, &mut planner);
         }
-        // Each takes room on another host, in the planner's view of the next.
+        // Each standby copy reserves capacity, which affects the next choice.
         for _ in 0..VMS {
             let plan = planner.standbys(&cluster.state, None, usize::MAX);
             prop_assert_eq!(&plan, &Planner::of(&cluster.state).standbys(&cluster.state, None, usize::MAX));
@@ -275,7 +275,7 @@ proptest! {
     }
 
     #[test]
-    fn placements_that_are_planned_a_few_at_a_time_are_those_that_are_planned_at_once(
+    fn batched_placements_match_single_plan(
         happenings in prop::collection::vec(happenings(), 1..60),
         most in 1..4_usize,
     ) {
@@ -291,7 +291,7 @@ proptest! {
     }
 
     #[test]
-    fn the_host_that_is_chosen_is_the_one_that_the_reasons_speak_for(
+    fn chosen_host_matches_explanation(
         happenings in prop::collection::vec(happenings(), 1..60),
     ) {
         let (mut cluster, mut planner) = (cluster(), Planner::default());
@@ -299,7 +299,7 @@ proptest! {
             happen(&mut cluster, happening, &mut planner);
         }
         let made = plan(&cluster.state, UnixMillis(u64::MAX));
-        // Only what is decided first is decided in this state.
+        // Only the first placement is decided in exactly this state.
         if let Some(first) = made.placements.first() {
             let explanation = explain(&cluster.state, &first.vm, UnixMillis(u64::MAX)).unwrap();
             prop_assert_eq!(explanation.best, Some(first.node));
@@ -315,7 +315,7 @@ proptest! {
 }
 
 #[test]
-fn a_planner_that_is_far_behind_reads_all_anew() {
+fn planner_rebuilds_after_events_expire() {
     let (mut cluster, mut planner) = (cluster(), Planner::default());
     cluster.deploy("web", "a", spec(100));
     planner.plan(&cluster.state, UnixMillis(0));

@@ -1,4 +1,4 @@
-//! Which host is chosen, and the reasons that are given: scripts in, tables out.
+//! Which host is chosen, and the reasons that are reported.
 
 use std::fmt::Write as _;
 
@@ -39,14 +39,14 @@ fn constraint(label: &str, operator: ConstraintOperator, values: &[&str]) -> Con
     Constraint { label: label.to_owned(), operator, values }
 }
 
-/// A spec of 100 MiB, changed.
+/// A spec of 100 MiB, modified by `change`.
 fn wants(change: impl FnOnce(&mut Spec)) -> Spec {
     let mut spec = spec(100);
     change(&mut spec);
     spec
 }
 
-/// Deploys these one after another and places each as planned.
+/// Deploys the VMs in turn, and places each as planned.
 fn place_each(cluster: &mut Cluster, vms: &[(&str, Spec)]) {
     for (name, spec) in vms {
         cluster.deploy(name, "a", spec.clone());
@@ -56,14 +56,14 @@ fn place_each(cluster: &mut Cluster, vms: &[(&str, Spec)]) {
     }
 }
 
-/// Where each vm is.
+/// The host of each VM.
 fn map(cluster: &Cluster) -> String {
     let at = |vm: &Vm| vm.run.host().map_or("-".to_owned(), |node| node.to_string());
     let each = cluster.state.vms.iter().map(|(id, vm)| format!("{}:{}", id.name(), at(vm)));
     each.collect::<Vec<_>>().join(" ")
 }
 
-fn told(cluster: &Cluster, name: &str) -> String {
+fn explained(cluster: &Cluster, name: &str) -> String {
     let explanation = explain(&cluster.state, &vm(name), UnixMillis(0)).unwrap();
     let mut out = format!("best {:?}\n", explanation.best.map(|node| node.0));
     for verdict in explanation.verdicts {
@@ -76,7 +76,7 @@ fn told(cluster: &Cluster, name: &str) -> String {
 }
 
 #[test]
-fn terms_and_labels_of_a_host_are_kept() {
+fn host_policy_and_constraints_are_enforced() {
     let mut cluster = hosts([
         with_policy(1000, |policy| policy.hypervisors = [Hypervisor::Firecracker].into()),
         with_policy(1000, |policy| policy.tenants = ["shop".parse().unwrap()].into()),
@@ -96,7 +96,7 @@ fn terms_and_labels_of_a_host_are_kept() {
             ];
         }),
     );
-    insta::assert_snapshot!(told(&cluster, "web"), @"
+    insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n1: does not allow qemu
@@ -119,7 +119,7 @@ fn terms_and_labels_of_a_host_are_kept() {
 }
 
 #[test]
-fn room_is_counted_for_memory_processors_and_disk() {
+fn capacity_covers_memory_cpus_and_disk() {
     let mut small = facts(1000);
     small.disk_mib = Some(500);
     small.shared = [("data".parse().unwrap(), SharedStorage::Unfenced)].into();
@@ -144,7 +144,7 @@ fn room_is_counted_for_memory_processors_and_disk() {
 }
 
 #[test]
-fn vms_are_spread_or_packed_as_they_say() {
+fn strategy_spreads_or_packs_vms() {
     let mut out = String::new();
     for strategy in [Strategy::Spread, Strategy::Binpack] {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 300), (3, 1000)]);
@@ -160,7 +160,7 @@ fn vms_are_spread_or_packed_as_they_say() {
 }
 
 #[test]
-fn vms_go_to_those_they_like_and_away_from_those_they_do_not() {
+fn placement_follows_affinity_and_anti_affinity() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 900), (3, 800)]);
     let replica = || {
         wants(|spec| {
@@ -186,7 +186,7 @@ fn vms_go_to_those_they_like_and_away_from_those_they_do_not() {
         ],
     );
     insta::assert_snapshot!(map(&cluster), @"apart:2 near-3:3 near-any:1 near-none:2 web-1:1 web-2:2 web-3:3 web-4:1");
-    insta::assert_snapshot!(told(&cluster, "web-2"), @"
+    insta::assert_snapshot!(explained(&cluster, "web-2"), @"
     best Some(2)
     n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 5 }, 700 free
     n3: Points { preference: 0, affinity: 0, anti_affinity: -10, history: 0 }, 600 free
@@ -195,7 +195,7 @@ fn vms_go_to_those_they_like_and_away_from_those_they_do_not() {
 }
 
 #[test]
-fn vms_go_to_hosts_whose_labels_they_prefer_and_elsewhere_when_those_are_full() {
+fn preferred_hosts_fill_first() {
     let mut cluster = hosts([
         with_policy(1000, |policy| policy.labels = text(&[("old", "")])),
         with_policy(100, |policy| policy.labels = text(&[("disk", "ssd")])),
@@ -210,7 +210,7 @@ fn vms_go_to_hosts_whose_labels_they_prefer_and_elsewhere_when_those_are_full() 
         })
     };
     cluster.deploy("a", "a", choosy());
-    insta::assert_snapshot!(told(&cluster, "a"), @"
+    insta::assert_snapshot!(explained(&cluster, "a"), @"
     best Some(2)
     n2: Points { preference: 20, affinity: 0, anti_affinity: 0, history: 0 }, 100 free
     n3: Points { preference: 10, affinity: 0, anti_affinity: 0, history: 0 }, 100 free
@@ -221,12 +221,12 @@ fn vms_go_to_hosts_whose_labels_they_prefer_and_elsewhere_when_those_are_full() 
 }
 
 #[test]
-fn a_vm_comes_back_to_its_host_unless_it_has_failed_there() {
+fn vm_prefers_last_host_unless_it_failed_there() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 2000), (3, 1000)]);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(place("web", 1, 1));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
-    insta::assert_snapshot!(told(&cluster, "web"), @"
+    insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(1)
     n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 5 }, 1000 free
     n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 2000 free
@@ -234,17 +234,17 @@ fn a_vm_comes_back_to_its_host_unless_it_has_failed_there() {
     ");
     cluster.ok(place("web", 2, 2));
     cluster.ok(report(2, "web", 2, failed(1, "boom")));
-    insta::assert_snapshot!(told(&cluster, "web"), @"
+    insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(1)
     n1: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n3: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
     ");
-    // With nowhere else to go it is tried there again.
+    // Without an alternative, it is retried on the same host.
     cluster.deploy("web", "a", spec(1500));
     cluster.ok(place("web", 2, 3));
     cluster.ok(report(2, "web", 3, failed(2, "boom")));
-    insta::assert_snapshot!(told(&cluster, "web"), @"
+    insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(2)
     n2: Points { preference: 0, affinity: 0, anti_affinity: 0, history: -50 }, 2000 free
     n1: needs 1500 MiB of memory, 1000 free
@@ -253,7 +253,7 @@ fn a_vm_comes_back_to_its_host_unless_it_has_failed_there() {
 }
 
 #[test]
-fn of_many_hosts_some_are_named() {
+fn long_host_list_is_truncated() {
     let hosts: Vec<(u64, u64)> = (1..=20).map(|node| (node, 50)).collect();
     let mut cluster = Cluster::with_hosts(&hosts);
     cluster.deploy("web", "a", spec(100));
@@ -264,7 +264,7 @@ fn of_many_hosts_some_are_named() {
 }
 
 #[test]
-fn a_vm_that_fails_is_tried_on_every_host_before_it_comes_back_to_one() {
+fn failing_vm_tries_every_host_before_repeating() {
     let mut cluster = hosts([facts(1000), facts(900), facts(800)]);
     cluster.deploy("web", "a", spec(100));
     let mut tried = Vec::new();
@@ -277,13 +277,13 @@ fn a_vm_that_fails_is_tried_on_every_host_before_it_comes_back_to_one() {
         tried.push(node.0);
     }
     assert_eq!(tried, [1, 2, 3, 1]);
-    // Whoever asks again asks for a first try.
+    // `vm start` clears the failure history.
     cluster.ok(desired("web", Desired::Running));
     assert!(cluster.state.vms[&vm("web")].failed_on.is_empty());
 }
 
 #[test]
-fn a_vm_is_where_its_host_shares_what_it_asks_for() {
+fn vm_needs_host_that_allows_its_shares() {
     let sharing = |virtiofs, directory: &str, allowed| {
         let directories = [(directory.to_owned(), allowed)].into();
         with_policy(1000, |policy| policy.sharing = Sharing { virtiofs, directories })
@@ -297,7 +297,7 @@ fn a_vm_is_where_its_host_shares_what_it_asks_for() {
     ]);
     let shares = |source| wants(|spec| spec.shares = vec![share(source, ShareProtocol::Virtiofs)]);
     cluster.deploy("web", "a", shares("/srv/work"));
-    insta::assert_snapshot!(told(&cluster, "web"), @"
+    insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n1: does not let vms share /srv/work: `shared_directories` of its configuration does not name it

@@ -1,4 +1,4 @@
-//! Who keeps copies, and that a vm goes where its copy is unless another host is much better.
+//! The choice of standby hosts, and the preference for them at failover.
 
 use blixard_types::Spec;
 use blixard_types::spec::{OnPartition, Placement, VmKind, VolumeKind};
@@ -8,7 +8,7 @@ use super::*;
 use crate::fixture::{back, copied, lost, standby, vm, volume};
 use crate::state_machine::state::ClosureThere;
 
-/// This many hosts of 1000 MiB, each with this many vms of 100 MiB that run.
+/// `hosts` hosts of 1000 MiB, each running `vms` VMs of 100 MiB.
 fn cluster(hosts: u64, vms: u64) -> Cluster {
     let all: Vec<_> = (1..=hosts).map(|host| (host, 1000)).collect();
     let mut cluster = Cluster::with_hosts(&all);
@@ -31,7 +31,7 @@ fn changes(cluster: &Cluster) -> Vec<StandbyChange> {
     Planner::of(&cluster.state).standbys(&cluster.state, None, usize::MAX).changes
 }
 
-/// The leader's part until nothing is left to do; each host gets what it is to have. Gives how many changes were made.
+/// Applies standby changes and completes their prefetches until none is left. Returns the number of changes.
 fn settle(cluster: &mut Cluster) -> usize {
     let mut made = 0;
     loop {
@@ -48,7 +48,7 @@ fn settle(cluster: &mut Cluster) -> usize {
             }
             made += 1;
         }
-        assert!(made < 1000, "it never ends");
+        assert!(made < 1000, "the plan does not converge");
     }
 }
 
@@ -57,7 +57,7 @@ fn standby_of(cluster: &Cluster, name: &str) -> Option<u64> {
 }
 
 #[test]
-fn no_host_has_the_copies_of_all_and_those_of_one_host_are_on_many() {
+fn standby_copies_are_spread_over_hosts() {
     let mut cluster = cluster(30, 4);
     assert_eq!(settle(&mut cluster), 120);
     let mut copies: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
@@ -73,24 +73,24 @@ fn no_host_has_the_copies_of_all_and_those_of_one_host_are_on_many() {
 }
 
 #[test]
-fn a_host_that_keeps_copies_is_replaced_when_it_will_not_do_any_more_and_not_before() {
+fn standby_host_changes_only_when_ineligible() {
     let mut cluster = cluster(3, 1);
     settle(&mut cluster);
     let first = standby_of(&cluster, "vm-1-0").unwrap();
     let other = 5 - first;
-    // More room elsewhere is no reason for a transfer.
+    // More free capacity elsewhere does not justify a transfer.
     run_on(&mut cluster, "more", first, spec(500));
     settle(&mut cluster);
     assert_eq!(standby_of(&cluster, "vm-1-0"), Some(first));
     cluster.ok(lost(first));
-    assert_eq!(settle(&mut cluster), 1, "only vm 1 has lost its copy");
+    assert_eq!(settle(&mut cluster), 1, "only one VM has lost its copy");
     assert_eq!(standby_of(&cluster, "vm-1-0"), Some(other));
     cluster.ok(back(first));
     assert_eq!(standby_of(&cluster, "vm-1-0"), Some(other));
 }
 
 #[test]
-fn a_vm_that_no_other_host_could_take_has_no_copy_and_tasks_and_pinned_ones_neither() {
+fn immovable_vms_get_no_standby_copy() {
     let mut cluster = cluster(2, 0);
     run_on(&mut cluster, "large", 1, spec(900));
     run_on(&mut cluster, "task", 1, Spec { kind: VmKind::Task, ..spec(1) });
@@ -99,14 +99,14 @@ fn a_vm_that_no_other_host_could_take_has_no_copy_and_tasks_and_pinned_ones_neit
     run_on(&mut cluster, "stays", 1, Spec { placement: stays, ..spec(1) });
     run_on(&mut cluster, "other", 2, spec(500));
     assert_eq!(changes(&cluster), []);
-    // What has one and comes to need none gives it up.
+    // A VM that no longer needs its copy releases it.
     cluster.ok(standby("task", 1, Some(2)));
     let released = changes(&cluster);
     assert_eq!(released, [StandbyChange { vm: vm("task"), epoch: Epoch(1), node: None }]);
 }
 
 #[test]
-fn a_look_at_a_few_goes_on_after_them() {
+fn standby_planning_resumes_after_last_vm() {
     let cluster = cluster(3, 2);
     let mut planner = Planner::default();
     let (mut after, mut seen) = (None, Vec::new());
@@ -121,7 +121,7 @@ fn a_look_at_a_few_goes_on_after_them() {
     assert_eq!(seen, [4, 2]);
 }
 
-/// `web` has lost host 1; host 2 has a copy, and the others this much memory.
+/// `web` has lost host 1. Host 2 has a copy and `has` MiB, and host 3 has `other` MiB.
 fn lost_with_a_copy(has: u64, other: u64, change: impl FnOnce(&mut Spec)) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, has), (3, other)]);
     let mut wanted = spec(100);
@@ -134,16 +134,16 @@ fn lost_with_a_copy(has: u64, other: u64, change: impl FnOnce(&mut Spec)) -> Clu
 }
 
 #[test]
-fn a_vm_goes_where_its_copy_is_unless_that_lacks_room_or_another_is_much_better() {
+fn failover_prefers_standby_unless_much_worse() {
     let goes = |cluster: &Cluster| {
         let placed = plan(&cluster.state, UnixMillis(0)).placements;
         let explained = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap();
-        assert_eq!(explained.best, placed.first().map(|one| one.node), "the reasons say the same");
+        assert_eq!(explained.best, placed.first().map(|one| one.node), "the explanation agrees");
         placed[0].node.0
     };
     assert_eq!(goes(&lost_with_a_copy(600, 1000, |_| {})), 2);
-    assert_eq!(goes(&lost_with_a_copy(400, 1000, |_| {})), 3, "it has less than half as much room");
-    assert_eq!(goes(&lost_with_a_copy(50, 80, |spec| spec.resources.memory_mib = 60)), 3, "it has no room");
+    assert_eq!(goes(&lost_with_a_copy(400, 1000, |_| {})), 3, "host 2 has less than half the free memory");
+    assert_eq!(goes(&lost_with_a_copy(50, 80, |spec| spec.resources.memory_mib = 60)), 3, "the VM does not fit on host 2");
     let avoids = |spec: &mut Spec| {
         spec.placement.anti_affinity = [("app".to_owned(), "db".to_owned())].into();
     };
@@ -151,7 +151,7 @@ fn a_vm_goes_where_its_copy_is_unless_that_lacks_room_or_another_is_much_better(
     assert_eq!(goes(&cluster), 2);
     let labelled = Spec { labels: [("app".to_owned(), "db".to_owned())].into(), ..spec(1) };
     run_on(&mut cluster, "db", 2, labelled);
-    assert_eq!(goes(&cluster), 3, "it avoids who is there");
+    assert_eq!(goes(&cluster), 3, "anti-affinity excludes host 2");
     let verdicts = explain(&cluster.state, &vm("web"), UnixMillis(0)).unwrap().verdicts;
     let there =
         |node| verdicts.iter().find(|one| one.node == NodeId(node)).unwrap().result.clone().unwrap().closure;

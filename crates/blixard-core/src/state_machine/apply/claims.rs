@@ -1,7 +1,7 @@
-//! Claims: what a runner fixes at evaluation and only one vm of the cluster can have.
+//! Claims: resources that are fixed in a runner at evaluation and that only one VM may have.
 //!
-//! They are unique in the cluster and not only on a host, so that any vm can be placed on any host. A vm has
-//! the claims of the generation it should run, and for as long as a run has not ended also of the one that runs.
+//! They are unique across the cluster, not just on a host, so that any VM can be placed on any host. A VM holds the
+//! claims of its target generation, and those of its running generation until that run ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use super::Rejection;
 use crate::state_machine::state::{ClusterState, Deletion, Vm};
 
 impl ClusterState {
-    /// What vms of these specs claim must belong to no vm that keeps it.
+    /// Checks that the claims of these specs are not held by other VMs.
     pub(super) fn check_claims(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
         let mut owners: BTreeMap<Claim, &VmId> = BTreeMap::new();
         for (id, vm) in &self.vms {
@@ -34,9 +34,9 @@ impl ClusterState {
         Ok(())
     }
 
-    /// What [`Self::check_claims`] says of a vm that is to run `then` again instead of `now`. Many may return at once, so
-    /// that a list of all claims is made only where it matters: what `now` claims no other vm is to run, but some may
-    /// still run what they had before.
+    /// Whether [`Self::check_claims`] would allow a VM to roll back from `now` to `then`. Many VMs can roll back at
+    /// once, so the full check is avoided where possible: no other VM targets the claims of `now`, although one may
+    /// still run an older generation with them.
     pub(super) fn may_return(&self, id: &VmId, now: &Spec, then: &Spec) -> bool {
         let claims = then.claims();
         let goes_on = |vm: &Vm| {
@@ -52,8 +52,7 @@ impl ClusterState {
         self.target_spec(vm).filter(|_| vm.deletion == Deletion::Keep)
     }
 
-    /// The spec of the run that has not ended. Before a host has spoken of its placement, nothing runs but
-    /// what is wanted.
+    /// The spec of the current run. Until the host has reported, that can only be the target generation.
     fn running_spec(&self, vm: &Vm) -> Option<&Spec> {
         vm.run.host()?;
         match vm.run.generation() {

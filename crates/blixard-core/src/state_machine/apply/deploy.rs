@@ -1,4 +1,4 @@
-//! A deployment: new generations of vms.
+//! Applies a deployment: adds new generations of VMs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -44,8 +44,8 @@ impl ClusterState {
         vms.map(|(definition, &digest)| self.define(deploy, definition, digest, context)).collect()
     }
 
-    /// A reference is taken only from a node that builds. As long as no builder has made its key known
-    /// (in logs of before there were keys, and at the very beginning) there is nothing to check with.
+    /// Closures are accepted only with a builder's signature. Until a builder has published its key, there is nothing
+    /// to verify against, and an unsigned deployment is accepted.
     fn check_builder(&self, deploy: &Deploy) -> Result<(), Rejection> {
         let builds = |node: &Node| node.roles.contains(&Role::Builder);
         let Some(signature) = &deploy.builder else {
@@ -81,7 +81,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Another flake may have taken the vm over since its own one was looked at.
+    /// Rejects a deletion if another flake has taken the VM over since the caller evaluated its own.
     pub(super) fn check_source(&self, vm: &VmId, source: Option<&SourceId>) -> Result<(), Rejection> {
         let owner = self.vms.get(vm).map(|present| &present.source);
         match (owner, source) {
@@ -93,7 +93,8 @@ impl ClusterState {
         }
     }
 
-    /// A vm that was deployed since its flake was looked at stays: what was looked at may be an older commit, which lacks it.
+    /// Rejects the deletion of a VM that was deployed after `base_revision`. The caller may have evaluated an older
+    /// commit that lacks it.
     pub(super) fn check_seen(&self, vm: &VmId, base_revision: Option<Revision>) -> Result<(), Rejection> {
         let present = self.vms.get(vm).zip(base_revision);
         let Some((generation, newest)) =
@@ -104,8 +105,8 @@ impl ClusterState {
         Err(Rejection::DeployedMeanwhile { vm: vm.clone(), generation, by: newest.by })
     }
 
-    /// Nobody replaces what somebody else has deployed while they were building: they could not know of it
-    /// (docs/adr/0088-two-deployments-at-once.md).
+    /// Rejects a deployment that would replace a generation added after its base revision, which the caller could not
+    /// know about. See docs/design/deployments.md.
     fn check_unseen(&self, deploy: &Deploy, definition: &VmDefinition, vm: &Vm) -> Result<(), Rejection> {
         let unseen = deploy.base_revision.and_then(|base_revision| vm.newer_than(base_revision));
         let Some((generation, newest)) = unseen else { return Ok(()) };
@@ -131,12 +132,13 @@ impl ClusterState {
         let same =
             |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
         if vm.target_generation().is_some_and(same) {
-            // The newest generation says on which machine the path is that defines it.
+            // The principal of the newest generation identifies the node whose local path defines the VM.
             let taken_over = before != deploy.source || deploy.take_over == TakeOver::Allow;
             if let Some(mut newest) = vm.generations.last_entry().filter(|_| taken_over) {
                 newest.get_mut().by = context.by;
             }
-            // Who builds it now has it, and has signed for it; the builder of before may be gone for good.
+            // Record the new builder, which has the closure and has signed it. The previous one may be gone
+            // permanently.
             let (generation, by) = (vm.target, deploy.builder.as_ref().map(|signature| signature.node));
             if let Some(known) = vm.generations.get_mut(&generation)
                 && let Some(node) = by
@@ -163,9 +165,9 @@ impl ClusterState {
         runs_next(vm, definition.spec.keeps_in_partition());
         vm.generations.insert(number, generation);
         (vm.target, vm.preparing, vm.rollback) = (number, None, None);
-        // A new generation is a new try: what failed before says nothing of it.
+        // Failures of earlier generations do not count against a new one.
         vm.reset_failures();
-        // One that still runs keeps its claims, so it is not forgotten. Nor is the one that this may return to.
+        // Never prune the running generation, which holds its claims, or the rollback target.
         let needed = [vm.run.generation(), vm.last_healthy()];
         while vm.generations.len() > GENERATIONS_KEPT
             && let Some(oldest) = vm.generations.keys().copied().find(|&one| !needed.contains(&Some(one)))
@@ -178,7 +180,7 @@ impl ClusterState {
         DeployedVm { vm: id, generation: number, change }
     }
 
-    /// Forgets the specs that no kept generation and no evaluation refers to.
+    /// Removes the specs that no generation or cached evaluation refers to.
     pub(super) fn drop_unused_specs(&mut self) {
         let generations = self.vms.values().flat_map(|vm| vm.generations.values());
         let specs = generations.map(|generation| generation.spec);

@@ -1,12 +1,12 @@
-//! Remembering evaluations.
+//! Adds entries to the evaluation cache.
 
 use super::ApplyContext;
 use crate::state_machine::command::{CacheEvaluation, Outcome};
 use crate::state_machine::state::{ClusterState, Evaluation};
 
 impl ClusterState {
-    /// Remembers an evaluation, if the state still has its specs: they come with the deployment that was
-    /// made of it, and a vm may have been deleted since.
+    /// Caches an evaluation, provided that the state still has its specs. They arrive with the deployment, and a VM may
+    /// have been deleted since.
     pub(super) fn remember_evaluation(
         &mut self,
         remember: &CacheEvaluation,

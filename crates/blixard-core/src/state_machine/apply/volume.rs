@@ -10,7 +10,7 @@ use super::lifecycle::try_again;
 use super::{ApplyContext, Rejection, VolumeRejection as Refused};
 use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand};
 use crate::state_machine::state::{
-    ClusterState, Creation, EventKind, Hold, Phase, Run, Unplaced, Vm, Volume, VolumeDisposition,
+    ClusterState, Creation, EventKind, PinReason, Phase, Run, Unplaced, Vm, Volume, VolumeDisposition,
 };
 
 /// A volume that is larger than its vm's flake asks, as after a commit that is taken back.
@@ -130,8 +130,8 @@ impl ClusterState {
         let host = pin.node;
         let Some(name) = pin.volumes.into_iter().next() else { return Ok(()) };
         Err(match pin.hold {
-            Hold::Has => Refused::Elsewhere { id: named(id, &name), host, node }.into(),
-            Hold::MayWrite => Refused::MayBeWritten { host, name }.into(),
+            PinReason::Has => Refused::Elsewhere { id: named(id, &name), host, node }.into(),
+            PinReason::MayWrite => Refused::MayBeWritten { host, name }.into(),
         })
     }
 

@@ -77,12 +77,12 @@ pub struct Pin {
     /// The volumes that are there.
     pub volumes: BTreeSet<VolumeName>,
     /// What holds it there.
-    pub hold: Hold,
+    pub hold: PinReason,
 }
 
 /// What holds a vm on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hold {
+pub enum PinReason {
     /// Its volumes are there.
     Has,
     /// It was lost, and may still write to what all hosts see.
@@ -132,10 +132,10 @@ impl ClusterState {
         let recorded: Vec<(VolumeName, NodeId)> = recorded.collect();
         if let Some(&(_, node)) = recorded.first() {
             let volumes = recorded.into_iter().filter(|(_, on)| *on == node).map(|(name, _)| name).collect();
-            return Some(Pin { node, volumes, hold: Hold::Has });
+            return Some(Pin { node, volumes, hold: PinReason::Has });
         }
         let (node, volumes) = self.may_be_written(vm, spec)?;
-        Some(Pin { node, volumes, hold: Hold::MayWrite })
+        Some(Pin { node, volumes, hold: PinReason::MayWrite })
     }
 
     /// The shared volumes of a spec that the vm's lost host may still write to: what was killed with its lease may

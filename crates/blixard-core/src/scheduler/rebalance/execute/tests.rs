@@ -167,7 +167,7 @@ fn rebalance_must_name_existing_placements() {
         assert_eq!(cluster.state.rebalancing, None);
         refused.to_string()
     };
-    assert_eq!(refused(&mut cluster, vec![(vm("nobody"), Epoch(1))]), "VM default/ghost does not exist");
+    assert_eq!(refused(&mut cluster, vec![(vm("ghost"), Epoch(1))]), "VM default/ghost does not exist");
     assert_eq!(
         refused(&mut cluster, vec![(vm("a"), Epoch(1)), (vm("b"), Epoch(2))]),
         "VM default/b is not at epoch 2 on node 1"

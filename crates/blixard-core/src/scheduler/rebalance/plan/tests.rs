@@ -46,7 +46,7 @@ fn fuller_host_sheds_as_few_vms_as_possible() {
         runs(&mut cluster, name, 1, spec(memory));
     }
     insta::assert_snapshot!(shown(&cluster), @"
-    default/b n1 -> n2: its host is 80 % full, the other 0 %; 40 % and 40 % with it there
+    default/b n1 -> n2: memory use goes from 80 % to 40 % on its host, and from 0 % to 40 % on the other
     n1 80 % -> 40 %; n2 0 % -> 40 %;
     ");
 }
@@ -101,8 +101,8 @@ fn moves_follow_affinity_and_anti_affinity() {
     runs(&mut cluster, "cache", 1, near);
     runs(&mut cluster, "db", 2, spec(10));
     insta::assert_snapshot!(shown(&cluster), @"
-    default/cache n1 -> n2: +10 points by affinities there, +0 here
-    default/web-1 n1 -> n2: +0 points by affinities there, -10 here
+    default/cache n1 -> n2: its affinity score improves from +0 to +10
+    default/web-1 n1 -> n2: its affinity score improves from -10 to +0
     n1 3 % -> 1 %; n2 1 % -> 3 %;
     ");
 }
@@ -121,7 +121,7 @@ fn preference_outranks_memory_balance() {
     runs(&mut cluster, "b", 2, prefers(400));
     runs(&mut cluster, "c", 2, prefers(400));
     insta::assert_snapshot!(shown(&cluster), @"
-    default/a n1 -> n2: +10 points by affinities there, +0 here
+    default/a n1 -> n2: its affinity score improves from +0 to +10
     n1 10 % -> 0 %; n2 80 % -> 90 %;
     ");
 }
@@ -212,7 +212,7 @@ proptest! {
         }
         let planned = plan(&cluster.state);
         let mut names: Vec<_> = planned.moves.iter().map(|one| one.vm.clone()).collect();
-        let foretold: Vec<_> = planned.moves.iter().map(|one| (one.vm.clone(), one.to)).collect();
+        let predicted: Vec<_> = planned.moves.iter().map(|one| (one.vm.clone(), one.to)).collect();
         names.sort();
         names.dedup();
         prop_assert_eq!(names.len(), planned.moves.len(), "a VM moves twice");
@@ -223,7 +223,7 @@ proptest! {
         let worst = |of: fn(&(Share, Share)) -> Share| planned.hosts.values().map(of).max();
         let for_room = planned.moves.iter().all(|one| matches!(one.reason, MoveReason::FreeCapacity { .. }));
         prop_assert!(!for_room || worst(|share| share.1) <= worst(|share| share.0), "it is no better");
-        prop_assert_eq!(carry_out(&mut cluster, &planned.moves), foretold);
+        prop_assert_eq!(carry_out(&mut cluster, &planned.moves), predicted);
         prop_assert!(cluster.state.rebalancing.is_none());
         let then: BTreeMap<_, _> = plan(&cluster.state).hosts.iter().map(|(&node, share)| (node, share.0)).collect();
         let said: BTreeMap<_, _> = planned.hosts.iter().map(|(&node, share)| (node, share.1)).collect();

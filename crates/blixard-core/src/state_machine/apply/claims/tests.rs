@@ -7,7 +7,7 @@ use crate::fixture::{
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::state::{Desired, GENERATIONS_KEPT, HealthStatus, VmReport};
 
-/// A spec with a tap of this name and address.
+/// A spec with a tap of this name and MAC address.
 fn with_tap(id: &str, mac: &str) -> Spec {
     let mut spec = spec(10);
     let (id, mac) = (id.to_owned(), mac.to_owned());
@@ -39,7 +39,7 @@ fn refused(cluster: &mut Cluster, name: &str, spec: Spec, why: &Rejection) {
 }
 
 #[test]
-fn what_one_vm_claims_no_other_gets_on_any_host() {
+fn claims_are_exclusive_across_hosts() {
     let mut cluster = cluster();
     refused(&mut cluster, "db", with_tap("vm-a", &mac(2)), &claimed("db", "the interface vm-a", "web"));
     let shouted = mac(1).to_uppercase();
@@ -49,7 +49,7 @@ fn what_one_vm_claims_no_other_gets_on_any_host() {
 }
 
 #[test]
-fn two_vms_of_one_deployment_do_not_share_a_claim() {
+fn claims_are_exclusive_within_deployment() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut specs = [spec(10), spec(10)];
     for spec in &mut specs {
@@ -62,7 +62,7 @@ fn two_vms_of_one_deployment_do_not_share_a_claim() {
 }
 
 #[test]
-fn an_interface_inside_of_the_hypervisor_claims_nothing() {
+fn user_mode_interface_claims_nothing() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let user = || {
         let mut spec = with_tap("qemu", &mac(1));
@@ -74,14 +74,14 @@ fn an_interface_inside_of_the_hypervisor_claims_nothing() {
 }
 
 #[test]
-fn a_vm_keeps_the_claims_of_what_it_runs_until_that_has_ended() {
+fn running_generation_keeps_its_claims() {
     let mut cluster = cluster();
     cluster.ok(report(1, "web", 1, starting(1)));
     cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
     cluster.deploy("web", "r2", with_tap("vm-b", &mac(2)));
     let taken = claimed("db", "the interface vm-a", "web");
     refused(&mut cluster, "db", with_tap("vm-a", &mac(3)), &taken);
-    // It may return to what it had.
+    // It may take its own claims back.
     cluster.deploy("web", "r3", with_tap("vm-a", &mac(1)));
     cluster.deploy("web", "r4", with_tap("vm-b", &mac(2)));
     // Its host has replaced the run.
@@ -90,7 +90,7 @@ fn a_vm_keeps_the_claims_of_what_it_runs_until_that_has_ended() {
 }
 
 #[test]
-fn a_stopped_vm_keeps_its_claims_and_a_deleted_one_until_its_run_has_ended() {
+fn stopped_and_deleting_vms_keep_their_claims() {
     let mut cluster = cluster();
     cluster.ok(report(1, "web", 1, starting(1)));
     cluster.ok(desired("web", Desired::Stopped));
@@ -103,7 +103,7 @@ fn a_stopped_vm_keeps_its_claims_and_a_deleted_one_until_its_run_has_ended() {
 }
 
 #[test]
-fn a_generation_that_runs_is_not_forgotten_however_many_follow() {
+fn running_generation_is_never_pruned() {
     let mut cluster = cluster();
     cluster.ok(report(1, "web", 1, starting(1)));
     for number in 0..2 * GENERATIONS_KEPT {
