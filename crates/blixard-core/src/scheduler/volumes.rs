@@ -53,6 +53,7 @@ impl Tie {
     }
 }
 
+/// A node's name. The text for a removed node can be stored in a `Rejection`, so it must not change.
 pub(super) fn name(state: &ClusterState, node: NodeId) -> String {
     let known = state.nodes.get(&node);
     known.map_or_else(|| format!("the removed node {node}"), |node| node.name.to_string())

@@ -156,7 +156,7 @@ fn vm_without_destination_stays_until_deadline() {
     default/a leaves at 1
     default/b leaves at 1
     default/c leaves at 1
-    default/d stays: no host will do: n1: takes no new vms; n2: needs 100 MiB of memory, 0 free; n3: needs 100 MiB of memory, 0 free
+    default/d stays: no eligible node: n1: accepts no new VMs; n2: needs 100 MiB of memory, 0 free; n3: needs 100 MiB of memory, 0 free
     again at 5000
     ");
     insta::assert_snapshot!(shown(&cluster, 5000), @"
@@ -186,7 +186,7 @@ fn moving_vms_keep_their_reserved_capacity() {
     cluster.ok(eligibility(2, Eligibility::Cordoned));
     insta::assert_snapshot!(shown(&cluster, 0), @"
     default/b stays: stopping
-    default/c stays: no host will do: n1: takes no new vms; n2: takes no new vms; n3: needs 100 MiB of memory, 0 free
+    default/c stays: no eligible node: n1: accepts no new VMs; n2: accepts no new VMs; n3: needs 100 MiB of memory, 0 free
     ");
 }
 

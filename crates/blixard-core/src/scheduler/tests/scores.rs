@@ -100,10 +100,10 @@ fn host_policy_and_constraints_are_enforced() {
     best Some(5)
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n1: does not allow qemu
-    n2: takes no vms of the tenant default
-    n3: does not meet: label zone in [a, c]
-    n4: does not meet: label old absent
-    n6: does not meet: label zone in [a, c]
+    n2: does not accept VMs of tenant default
+    n3: does not match the constraint: label zone in [a, c]
+    n4: does not match the constraint: label old absent
+    n6: does not match the constraint: label zone in [a, c]
     ");
     cluster.deploy(
         "db",
@@ -138,8 +138,8 @@ fn capacity_covers_memory_cpus_and_disk() {
     insta::assert_snapshot!(shown(&cluster.state, 0), @"
     default/elsewhere -> 2 at 1
     default/fits -> 2 at 1
-    default/large: no host will do: n1: needs 1 vcpus, 0 free; n2: needs 501 MiB of disk, 0 free
-    default/wide: no host will do: n1: needs 65 vcpus, 0 free; n2: needs 65 vcpus, 62 free
+    default/large: no eligible node: n1: needs 1 vCPU, 0 free; n2: needs 501 MiB of disk, 0 free
+    default/wide: no eligible node: n1: needs 65 vCPUs, 0 free; n2: needs 65 vCPUs, 62 free
     ");
 }
 
@@ -300,14 +300,14 @@ fn vm_needs_host_that_allows_its_shares() {
     insta::assert_snapshot!(explained(&cluster, "web"), @"
     best Some(5)
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
-    n1: does not let vms share /srv/work: `shared_directories` of its configuration does not name it
-    n2: does not let vms share /srv/work: `shared_directories` of its configuration does not name it
-    n3: shares /srv/work with vms that only read it: set `readOnly` of the share, or `writable` on the host
-    n4: has no virtiofsd, by which the vm shares directories
+    n1: does not allow sharing /srv/work: add it to the host's `shared_directories`
+    n2: does not allow sharing /srv/work: add it to the host's `shared_directories`
+    n3: shares /srv/work read-only: set `readOnly` on the share, or `writable` on the host
+    n4: has no virtiofsd, which the VM's shares require
     ");
     cluster.deploy("db", "a", shares("/etc"));
     insta::assert_snapshot!(shown(&cluster.state, 0), @"
     default/web -> 5 at 1
-    default/db: no host will do: n1: does not let vms share /etc: `shared_directories` of its configuration does not name it; n2: does not let vms share /etc: `shared_directories` of its configuration does not name it; n3: does not let vms share /etc: `shared_directories` of its configuration does not name it; n4: does not let vms share /etc: `shared_directories` of its configuration does not name it; n5: does not let vms share /etc: `shared_directories` of its configuration does not name it
+    default/db: no eligible node: n1: does not allow sharing /etc: add it to the host's `shared_directories`; n2: does not allow sharing /etc: add it to the host's `shared_directories`; n3: does not allow sharing /etc: add it to the host's `shared_directories`; n4: does not allow sharing /etc: add it to the host's `shared_directories`; n5: does not allow sharing /etc: add it to the host's `shared_directories`
     ");
 }

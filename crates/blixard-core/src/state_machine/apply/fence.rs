@@ -1,4 +1,5 @@
-//! Hosts that are silent, lost and back; leases; incarnations. The rules are those of [`crate::fencing`].
+//! Applies fencing commands: lost and returning hosts, lease timings and incarnations. [`crate::fencing`] explains the
+//! rules.
 
 use blixard_types::{CertificateSerial, DaemonId, Epoch, Incarnation, NodeId, Revision, VmId};
 
@@ -11,11 +12,11 @@ use crate::state_machine::state::{
     Quarantine, Role, Run, Unplaced, Vm,
 };
 
-/// Epochs of an incarnation, and certificates; each begins this much after the one before, so that the number says which
-/// incarnation it belongs to, and what an earlier one has given can never be one that counts.
+/// Size of each incarnation's range of epochs and certificate serials. A number identifies its incarnation, so one
+/// issued by an earlier incarnation is never valid in a later one.
 const NUMBERS_PER_INCARNATION: u64 = 1 << 24;
 
-/// What the numbers of an incarnation are above.
+/// The exclusive lower bound of an incarnation's numbers.
 fn floor_of(incarnation: Incarnation) -> u64 {
     incarnation.0.saturating_sub(1).saturating_mul(NUMBERS_PER_INCARNATION)
 }
@@ -31,10 +32,10 @@ impl ClusterState {
             FenceCommand::NodeBack { node, stamp } => self.node_back(node, stamp, context),
             FenceCommand::DeclareLost { node } => self.declare_lost(node, context),
             FenceCommand::FenceArmed { node, daemon, held } => self.fence_armed(node, daemon, held, context),
-            FenceCommand::SetLeaseTimings { timings } => self.set_lease_times(timings, context),
+            FenceCommand::SetLeaseTimings { timings } => self.set_lease_timings(timings, context),
             FenceCommand::CommitLeaseTimings { stamp, since } => {
                 self.check_leader_stamp(stamp, context)?;
-                // Who has waited for one change has not waited for the next.
+                // The wait for one change does not count for the next.
                 if since != self.fencing.pending_change_since {
                     return Ok(Outcome::Unchanged);
                 }
@@ -51,15 +52,15 @@ impl ClusterState {
             }
             FenceCommand::Drain { node, max_parallel, within_ms } => {
                 let deadline = within_ms.map(|ms| UnixMillis(context.at.0.saturating_add(ms)));
-                self.set_admission(node, Eligibility::Draining { max_parallel, deadline }, context)
+                self.set_eligibility(node, Eligibility::Draining { max_parallel, deadline }, context)
             }
             FenceCommand::SetEligibility { node, eligibility } => {
-                self.set_admission(node, eligibility, context)
+                self.set_eligibility(node, eligibility, context)
             }
         }
     }
 
-    /// What one leader has waited for, the next one has not.
+    /// A timeout that one leader has waited out does not count under the next (lease rule R6).
     fn check_leader_stamp(&self, stamp: LeaderStamp, context: ApplyContext) -> Result<(), Rejection> {
         let now = LeaderStamp { incarnation: self.incarnation(), term: context.term };
         if stamp == now { Ok(()) } else { Err(Rejection::OtherLeadership { term: stamp.term }) }
@@ -80,14 +81,14 @@ impl ClusterState {
         if host.presence == Presence::Lost {
             return Ok(Outcome::Unchanged);
         }
-        // Without a deadline silence says nothing; only a person can say that the machine is off.
+        // Without a deadline, missed heartbeats prove nothing. Only an operator can confirm that the host is off.
         if host.presence == Presence::Present && host.fence != Fence::Armed {
             return Err(Rejection::NoDeadline { node });
         }
         let declared = host.presence == Presence::DeclaredLost;
         host.presence = Presence::Lost;
         self.note(context, EventKind::NodeLost { node });
-        // Of what may be either, a lease says nothing; with a person's word nothing of it is left.
+        // Lease expiry only ends fenced VMs. The operator's confirmation also ends those that may keep running.
         let over = |which| which == InPartition::Stops || declared;
         self.end_placements(Some(node), over, context);
         Ok(context.changed())
@@ -112,8 +113,8 @@ impl ClusterState {
         }
     }
 
-    /// What is kept in a partition has no lease to wait for: the person's word ends it. What stops, or may,
-    /// still waits for the silence that `NodeLost` stands for, unless that has come before.
+    /// `keep` VMs have no lease to wait for, so the operator's confirmation ends them immediately. VMs that are or may
+    /// be fenced wait for `NodeLost`, unless that has already happened (lease rule R11).
     fn declare_lost(&mut self, node: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let host = self.known_node(node)?;
         let (newly, waited) = (host.presence == Presence::Present, host.presence == Presence::Lost);
@@ -125,7 +126,7 @@ impl ClusterState {
         Ok(if newly || ended > 0 { context.changed() } else { Outcome::Unchanged })
     }
 
-    /// Ends the epochs of the vms of a host, or of all, that a partition has one of these meanings for.
+    /// Ends the epochs of the VMs on one host, or on all hosts, whose partition behaviour matches `which`.
     fn end_placements(
         &mut self,
         of: Option<NodeId>,
@@ -159,7 +160,7 @@ impl ClusterState {
         if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
             return Err(Rejection::StaleSession { node });
         }
-        // Only grants from here on have a deadline; an older word is of a time when there was one host.
+        // Only grants from `since` onwards have a deadline. An older one dates from when there was one host.
         if since.is_none_or(|since| held < since) {
             return Err(Rejection::NoDeadline { node });
         }
@@ -171,7 +172,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    fn set_lease_times(
+    fn set_lease_timings(
         &mut self,
         timings: LeaseTimings,
         context: ApplyContext,
@@ -183,7 +184,7 @@ impl ClusterState {
         if self.fencing.pending_change.is_some() {
             return Err(Rejection::TimingChangePending);
         }
-        // What nobody can hold needs no waiting for: a young cluster gets the times of its configuration.
+        // There is no wait if no lease can be outstanding, so a new cluster uses its configured timings immediately.
         self.fencing.pending_change_since = context.revision;
         self.fencing.pending_change = self.fencing.may_be_held().then_some(self.fencing.timings);
         self.fencing.max_heartbeat_timeout_ms =
@@ -213,7 +214,7 @@ impl ClusterState {
         self.fencing.quarantine = Quarantine::Waiting;
         self.note(context, EventKind::IncarnationBegun { incarnation });
         self.end_placements(None, |which| which == InPartition::Stops, context);
-        // Every daemon says hello again: what it said before, it said to another incarnation.
+        // Sessions belong to the previous incarnation, so every daemon must open a new one.
         self.nodes.values_mut().for_each(|node| node.session = None);
         let floor = Epoch(floor_of(incarnation));
         self.retired_epoch = self.retired_epoch.max(floor);
@@ -226,10 +227,10 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// What was lost may be found again, and would not know that it was: no certificate of it counts, no token gets
-    /// it another one, and no group takes it for a server. It stays known for the volumes that it has, until it is
-    /// removed. The survivor may not know of all of it: nodes that have joined since, and certificates that were given
-    /// since, have numbers that no node and no certificate get from now on.
+    /// Cuts off the other nodes, which may come back without knowing about the recovery. Their certificates and all
+    /// tokens are revoked, and they lose the server role. They stay listed, for their volumes, until they are removed.
+    /// The survivor may not know recent nodes and certificates, so new IDs and serials skip past any that could have
+    /// been issued.
     fn cut_off_all_but(&mut self, survivor: NodeId, incarnation: Incarnation) {
         for (_, node) in self.nodes.iter_mut().filter(|(id, _)| **id != survivor) {
             node.certificates.clear();
@@ -238,11 +239,12 @@ impl ClusterState {
         let registry = &mut self.registry;
         registry.tokens.clear();
         registry.highest_serial = registry.highest_serial.max(CertificateSerial(floor_of(incarnation)));
-        // People read these. Where two recoveries of one state give the same, their certificates differ.
+        // Node IDs are shown to users, so they stay small. If two recoveries issue the same ID, the certificates
+        // differ.
         registry.highest_node = registry.highest_node.max(NodeId(incarnation.0));
     }
 
-    fn set_admission(
+    fn set_eligibility(
         &mut self,
         node: NodeId,
         eligibility: Eligibility,
@@ -257,7 +259,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Whether a host may be given something to run, as far as leases are concerned.
+    /// Checks that leases and the host's state allow a placement on it.
     pub(super) fn check_fence(&self, vm: &Vm, node: NodeId, host: &Node) -> Result<(), Rejection> {
         if self.fencing.quarantine == Quarantine::Waiting {
             return Err(Rejection::Quarantine);
@@ -274,7 +276,7 @@ impl ClusterState {
         }
     }
 
-    /// Keeps what is known of leases in step with the number of hosts.
+    /// Turns lease deadlines on or off according to the number of hosts.
     pub(super) fn review_fencing(&mut self, context: ApplyContext) {
         let hosts: Vec<NodeId> = self.hosts().collect();
         match (hosts.as_slice(), self.fencing.since) {
@@ -293,8 +295,8 @@ impl ClusterState {
         }
     }
 
-    /// What a node's fence is once it has these roles: a host that comes to others has never been granted
-    /// anything without a deadline.
+    /// A node's fence state once it has these roles. A host that joins other hosts starts armed, because it has never
+    /// had a grant without a deadline.
     pub(super) fn fence_of(&self, id: NodeId, runs_vms: bool) -> Fence {
         let before = self.nodes.get(&id).map_or(Fence::None, |node| node.fence);
         let runs = self.vms.values().any(|vm| vm.run.host() == Some(id));
@@ -307,15 +309,16 @@ impl ClusterState {
     }
 }
 
-/// What a partition means for the epoch of a vm that is to run this next.
+/// The partition behaviour of a VM's epoch once it is to run a generation with this setting.
 pub(super) fn in_partition(vm: &Vm, keeps: bool) -> InPartition {
     let next = if keeps { InPartition::MayRun } else { InPartition::Stops };
     let before = vm.run.host().map(|_| vm.in_partition);
     if before.is_none_or(|before| before == next) { next } else { InPartition::Either }
 }
 
-/// The vm is given another generation to run. What a cut-off host may do is settled with a placement, so another word on
-/// that takes a new one: the epoch would stay of both kinds for ever otherwise, and the vm on a host that is lost.
+/// Updates the partition behaviour for a new target generation. The behaviour is fixed per placement, so a change
+/// requests a restart. Otherwise the epoch would stay `Either` indefinitely, and the VM would not fail over from a lost
+/// host.
 pub(super) fn runs_next(vm: &mut Vm, keeps: bool) {
     vm.in_partition = in_partition(vm, keeps);
     if vm.in_partition == InPartition::Either && vm.run.host().is_some() && vm.wanted() {

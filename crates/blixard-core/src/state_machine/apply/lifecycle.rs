@@ -1,5 +1,5 @@
-//! The life of a vm: placed, reported on, started and stopped, deleted. The legal transitions are
-//! drawn in [`crate::state_machine::state::Vm`]'s module and are all here.
+//! The lifecycle of a VM: placement, reports, start, stop and deletion. The module of
+//! [`crate::state_machine::state::Vm`] has a diagram of the legal transitions.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ impl ClusterState {
         self.vms.get_mut(vm).ok_or_else(|| Rejection::UnknownVm { vm: vm.clone() })
     }
 
-    /// At most one host may run a vm: a placement is accepted only when the one before has ended.
+    /// A placement is accepted only after the previous one has ended, so that at most one host runs a VM (lease rule
+    /// R8).
     pub(super) fn place(
         &mut self,
         id: &VmId,
@@ -48,7 +49,7 @@ impl ClusterState {
         vm.last_epoch = epoch;
         vm.goes_to(node);
         vm.standbys.leave(node);
-        // Where it is placed it has not left.
+        // A VM that is placed back on its source host is no longer moving.
         vm.moves_from = vm.moves_from.filter(|&from| from != node);
         vm.preempted_by = None;
         vm.last_report_sequence = 0;
@@ -70,8 +71,7 @@ impl ClusterState {
         fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })
     }
 
-    /// A planner may have looked before the host's daemon said on which other terms it takes vms, or before a
-    /// new generation asked for something else.
+    /// The plan may predate a change of the host policy, or a new generation with other requirements.
     fn check_policy(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
         let free = || match self.target_spec(vm) {
@@ -115,7 +115,7 @@ impl ClusterState {
         if (*host, *at) != (node, epoch) {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
         }
-        // A report that was delayed must not undo what the host has said since: it would not repeat it.
+        // A delayed report must not overwrite a newer one, which the host would not send again.
         if sequence <= vm.last_report_sequence || is_late(vm, report) {
             return Err(Rejection::Overtaken { vm: id.clone() });
         }
@@ -136,7 +136,7 @@ impl ClusterState {
             VmReport::Running { generation, health } => {
                 let reached = Phase::Running { generation: *generation, health: bounded(health) };
                 if *health == HealthStatus::Healthy && reached != *phase {
-                    // A task is well as soon as it runs, and may fail all the same.
+                    // A task is healthy as soon as it runs, but it can still fail.
                     if !is_task {
                         vm.reset_failures();
                     }
@@ -157,7 +157,7 @@ impl ClusterState {
                 })
             }
             VmReport::Stopped => Ok(self.end(id, epoch, Unplaced::Stopped, context)),
-            // Said of an epoch that is over, and heard above.
+            // These reports are handled above.
             VmReport::FilesGone | VmReport::VolumeGone { .. } | VmReport::Prefetched { .. } => {
                 Ok(Outcome::Unchanged)
             }
@@ -168,18 +168,19 @@ impl ClusterState {
             }
             VmReport::Failed { generation, reason } | VmReport::HostFailed { generation, reason } => {
                 let host_failed = matches!(report, VmReport::HostFailed { .. });
-                // The end of an older generation says nothing of the one that is wanted now.
+                // The failure of an older generation does not count against the target.
                 if *generation == vm.target {
                     let count = if host_failed { &mut vm.host_failures } else { &mut vm.failures };
                     *count = count.saturating_add(1);
                     vm.failed_on.insert(node);
                 }
-                // Whoever is at fault, the vm is down, and the generation before may need less of its host.
-                let abandoned = *generation == vm.target && vm.tries() >= FAILURES_MAX;
+                // Host failures count too: the VM is down either way, and the previous generation may need less of its
+                // host.
+                let exhausted = *generation == vm.target && vm.tries() >= FAILURES_MAX;
                 let (at, generation) = (context.at, *generation);
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
                 let outcome = self.end(id, epoch, why, context);
-                Ok(if abandoned {
+                Ok(if exhausted {
                     self.cancel_move(id, cut_reason(reason), outcome, context)
                 } else {
                     outcome
@@ -188,7 +189,7 @@ impl ClusterState {
         }
     }
 
-    /// The host makes a generation ready. How far the one that runs has come is not touched by that.
+    /// Records that the host is prefetching a generation. The phase of the running generation does not change.
     fn prepares(&mut self, id: &VmId, epoch: Epoch, preparing: Preparing, context: ApplyContext) -> Outcome {
         let Preparing { generation, last_error } = preparing.clone();
         match self.vms.get_mut(id) {
@@ -217,7 +218,7 @@ impl ClusterState {
         context.changed()
     }
 
-    /// Ends an epoch: the host has no process of the vm any more, or cannot execute it.
+    /// Ends an epoch: the VM has no process on the host, or can no longer execute there.
     pub(super) fn end(&mut self, id: &VmId, epoch: Epoch, why: Unplaced, context: ApplyContext) -> Outcome {
         let kind = match &why {
             Unplaced::Failed { reason, .. } => {
@@ -236,11 +237,11 @@ impl ClusterState {
         vm.preparing = None;
         vm.run = Run::Unplaced { why };
         if vm.restart != Restart::No {
-            // Who asked for another run gets it; who only wanted it gone from there does not.
+            // A requested restart runs a finished task again. A move or a preemption does not.
             if was_done && vm.moves_from.is_none() && vm.preempted_by.is_none() {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }
-            // It was to end: however it did, the next try is a first one.
+            // The run was meant to end, so its result does not count as a failure.
             vm.restart = Restart::No;
             vm.reset_failures();
         }
@@ -250,7 +251,7 @@ impl ClusterState {
         context.changed()
     }
 
-    /// The host has removed the files of a vm that goes away: that was the last thing to be done.
+    /// The host has deleted the VM's files, which completes the deletion.
     fn files_gone(
         &mut self,
         id: &VmId,
@@ -295,7 +296,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A restart is a new placement: the epoch ends when its host says so, and the next one follows.
+    /// A restart is a new placement: the epoch ends when the host reports the stop, and the next one follows.
     pub(super) fn restart_vm(&mut self, id: &VmId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let vm = self.known_vm(id)?;
         if vm.deletion == Deletion::Requested {
@@ -316,8 +317,8 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A move is a restart that is remembered until the vm is healthy on another host. What was decided for a
-    /// placement is not done to the one after it, and what was decided for a drain not once that has ended.
+    /// A move is a restart that is tracked until the VM is healthy on another host. It applies only to the given epoch,
+    /// and only while the drain or rebalance is still running.
     pub(super) fn move_vm(
         &mut self,
         id: &VmId,
@@ -349,22 +350,22 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Who asks again may ask for more: then the files go, too. Or for less, where the host that is to remove them is
-    /// gone: then they stay there, and the name is free.
+    /// A repeated deletion can add the deletion of the files. It can also withdraw that if their host is gone, which
+    /// leaves the files there and frees the name.
     pub(super) fn delete_vm(
         &mut self,
         id: &VmId,
         files: Files,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let gives_up = files == Files::Keep && self.vms.get(id).is_some_and(|vm| self.discard_is_futile(vm));
+        let leaves_files = files == Files::Keep && self.vms.get(id).is_some_and(|vm| self.discard_is_futile(vm));
         let vm = self.known_vm(id)?;
         let asked =
             vm.deletion == Deletion::Requested && (vm.files == Files::Discard || files == Files::Keep);
-        if asked && !gives_up {
+        if asked && !leaves_files {
             return Ok(Outcome::Unchanged);
         }
-        // A new vm of that name would know nothing of the old one's writes, which may land yet.
+        // A new VM with this name would not know that the old one's writes may still arrive.
         self.check_written(id)?;
         let vm = self.known_vm(id)?;
         (vm.deletion, vm.files) = (Deletion::Requested, files);
@@ -388,8 +389,7 @@ impl ClusterState {
     }
 }
 
-/// Asking for a vm that has failed to run is asking for another try, at once; asking for a task that is done, for
-/// another run of it.
+/// Resets a failed VM or a finished task so that it runs again immediately. Returns whether it did.
 pub(super) fn try_again(vm: &mut Vm) -> bool {
     let over = Run::Unplaced { why: Unplaced::Stopped };
     let again = match &vm.run {
@@ -403,8 +403,8 @@ pub(super) fn try_again(vm: &mut Vm) -> bool {
     again
 }
 
-/// Whether a host is about to start what it was told to before something else was wanted. Others may have got the room
-/// since (docs/adr/0093-what-a-vm-takes-of-its-host.md); its next grant says what to do.
+/// Whether the report announces a start that is no longer wanted. Other VMs may have taken the capacity since (see
+/// docs/design/scheduling.md). The host's next grant corrects it.
 fn is_late(vm: &Vm, report: &VmReport) -> bool {
     let (VmReport::Fetching { generation } | VmReport::Starting { generation }) = report else {
         return false;

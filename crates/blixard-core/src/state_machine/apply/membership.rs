@@ -1,7 +1,7 @@
-//! Who belongs to the cluster: tokens, joining, certificates, going.
+//! Cluster membership: join tokens, joining, certificates and removal.
 //!
 //! ```text
-//! token ─ AdmitNode ─▶ member ─ RemoveNode ─▶ leaving ─ ForgetNode ─▶ gone, its certificates with it
+//! token ─ AdmitNode ─▶ member ─ RemoveNode ─▶ leaving ─ ForgetNode ─▶ removed, certificates revoked
 //! ```
 
 use std::collections::BTreeMap;
@@ -99,8 +99,8 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A token makes one node. Two machines that race with it are told apart by their keys; the one that
-    /// won may ask again, and gets the same node with another certificate.
+    /// A token admits one node. Two machines that race with it are distinguished by their keys. The winner may retry,
+    /// and gets the same node ID with a new certificate.
     fn admit_node(&mut self, admit: &AdmitNode, context: ApplyContext) -> Result<Outcome, Rejection> {
         let token = self.registry.tokens.get(&admit.token).ok_or(Refused::UnknownToken)?;
         if let Some(used) = token.used {
@@ -137,8 +137,8 @@ impl ClusterState {
         self.certify_node(id, None, context)
     }
 
-    /// The newest count, and before them the one that the node has shown: of those that it has not, nobody knows whether
-    /// they ever reached it.
+    /// Issues a certificate. The one that the node presented stays valid, along with the newest ones, because the
+    /// others may never have reached it.
     fn certify_node(
         &mut self,
         id: NodeId,
@@ -205,7 +205,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Nobody is left who could remove what is on a node that is gone: what waits for that waits no longer.
+    /// A removed node cannot delete files, so deletions that wait for it complete now.
     fn leave_files_of(&mut self, gone: NodeId, context: ApplyContext) {
         let waits = |vm: &Vm| vm.discards() == Some(gone);
         let waiting: Vec<_> = self.vms.iter().filter(|(_, vm)| waits(vm)).map(|(id, _)| id.clone()).collect();

@@ -52,8 +52,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// The key by which a node signs what it has built. A new one replaces the old: what was accepted
-    /// before stays accepted.
+    /// Sets the key with which a node signs its builds. Deployments signed with the old key stay accepted.
     pub(super) fn set_node_key(
         &mut self,
         id: NodeId,
@@ -81,8 +80,8 @@ impl ClusterState {
         if node.session.as_ref().is_some_and(same) {
             return Ok(Outcome::Unchanged);
         }
-        // A hello may be proposed twice and arrive late. If it gave a dead daemon its session back, that
-        // daemon's last reports would end epochs of vms that run.
+        // This command can be duplicated and arrive late. If it gave a dead daemon its session back, that daemon's last
+        // reports would end the epochs of running VMs.
         if node.replaced.contains(&daemon) {
             return Err(Rejection::StaleSession { node: id });
         }
@@ -97,13 +96,13 @@ impl ClusterState {
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
             self.daemon_begins(id);
         }
-        // Also when the same daemon only measures its disk again: planners follow the state by its events.
+        // Also emitted when the same daemon only updates its facts, because planners follow the state through events.
         self.note(context, EventKind::SessionOpened { node: id });
         Ok(context.changed())
     }
 
-    /// A new daemon counts its reports from 1. Of a start that the one before it had begun it does not know what that has
-    /// made, and so cannot take it back.
+    /// A new daemon numbers its reports from 1. It does not know which volumes a start by its predecessor has created,
+    /// so it cannot undo that start.
     fn daemon_begins(&mut self, host: NodeId) {
         let mut starting = Vec::new();
         for (id, vm) in self.vms.iter_mut().filter(|(_, vm)| vm.run.host() == Some(host)) {

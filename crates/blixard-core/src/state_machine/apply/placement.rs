@@ -1,4 +1,4 @@
-//! Vms that leave hosts: rebalancing, and room for higher priorities.
+//! Applies rebalancing and preemption.
 
 use blixard_types::{Epoch, VmId};
 
@@ -30,7 +30,7 @@ impl ClusterState {
         }
     }
 
-    /// Every move names a placement that there is; which of them are still made is looked at one by one.
+    /// Every move must name a current placement. Each is checked again when its turn comes.
     fn begin_rebalance(
         &mut self,
         moves: &[(VmId, Epoch)],
@@ -59,13 +59,13 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Whether a placement is to end for the sake of balance.
+    /// Whether the running rebalance includes this placement.
     pub(super) fn is_rebalanced(&self, id: &VmId, epoch: Epoch) -> bool {
         let moves = self.rebalancing.as_ref().map(|rebalancing| &rebalancing.moves);
         moves.is_some_and(|moves| moves.iter().any(|(vm, at)| (vm, *at) == (id, epoch)))
     }
 
-    /// A move that is made is not to be made again.
+    /// Marks a move as started, so that it is not repeated.
     pub(super) fn is_moved(&mut self, id: &VmId) {
         let Some(rebalancing) = &mut self.rebalancing else { return };
         let before = rebalancing.moves.len();
@@ -87,7 +87,7 @@ impl ClusterState {
         context.changed()
     }
 
-    /// A vm makes room for another only while that one wants it, may ask for it, and has a higher priority.
+    /// A VM is preempted only for a pending VM that has opted in and has a higher priority.
     fn preempt(
         &mut self,
         id: &VmId,

@@ -1,4 +1,7 @@
-//! Why a command is refused.
+//! Why a command is rejected.
+//!
+//! Rejections are stored in the state for request deduplication, so their serialised form is part of the state digest.
+//! The messages are not stored, and may change.
 
 use blixard_types::{Epoch, GenerationNumber, Incarnation, NodeId, NodeName, VmId, VolumeId, VolumeName};
 use serde::{Deserialize, Serialize};
@@ -7,250 +10,230 @@ use crate::scheduler::{RefusalReason, WaitingOn};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{REQUESTS_MAX, Role, Roles, Shortage, SourceId, TOKENS_MAX};
 
-/// An invariant that a command would break. Each says what a person can do about it, if anything.
+/// An invariant that a command would break.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "rejection")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum Rejection {
-    /// Nothing but its initialisation can come first.
+    /// The first command must be `InitCluster`.
     #[error("the cluster is not initialised")]
     NotInitialised,
-    /// More calls in a minute than the outcomes of can be remembered.
-    #[error("there are more calls than the cluster remembers the outcomes of, {REQUESTS_MAX} in a minute")]
+    /// The deduplication table is full.
+    #[error("too many requests: the cluster accepts at most {REQUESTS_MAX} changes per minute")]
     TooManyCalls,
-    /// A cluster has one identity.
-    #[error("the cluster is initialised already")]
+    #[error("the cluster is already initialised")]
     AlreadyInitialised,
-    /// No such vm.
-    #[error("there is no vm {vm}")]
+    #[error("VM {vm} does not exist")]
     UnknownVm { vm: VmId },
-    /// No such node.
-    #[error("there is no node {node}")]
+    #[error("node {node} does not exist")]
     UnknownNode { node: NodeId },
-    /// Two nodes of one name.
-    #[error("node {other} is called {name} already")]
+    #[error("the name {name} is already used by node {other}")]
     NameTaken { name: NodeName, other: NodeId },
-    /// A daemon that has been replaced by a newer one reports, or asks for its session again.
+    /// A daemon that has been replaced sent a report, or tried to reopen its session.
     #[error("the session on node {node} belongs to another daemon")]
     StaleSession { node: NodeId },
-    /// A report that something newer has overtaken: a word of the same daemon, or another wish.
-    #[error("what is said of vm {vm} was overtaken by something newer")]
+    /// A newer report, or a newer desired state, has superseded this report.
+    #[error("the report about VM {vm} is outdated")]
     Overtaken { vm: VmId },
-    /// A report of, or a placement beside, another epoch than the one the vm has.
-    #[error("vm {vm} is not at epoch {epoch} on node {node}")]
+    /// The command names an epoch or host that is not the VM's current one.
+    #[error("VM {vm} is not at epoch {epoch} on node {node}")]
     OtherEpoch { vm: VmId, node: NodeId, epoch: Epoch },
-    /// A placement of a vm that may still run elsewhere.
-    #[error("vm {vm} is placed on node {host} at epoch {epoch} and has not been stopped there")]
+    /// The VM may still run elsewhere.
+    #[error("VM {vm} is placed on node {host} at epoch {epoch} and has not been stopped there")]
     StillPlaced { vm: VmId, host: NodeId, epoch: Epoch },
-    /// A placement of a vm that should not run.
-    #[error("vm {vm} should not run")]
+    /// The VM is stopped, finished or being deleted.
+    #[error("VM {vm} is not meant to be running")]
     NotWanted { vm: VmId },
-    /// A restart of a vm that is stopped.
-    #[error("vm {vm} is stopped, so there is nothing to restart")]
+    #[error("cannot restart VM {vm}: it is stopped")]
     IsStopped { vm: VmId },
-    /// More moves than a command has room for.
-    #[error("{moves} moves are more than one rebalancing makes")]
+    #[error("too many moves for one rebalance: {moves}")]
     TooManyMoves { moves: usize },
-    /// A move that nobody wants any more.
-    #[error("vm {vm} does not have to leave node {node}: that is not drained, nor is the vm rebalanced")]
+    /// The drain or rebalance that planned the move has ended.
+    #[error("VM {vm} does not have to leave node {node}: no drain or rebalance includes it")]
     NotLeaving { vm: VmId, node: NodeId },
-    /// The cluster does not preempt.
-    #[error("vms do not make room for others in this cluster")]
+    #[error("preemption is disabled in this cluster")]
     NoPreemption,
-    /// Nobody gives way to an equal.
-    #[error("vm {vm} does not make room for {by}, which has no higher priority or does not ask for it")]
+    /// Preemption needs a strictly higher priority and `placement.preempts`.
+    #[error("VM {by} cannot preempt {vm}: it needs a higher priority and `placement.preempts`")]
     NoHigherPriority { vm: VmId, by: VmId },
-    /// A move of a vm that is on no host.
-    #[error("vm {vm} is on no host")]
+    #[error("VM {vm} is not placed on a host")]
     NotPlaced { vm: VmId },
-    /// A node that does not run vms, or whose daemon has not spoken.
-    #[error("node {node} does not run vms")]
+    /// The node is not a host, or has no session.
+    #[error("node {node} does not run VMs")]
     NotAHost { node: NodeId },
-    /// A decision of a leader that is not the leader any more.
-    #[error("it was decided under term {term}, in which this cluster is not now")]
+    /// The decision was made by a former leader.
+    #[error("the decision was made in term {term}, which is not the current term")]
     OtherLeadership { term: u64 },
-    /// A host without a deadline is not lost by being silent.
+    /// A host without a lease deadline cannot time out.
     #[error("node {node} holds no lease with a deadline")]
     NoDeadline { node: NodeId },
-    /// A host that a person says is off.
-    #[error("node {node} was declared lost, and what ran there is still waited for")]
+    /// An operator declared the host lost, and its lease may not have expired yet.
+    #[error("node {node} was declared lost, and its lease may not have expired yet")]
     DeclaredLost { node: NodeId },
-    /// A host that is lost.
     #[error("node {node} is lost")]
     HostLost { node: NodeId },
-    /// A host that takes no vms.
-    #[error("node {node} takes no new vms")]
+    /// The host is cordoned or draining.
+    #[error("node {node} accepts no new VMs")]
     Cordoned { node: NodeId },
-    /// Another host could not be cut off safely.
-    #[error("nothing is placed on node {node} before node {other} holds a lease")]
+    /// Another host is not fenced yet.
+    #[error("cannot place VMs on node {node} until node {other} holds a lease")]
     BesideUnfenced { node: NodeId, other: NodeId },
-    /// What an earlier incarnation has granted may still run.
-    #[error("leases from before the cluster was recovered or restored may still run")]
+    /// VMs of an earlier incarnation may still run.
+    #[error("leases from before the recovery or restore have not expired yet")]
     Quarantine,
-    /// Not a later incarnation.
-    #[error("incarnation {incarnation} of the cluster is over")]
+    /// The incarnation is older than the current one.
+    #[error("incarnation {incarnation} is older than the cluster's current one")]
     OtherIncarnation { incarnation: Incarnation },
-    /// Times that are not safe.
-    #[error("these lease times are refused: {reason}")]
+    /// The timings are invalid. `reason` is stored, so it has the fixed wording of `TimingsError::stored_text`.
+    #[error("invalid lease timings: {reason}")]
     #[serde(rename = "lease-times")]
     LeaseTimings { reason: String },
-    /// The times were changed not long ago.
-    #[error("the last change of the lease times is not over yet")]
+    /// Leases with the previous timings may still be valid.
+    #[error("the previous change of the lease timings is still in progress")]
     #[serde(rename = "still-settling")]
     TimingChangePending,
-    /// The vm does not fit. What runs has its disks until it is gone, and a volume grows at once: to make ephemeral space
-    /// part of a larger volume, the vm is stopped first.
-    #[error("vm {vm} does not fit on node {node}: {shortage}")]
+    /// The VM does not fit. A running VM keeps its disks until it stops, while a volume grows immediately. To turn
+    /// ephemeral space into a larger volume, stop the VM first.
+    #[error("VM {vm} does not fit on node {node}: {shortage}")]
     #[serde(rename = "no-room")]
     InsufficientCapacity { vm: VmId, node: NodeId, shortage: Shortage },
-    /// The host is not what the vm requires.
-    #[error("vm {vm} is not placed on {node}, which {reason}")]
+    /// The host does not meet the VM's requirements.
+    #[error("cannot place VM {vm} on {node}, which {reason}")]
     Unfit { vm: VmId, node: NodeName, reason: Box<RefusalReason> },
-    /// Nothing that is on a host is stopped for what could run nowhere.
-    #[error("vm {vm} stays as it is, because its new generation has no place: {waiting}")]
+    /// A placed VM is never stopped for a generation that cannot run anywhere.
+    #[error("VM {vm} was not updated, because its new generation cannot be placed: {waiting}")]
     NoPlace { vm: VmId, waiting: Box<WaitingOn> },
-    /// A deployment without vms.
-    #[error("the deployment names no vms")]
+    #[error("the deployment contains no VMs")]
     EmptyDeployment,
-    /// A vm twice in a deployment.
-    #[error("the deployment names vm {vm} twice")]
+    #[error("the deployment contains VM {vm} twice")]
     NamedTwice { vm: VmId },
-    /// A vm of another flake.
-    #[error("vm {vm} is defined by {owner}, not by {source_id}")]
+    /// The VM belongs to another flake.
+    #[error("VM {vm} is defined by {owner}, not by {source_id}")]
     OtherSource { vm: VmId, owner: SourceId, source_id: SourceId },
-    /// Somebody else was faster.
-    #[error("vm {vm} has got generation {generation}{} while this deployment was on its way", from(.by.as_ref()))]
+    /// A concurrent deployment changed the VM first.
+    #[error("VM {vm} received generation {generation}{} while this deployment was in progress", from_suffix(.by.as_ref()))]
     DeployedMeanwhile { vm: VmId, generation: GenerationNumber, by: Option<Principal> },
-    /// Two vms claim what only one can have.
-    #[error("{claim}, which vm {vm} claims, belongs to vm {owner}")]
+    /// Two VMs claim the same exclusive resource. `claim` is stored, so it has the fixed wording of `Claim`.
+    #[error("VM {vm} cannot use {}: it is already used by VM {owner}")]
     Claimed { vm: VmId, claim: String, owner: VmId },
-    /// A vm that is going.
-    #[error("vm {vm} is being deleted")]
+    #[error("VM {vm} is being deleted")]
     BeingDeleted { vm: VmId },
-    /// Volumes.
     #[error(transparent)]
-    Volume(#[from] VolumeRejection),
-    /// Who belongs to the cluster.
+    Volume(#[from_suffix] VolumeRejection),
     #[error(transparent)]
-    Membership(#[from] MembershipRejection),
-    /// A deployment that no builder stands for.
-    #[error("the deployment is not signed by the node that has built it")]
+    Membership(#[from_suffix] MembershipRejection),
+    /// The deployment has no builder's signature.
+    #[error("the deployment is not signed by its builder")]
     NotSigned,
-    /// A deployment that is signed by a node that builds nothing, or whose key is not known.
-    #[error("node {node}, which has signed the deployment, is no builder with a known key")]
+    /// The signer is not a builder, or its key is unknown.
+    #[error("the deployment is signed by node {node}, which is not a builder with a known key")]
     NotABuilder { node: NodeId },
-    /// A deployment that is not what its builder has signed.
-    #[error("the deployment is not the one that node {node} has signed")]
+    /// The signature does not match the deployment.
+    #[error("the deployment's signature by node {node} is invalid")]
     BadSignature { node: NodeId },
-    /// A spec that cannot be written down.
-    #[error("the spec of vm {vm} cannot be encoded")]
+    #[error("cannot encode the spec of VM {vm}")]
     SpecEncoding { vm: VmId },
 }
 
-/// An invariant of volumes.
+/// A violated invariant of volumes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "volume")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum VolumeRejection {
-    /// No such volume.
-    #[error("there is no volume {id}")]
+    #[error("volume {id} does not exist")]
     Unknown { id: VolumeId },
-    /// Nobody's any more.
-    #[error("volume {id} was given up, and what is left of it has the life {instance}")]
+    /// Only an abandoned instance of the volume remains.
+    #[error("volume {id} was abandoned; its image remains on the host as instance {instance}")]
     #[serde(rename = "given-up")]
     Abandoned {
         id: VolumeId,
         #[serde(rename = "life")]
         instance: Epoch,
     },
-    /// A vm without any.
-    #[error("vm {vm} has no volumes that could be given up")]
+    /// The VM has no volumes.
+    #[error("VM {vm} has no volumes to abandon")]
     None { vm: VmId },
-    /// A vm runs with it, or is about to.
-    #[error("volume {id} is in use: vm {} {}", .id.vm, if *.placed { "is on a host" } else { "should run" })]
+    /// A VM is running with the volume, or is about to.
+    #[error("volume {id} is in use: VM {} {}", .id.vm, if *.placed { "is placed on a host" } else { "is meant to be running" })]
     InUse { id: VolumeId, placed: bool },
-    /// An image does not move.
-    #[error("the image of volume {id} is {image:?} and cannot be another one")]
+    /// A volume's image path cannot change.
+    #[error("the image of volume {id} is {image:?} and cannot be changed")]
     OtherImage { id: VolumeId, image: String },
-    /// Data would be lost.
-    #[error("volume {id} is local: as another kind it would lose what is in it")]
+    /// Changing the kind of a local volume would lose its data.
+    #[error("volume {id} is local, and changing its kind would lose its data")]
     IsLocal { id: VolumeId },
-    /// Two volumes in one file.
+    /// Two volumes name the same image file.
     #[error("the image {image:?} belongs to volume {owner}")]
     ImageTaken { image: String, owner: VolumeId },
-    /// A vm cannot be in two places.
-    #[error("volume {one} of vm {vm} is on node {node}, and volume {other} on node {elsewhere}")]
+    /// A VM's volumes are on different hosts.
+    #[error("volume {one} of VM {vm} is on node {node}, but volume {other} is on node {elsewhere}")]
     Apart { vm: VmId, one: VolumeName, node: NodeId, other: VolumeName, elsewhere: NodeId },
-    /// A placement away from its volume.
-    #[error("volume {id} is on node {host}, so vm {} is not placed on node {node}", .id.vm)]
+    /// The VM would be placed away from its volume.
+    #[error("volume {id} is on node {host}, so VM {} cannot be placed on node {node}", .id.vm)]
     Elsewhere { id: VolumeId, host: NodeId, node: NodeId },
-    /// A placement before a volume is gone.
+    /// The volume's deletion has not finished.
     #[error("volume {id} is being deleted")]
     Going { id: VolumeId },
-    /// A host without a shared volume.
+    /// The host lacks a shared volume.
     #[error("node {node} does not have the shared volume {name}")]
     NotShared { node: NodeId, name: VolumeName },
-    /// Two writers, perhaps.
-    #[error("node {host}, which is lost, may still write to the shared volume {name}")]
+    /// The volume could have two writers.
+    #[error("the lost node {host} may still write to the shared volume {name}")]
     MayBeWritten { host: NodeId, name: VolumeName },
 }
 
-/// An invariant of who belongs to the cluster.
+/// A violated invariant of cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "membership")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum MembershipRejection {
-    /// A cluster of one that nobody can join.
+    /// Nodes cannot join until the cluster has a certificate authority.
     #[error("the cluster has no certificate authority yet")]
     NoAuthority,
-    /// A cluster has one authority.
-    #[error("the cluster has another certificate authority")]
+    /// A cluster has only one certificate authority.
+    #[error("the cluster already has a different certificate authority")]
     OtherAuthority,
-    /// A token that can make nothing.
     #[error("a join token needs at least one role")]
     TokenWithoutRoles,
-    /// A token for too long, or for no time.
-    #[error("a join token lasts between a moment and 30 days, not {ttl_ms} ms")]
+    /// The token's lifetime is zero or too long.
+    #[error("the lifetime of a join token (--ttl) must be more than 0 and at most 30d")]
     TokenLifetime { ttl_ms: u64 },
-    /// The same secret twice.
-    #[error("this join token exists already")]
+    #[error("this join token already exists")]
     TokenKnown,
-    /// Too many tokens that can still be used.
-    #[error("there are {TOKENS_MAX} join tokens already")]
+    /// The limit of stored tokens is reached.
+    #[error("the limit of {TOKENS_MAX} join tokens is reached")]
     TooManyTokens,
-    /// No such token.
-    #[error("the join token is unknown to this cluster, or ran out long ago")]
+    #[error("the join token is unknown to this cluster, or expired long ago")]
     UnknownToken,
-    /// A token whose time is over.
-    #[error("the join token has run out")]
+    #[error("the join token has expired")]
     TokenExpired,
-    /// A token that another machine has used.
-    #[error("the join token was used already")]
+    /// Another machine has used the token.
+    #[error("the join token has already been used")]
     TokenUsed,
-    /// A machine wants more than its token allows.
-    #[error("the join token allows {}, and the machine wants to be {}", list(.allowed), list(.wanted))]
+    /// The machine requests roles that its token does not allow.
+    #[error("the join token allows the roles {}, but the machine requests {}", list(.allowed), list(.wanted))]
     TokenRoles { wanted: Roles, allowed: Roles },
-    /// A server that the others could not reach.
-    #[error("a server needs an address at which the others reach it")]
+    /// Other nodes could not connect to the server.
+    #[error("a server needs an address that other nodes can reach")]
     ServerWithoutAddress,
-    /// A cluster needs a server.
+    /// A cluster needs at least one server.
     #[error("{name} is the last server of the cluster")]
     LastServer { name: NodeName },
-    /// Vms would be lost.
-    #[error("{name} runs {vms} vms")]
+    /// The node still has VMs.
+    #[error("{name} still runs {}")]
     HostsVms { name: NodeName, vms: usize },
-    /// Data would be lost.
-    #[error("{name} has {volumes} volumes")]
+    /// The node still has volumes.
+    #[error("{name} still has {}")]
     HasVolumes { name: NodeName, volumes: usize },
-    /// Nothing is placed on a node that goes.
+    /// No VM is placed on a node that is being removed.
     #[error("{name} is leaving the cluster")]
     Leaving { name: NodeName },
-    /// Only what was to go is forgotten.
+    /// `ForgetNode` requires an earlier `RemoveNode`.
     #[error("{name} is not leaving the cluster")]
     NotLeaving { name: NodeName },
 }
 
-fn from(by: Option<&Principal>) -> String {
+fn from_suffix(by: Option<&Principal>) -> String {
     by.map(|by| format!(" from {by}")).unwrap_or_default()
 }
 

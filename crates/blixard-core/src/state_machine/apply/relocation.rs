@@ -1,8 +1,8 @@
-//! Whether vms can stay where they are with what they are to run next, and where the others go.
+//! Decides whether placed VMs can run their new generation on their current host.
 //!
-//! Owns: that nothing is stopped for a generation that could run nowhere. A vm stays on its host if that is what the
-//! new generation requires, and has room, all of its volumes, and its devices free. Otherwise it leaves, if another host
-//! takes it; if none does, the deployment is refused, and what runs runs on.
+//! A VM stays if its host meets the new requirements and has the capacity, all of its volumes, and its devices free.
+//! Otherwise it moves, if another host is eligible. If none is, the deployment is rejected, so that no VM is stopped
+//! for a generation that cannot run anywhere.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,13 @@ use crate::state_machine::command::{Deploy, VmDefinition};
 use crate::state_machine::state::{ClusterState, EventKind, Restart, Usage, Vm};
 
 impl ClusterState {
-    /// The vms that are on hosts where what is defined of them cannot run.
+    /// The VMs whose new definition cannot run on their current host.
     pub(super) fn leaving(&self, deploy: &Deploy, defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
         let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, (&one.system, &one.spec));
         deploy.vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
     }
 
-    /// Whether a vm can run this where it is, if it is on a host.
+    /// Whether a VM can run this spec on its current host. True if it has no host.
     pub(super) fn stays(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
@@ -33,7 +33,7 @@ impl ClusterState {
         if vm.restart == Restart::Leaves {
             return false;
         }
-        // What its host lacks for the generation of before as well keeps nobody from replacing that.
+        // A host that already fails the old generation's requirements does not block the replacement.
         let host = self.nodes.get(&node).filter(|host| scheduler::meets(self, vm, host).is_ok());
         let suits = host.is_none_or(|host| scheduler::suits(host, system, spec).is_ok());
         let had_volumes = self.target_spec(vm).is_none_or(|spec| self.has_volumes(id, spec, node));
@@ -42,7 +42,7 @@ impl ClusterState {
         suits && has_volumes && has_devices && self.check_growth_there(defined, id, spec).is_ok()
     }
 
-    /// Each of these finds a place once all is as it was defined, those before it included.
+    /// Checks that each leaving VM finds a host, counting the moves before it.
     pub(super) fn check_places(&self, leaving: &[VmId], context: ApplyContext) -> Result<(), Rejection> {
         let mut planner = Planner::of(self);
         planner.placements(self, context.at);
@@ -57,7 +57,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Nobody keeps a place for them where they go. One that comes back to its host keeps its place there.
+    /// Restarts the leaving VMs. No capacity is reserved at their destination. A VM that will return to its host keeps
+    /// its capacity there.
     pub(super) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
         for id in leaving {
             let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
@@ -67,8 +68,8 @@ impl ClusterState {
         }
     }
 
-    /// Whether a vm has to leave its host only for volumes to be made there, beside those that it has. It is told to stop
-    /// until then, whatever else is wanted meanwhile.
+    /// Whether a VM only needs a new placement to create more volumes on the same host. Its assignment is to stop until
+    /// then, regardless of later changes.
     fn only_lacks_volumes(&self, id: &VmId, vm: &Vm) -> bool {
         let there = self.target_spec(vm).zip(vm.run.host());
         there.is_some_and(|(spec, node)| {
@@ -76,7 +77,7 @@ impl ClusterState {
         })
     }
 
-    /// A vm with volumes stays with them, so what is made of it, and of them, must fit there.
+    /// A VM with volumes cannot move, so its growth and that of its volumes must fit on their host.
     pub(super) fn check_pinned_growth(&self, defined: &BTreeMap<&VmId, &Spec>) -> Result<(), Rejection> {
         for (&id, &spec) in defined {
             let placed = self.vms.get(id).and_then(|vm| vm.run.host());
@@ -92,7 +93,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Whether a vm that takes more than before has room on the host where it is.
+    /// Checks that a VM that grows still fits on its host.
     pub(super) fn check_growth_there(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
@@ -107,7 +108,7 @@ impl ClusterState {
         if !more_disk && takes.at_least(then) == takes {
             return Ok(());
         }
-        // What it has of the disk it keeps, however little others have left there.
+        // It keeps the disk space that it has, even if the host is now overcommitted.
         let disk_mib = if more_disk { then.disk_mib + self.images_then(defined, id, node) } else { 0 };
         self.check_room_then(defined, id, node, Usage { disk_mib, ..then })
     }
@@ -116,7 +117,7 @@ impl ClusterState {
         self.needs(id, spec).without(Usage::of(spec))
     }
 
-    /// Whether a vm that wants this of a host fits beside the others as they will be then.
+    /// Checks that `wanted` fits on a host alongside the other VMs, as they will be after the deployment.
     fn check_room_then(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
@@ -145,7 +146,7 @@ impl ClusterState {
             .any(|(_, wanted, record)| record.is_some_and(|record| wanted.size_mib > record.size_mib))
     }
 
-    /// What the volumes that a vm has on a host will take there once all is defined.
+    /// The size of a VM's volumes on a host after the deployment, in MiB.
     fn images_then(&self, defined: &BTreeMap<&VmId, &Spec>, id: &VmId, node: NodeId) -> u64 {
         let wanted: BTreeMap<_, _> = defined
             .get(id)

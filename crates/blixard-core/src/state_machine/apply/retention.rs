@@ -1,4 +1,4 @@
-//! Old generations, forgotten on request.
+//! Prunes old generations on request.
 
 use super::ApplyContext;
 use crate::state_machine::command::Outcome;

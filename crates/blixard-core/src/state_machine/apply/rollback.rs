@@ -1,4 +1,4 @@
-//! Back to the generation before, when the new one does not become healthy (docs/adr/0079-rollback.md).
+//! Automatic rollback of a generation that does not become healthy. See docs/design/deployments.md.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, EventKind, Generation, HealthHistory, Rollback, Vm};
 
 impl ClusterState {
-    /// The generation that a vm should run has had its chance, and lacks this. What comes of the report that says so, if
-    /// that came to this without it.
+    /// Rolls a VM back, if possible, after its target generation has failed for `reason`. Returns `without` if there is
+    /// no rollback.
     pub(super) fn cancel_move(
         &mut self,
         id: &VmId,
@@ -20,22 +20,22 @@ impl ClusterState {
         without: Outcome,
         context: ApplyContext,
     ) -> Outcome {
-        let Some((to, keeps)) = self.vms.get(id).and_then(|vm| self.way_back(id, vm)) else { return without };
+        let Some((to, keeps)) = self.vms.get(id).and_then(|vm| self.rollback_target(id, vm)) else { return without };
         let Some(vm) = self.vms.get_mut(id) else { return without };
         runs_next(vm, keeps);
         let from = std::mem::replace(&mut vm.target, to);
         vm.preparing = None;
         vm.rollback = Some(Rollback { from, reason: reason.to_owned() });
-        // What it did before, it can do again: its next try is a first one.
+        // The failures of the new generation do not count against the old one.
         vm.reset_failures();
         let (vm, reason) = (id.clone(), reason.to_owned());
         self.note(context, EventKind::Rollback { vm, from, to, reason });
         context.changed()
     }
 
-    /// The newest generation before that was healthy, if it can run now where the vm is, with the volumes that there
-    /// are, and whether it is kept running in a partition.
-    fn way_back(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, bool)> {
+    /// The newest earlier generation that was healthy, and whether it keeps running in a partition. It must be able to
+    /// run on the VM's current host with the existing volumes.
+    fn rollback_target(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, bool)> {
         let (tried, spec) = (vm.target_generation()?, self.target_spec(vm)?);
         if tried.health_history == HealthHistory::EverHealthy || !spec.update.rollback || !vm.wanted() {
             return None;
@@ -44,7 +44,7 @@ impl ClusterState {
             |(_, one): &(&GenerationNumber, &Generation)| one.health_history == HealthHistory::EverHealthy;
         let (&to, before) = vm.generations.range(..vm.target).rev().find(was_healthy)?;
         let then = self.specs.get(&before.spec)?;
-        // A task has no health that could be lacking; a volume does not shrink.
+        // Tasks have no health checks, and volumes do not shrink.
         let alike =
             spec.kind == VmKind::Service && then.kind == VmKind::Service && spec.volumes == then.volumes;
         let defined = BTreeMap::from([(id, then)]);

@@ -1,4 +1,4 @@
-//! Which hosts keep copies of what runs elsewhere, and what they say of them.
+//! Applies changes of standby hosts, and their prefetch reports.
 
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId};
 
@@ -7,7 +7,7 @@ use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, Deletion, EventKind, Role, Run, cut_reason};
 
 impl ClusterState {
-    /// A host is to have what a vm of this placement runs; or none is any more.
+    /// Sets or clears the standby host of a placement.
     pub(super) fn set_standby(
         &mut self,
         id: &VmId,
@@ -47,7 +47,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A host says that it has a copy, or why it has none.
+    /// Records that a standby host has prefetched a generation, or why it failed.
     pub(super) fn copied(
         &mut self,
         id: &VmId,

@@ -80,7 +80,7 @@ fn vm_leaves_host_that_no_longer_matches() {
     assert_eq!(plan(&cluster.state).moves, []);
     labelled(&mut cluster, 1, 3, "b");
     insta::assert_snapshot!(shown(&cluster), @"
-    default/web n1 -> n2: its host does not meet: label zone in [a]
+    default/web n1 -> n2: its host does not match the constraint: label zone in [a]
     n1 1 % -> 0 %; n2 0 % -> 1 %;
     ");
 }

@@ -44,7 +44,7 @@ fn each_host_gives_its_device_to_one_vm_and_the_next_one_waits() {
         cluster.deploy(name, "r1", with_device());
     }
     assert_eq!(planned(&cluster), [1, 2]);
-    insta::assert_snapshot!(plan(&cluster.state, cluster.at).waiting[&vm("c")], @"no host will do: n1: has given 0000:01:00.0 to default/a; n2: has given 0000:01:00.0 to default/b; n3: does not give 0000:01:00.0 to vms: `devices` of its configuration does not name it");
+    insta::assert_snapshot!(plan(&cluster.state, cluster.at).waiting[&vm("c")], @"no eligible node: n1: has given 0000:01:00.0 to default/a; n2: has given 0000:01:00.0 to default/b; n3: does not give 0000:01:00.0 to vms: `devices` of its configuration does not name it");
     cluster.ok(place("a", 1, 1));
     // Who has planned this has looked before.
     let refused = cluster.apply(place("b", 1, 1)).unwrap_err();

@@ -44,13 +44,13 @@ fn in_zone_a(spec: &mut blixard_types::Spec) {
 #[test]
 fn no_race_places_a_vm_against_the_labels_of_a_host() {
     let reason = replaced(|facts| facts.policy.labels.clear(), in_zone_a);
-    assert_eq!(reason, "does not meet: label zone in [a]");
+    assert_eq!(reason, "does not match the constraint: label zone in [a]");
 }
 
 #[test]
 fn no_race_places_a_vm_of_a_tenant_that_a_host_does_not_take() {
     let reason = replaced(|facts| facts.policy.tenants = ["other".parse().unwrap()].into(), |_| {});
-    assert_eq!(reason, "takes no vms of the tenant default");
+    assert_eq!(reason, "does not accept VMs of tenant default");
 }
 
 #[test]
@@ -62,9 +62,9 @@ fn no_race_places_a_vm_under_a_hypervisor_that_a_host_does_not_allow() {
 #[test]
 fn no_race_places_a_vm_on_another_platform_or_without_kvm() {
     let reason = replaced(|facts| facts.system = "aarch64-linux".to_owned(), |_| {});
-    assert_eq!(reason, "is aarch64-linux, the vm is built for x86_64-linux");
+    assert_eq!(reason, "is aarch64-linux, but the VM is built for x86_64-linux");
     let reason = replaced(|facts| facts.kvm = false, |spec| spec.kvm = KvmUse::Required);
-    assert_eq!(reason, "has no usable KVM, which the vm requires");
+    assert_eq!(reason, "has no usable KVM, which the VM requires");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_new_generation_is_placed_by_what_it_asks_for_itself() {
     assert!(matches!(refused, Rejection::Unfit { .. }), "{refused}");
     assert_eq!(
         refused.to_string(),
-        "vm default/web is not placed on n1, which does not meet: label zone in [a]"
+        "vm default/web is not placed on n1, which does not match the constraint: label zone in [a]"
     );
     assert!(cluster.state.nodes.contains_key(&NodeId(1)));
 }

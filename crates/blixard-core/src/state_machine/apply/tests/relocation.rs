@@ -60,7 +60,7 @@ fn what_runs_runs_on_when_its_next_generation_could_run_nowhere() {
     let shared = with_volume(1, VolumeKind::Shared);
     let too_large = with_volume(1001, VolumeKind::Local);
     for (wants, lacks) in [
-        (in_zone("c"), "n1: does not meet: label zone in [c]; n2: does not meet: label zone in [c]"),
+        (in_zone("c"), "n1: does not match the constraint: label zone in [c]; n2: does not match the constraint: label zone in [c]"),
         (shared, "n1: does not have the shared volume data; n2: does not have the shared volume data"),
         (too_large, "n1: needs 1001 MiB of disk, 1000 free; n2: needs 1001 MiB of disk, 1000 free"),
         (spec(1001), "n1: needs 1001 MiB of memory, 900 free; n2: needs 1001 MiB of memory, 1000 free"),
@@ -69,7 +69,7 @@ fn what_runs_runs_on_when_its_next_generation_could_run_nowhere() {
         let refused = cluster.apply(next(wants.clone())).unwrap_err();
         assert!(matches!(refused, Rejection::NoPlace { .. }), "{refused}");
         let told_why = format!(
-            "vm default/web stays as it is, because its new generation has no place: no host will do: {lacks}"
+            "vm default/web stays as it is, because its new generation has no place: no eligible node: {lacks}"
         );
         assert_eq!(refused.to_string(), told_why);
         assert_eq!(told(&cluster), Some(1));

@@ -106,7 +106,7 @@ fn a_copy_is_asked_for_only_where_it_can_be_of_use() {
         refused(standby("web", 1, Some(1))),
         "vm default/web is placed on node 1 at epoch 1 and has not been stopped there"
     );
-    assert_eq!(refused(standby("web", 1, Some(5))), "node 5 does not run vms");
+    assert_eq!(refused(standby("web", 1, Some(5))), "node 5 does not run VMs");
     assert_eq!(cluster.ok(standby("web", 1, None)), Outcome::Unchanged);
     cluster.ok(standby("web", 1, Some(2)));
     cluster.ok(standby("web", 1, None));
