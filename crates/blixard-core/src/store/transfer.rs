@@ -236,7 +236,7 @@ fn mib(bytes: u64) -> u64 {
 ///
 /// # Errors
 /// With the numbers.
-pub fn check_room(paths: u64, missing: u64, store: Space) -> Result<(), InsufficientCapacity> {
+pub fn check_capacity(paths: u64, missing: u64, store: Space) -> Result<(), InsufficientCapacity> {
     if paths == 0 {
         return Ok(());
     }

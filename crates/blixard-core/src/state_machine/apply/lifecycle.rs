@@ -39,7 +39,7 @@ impl ClusterState {
         if epoch != vm.last_epoch.next() {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
         }
-        self.check_room(id, vm, node)?;
+        self.check_capacity(id, vm, node)?;
         self.check_pin(id, vm, node)?;
         self.check_policy(id, vm, node)?;
         let keeps = self.target_spec(vm).is_some_and(Spec::keeps_in_partition);
@@ -53,12 +53,12 @@ impl ClusterState {
         vm.moves_from = vm.moves_from.filter(|&from| from != node);
         vm.preempted_by = None;
         vm.last_report_sequence = 0;
-        self.promise_volumes(id, node, epoch);
+        self.reserve_volumes(id, node, epoch);
         self.note(context, EventKind::Placed { vm: id.clone(), node, epoch });
         Ok(context.changed())
     }
 
-    fn check_room(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
+    fn check_capacity(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
         let session = host.session.as_ref().filter(|_| host.roles.contains(&Role::Host));
         let session = session.ok_or(Rejection::NotAHost { node })?;
@@ -147,11 +147,11 @@ impl ClusterState {
                 }
                 vm.came_from = None;
                 let is_target = *generation == vm.target;
-                self.volumes_are_made(id, node, *generation);
+                self.mark_volumes_created(id, node, *generation);
                 let outcome = self.reach(id, epoch, reached, context);
                 Ok(match health {
                     HealthStatus::Unhealthy { reason } if is_target => {
-                        self.cancel_move(id, cut_reason(reason), outcome, context)
+                        self.roll_back(id, cut_reason(reason), outcome, context)
                     }
                     _ => outcome,
                 })
@@ -181,7 +181,7 @@ impl ClusterState {
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
                 let outcome = self.end(id, epoch, why, context);
                 Ok(if exhausted {
-                    self.cancel_move(id, cut_reason(reason), outcome, context)
+                    self.roll_back(id, cut_reason(reason), outcome, context)
                 } else {
                     outcome
                 })
@@ -212,7 +212,7 @@ impl ClusterState {
         if let Phase::Starting { generation } = before
             && vm.run.generation() != Some(generation)
         {
-            self.volumes_are_begun(id);
+            self.mark_volumes_begun(id);
         }
         self.note(context, EventKind::PhaseReached { vm: id.clone(), epoch, phase: reached });
         context.changed()
@@ -229,7 +229,7 @@ impl ClusterState {
             Unplaced::New | Unplaced::Stopped => EventKind::Stopped { vm: id.clone(), epoch },
         };
         self.note(context, kind);
-        self.unpromise_volumes(id, epoch, &why);
+        self.release_reserved_volumes(id, epoch, &why);
         let Some(vm) = self.vms.get_mut(id) else {
             return Outcome::Unchanged;
         };

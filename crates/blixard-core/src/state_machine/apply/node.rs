@@ -112,7 +112,7 @@ impl ClusterState {
             }
         }
         for id in &starting {
-            self.volumes_are_begun(id);
+            self.mark_volumes_begun(id);
         }
     }
 }

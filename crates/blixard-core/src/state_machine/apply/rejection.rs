@@ -114,14 +114,14 @@ pub enum Rejection {
     #[error("VM {vm} received generation {generation}{} while this deployment was in progress", from_suffix(.by.as_ref()))]
     DeployedMeanwhile { vm: VmId, generation: GenerationNumber, by: Option<Principal> },
     /// Two VMs claim the same exclusive resource. `claim` is stored, so it has the fixed wording of `Claim`.
-    #[error("VM {vm} cannot use {}: it is already used by VM {owner}")]
+    #[error("VM {vm} cannot use {}: it is already used by VM {owner}", .claim.replace("hardware address", "MAC address"))]
     Claimed { vm: VmId, claim: String, owner: VmId },
     #[error("VM {vm} is being deleted")]
     BeingDeleted { vm: VmId },
     #[error(transparent)]
-    Volume(#[from_suffix] VolumeRejection),
+    Volume(#[from] VolumeRejection),
     #[error(transparent)]
-    Membership(#[from_suffix] MembershipRejection),
+    Membership(#[from] MembershipRejection),
     /// The deployment has no builder's signature.
     #[error("the deployment is not signed by its builder")]
     NotSigned,
@@ -220,10 +220,10 @@ pub enum MembershipRejection {
     #[error("{name} is the last server of the cluster")]
     LastServer { name: NodeName },
     /// The node still has VMs.
-    #[error("{name} still runs {}")]
+    #[error("{name} still runs {}", blixard_types::text::count(.vms, "VM"))]
     HostsVms { name: NodeName, vms: usize },
     /// The node still has volumes.
-    #[error("{name} still has {}")]
+    #[error("{name} still has {}", blixard_types::text::count(.volumes, "volume"))]
     HasVolumes { name: NodeName, volumes: usize },
     /// No VM is placed on a node that is being removed.
     #[error("{name} is leaving the cluster")]
@@ -244,5 +244,5 @@ fn list(roles: &Roles) -> String {
         Role::Builder => "builder",
     };
     let names: Vec<&str> = roles.iter().map(name).collect();
-    if names.is_empty() { "nothing".to_owned() } else { names.join(", ") }
+    if names.is_empty() { "none".to_owned() } else { names.join(", ") }
 }

@@ -87,7 +87,7 @@ impl ClusterState {
                 self.check_growth_there(defined, id, spec)?;
             } else if self.volumes_grow(id, spec) || new.disk_mib > 0 {
                 let disk_mib = new.disk_mib + self.images_then(defined, id, node);
-                self.check_room_then(defined, id, node, Usage { disk_mib, ..new })?;
+                self.check_capacity_then(defined, id, node, Usage { disk_mib, ..new })?;
             }
         }
         Ok(())
@@ -110,7 +110,7 @@ impl ClusterState {
         }
         // It keeps the disk space that it has, even if the host is now overcommitted.
         let disk_mib = if more_disk { then.disk_mib + self.images_then(defined, id, node) } else { 0 };
-        self.check_room_then(defined, id, node, Usage { disk_mib, ..then })
+        self.check_capacity_then(defined, id, node, Usage { disk_mib, ..then })
     }
 
     fn new_volumes(&self, id: &VmId, spec: &Spec) -> Usage {
@@ -118,7 +118,7 @@ impl ClusterState {
     }
 
     /// Checks that `wanted` fits on a host alongside the other VMs, as they will be after the deployment.
-    fn check_room_then(
+    fn check_capacity_then(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
         id: &VmId,

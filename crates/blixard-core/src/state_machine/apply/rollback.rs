@@ -13,7 +13,7 @@ use crate::state_machine::state::{ClusterState, EventKind, Generation, HealthHis
 impl ClusterState {
     /// Rolls a VM back, if possible, after its target generation has failed for `reason`. Returns `without` if there is
     /// no rollback.
-    pub(super) fn cancel_move(
+    pub(super) fn roll_back(
         &mut self,
         id: &VmId,
         reason: &str,

@@ -1,4 +1,4 @@
-//! Every command and every refusal; what must hold of all sequences is in [`safety`].
+//! Every command and every rejection. [`safety`] checks the invariants over random sequences.
 
 mod abandoned_volume;
 mod builder;
@@ -34,8 +34,8 @@ use crate::state_machine::state::{
 };
 use crate::state_machine::version::SUPPORTED_VERSIONS;
 
-/// Hosts 1 and 2, a server 3 that runs no vms, a host 4 whose daemon has not spoken; vms in every
-/// stage of life, and `big`, which fits nowhere.
+/// Hosts 1 and 2, server 3, and host 4 without a session. There is a VM in each lifecycle stage, and `big`, which fits
+/// nowhere.
 fn scene() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.ok(register(3, &[Role::Server]));
@@ -53,24 +53,24 @@ fn scene() -> Cluster {
     cluster
 }
 
-/// The state without the two things that even a refused command changes.
-fn but_for_the_log(mut state: ClusterState) -> ClusterState {
+/// The state without the two fields that even a rejected command changes.
+fn without_log_fields(mut state: ClusterState) -> ClusterState {
     state.applied = ClusterState::default().applied;
     state.requests = ClusterState::default().requests;
     state
 }
 
-/// The command is refused with this, changes nothing, and is refused so again when it is repeated.
+/// Asserts that the command is rejected with `expected` and changes nothing, also when it is repeated.
 #[track_caller]
 fn check(command: Command, expected: &Rejection) {
     let mut cluster = scene();
-    let before = but_for_the_log(cluster.state.clone());
+    let before = without_log_fields(cluster.state.clone());
     let request = RequestId([9; 16]);
     for command in [command.clone(), command] {
         let shown = format!("{command:?}");
         let refused = cluster.apply_as(request, command);
         assert_eq!(refused.as_ref(), Err(expected), "{shown}");
-        assert_eq!(but_for_the_log(cluster.state.clone()), before, "{shown}");
+        assert_eq!(without_log_fields(cluster.state.clone()), before, "{shown}");
         assert_eq!(cluster.state.applied.index, cluster.index);
     }
     assert_eq!(cluster.state.requests.outcome(request), Some(&Err(expected.clone())));
@@ -84,7 +84,7 @@ fn other_source(take_over: TakeOver) -> Command {
 }
 
 #[test]
-fn a_vm_that_is_not_there_is_named() {
+fn unknown_vm_is_rejected() {
     let unknown = Rejection::UnknownVm { vm: vm("nobody") };
     check(place("nobody", 1, 1), &unknown);
     check(report(1, "nobody", 1, VmReport::Stopped), &unknown);
@@ -93,7 +93,7 @@ fn a_vm_that_is_not_there_is_named() {
 }
 
 #[test]
-fn a_node_that_is_not_there_is_named() {
+fn unknown_node_is_rejected() {
     let unknown = Rejection::UnknownNode { node: NodeId(9) };
     check(place("idle", 9, 1), &unknown);
     check(session(9, 1, facts(1)), &unknown);
@@ -101,7 +101,7 @@ fn a_node_that_is_not_there_is_named() {
 }
 
 #[test]
-fn a_vm_is_placed_only_where_it_may_run() {
+fn placement_needs_host_capacity_and_wanted_vm() {
     check(place("idle", 3, 1), &Rejection::NotAHost { node: NodeId(3) });
     check(place("idle", 4, 1), &Rejection::NotAHost { node: NodeId(4) });
     check(place("halted", 1, 1), &Rejection::NotWanted { vm: vm("halted") });
@@ -111,7 +111,7 @@ fn a_vm_is_placed_only_where_it_may_run() {
 }
 
 #[test]
-fn a_vm_that_is_placed_is_not_placed_again_at_any_epoch_on_any_host() {
+fn placed_vm_cannot_be_placed_again() {
     for name in ["placed", "going"] {
         for (node, epoch) in [(1, 1), (1, 2), (2, 1), (2, 2), (9, 2)] {
             let still = Rejection::StillPlaced { vm: vm(name), host: NodeId(1), epoch: Epoch(1) };
@@ -121,7 +121,7 @@ fn a_vm_that_is_placed_is_not_placed_again_at_any_epoch_on_any_host() {
 }
 
 #[test]
-fn a_placement_is_at_the_next_epoch_and_no_other() {
+fn placement_must_use_next_epoch() {
     for epoch in [0, 2, 3, u64::MAX] {
         let other = Rejection::OtherEpoch { vm: vm("idle"), node: NodeId(1), epoch: Epoch(epoch) };
         check(place("idle", 1, epoch), &other);
@@ -129,7 +129,7 @@ fn a_placement_is_at_the_next_epoch_and_no_other() {
 }
 
 #[test]
-fn a_report_counts_only_from_the_daemon_in_charge_of_that_epoch_there() {
+fn report_needs_current_daemon_host_and_epoch() {
     for said in [VmReport::Stopped, starting(1)] {
         let stale = |node| Rejection::StaleSession { node: NodeId(node) };
         check(report_of(1, daemon(1, 2), "placed", 1, said.clone()), &stale(1));
@@ -143,7 +143,7 @@ fn a_report_counts_only_from_the_daemon_in_charge_of_that_epoch_there() {
 }
 
 #[test]
-fn a_vm_that_is_being_deleted_is_left_alone() {
+fn vm_being_deleted_rejects_changes() {
     let going = Rejection::BeingDeleted { vm: vm("going") };
     check(desired("going", Desired::Running), &going);
     check(desired("going", Desired::Stopped), &going);
@@ -151,7 +151,7 @@ fn a_vm_that_is_being_deleted_is_left_alone() {
 }
 
 #[test]
-fn a_deployment_is_taken_whole_or_not_at_all() {
+fn deployment_is_atomic() {
     check(deploy(vec![]), &Rejection::EmptyDeployment);
     let new = || definition("new", "b", spec(1));
     let twice = Rejection::NamedTwice { vm: vm("new") };
@@ -161,7 +161,7 @@ fn a_deployment_is_taken_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_vm_of_another_source_is_refused_without_take_over() {
+fn vm_of_other_source_needs_take_over() {
     let refused = Rejection::OtherSource {
         vm: vm("idle"),
         owner: crate::fixture::SOURCE.parse().unwrap(),
@@ -175,7 +175,7 @@ fn a_vm_of_another_source_is_refused_without_take_over() {
 }
 
 #[test]
-fn a_cluster_has_one_identity_and_nothing_comes_before_it() {
+fn cluster_is_initialised_first_and_once() {
     let init = |byte| Command::InitCluster {
         cluster: ClusterId([byte; 16]),
         machine_version: SUPPORTED_VERSIONS.newest,
@@ -195,7 +195,7 @@ fn a_cluster_has_one_identity_and_nothing_comes_before_it() {
 }
 
 #[test]
-fn two_nodes_never_share_a_name() {
+fn node_names_are_unique() {
     let Command::RegisterNode { name, .. } = register(1, &[]) else { unreachable!() };
     let other = NodeId(1);
     let named = Command::RegisterNode { node: NodeId(2), name: name.clone(), roles: [].into() };
@@ -203,7 +203,7 @@ fn two_nodes_never_share_a_name() {
 }
 
 #[test]
-fn a_node_that_is_registered_anew_keeps_its_session() {
+fn registering_node_again_keeps_session() {
     let mut cluster = scene();
     let before = cluster.state.nodes[&NodeId(1)].clone();
     assert_eq!(cluster.ok(register(1, &[Role::Host])), Outcome::Unchanged);
@@ -215,7 +215,7 @@ fn a_node_that_is_registered_anew_keeps_its_session() {
 }
 
 #[test]
-fn a_session_that_is_open_is_not_opened_again() {
+fn opening_same_session_is_idempotent() {
     let mut cluster = scene();
     assert_eq!(cluster.ok(session(1, 1, facts(1000))), Outcome::Unchanged);
     let opened = cluster.state.nodes[&NodeId(1)].session.as_ref().unwrap().opened;
@@ -227,10 +227,10 @@ fn a_session_that_is_open_is_not_opened_again() {
 }
 
 #[test]
-fn a_daemon_that_was_replaced_never_gets_its_session_back() {
+fn replaced_daemon_cannot_reopen_session() {
     let mut cluster = scene();
     cluster.ok(session(1, 2, facts(1000)));
-    // The hello of the first daemon, proposed twice, arrives late; so does its last word on a vm.
+    // A duplicate of the first daemon's `OpenSession` arrives late, and so does its last report.
     let stale = Err(Rejection::StaleSession { node: NodeId(1) });
     assert_eq!(cluster.apply(session(1, 1, facts(1000))), stale);
     assert_eq!(cluster.apply(report(1, "placed", 1, VmReport::Stopped)), stale);
@@ -238,7 +238,7 @@ fn a_daemon_that_was_replaced_never_gets_its_session_back() {
 }
 
 #[test]
-fn the_same_call_changes_the_state_once_and_has_one_outcome() {
+fn repeated_request_applies_once_with_same_outcome() {
     let request = RequestId([9; 16]);
     let grown = || deploy(vec![definition("idle", "b", spec(200))]);
     let calls = [
@@ -254,12 +254,12 @@ fn the_same_call_changes_the_state_once_and_has_one_outcome() {
         let mut cluster = scene();
         let first = cluster.apply_as(request, command.clone());
         assert!(first.is_ok(), "{command:?}");
-        let once = but_for_the_log(cluster.state.clone());
-        // A later change must not be undone by the repetition.
+        let once = without_log_fields(cluster.state.clone());
+        // The repetition must not undo a later change.
         cluster.deploy("later", "b", spec(1));
         let later = cluster.state.vms[&vm("later")].clone();
         assert_eq!(cluster.apply_as(request, command.clone()), first, "{command:?}");
-        // Nor does a request id stand for what else is in the command.
+        // The request ID alone identifies the request, even with a different command.
         assert_eq!(cluster.apply_as(request, delete("later")), first);
         assert_eq!(cluster.state.vms.remove(&vm("later")), Some(later));
         assert_eq!(cluster.state.vms, once.vms, "{command:?}");
@@ -268,7 +268,7 @@ fn the_same_call_changes_the_state_once_and_has_one_outcome() {
 }
 
 #[test]
-fn a_call_that_finds_no_room_is_taken_when_it_is_made_again_and_there_is_some() {
+fn rate_limited_request_succeeds_on_retry() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let call = RequestId([9; 16]);
     for number in 0..REQUESTS_MAX as u64 {
@@ -279,13 +279,13 @@ fn a_call_that_finds_no_room_is_taken_when_it_is_made_again_and_there_is_some() 
     let wish = || deploy(vec![definition("web", "a", spec(100))]);
     assert_eq!(cluster.apply_as(call, wish()), Err(Rejection::TooManyCalls));
     assert!(cluster.state.vms.is_empty());
-    // The others are forgotten by then; a refusal that was remembered would not be.
+    // The other outcomes have expired by then. A stored rejection would not have.
     cluster.at = UnixMillis(cluster.at.0 + REQUESTS_KEPT_MS / 2 + 10_001);
     assert!(cluster.apply_as(call, wish()).is_ok());
 }
 
 #[test]
-fn the_log_of_events_keeps_the_newest_and_that_of_requests_those_of_the_last_minute() {
+fn events_and_request_outcomes_are_bounded() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(1));
     let mut requests = Vec::new();
@@ -300,7 +300,7 @@ fn the_log_of_events_keeps_the_newest_and_that_of_requests_those_of_the_last_min
     assert_eq!(newest.revision, Revision(cluster.index));
     let known = |cluster: &Cluster, request| cluster.state.requests.outcome(request).is_some();
     assert!(requests.iter().all(|request| known(&cluster, *request)));
-    // As much more as the leader's first command may have been late.
+    // Plus the allowance for a delay of the leader's first command.
     cluster.at = UnixMillis(cluster.at.0 + REQUESTS_KEPT_MS + 10_001);
     cluster.ok(desired("web", Desired::Running));
     assert!(!requests.iter().any(|request| known(&cluster, *request)));

@@ -145,7 +145,7 @@ impl ClusterState {
     }
 
     /// A placement makes the volumes that there are not yet, on its host and on no other.
-    pub(super) fn promise_volumes(&mut self, id: &VmId, node: NodeId, epoch: Epoch) {
+    pub(super) fn reserve_volumes(&mut self, id: &VmId, node: NodeId, epoch: Epoch) {
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
         let Some(spec) = spec else { return };
         let new: Vec<(VolumeName, Volume)> = self
@@ -164,7 +164,7 @@ impl ClusterState {
 
     /// A placement has ended before anything ran: what it was to make does not tie its vm to a host that may never make
     /// it. A host says that it starts a vm before it makes anything of it, and what it hindered has not run.
-    pub(super) fn unpromise_volumes(&mut self, id: &VmId, epoch: Epoch, why: &Unplaced) {
+    pub(super) fn release_reserved_volumes(&mut self, id: &VmId, epoch: Epoch, why: &Unplaced) {
         let run = self.vms.get(id).map(|vm| &vm.run);
         let idle = matches!(run, Some(Run::Placed { phase: Phase::Assigned | Phase::Fetching { .. }, .. }));
         if !idle && !matches!(why, Unplaced::Failed { host_failed: true, .. }) {
@@ -179,7 +179,7 @@ impl ClusterState {
 
     /// Its host was starting it, and has turned to another generation or has another daemon: what was begun may have
     /// written by then, and its images stay.
-    pub(super) fn volumes_are_begun(&mut self, id: &VmId) {
+    pub(super) fn mark_volumes_begun(&mut self, id: &VmId) {
         let records = self.volumes.get_mut(id).into_iter().flat_map(BTreeMap::values_mut);
         for record in records.filter(|record| record.made == Creation::Reserved) {
             record.made = Creation::Begun;
@@ -187,7 +187,7 @@ impl ClusterState {
     }
 
     /// A host runs a generation: the volumes of it are there.
-    pub(super) fn volumes_are_made(&mut self, id: &VmId, node: NodeId, generation: GenerationNumber) {
+    pub(super) fn mark_volumes_created(&mut self, id: &VmId, node: NodeId, generation: GenerationNumber) {
         let spec = self.vms.get(id).and_then(|vm| vm.generations.get(&generation));
         let Some(spec) = spec.and_then(|generation| self.specs.get(&generation.spec)) else { return };
         let Some(records) = self.volumes.get_mut(id) else { return };

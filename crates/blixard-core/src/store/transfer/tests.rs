@@ -108,17 +108,17 @@ fn nothing_missing_is_done_and_fits_anywhere() {
     let mut transfer = Transfer::new([], 0);
     assert_eq!(transfer.ask(A), Ask::Done);
     assert_eq!(transfer.all_peers_failed(), None);
-    assert_eq!(check_room(0, 0, Space { whole: 0, free: 0 }), Ok(()));
+    assert_eq!(check_capacity(0, 0, Space { whole: 0, free: 0 }), Ok(()));
 }
 
 #[test]
 fn what_does_not_fit_is_refused_with_the_numbers() {
     let free = |mib: u64| Space { whole: 100 << 30, free: mib << 20 };
-    assert_eq!(check_room(2, 100 << 20, free(2149)), Ok(()));
-    let refused = check_room(2, 100 << 20, free(2148)).unwrap_err();
+    assert_eq!(check_capacity(2, 100 << 20, free(2149)), Ok(()));
+    let refused = check_capacity(2, 100 << 20, free(2148)).unwrap_err();
     assert_eq!((refused.paths, refused.missing, refused.free), (2, 100 << 20, 2148 << 20));
     assert!(refused.to_string().contains("100 MiB are missing, which takes 2149 MiB"), "{refused}");
-    assert!(check_room(u64::MAX, u64::MAX, Space { whole: u64::MAX, free: u64::MAX - 1 }).is_err());
+    assert!(check_capacity(u64::MAX, u64::MAX, Space { whole: u64::MAX, free: u64::MAX - 1 }).is_err());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What is left of volumes that were given up: it takes room until it is removed, and is no vm's.
+//! Abandoned volumes belong to no VM, but use disk space until they are deleted.
 
 use blixard_types::spec::{Spec, VolumeKind};
 use blixard_types::{Epoch, NodeId};
@@ -17,7 +17,7 @@ fn with_disk(size_mib: u64) -> Spec {
     Spec { volumes: vec![volume("data", size_mib, VolumeKind::Local)], ..spec(100) }
 }
 
-/// Two hosts with 100 MiB of disk each. `db` had 60 of them on the first, which was lost, and has a new volume on the
+/// Two hosts with 100 MiB of disk each. `db` had a 60 MiB volume on the first, which was lost, and has a new one on the
 /// second.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
@@ -44,7 +44,7 @@ fn used(cluster: &Cluster, node: u64) -> u64 {
 }
 
 #[test]
-fn it_takes_room_on_its_host_until_that_has_removed_it() {
+fn abandoned_volume_uses_space_until_deleted() {
     let mut cluster = cluster();
     cluster.ok(back(1));
     cluster.deploy("other", "a", with_disk(60));
@@ -52,7 +52,7 @@ fn it_takes_room_on_its_host_until_that_has_removed_it() {
     let full = Err(Rejection::InsufficientCapacity { vm: vm("other"), node: NodeId(1), shortage });
     assert_eq!(cluster.apply(place("other", 1, 1)), full);
     assert_eq!(plan(&cluster.state, cluster.at).placements, []);
-    // The volume that the vm has now is in use, and the one that was given up is meant only by its life.
+    // The VM's current volume is in use. The abandoned one must be named by its instance.
     let in_use = cluster.apply(delete_volume("db:data"));
     assert!(matches!(in_use, Err(Rejection::Volume(VolumeRejection::InUse { .. }))), "{in_use:?}");
     cluster.ok(delete_instance(1));
@@ -67,7 +67,7 @@ fn it_takes_room_on_its_host_until_that_has_removed_it() {
 }
 
 #[test]
-fn without_another_of_its_name_it_is_named_with_its_life() {
+fn deleting_by_name_reports_abandoned_instance() {
     let mut cluster = cluster();
     cluster.ok(discard("db"));
     cluster.ok(report(2, "db", 2, VmReport::Stopped));
@@ -75,14 +75,14 @@ fn without_another_of_its_name_it_is_named_with_its_life() {
     let id = "db:data".parse().unwrap();
     let abandoned = VolumeRejection::Abandoned { id, instance: Epoch(1) };
     assert_eq!(cluster.apply(delete_volume("db:data")), Err(abandoned.into()));
-    // It was of the vm that was deleted with all that it had.
+    // Deleting the VM with its files has already marked it for deletion.
     assert_eq!(cluster.ok(delete_instance(1)), Outcome::Unchanged);
     cluster.ok(volume_gone(1, "db", "data", 1));
     assert!(cluster.state.abandoned.is_empty());
 }
 
 #[test]
-fn it_keeps_no_machine_in_the_cluster_and_goes_with_it() {
+fn abandoned_volume_does_not_block_node_removal() {
     let mut cluster = cluster();
     cluster.ok(register(3, &[Role::Server]));
     let node = NodeId(1);

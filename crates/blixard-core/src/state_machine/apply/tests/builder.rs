@@ -1,4 +1,4 @@
-//! Who may propose a closure: a builder, by its signature.
+//! Only a builder's signature authorises a closure.
 
 use blixard_types::{DeploymentId, NodeId};
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -20,7 +20,7 @@ fn set_key(node: NodeId) -> Command {
     Command::SetNodeKey { node, key: NodeKey(secret(node).verifying_key().to_bytes()) }
 }
 
-/// A builder and a host, whose keys are known.
+/// A builder and a host, both with known keys.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.ok(register(1, &[Role::Builder, Role::Server]));
@@ -40,14 +40,14 @@ fn signed(by: NodeId) -> Deploy {
 }
 
 #[test]
-fn a_deployment_that_its_builder_has_signed_is_accepted_and_remembers_who_it_was() {
+fn signed_deployment_is_accepted_and_records_builder() {
     let mut cluster = cluster();
     cluster.ok(Command::Deploy(signed(BUILDER)));
     assert_eq!(cluster.vm("web").target_generation().unwrap().builder, Some(BUILDER));
 }
 
 #[test]
-fn without_the_signature_of_a_builder_nothing_is_accepted() {
+fn deployment_without_builder_signature_is_rejected() {
     let mut cluster = cluster();
     let unsigned = Deploy { builder: None, ..signed(BUILDER) };
     assert_eq!(cluster.apply(Command::Deploy(unsigned)), Err(Rejection::NotSigned));
@@ -63,7 +63,7 @@ fn without_the_signature_of_a_builder_nothing_is_accepted() {
 }
 
 #[test]
-fn whatever_is_changed_after_it_was_signed_is_refused() {
+fn change_after_signing_is_rejected() {
     let changes: [fn(&mut Deploy); 8] = [
         |deploy| deploy.deployment = DeploymentId([8; 16]),
         |deploy| deploy.vms[0].closure = closure("c"),
@@ -83,7 +83,7 @@ fn whatever_is_changed_after_it_was_signed_is_refused() {
 }
 
 #[test]
-fn a_key_is_set_once_for_a_node_that_is_there_and_a_new_one_replaces_it() {
+fn new_node_key_replaces_old_one() {
     let mut cluster = cluster();
     assert!(matches!(cluster.ok(set_key(BUILDER)), crate::state_machine::command::Outcome::Unchanged));
     let unknown = Command::SetNodeKey { node: NodeId(9), key: NodeKey([1; 32]) };
@@ -91,14 +91,14 @@ fn a_key_is_set_once_for_a_node_that_is_there_and_a_new_one_replaces_it() {
     cluster.ok(Command::SetNodeKey { node: BUILDER, key: NodeKey(secret(HOST).verifying_key().to_bytes()) });
     let old = cluster.apply(Command::Deploy(signed(BUILDER)));
     assert_eq!(old, Err(Rejection::BadSignature { node: BUILDER }));
-    // A node that is registered anew, with other roles, keeps its key.
+    // A node that is registered again keeps its key.
     cluster.ok(set_key(BUILDER));
     cluster.ok(register(1, &[Role::Builder, Role::Server]));
     cluster.ok(Command::Deploy(signed(BUILDER)));
 }
 
 #[test]
-fn before_any_builder_has_a_key_there_is_nothing_to_check_with() {
+fn unsigned_deployment_is_accepted_before_first_key() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.ok(register(1, &[Role::Builder]));
     let unsigned = Deploy { builder: None, ..signed(BUILDER) };
@@ -106,7 +106,7 @@ fn before_any_builder_has_a_key_there_is_nothing_to_check_with() {
 }
 
 #[test]
-fn what_another_builder_has_built_again_is_its_from_then_on_and_no_new_generation() {
+fn rebuild_updates_builder_without_new_generation() {
     let mut cluster = cluster();
     cluster.ok(Command::Deploy(signed(BUILDER)));
     cluster.ok(register(2, &[Role::Host, Role::Builder]));
@@ -117,7 +117,7 @@ fn what_another_builder_has_built_again_is_its_from_then_on_and_no_new_generatio
     assert!(vms.iter().all(|vm| vm.change == VmChange::Unchanged), "{vms:?}");
     let web = cluster.vm("web").target_generation().unwrap();
     assert_eq!((web.builder, web.deployment), (Some(HOST), DeploymentId([8; 16])));
-    // The same builder's root goes by the deployment that made it.
+    // The builder's GC root is named after the deployment that created it, so that ID stays.
     let once_more = Deploy { deployment: DeploymentId([9; 16]), ..signed(HOST) };
     let signature = secret(HOST).sign(&statement(once_more.deployment, &once_more.vms)).to_bytes();
     cluster.ok(Command::Deploy(Deploy {

@@ -13,7 +13,7 @@ fn numbers(cluster: &Cluster, name: &str) -> Vec<u64> {
     cluster.vm(name).generations.keys().map(|number| number.0).collect()
 }
 
-/// What deploying one vm means for it: change and generation.
+/// Deploys `web`, and returns its change and generation.
 #[track_caller]
 fn change(cluster: &mut Cluster, runner: &str, memory_mib: u64) -> (VmChange, u64) {
     match cluster.deploy("web", runner, spec(memory_mib)) {
@@ -27,21 +27,21 @@ fn change(cluster: &mut Cluster, runner: &str, memory_mib: u64) -> (VmChange, u6
 }
 
 #[test]
-fn a_generation_is_made_by_a_new_closure_or_a_new_spec_and_by_nothing_else() {
+fn only_new_closure_or_spec_adds_generation() {
     let mut cluster = Cluster::with_hosts(&[]);
     assert_eq!(change(&mut cluster, "a", 100), (VmChange::Added, 1));
     assert_eq!(change(&mut cluster, "a", 100), (VmChange::Unchanged, 1));
     assert_eq!(change(&mut cluster, "b", 100), (VmChange::Changed, 2));
     assert_eq!(change(&mut cluster, "b", 200), (VmChange::Changed, 3));
     assert_eq!(change(&mut cluster, "b", 200), (VmChange::Unchanged, 3));
-    // Back to what it was once: another change, under a number of its own.
+    // Returning to an earlier definition also adds a generation.
     assert_eq!(change(&mut cluster, "a", 100), (VmChange::Changed, 4));
     assert_eq!(numbers(&cluster, "web"), [1, 2, 3, 4]);
     assert_eq!(cluster.vm("web").target, GenerationNumber(4));
 }
 
 #[test]
-fn an_unchanged_vm_gets_no_event_and_a_changed_one_does() {
+fn only_changed_vm_emits_event() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(100));
     let events = cluster.state.events.clone();
@@ -52,7 +52,7 @@ fn an_unchanged_vm_gets_no_event_and_a_changed_one_does() {
 }
 
 #[test]
-fn outcomes_are_in_the_order_of_the_command() {
+fn outcomes_follow_command_order() {
     let mut cluster = scene();
     let outcome = cluster.ok(deploy(vec![
         definition("zeta", "a", spec(1)),
@@ -78,7 +78,7 @@ fn outcomes_are_in_the_order_of_the_command() {
 }
 
 #[test]
-fn the_newest_ten_generations_are_kept_with_the_specs_they_use() {
+fn newest_ten_generations_and_their_specs_are_kept() {
     let mut cluster = Cluster::with_hosts(&[]);
     for round in 1..=13 {
         cluster.deploy("web", "a", spec(100 + round));
@@ -94,7 +94,7 @@ fn the_newest_ten_generations_are_kept_with_the_specs_they_use() {
 }
 
 #[test]
-fn equal_specs_are_stored_once_and_forgotten_with_the_last_vm_that_uses_them() {
+fn specs_are_deduplicated_and_dropped_when_unused() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(100));
     cluster.deploy("db", "a", spec(100));
@@ -106,7 +106,7 @@ fn equal_specs_are_stored_once_and_forgotten_with_the_last_vm_that_uses_them() {
 }
 
 #[test]
-fn a_deployment_never_starts_a_vm_that_someone_has_stopped() {
+fn deployment_does_not_start_stopped_vm() {
     let mut cluster = scene();
     for runner in ["a", "b"] {
         cluster.deploy("halted", runner, spec(100));
@@ -116,7 +116,7 @@ fn a_deployment_never_starts_a_vm_that_someone_has_stopped() {
 }
 
 #[test]
-fn a_deployment_moves_nothing_and_ends_no_epoch() {
+fn deployment_keeps_placement_and_epoch() {
     let mut cluster = scene();
     cluster.ok(report(1, "placed", 1, running(1, HealthStatus::Healthy)));
     let before = cluster.vm("placed").run.clone();
@@ -125,7 +125,7 @@ fn a_deployment_moves_nothing_and_ends_no_epoch() {
 }
 
 #[test]
-fn a_placed_vm_does_not_grow_beyond_its_host() {
+fn placed_vm_cannot_outgrow_its_host() {
     // Of 1000 MiB on host 1, `placed` and `going` have 100 each.
     let grown = |memory_mib| deploy(vec![definition("placed", "b", spec(memory_mib))]);
     let mut cluster = scene();
@@ -134,40 +134,40 @@ fn a_placed_vm_does_not_grow_beyond_its_host() {
     cluster.ok(grown(900));
     assert!(cluster.vm("placed").wanted_there());
     assert_eq!(cluster.state.usage(NodeId(1)).memory_mib, 1000);
-    // `big` waits for room, too.
+    // `big` is pending too, and takes capacity first.
     cluster.ok(session(2, 2, facts(2000 + 1001)));
     cluster.ok(grown(901));
-    assert!(!cluster.vm("placed").wanted_there(), "it goes to where there is room");
+    assert!(!cluster.vm("placed").wanted_there(), "it moves to a host with capacity");
     cluster.ok(report(1, "placed", 1, VmReport::Stopped));
     cluster.ok(grown(5000));
 }
 
 #[test]
-fn two_vms_of_one_deployment_do_not_grow_into_the_same_room() {
+fn growth_of_two_vms_is_counted_together() {
     let mut cluster = scene();
     cluster.ok(place("idle", 1, 1));
     let both = |a, b| deploy(vec![definition("placed", "b", spec(a)), definition("idle", "b", spec(b))]);
     cluster.ok(crate::fixture::register(2, &[crate::state_machine::state::Role::Server]));
     assert!(matches!(cluster.apply(both(500, 500)), Err(Rejection::NoPlace { .. })));
     cluster.ok(both(500, 400));
-    // What one gives up, another may have, in whichever order they are named.
+    // One VM may take what another releases, in either order.
     cluster.ok(both(800, 100));
     cluster.ok(both(100, 800));
 }
 
 #[test]
-fn a_host_that_has_shrunk_does_not_keep_its_vms_from_being_deployed() {
+fn overcommitted_host_accepts_deployment_without_growth() {
     let mut cluster = scene();
     cluster.ok(session(1, 2, facts(50)));
     cluster.deploy("placed", "b", spec(100));
     cluster.deploy("placed", "c", spec(90));
     let grown: Command = deploy(vec![definition("placed", "d", spec(91))]);
     cluster.ok(grown);
-    assert!(!cluster.vm("placed").wanted_there(), "it leaves only for what it would take more");
+    assert!(!cluster.vm("placed").wanted_there(), "it moves only when it grows");
 }
 
 #[test]
-fn nobody_replaces_what_was_deployed_while_they_were_building() {
+fn concurrent_deployment_is_not_overwritten() {
     let base_revision = |runner: &str, revision| {
         let Command::Deploy(deploy) = deploy(vec![definition("web", runner, spec(100))]) else { panic!() };
         Command::Deploy(Deploy { base_revision: Some(Revision(revision)), ..deploy })
@@ -180,14 +180,15 @@ fn nobody_replaces_what_was_deployed_while_they_were_building() {
     let refused = cluster.apply(base_revision("c", seen)).unwrap_err();
     assert_eq!(
         refused.to_string(),
-        "vm default/web has got generation 2 from uid 1000 on node 1 while this deployment was on its way"
+        "VM default/web received generation 2 from uid 1000 on node 1 while this deployment was in \
+         progress"
     );
-    // Who wants the same has it, and who has seen it may replace it.
+    // An identical definition is accepted, and so is one based on the newer revision.
     assert!(
         matches!(cluster.ok(base_revision("b", seen)), Outcome::Deployed { vms, .. } if vms[0].change == VmChange::Unchanged)
     );
     cluster.ok(base_revision("c", cluster.index));
-    // What was deployed, deleted and deployed again has numbers from 1.
+    // A VM that was deleted and deployed again restarts at generation 1.
     let seen = cluster.index;
     cluster.ok(crate::fixture::delete("web"));
     cluster.deploy("web", "d", spec(100));

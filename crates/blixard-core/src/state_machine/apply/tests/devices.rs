@@ -1,4 +1,4 @@
-//! A device of a host is one vm's there, and each host has its own.
+//! A host device belongs to one VM, and each host has its own devices.
 
 use blixard_types::Spec;
 
@@ -11,7 +11,7 @@ use crate::state_machine::state::{HealthStatus, VmReport};
 
 const DEVICE: &str = "0000:01:00.0";
 
-/// Hosts 1 and 2 give their device of this address to vms, host 3 none.
+/// Hosts 1 and 2 offer a device at this address. Host 3 does not.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     for node in [1, 2] {
@@ -26,7 +26,7 @@ fn with_device() -> Spec {
     Spec { devices: vec![DEVICE.to_owned()], ..spec(100) }
 }
 
-/// Has a vm run on host 1.
+/// Runs a VM on host 1.
 fn run(cluster: &mut Cluster, name: &str, spec: Spec) {
     cluster.deploy(name, "r1", spec);
     cluster.ok(place(name, 1, 1));
@@ -38,24 +38,25 @@ fn planned(cluster: &Cluster) -> Vec<u64> {
 }
 
 #[test]
-fn each_host_gives_its_device_to_one_vm_and_the_next_one_waits() {
+fn each_device_serves_one_vm() {
     let mut cluster = cluster();
     for name in ["a", "b", "c"] {
         cluster.deploy(name, "r1", with_device());
     }
     assert_eq!(planned(&cluster), [1, 2]);
-    insta::assert_snapshot!(plan(&cluster.state, cluster.at).waiting[&vm("c")], @"no eligible node: n1: has given 0000:01:00.0 to default/a; n2: has given 0000:01:00.0 to default/b; n3: does not give 0000:01:00.0 to vms: `devices` of its configuration does not name it");
+    insta::assert_snapshot!(plan(&cluster.state, cluster.at).waiting[&vm("c")], @"no eligible node: n1: has assigned 0000:01:00.0 to default/a; n2: has assigned 0000:01:00.0 to \
+         default/b; n3: does not offer 0000:01:00.0 to VMs: add it to the host's `devices`");
     cluster.ok(place("a", 1, 1));
-    // Who has planned this has looked before.
+    // A placement from a stale plan.
     let refused = cluster.apply(place("b", 1, 1)).unwrap_err();
-    insta::assert_snapshot!(refused, @"vm default/b is not placed on n1, which has given 0000:01:00.0 to default/a");
+    insta::assert_snapshot!(refused, @"cannot place VM default/b on n1, which has assigned 0000:01:00.0 to default/a");
     cluster.ok(place("b", 2, 1));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));
     cluster.ok(place("c", 1, 1));
 }
 
 #[test]
-fn a_vm_has_its_device_until_what_runs_with_it_is_gone() {
+fn device_is_held_until_its_generation_stops() {
     let mut cluster = cluster();
     run(&mut cluster, "a", with_device());
     cluster.deploy("a", "r2", spec(100));
@@ -67,7 +68,7 @@ fn a_vm_has_its_device_until_what_runs_with_it_is_gone() {
 }
 
 #[test]
-fn a_generation_that_wants_another_vms_device_goes_where_one_is_free_or_is_refused() {
+fn generation_needing_used_device_moves_or_is_rejected() {
     let mut cluster = cluster();
     run(&mut cluster, "a", with_device());
     run(&mut cluster, "b", spec(100));

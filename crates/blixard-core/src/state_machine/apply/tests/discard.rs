@@ -1,4 +1,4 @@
-//! Deleting a vm with its files: its host has the last word.
+//! Deleting a VM with its files, which the host must confirm.
 
 use blixard_types::{Epoch, NodeId};
 
@@ -9,7 +9,7 @@ use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::VmReport;
 
-/// A vm that has run on host 1 and has stopped.
+/// A VM that ran on host 1 and has stopped.
 fn stopped() -> Cluster {
     let mut cluster = scene();
     cluster.deploy("web", "a", spec(100));
@@ -29,7 +29,7 @@ fn is_there(cluster: &Cluster) -> bool {
 }
 
 #[test]
-fn a_vm_that_goes_with_its_files_is_forgotten_when_its_host_has_removed_them() {
+fn vm_is_removed_after_host_deletes_files() {
     let mut cluster = stopped();
     cluster.ok(discard("web"));
     assert!(is_there(&cluster));
@@ -40,7 +40,7 @@ fn a_vm_that_goes_with_its_files_is_forgotten_when_its_host_has_removed_them() {
 }
 
 #[test]
-fn files_are_not_removed_while_the_vm_is_on_its_host() {
+fn files_are_kept_while_vm_is_placed() {
     let mut cluster = scene();
     cluster.ok(discard("placed"));
     assert_eq!(discarded_on(&cluster, 1), []);
@@ -53,7 +53,7 @@ fn files_are_not_removed_while_the_vm_is_on_its_host() {
 }
 
 #[test]
-fn only_the_host_that_has_the_files_says_that_they_are_gone_and_only_when_it_was_asked() {
+fn files_gone_needs_request_host_and_epoch() {
     let mut cluster = stopped();
     let refused =
         |node, epoch| Err(Rejection::OtherEpoch { vm: vm("web"), node: NodeId(node), epoch: Epoch(epoch) });
@@ -65,14 +65,14 @@ fn only_the_host_that_has_the_files_says_that_they_are_gone_and_only_when_it_was
 }
 
 #[test]
-fn a_vm_that_has_never_run_has_no_files_to_wait_for() {
+fn never_placed_vm_is_deleted_immediately() {
     let mut cluster = scene();
     cluster.ok(discard("idle"));
     assert!(!cluster.state.vms.contains_key(&vm("idle")));
 }
 
 #[test]
-fn a_deletion_may_be_extended_to_the_files_but_not_be_taken_back() {
+fn discarding_files_can_be_added_but_not_withdrawn() {
     let mut cluster = scene();
     cluster.ok(delete("placed"));
     cluster.ok(discard("placed"));
@@ -82,10 +82,10 @@ fn a_deletion_may_be_extended_to_the_files_but_not_be_taken_back() {
 }
 
 #[test]
-fn files_on_a_host_that_is_gone_are_given_up_by_a_second_deletion_that_keeps_them() {
+fn second_deletion_leaves_files_on_lost_host() {
     let mut cluster = stopped();
     cluster.ok(discard("web"));
-    assert_eq!(cluster.apply(delete("web")), Ok(Outcome::Unchanged), "its host is at it");
+    assert_eq!(cluster.apply(delete("web")), Ok(Outcome::Unchanged), "its host is deleting the files");
     cluster.ok(lost(1));
     assert_eq!(cluster.apply(discard("web")), Ok(Outcome::Unchanged));
     assert!(is_there(&cluster));

@@ -1,4 +1,4 @@
-//! Remembered evaluations and the specs they share.
+//! The evaluation cache and the specs that it shares.
 
 use blixard_types::Sha256Hash;
 
@@ -10,7 +10,7 @@ fn key(name: &str) -> EvaluationKey {
     EvaluationKey(Sha256Hash::of(name.as_bytes()))
 }
 
-/// An evaluation that gave one vm with a spec of this much memory.
+/// Caches an evaluation of one VM with this much memory.
 fn remember(name: &str, memory_mib: u64) -> Command {
     let vm = CachedVm {
         attribute: "web".to_owned(),
@@ -27,7 +27,7 @@ fn recalled<'a>(cluster: &'a Cluster, name: &str) -> Option<&'a Evaluation> {
 }
 
 #[test]
-fn an_evaluation_is_remembered_once_and_without_an_event() {
+fn evaluation_is_cached_once_without_event() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(100));
     let events = cluster.state.events.clone();
@@ -41,7 +41,7 @@ fn an_evaluation_is_remembered_once_and_without_an_event() {
 }
 
 #[test]
-fn one_of_before_configurations_were_remembered_is_read() {
+fn evaluation_without_configurations_field_is_read() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(remember("flake", 100));
@@ -57,14 +57,14 @@ fn one_of_before_configurations_were_remembered_is_read() {
 }
 
 #[test]
-fn an_evaluation_whose_specs_have_gone_is_not_remembered() {
+fn evaluation_with_missing_specs_is_not_cached() {
     let mut cluster = Cluster::with_hosts(&[]);
     assert_eq!(cluster.ok(remember("flake", 100)), Outcome::Unchanged);
     assert_eq!(recalled(&cluster, "flake"), None);
 }
 
 #[test]
-fn a_spec_stays_while_an_evaluation_refers_to_it_and_goes_with_the_last() {
+fn cached_evaluation_keeps_its_spec_alive() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(remember("flake", 100));
@@ -78,7 +78,7 @@ fn a_spec_stays_while_an_evaluation_refers_to_it_and_goes_with_the_last() {
 }
 
 #[test]
-fn a_state_from_before_there_were_evaluations_is_read() {
+fn state_without_evaluations_field_is_read() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(100));
     let mut json = serde_json::to_value(&cluster.state).unwrap();

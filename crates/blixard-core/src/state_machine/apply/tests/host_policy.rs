@@ -1,4 +1,4 @@
-//! What the planner chooses hosts by, `apply` checks again: a planner may have looked before something changed.
+//! `apply` checks the planner's host filters again, because a plan can be stale.
 
 use blixard_types::NodeId;
 use blixard_types::spec::{Constraint, ConstraintOperator, Hypervisor, KvmUse};
@@ -8,7 +8,7 @@ use crate::scheduler;
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::state::NodeFacts;
 
-/// A host whose planner has found a place for `web`, and whose daemon is then started with other facts.
+/// Plans `web` on a host, restarts the host's daemon with other facts, and returns why the placement is rejected.
 fn replaced(change: impl FnOnce(&mut NodeFacts), wants: impl FnOnce(&mut blixard_types::Spec)) -> String {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut before = facts(1000);
@@ -18,12 +18,12 @@ fn replaced(change: impl FnOnce(&mut NodeFacts), wants: impl FnOnce(&mut blixard
     wants(&mut spec);
     cluster.deploy("web", "web", spec);
     let planned = scheduler::plan(&cluster.state, cluster.at).placements;
-    assert_eq!(planned.len(), 1, "it had no place to begin with");
+    assert_eq!(planned.len(), 1, "the VM must be placeable at first");
     change(&mut before);
     cluster.ok(session(1, 3, before));
     let command = place("web", planned[0].node.0, planned[0].epoch.0);
     let Err(Rejection::Unfit { vm: of, node, reason }) = cluster.apply(command) else {
-        panic!("it was placed against the rules");
+        panic!("the stale placement was accepted");
     };
     assert_eq!((of, node.as_str()), (vm("web"), "n1"));
     assert!(cluster.vm("web").run.host().is_none());
@@ -42,25 +42,25 @@ fn in_zone_a(spec: &mut blixard_types::Spec) {
 }
 
 #[test]
-fn no_race_places_a_vm_against_the_labels_of_a_host() {
+fn stale_plan_cannot_violate_label_constraint() {
     let reason = replaced(|facts| facts.policy.labels.clear(), in_zone_a);
     assert_eq!(reason, "does not match the constraint: label zone in [a]");
 }
 
 #[test]
-fn no_race_places_a_vm_of_a_tenant_that_a_host_does_not_take() {
+fn stale_plan_cannot_violate_tenant_policy() {
     let reason = replaced(|facts| facts.policy.tenants = ["other".parse().unwrap()].into(), |_| {});
     assert_eq!(reason, "does not accept VMs of tenant default");
 }
 
 #[test]
-fn no_race_places_a_vm_under_a_hypervisor_that_a_host_does_not_allow() {
+fn stale_plan_cannot_violate_hypervisor_policy() {
     let reason = replaced(|facts| facts.policy.hypervisors = [Hypervisor::Firecracker].into(), |_| {});
     assert_eq!(reason, "does not allow qemu");
 }
 
 #[test]
-fn no_race_places_a_vm_on_another_platform_or_without_kvm() {
+fn stale_plan_cannot_violate_platform_or_kvm() {
     let reason = replaced(|facts| facts.system = "aarch64-linux".to_owned(), |_| {});
     assert_eq!(reason, "is aarch64-linux, but the VM is built for x86_64-linux");
     let reason = replaced(|facts| facts.kvm = false, |spec| spec.kvm = KvmUse::Required);
@@ -68,7 +68,7 @@ fn no_race_places_a_vm_on_another_platform_or_without_kvm() {
 }
 
 #[test]
-fn a_new_generation_is_placed_by_what_it_asks_for_itself() {
+fn placement_checks_requirements_of_newest_generation() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.deploy("web", "web", spec(100));
     let mut choosy = spec(100);
@@ -78,7 +78,7 @@ fn a_new_generation_is_placed_by_what_it_asks_for_itself() {
     assert!(matches!(refused, Rejection::Unfit { .. }), "{refused}");
     assert_eq!(
         refused.to_string(),
-        "vm default/web is not placed on n1, which does not match the constraint: label zone in [a]"
+        "cannot place VM default/web on n1, which does not match the constraint: label zone in [a]"
     );
     assert!(cluster.state.nodes.contains_key(&NodeId(1)));
 }

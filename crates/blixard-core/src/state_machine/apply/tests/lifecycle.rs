@@ -1,4 +1,4 @@
-//! Placed, reported on, stopped, deleted.
+//! Placement, reports, stopping and deletion.
 
 use blixard_types::{Epoch, GenerationNumber, NodeId, RequestId};
 
@@ -23,7 +23,7 @@ fn unplaced(why: Unplaced) -> Run {
 }
 
 #[test]
-fn a_placement_goes_through_its_phases() {
+fn reports_advance_placement_phase() {
     let mut cluster = web_on_host_1();
     let generation = GenerationNumber(1);
     let unhealthy = HealthStatus::Unhealthy { reason: "no answer".to_owned() };
@@ -50,7 +50,7 @@ fn a_placement_goes_through_its_phases() {
 }
 
 #[test]
-fn a_report_that_a_newer_one_has_overtaken_undoes_nothing() {
+fn outdated_report_is_rejected() {
     let mut cluster = web_on_host_1();
     let (late, newer) =
         (report(1, "web", 1, starting(1)), report(1, "web", 1, running(1, HealthStatus::Healthy)));
@@ -63,7 +63,7 @@ fn a_report_that_a_newer_one_has_overtaken_undoes_nothing() {
 }
 
 #[test]
-fn a_new_daemon_counts_its_reports_from_one() {
+fn new_daemon_resets_report_sequence() {
     let mut cluster = web_on_host_1();
     cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
     let facts = cluster.state.nodes[&NodeId(1)].session.as_ref().unwrap().facts.clone();
@@ -72,7 +72,7 @@ fn a_new_daemon_counts_its_reports_from_one() {
 }
 
 #[test]
-fn an_end_is_for_good_and_the_next_placement_may_be_elsewhere() {
+fn ended_epoch_rejects_late_reports() {
     for end in [VmReport::Stopped, failed(1, "exit-code")] {
         let mut cluster = web_on_host_1();
         cluster.ok(report(1, "web", 1, end.clone()));
@@ -96,7 +96,7 @@ fn an_end_is_for_good_and_the_next_placement_may_be_elsewhere() {
 }
 
 #[test]
-fn two_racing_placements_cannot_overbook_a_host() {
+fn racing_placements_cannot_overcommit_memory() {
     let mut cluster = web_on_host_1();
     cluster.deploy("db", "a", spec(500));
     cluster.deploy("api", "a", spec(500));
@@ -114,7 +114,7 @@ fn two_racing_placements_cannot_overbook_a_host() {
 }
 
 #[test]
-fn vcpus_are_overcommitted_sixteen_times_and_no_more() {
+fn vcpus_are_overcommitted_at_most_sixteen_times() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut wide = spec(1);
     wide.resources.vcpus = 4 * 16;
@@ -125,7 +125,7 @@ fn vcpus_are_overcommitted_sixteen_times_and_no_more() {
 }
 
 #[test]
-fn a_vm_that_is_told_to_stop_keeps_its_room_until_it_has() {
+fn stopping_vm_keeps_capacity_until_stopped() {
     let mut cluster = web_on_host_1();
     cluster.ok(desired("web", Desired::Stopped));
     cluster.deploy("db", "a", spec(500));
@@ -135,7 +135,7 @@ fn a_vm_that_is_told_to_stop_keeps_its_room_until_it_has() {
 }
 
 #[test]
-fn failures_in_a_row_are_counted_until_the_vm_is_healthy() {
+fn consecutive_failures_reset_when_healthy() {
     let mut cluster = web_on_host_1();
     for epoch in 1..=3 {
         assert_eq!(u64::from(cluster.vm("web").failures), epoch - 1);
@@ -159,7 +159,7 @@ fn failures_in_a_row_are_counted_until_the_vm_is_healthy() {
 }
 
 #[test]
-fn a_stop_is_no_failure() {
+fn stop_is_not_counted_as_failure() {
     let mut cluster = web_on_host_1();
     cluster.ok(report(1, "web", 1, failed(1, "boom")));
     cluster.ok(place("web", 1, 2));
@@ -169,7 +169,7 @@ fn a_stop_is_no_failure() {
 }
 
 #[test]
-fn a_new_generation_starts_with_no_failures_and_is_not_charged_with_those_of_the_old() {
+fn new_generation_ignores_failures_of_old_one() {
     let mut cluster = web_on_host_1();
     cluster.ok(report(1, "web", 1, failed(1, "boom")));
     cluster.deploy("web", "a", spec(600));
@@ -177,7 +177,7 @@ fn a_new_generation_starts_with_no_failures_and_is_not_charged_with_those_of_the
     cluster.deploy("web", "b", spec(600));
     assert_eq!(cluster.vm("web").failures, 0);
     cluster.ok(place("web", 1, 2));
-    // The host was still at the old one.
+    // The host was still running the old generation.
     cluster.ok(report(1, "web", 2, failed(1, "boom")));
     assert_eq!(cluster.vm("web").failures, 0);
     cluster.ok(place("web", 1, 3));
@@ -186,7 +186,7 @@ fn a_new_generation_starts_with_no_failures_and_is_not_charged_with_those_of_the
 }
 
 #[test]
-fn starting_a_vm_that_has_failed_is_another_try_at_once() {
+fn starting_failed_vm_retries_immediately() {
     let mut cluster = web_on_host_1();
     cluster.ok(report(1, "web", 1, failed(1, "boom")));
     assert!(matches!(cluster.ok(desired("web", Desired::Running)), Outcome::Changed { .. }));
@@ -196,7 +196,7 @@ fn starting_a_vm_that_has_failed_is_another_try_at_once() {
 }
 
 #[test]
-fn starting_a_vm_that_runs_does_not_touch_its_placement() {
+fn desired_state_does_not_change_placement() {
     let mut cluster = web_on_host_1();
     let before = cluster.vm("web").run.clone();
     for (wanted, changed) in [
@@ -213,7 +213,7 @@ fn starting_a_vm_that_runs_does_not_touch_its_placement() {
 }
 
 #[test]
-fn a_placed_vm_is_gone_only_when_its_host_has_stopped_it() {
+fn placed_vm_is_removed_only_after_stop() {
     for end in [VmReport::Stopped, failed(1, "boom")] {
         let mut cluster = web_on_host_1();
         cluster.ok(delete("web"));
@@ -229,28 +229,28 @@ fn a_placed_vm_is_gone_only_when_its_host_has_stopped_it() {
 }
 
 #[test]
-fn a_vm_that_is_on_no_host_is_gone_at_once() {
+fn unplaced_vm_is_removed_immediately() {
     let mut cluster = scene();
     cluster.ok(delete("idle"));
     assert!(!cluster.state.vms.contains_key(&vm("idle")));
 }
 
 #[test]
-fn a_vm_that_comes_back_under_its_name_is_not_hit_by_late_words_on_the_one_before() {
+fn recreated_vm_ignores_reports_about_predecessor() {
     let mut cluster = web_on_host_1();
     cluster.ok(delete("web"));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     cluster.deploy("web", "b", spec(600));
     let next = cluster.vm("web").last_epoch.next();
     cluster.ok(place("web", 1, next.0));
-    // The acknowledgement was lost: the same daemon says again that epoch 1 is over.
+    // The acknowledgement was lost, so the same daemon reports the end of epoch 1 again.
     let late: Command = report(1, "web", 1, VmReport::Stopped);
     assert!(matches!(cluster.apply(late), Err(Rejection::OtherEpoch { .. })));
     assert_eq!(cluster.vm("web").run.host(), Some(NodeId(1)));
 }
 
 #[test]
-fn long_reasons_are_cut_between_characters() {
+fn long_reasons_are_truncated_at_character_boundary() {
     let long = "é".repeat(5000);
     let cut = "é".repeat(2048);
     let mut cluster = web_on_host_1();
@@ -267,7 +267,7 @@ fn long_reasons_are_cut_between_characters() {
 }
 
 #[test]
-fn a_state_reads_back_from_json_as_it_was() {
+fn state_round_trips_through_json() {
     let mut cluster = scene();
     cluster.ok(report(1, "placed", 1, running(1, HealthStatus::Healthy)));
     cluster.ok(place("idle", 2, 1));
@@ -283,7 +283,7 @@ fn a_state_reads_back_from_json_as_it_was() {
 }
 
 #[test]
-fn a_call_that_starts_or_stops_a_vm_counts_once_however_often_it_is_applied() {
+fn desired_state_request_is_counted_once() {
     let mut cluster = web_on_host_1();
     let envelope = |call: u8| Envelope {
         request: RequestId([call; 16]),
@@ -300,7 +300,7 @@ fn a_call_that_starts_or_stops_a_vm_counts_once_however_often_it_is_applied() {
 }
 
 #[test]
-fn a_smaller_generation_gives_room_to_others_once_the_larger_one_has_gone() {
+fn shrunk_vm_frees_capacity_after_replacement() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     for (name, memory_mib) in [("web", 800), ("db", 100)] {
         cluster.deploy(name, "a", spec(memory_mib));

@@ -1,4 +1,4 @@
-//! Tokens, joining, certificates, going.
+//! Tokens, joining, certificates and removal.
 
 use blixard_types::{CertificateSerial, Sha256Hash};
 
@@ -48,7 +48,7 @@ fn certify(node: u64) -> Command {
     Command::Membership(MembershipCommand::CertifyNode { node: NodeId(node), shown: None })
 }
 
-/// [`scene`] with an authority and a token `t` for a server.
+/// [`scene`] with a certificate authority and a server token `t`.
 fn joinable() -> Cluster {
     let mut cluster = scene();
     cluster.ok(authority());
@@ -58,10 +58,10 @@ fn joinable() -> Cluster {
 
 #[track_caller]
 fn refused(cluster: &mut Cluster, command: Command, expected: &Refused) {
-    let before = but_for_the_log(cluster.state.clone());
+    let before = without_log_fields(cluster.state.clone());
     let shown = format!("{command:?}");
     assert_eq!(cluster.apply(command), Err(Rejection::Membership(expected.clone())), "{shown}");
-    assert_eq!(but_for_the_log(cluster.state.clone()), before, "{shown}");
+    assert_eq!(without_log_fields(cluster.state.clone()), before, "{shown}");
 }
 
 #[track_caller]
@@ -71,7 +71,7 @@ fn certified(outcome: &Outcome) -> (u64, u64) {
 }
 
 #[test]
-fn a_machine_joins_with_a_token_once_and_gets_a_number_of_its_own() {
+fn token_admits_one_node_with_new_id() {
     let mut cluster = joinable();
     let joined = cluster.ok(admit("t", "k", "n5", &[Role::Server]));
     assert_eq!(certified(&joined), (5, 1));
@@ -83,10 +83,10 @@ fn a_machine_joins_with_a_token_once_and_gets_a_number_of_its_own() {
 }
 
 #[test]
-fn an_interrupted_join_goes_on_as_the_same_node_with_another_certificate() {
+fn interrupted_join_resumes_with_new_certificate() {
     let mut cluster = joinable();
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
-    // Also when the token has run out in between.
+    // Even if the token has expired since.
     cluster.at = UnixMillis(cluster.at.0 + TTL_MS + 1);
     assert_eq!(certified(&cluster.ok(admit("t", "k", "n5", &[Role::Server]))), (5, 2));
     assert_eq!(cluster.state.nodes.len(), 5);
@@ -97,7 +97,7 @@ fn an_interrupted_join_goes_on_as_the_same_node_with_another_certificate() {
 }
 
 #[test]
-fn a_token_that_is_unknown_or_over_or_too_narrow_makes_nothing() {
+fn unknown_expired_or_insufficient_token_is_rejected() {
     let mut cluster = joinable();
     refused(&mut cluster, admit("x", "k", "n5", &[Role::Server]), &Refused::UnknownToken);
     let (wanted, allowed) = ([Role::Server, Role::Builder].into(), [Role::Server].into());
@@ -117,7 +117,7 @@ fn a_token_that_is_unknown_or_over_or_too_narrow_makes_nothing() {
 }
 
 #[test]
-fn fencing_begins_with_the_admission_of_a_second_host_and_waits_for_the_first_to_hold_a_lease() {
+fn second_host_enables_fencing() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.ok(authority());
     assert_eq!(cluster.state.fencing.since, None);
@@ -132,7 +132,7 @@ fn fencing_begins_with_the_admission_of_a_second_host_and_waits_for_the_first_to
 }
 
 #[test]
-fn tokens_are_bounded_in_number_and_time_and_forgotten_when_they_are_over() {
+fn tokens_are_limited_and_pruned_after_expiry() {
     let mut cluster = scene();
     refused(&mut cluster, token("t", &[Role::Server]), &Refused::NoAuthority);
     cluster.ok(authority());
@@ -150,14 +150,14 @@ fn tokens_are_bounded_in_number_and_time_and_forgotten_when_they_are_over() {
     cluster.ok(admit("0", "k", "n5", &[Role::Server]));
     cluster.at = UnixMillis(cluster.at.0 + TTL_MS + 1);
     cluster.ok(token("t", &[Role::Server]));
-    assert_eq!(cluster.state.registry.tokens.len(), 2, "the used one is remembered for its user");
+    assert_eq!(cluster.state.registry.tokens.len(), 2, "the used token is kept for retries");
     cluster.at = UnixMillis(cluster.at.0 + TOKEN_REMEMBERED_MS);
     cluster.ok(token("u", &[Role::Server]));
     assert_eq!(cluster.state.registry.tokens.len(), 1);
 }
 
 #[test]
-fn a_cluster_has_one_authority() {
+fn cluster_has_one_certificate_authority() {
     let mut cluster = joinable();
     assert_eq!(cluster.ok(authority()), Outcome::Unchanged);
     let other = MembershipCommand::AdoptAuthority { fingerprint: hash("other") };
@@ -166,7 +166,7 @@ fn a_cluster_has_one_authority() {
 }
 
 #[test]
-fn the_certificate_that_a_node_uses_counts_however_many_got_lost_on_their_way() {
+fn presented_certificate_survives_lost_renewals() {
     let mut cluster = joinable();
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
     let renew =
@@ -179,16 +179,16 @@ fn the_certificate_that_a_node_uses_counts_however_many_got_lost_on_their_way() 
         cluster.ok(Command::Membership(renew(1)));
         assert_eq!(counts(&cluster), kept);
     }
-    // The fourth has arrived.
+    // The fourth certificate has reached the node.
     cluster.ok(Command::Membership(renew(4)));
     assert_eq!(counts(&cluster), [4, 5]);
-    // What does not count is not kept by being shown.
+    // Presenting an invalid certificate does not keep it.
     cluster.ok(Command::Membership(renew(2)));
     assert_eq!(counts(&cluster), [5, 6]);
 }
 
 #[test]
-fn a_certificate_counts_until_the_second_one_after_it_or_until_its_node_goes() {
+fn certificate_is_valid_until_replaced_or_removed() {
     let mut cluster = joinable();
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
     let raft_status =
@@ -202,16 +202,16 @@ fn a_certificate_counts_until_the_second_one_after_it_or_until_its_node_goes() {
         [PeerStatus::Replaced, PeerStatus::Member, PeerStatus::Member, PeerStatus::Newer]
     );
     let unknown = cluster.state.peer_status(NodeId(6), CertificateSerial(4));
-    assert_eq!(unknown, PeerStatus::Newer, "it joined after what this copy knows");
+    assert_eq!(unknown, PeerStatus::Newer, "it joined after this copy of the state");
     cluster.ok(go(5));
-    assert_eq!(raft_status(&cluster, 3), PeerStatus::Member, "it has to hand over first");
+    assert_eq!(raft_status(&cluster, 3), PeerStatus::Member, "it must leave the Raft group first");
     cluster.ok(forget(5));
     assert_eq!([3, 4].map(|serial| raft_status(&cluster, serial)), [PeerStatus::Removed; 2]);
     assert_eq!(cluster.state.registry.removed.back().unwrap().node, NodeId(5));
 }
 
 #[test]
-fn a_node_goes_only_without_vms_and_never_the_last_server() {
+fn removal_rejects_last_server_and_busy_host() {
     let mut cluster = joinable();
     refused(&mut cluster, go(3), &Refused::LastServer { name: "n3".parse().unwrap() });
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
@@ -224,7 +224,7 @@ fn a_node_goes_only_without_vms_and_never_the_last_server() {
 }
 
 #[test]
-fn nothing_is_placed_on_a_node_that_goes() {
+fn leaving_node_accepts_no_placements() {
     let mut cluster = joinable();
     cluster.ok(go(2));
     refused(&mut cluster, place("idle", 2, 1), &Refused::Leaving { name: "n2".parse().unwrap() });
@@ -232,7 +232,7 @@ fn nothing_is_placed_on_a_node_that_goes() {
 }
 
 #[test]
-fn a_deletion_with_files_does_not_wait_for_a_node_that_is_gone() {
+fn file_deletion_does_not_wait_for_removed_node() {
     for ask_after in [false, true] {
         let mut cluster = joinable();
         cluster.ok(place("idle", 2, 1));
@@ -252,18 +252,18 @@ fn a_deletion_with_files_does_not_wait_for_a_node_that_is_gone() {
 }
 
 #[test]
-fn a_number_is_never_used_again() {
+fn node_id_is_never_reused() {
     let mut cluster = joinable();
     cluster.ok(admit("t", "k", "n5", &[Role::Server]));
     cluster.ok(go(5));
     cluster.ok(forget(5));
     cluster.ok(token("u", &[Role::Server]));
-    // The name may be.
+    // The name may be reused.
     assert_eq!(certified(&cluster.ok(admit("u", "k", "n5", &[Role::Server]))), (6, 2));
 }
 
 #[test]
-fn events_are_resumed_without_gap_or_refused_as_forgotten() {
+fn events_resume_without_gap_or_report_compaction() {
     let mut cluster = Cluster::with_hosts(&[]);
     cluster.deploy("web", "a", spec(1));
     let all = cluster.state.events_after(Revision(0)).unwrap().count();

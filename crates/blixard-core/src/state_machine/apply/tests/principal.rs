@@ -1,4 +1,4 @@
-//! Who asked is kept with what was asked, and decides nothing.
+//! The principal is recorded with each change, and never affects it.
 
 use blixard_types::{GenerationNumber, NodeId};
 
@@ -10,7 +10,7 @@ use crate::state_machine::state::{ClusterState, Desired, EventKind, HealthStatus
 const ALICE: Principal = Principal::User { node: NodeId(1), uid: 1000 };
 const ROOT: Principal = Principal::User { node: NodeId(2), uid: 0 };
 
-/// `web` was deployed by one user and stopped by another; in between the cluster placed it.
+/// One user deployed `web`, the scheduler placed it, and another user stopped it.
 fn asked() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.by = Some(ALICE);
@@ -25,7 +25,7 @@ fn asked() -> Cluster {
 }
 
 #[test]
-fn generations_and_events_say_who_asked_for_them_and_what_the_cluster_does_nobody_has_asked_for() {
+fn only_user_changes_record_principal() {
     let cluster = asked();
     assert_eq!(cluster.vm("web").generations[&GenerationNumber(1)].by, Some(ALICE));
     let by = |kind: fn(&EventKind) -> bool| {
@@ -39,7 +39,7 @@ fn generations_and_events_say_who_asked_for_them_and_what_the_cluster_does_nobod
 }
 
 #[test]
-fn what_was_asked_of_a_vm_last_is_that_vms_and_the_newest() {
+fn last_user_change_is_tracked_per_vm() {
     let mut cluster = asked();
     let last =
         |cluster: &Cluster, name: &str| cluster.state.events.last_asked(&vm(name)).and_then(|event| event.by);
@@ -52,7 +52,7 @@ fn what_was_asked_of_a_vm_last_is_that_vms_and_the_newest() {
 }
 
 #[test]
-fn two_users_who_ask_for_the_same_get_the_same() {
+fn principal_does_not_affect_resulting_state() {
     let [one, other] = [ALICE, ROOT].map(|by| {
         let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
         cluster.by = Some(by);
@@ -64,7 +64,7 @@ fn two_users_who_ask_for_the_same_get_the_same() {
 }
 
 #[test]
-fn a_state_from_before_names_were_kept_is_read() {
+fn state_without_principals_is_read() {
     let cluster = asked();
     let old = without_names(serde_json::to_value(&cluster.state).unwrap());
     let read: ClusterState = serde_json::from_value(old).unwrap();
@@ -72,7 +72,7 @@ fn a_state_from_before_names_were_kept_is_read() {
     assert_eq!(read.vms.len(), cluster.state.vms.len());
 }
 
-/// A checkpoint without who asked.
+/// A checkpoint with all principals removed.
 fn without_names(mut value: serde_json::Value) -> serde_json::Value {
     match &mut value {
         serde_json::Value::Object(fields) => {
@@ -92,7 +92,7 @@ fn without_names(mut value: serde_json::Value) -> serde_json::Value {
 }
 
 #[test]
-fn a_person_is_called_by_the_names_that_nodes_have() {
+fn principal_is_shown_with_node_name() {
     let cluster = asked();
     let name = cluster.state.nodes[&NodeId(1)].name.clone();
     assert_eq!(ALICE.named(&cluster.state), format!("uid 1000 on {name}"));

@@ -1,4 +1,4 @@
-//! What runs is not stopped for what could run nowhere, and goes to where it can.
+//! A running VM moves if its new generation needs another host, and is never stopped for one that fits nowhere.
 
 use blixard_types::spec::{Constraint, ConstraintOperator, VolumeKind};
 use blixard_types::{GenerationNumber, NodeId, Spec};
@@ -12,7 +12,7 @@ use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::Command;
 use crate::state_machine::state::{Desired, HealthStatus, NodeFacts, Resource, Restart, VmReport};
 
-/// `web` and `db` run on host 1, of 1000 MiB of memory and disk like host 2, which alone is in zone b.
+/// `web` and `db` run on host 1. Both hosts have 1000 MiB of memory and disk, and only host 2 is in zone b.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     for (node, zone) in [(1, "a"), (2, "b")] {
@@ -43,7 +43,7 @@ fn next(spec: Spec) -> Command {
     deploy(vec![definition("web", "b", spec)])
 }
 
-/// The generation that host 1 is told to run, if it is not told to stop the vm.
+/// The generation assigned to host 1, or `None` if it must stop the VM.
 fn told(cluster: &Cluster) -> Option<u64> {
     match &assignments_of(&cluster.state, NodeId(1)).assignments[&vm("web")].intent {
         Intent::Run(run) => Some(run.generation.0),
@@ -56,7 +56,7 @@ fn placed(cluster: &Cluster) -> Vec<NodeId> {
 }
 
 #[test]
-fn what_runs_runs_on_when_its_next_generation_could_run_nowhere() {
+fn unplaceable_generation_is_rejected_while_vm_runs() {
     let shared = with_volume(1, VolumeKind::Shared);
     let too_large = with_volume(1001, VolumeKind::Local);
     for (wants, lacks) in [
@@ -69,11 +69,12 @@ fn what_runs_runs_on_when_its_next_generation_could_run_nowhere() {
         let refused = cluster.apply(next(wants.clone())).unwrap_err();
         assert!(matches!(refused, Rejection::NoPlace { .. }), "{refused}");
         let told_why = format!(
-            "vm default/web stays as it is, because its new generation has no place: no eligible node: {lacks}"
+            "VM default/web was not updated, because its new generation cannot be placed: no eligible \
+             node: {lacks}"
         );
         assert_eq!(refused.to_string(), told_why);
         assert_eq!(told(&cluster), Some(1));
-        // One that runs nowhere loses nothing by waiting.
+        // A stopped VM loses nothing by waiting.
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(report(1, "web", 1, VmReport::Stopped));
         cluster.ok(next(wants));
@@ -83,12 +84,12 @@ fn what_runs_runs_on_when_its_next_generation_could_run_nowhere() {
 }
 
 #[test]
-fn a_vm_goes_to_another_host_when_only_its_own_cannot_run_its_next_generation() {
+fn vm_moves_when_host_cannot_run_new_generation() {
     for wants in [in_zone("b"), spec(950)] {
         let mut cluster = cluster();
         cluster.ok(next(wants));
         assert_eq!(told(&cluster), None);
-        // Who has it stopped and started before it has left does not keep it there either.
+        // A stop and start before it has left does not cancel the move.
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(desired("web", Desired::Running));
         assert_eq!(told(&cluster), None);
@@ -98,7 +99,7 @@ fn a_vm_goes_to_another_host_when_only_its_own_cannot_run_its_next_generation() 
 }
 
 #[test]
-fn two_vms_of_one_deployment_do_not_leave_for_the_same_room() {
+fn leaving_vms_do_not_share_destination_capacity() {
     let mut cluster = cluster();
     let both = |memory_mib| {
         let mut spec = in_zone("b");
@@ -111,7 +112,7 @@ fn two_vms_of_one_deployment_do_not_leave_for_the_same_room() {
 }
 
 #[test]
-fn what_its_host_lacks_for_the_generation_before_as_well_moves_nothing() {
+fn host_that_already_mismatched_causes_no_move() {
     let mut cluster = cluster();
     cluster.ok(next(in_zone("a")));
     cluster.ok(session(1, 2, facts(1000)));
@@ -120,7 +121,7 @@ fn what_its_host_lacks_for_the_generation_before_as_well_moves_nothing() {
 }
 
 #[test]
-fn a_generation_that_its_host_cannot_run_is_not_returned_to() {
+fn no_rollback_to_generation_unfit_for_host() {
     let mut cluster = cluster();
     cluster.ok(next(in_zone("a")));
     cluster.ok(report(1, "web", 1, running(2, HealthStatus::Healthy)));
@@ -133,7 +134,7 @@ fn a_generation_that_its_host_cannot_run_is_not_returned_to() {
 }
 
 #[test]
-fn others_get_the_room_of_what_runs_once_something_smaller_has_taken_its_place() {
+fn capacity_is_freed_when_smaller_generation_starts() {
     let scratch = |size_mib| with_volume(size_mib, VolumeKind::Ephemeral);
     for (large, small, other) in
         [(spec(600), spec(100), spec(700)), (scratch(600), scratch(100), scratch(900))]
@@ -145,14 +146,14 @@ fn others_get_the_room_of_what_runs_once_something_smaller_has_taken_its_place()
         cluster.deploy("other", "a", other);
         let refused = cluster.apply(place("other", 1, 1));
         assert!(matches!(refused, Err(Rejection::InsufficientCapacity { .. })), "{refused:?}");
-        // Its host says so when nothing is left of the larger one.
+        // The host reports this once the larger generation has stopped.
         cluster.ok(report(1, "web", 1, starting(3)));
         cluster.ok(place("other", 1, 1));
     }
 }
 
 #[test]
-fn a_vm_that_stops_only_to_get_another_volume_finds_its_room_again() {
+fn vm_restarting_for_new_volume_keeps_capacity() {
     for other in [spec(400), with_volume(500, VolumeKind::Local)] {
         let mut cluster = cluster();
         cluster.deploy("files", "a", with_volume(100, VolumeKind::Local));
@@ -162,7 +163,7 @@ fn a_vm_that_stops_only_to_get_another_volume_finds_its_room_again() {
         wants.volumes.push(volume("more", 500, VolumeKind::Local));
         wants.resources.memory_mib = 500;
         cluster.deploy("files", "b", wants);
-        // While its guest shuts down, and also if somebody stops and starts it meanwhile.
+        // This holds during the shutdown, even if the VM is stopped and started meanwhile.
         cluster.ok(desired("files", Desired::Stopped));
         cluster.ok(desired("files", Desired::Running));
         cluster.deploy("other", "a", other);
@@ -176,7 +177,7 @@ fn a_vm_that_stops_only_to_get_another_volume_finds_its_room_again() {
 }
 
 #[test]
-fn a_vm_whose_volume_is_on_a_host_gets_room_there_before_those_that_could_be_elsewhere() {
+fn pinned_vm_is_placed_before_movable_vm() {
     let mut cluster = cluster();
     let (mut tied, mut free) = (with_volume(100, VolumeKind::Local), in_zone("a"));
     for wants in [&mut tied, &mut free] {
@@ -185,7 +186,7 @@ fn a_vm_whose_volume_is_on_a_host_gets_room_there_before_those_that_could_be_els
     cluster.deploy("files", "a", tied);
     cluster.ok(place("files", 1, 1));
     cluster.ok(report(1, "files", 1, running(1, HealthStatus::Healthy)));
-    // It has waited longer, and its name is the first.
+    // This VM has waited longer, and sorts first by name.
     cluster.deploy("earlier", "a", free);
     assert_eq!(placed(&cluster), []);
     cluster.ok(desired("files", Desired::Stopped));
@@ -196,7 +197,7 @@ fn a_vm_whose_volume_is_on_a_host_gets_room_there_before_those_that_could_be_els
 }
 
 #[test]
-fn more_memory_is_not_refused_for_a_disk_that_others_have_filled() {
+fn memory_growth_ignores_overcommitted_disk() {
     let mut cluster = cluster();
     let wants = |memory_mib, size_mib| {
         let resources = spec(memory_mib).resources;
@@ -217,7 +218,7 @@ fn more_memory_is_not_refused_for_a_disk_that_others_have_filled() {
 }
 
 #[test]
-fn new_volumes_of_two_vms_are_not_promised_the_same_disk() {
+fn new_volumes_of_two_vms_are_counted_together() {
     let mut cluster = cluster();
     let with_more = |size_mib| {
         let mut spec = with_volume(100, VolumeKind::Local);
@@ -232,14 +233,14 @@ fn new_volumes_of_two_vms_are_not_promised_the_same_disk() {
     let both =
         |size_mib| deploy(["files", "mail"].map(|name| definition(name, "b", with_more(size_mib))).into());
     cluster.ok(both(300));
-    // Both are told to stop, and have not yet.
+    // Both must stop, but have not stopped yet.
     let refused = cluster.apply(both(401));
     assert!(matches!(refused, Err(Rejection::InsufficientCapacity { .. })), "{refused:?}");
     cluster.ok(both(400));
 }
 
 #[test]
-fn a_host_starts_nothing_whose_room_others_may_have_got_since_it_was_told_to() {
+fn start_of_superseded_generation_is_rejected() {
     for (wants, left_mib) in [(spec(100), 700), (in_zone("b"), 800)] {
         let mut cluster = cluster();
         cluster.deploy("late", "a", spec(600));

@@ -315,7 +315,7 @@ impl Witness {
 
 /// No command overbooks a host. One that says it runs what it was not let start, as these do, is believed (ADR 0093): it
 /// may have too much by that, and is given no more.
-fn check_room(before: &ClusterState, command: &Command, after: &ClusterState) {
+fn check_capacity(before: &ClusterState, command: &Command, after: &ClusterState) {
     // One may even name a generation before it is deployed, which counts from then on.
     let named = |state: &ClusterState, id: &VmId| {
         let vm = state.vms.get(id)?;
@@ -408,7 +408,7 @@ fn run(ops: &[Op]) {
         }
         witness.forget_deleted(&cluster.state);
         witness.check(&cluster.state);
-        check_room(&state, &command, &cluster.state);
+        check_capacity(&state, &command, &cluster.state);
         last = Some((command, outcome));
     }
     assert_eq!(cluster.state, twin.state);
