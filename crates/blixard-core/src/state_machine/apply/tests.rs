@@ -85,11 +85,11 @@ fn other_source(take_over: TakeOver) -> Command {
 
 #[test]
 fn unknown_vm_is_rejected() {
-    let unknown = Rejection::UnknownVm { vm: vm("nobody") };
-    check(place("nobody", 1, 1), &unknown);
-    check(report(1, "nobody", 1, VmReport::Stopped), &unknown);
-    check(desired("nobody", Desired::Running), &unknown);
-    check(delete("nobody"), &unknown);
+    let unknown = Rejection::UnknownVm { vm: vm("ghost") };
+    check(place("ghost", 1, 1), &unknown);
+    check(report(1, "ghost", 1, VmReport::Stopped), &unknown);
+    check(desired("ghost", Desired::Running), &unknown);
+    check(delete("ghost"), &unknown);
 }
 
 #[test]

@@ -274,7 +274,7 @@ fn state_round_trips_through_json() {
     cluster.ok(report(2, "idle", 1, failed(1, "boom")));
     cluster.ok(session(2, 2, crate::fixture::facts(1)));
     for refused in
-        [place("placed", 1, 7), place("big", 1, 1), delete("nobody"), session(2, 1, crate::fixture::facts(1))]
+        [place("placed", 1, 7), place("big", 1, 1), delete("ghost"), session(2, 1, crate::fixture::facts(1))]
     {
         assert!(cluster.apply(refused).is_err());
     }

@@ -1,4 +1,4 @@
-//! A restart: the placement ends, and the next one follows.
+//! A restart ends the placement, and a new one follows.
 
 use blixard_types::{Epoch, NodeId};
 
@@ -30,7 +30,7 @@ fn planned(cluster: &Cluster) -> Vec<Epoch> {
 }
 
 #[test]
-fn a_restart_stops_the_run_that_is_there_and_places_the_vm_anew() {
+fn restart_stops_vm_and_places_it_again() {
     let mut cluster = healthy_web();
     assert!(matches!(cluster.ok(restart("web")), Outcome::Changed { .. }));
     assert_eq!(cluster.ok(restart("web")), Outcome::Unchanged);
@@ -43,7 +43,7 @@ fn a_restart_stops_the_run_that_is_there_and_places_the_vm_anew() {
 }
 
 #[test]
-fn a_vm_that_fails_while_it_is_to_be_restarted_is_placed_without_a_pause() {
+fn failure_during_restart_has_no_backoff() {
     let mut cluster = healthy_web();
     cluster.ok(restart("web"));
     cluster.ok(report(1, "web", 1, failed(1, "boom")));
@@ -51,7 +51,7 @@ fn a_vm_that_fails_while_it_is_to_be_restarted_is_placed_without_a_pause() {
 }
 
 #[test]
-fn a_restart_of_a_vm_that_has_failed_is_another_try() {
+fn restart_of_failed_vm_retries_immediately() {
     let mut cluster = healthy_web();
     cluster.ok(report(1, "web", 1, failed(1, "boom")));
     assert_eq!(planned(&cluster), []);
@@ -61,7 +61,7 @@ fn a_restart_of_a_vm_that_has_failed_is_another_try() {
 }
 
 #[test]
-fn a_stop_takes_a_restart_back() {
+fn stop_cancels_restart() {
     let mut cluster = healthy_web();
     cluster.ok(restart("web"));
     cluster.ok(desired("web", Desired::Stopped));
@@ -71,7 +71,7 @@ fn a_stop_takes_a_restart_back() {
 }
 
 #[test]
-fn what_is_stopped_going_or_unknown_is_not_restarted() {
+fn stopped_deleting_or_unknown_vm_cannot_restart() {
     let mut cluster = healthy_web();
     cluster.ok(desired("web", Desired::Stopped));
     assert_eq!(cluster.apply(restart("web")), Err(Rejection::IsStopped { vm: vm("web") }));
@@ -82,7 +82,7 @@ fn what_is_stopped_going_or_unknown_is_not_restarted() {
 }
 
 #[test]
-fn another_word_on_what_a_cut_off_host_may_do_takes_a_new_placement() {
+fn changed_partition_behaviour_needs_new_placement() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let mut kept = spec(100);
     kept.placement.on_partition = blixard_types::spec::OnPartition::Keep;
@@ -105,7 +105,7 @@ fn another_word_on_what_a_cut_off_host_may_do_takes_a_new_placement() {
 }
 
 #[test]
-fn a_host_that_takes_no_new_vms_takes_its_own_back_if_nobody_else_does() {
+fn cordoned_host_takes_own_vm_as_last_resort() {
     let eligibility =
         |eligibility| Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility });
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 50)]);
@@ -128,7 +128,7 @@ fn a_host_that_takes_no_new_vms_takes_its_own_back_if_nobody_else_does() {
     roomy.ok(session(2, 1, facts(2000)));
     assert_eq!(planned(&roomy), [("default/new".to_owned(), 2), ("default/web".to_owned(), 2)]);
     cluster.ok(eligibility(Eligibility::Draining { max_parallel: 1, deadline: None }));
-    assert_eq!(planned(&cluster), [], "it is to be emptied");
+    assert_eq!(planned(&cluster), [], "a draining host takes no VM back");
     cluster.ok(eligibility(Eligibility::Cordoned));
     cluster.ok(place("web", 1, 2));
 }

@@ -1,4 +1,4 @@
-//! New generations that do not become healthy, and the one before.
+//! Rollback of generations that do not become healthy.
 
 use blixard_types::spec::{Interface, InterfaceKind, VmKind, VolumeKind};
 use blixard_types::{GenerationNumber, Spec};
@@ -15,7 +15,7 @@ fn unhealthy(generation: u64) -> VmReport {
     running(generation, HealthStatus::Unhealthy { reason: "no answer".to_owned() })
 }
 
-/// `web` has been healthy with the first of these specs, and then is to run the second.
+/// `web` was healthy with the first spec, and its target is now the second.
 fn upgraded(first: Spec, second: Spec) -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "a", first);
@@ -29,7 +29,7 @@ fn target(cluster: &Cluster) -> u64 {
     cluster.vm("web").target.0
 }
 
-/// Whether the second generation is given up when it is not healthy in time.
+/// Checks whether generation 2 is rolled back when it misses its health deadline.
 #[track_caller]
 fn check(first: Spec, second: Spec, between: impl FnOnce() -> Vec<Command>, returns: bool) {
     let mut cluster = upgraded(first, second);
@@ -42,26 +42,26 @@ fn check(first: Spec, second: Spec, between: impl FnOnce() -> Vec<Command>, retu
 }
 
 #[test]
-fn a_generation_that_is_not_healthy_in_time_gives_way_to_the_one_before() {
+fn unhealthy_generation_rolls_back_to_last_healthy() {
     let mut cluster = upgraded(spec(100), spec(100));
     let Outcome::Deployed { vms, .. } = cluster.deploy("web", "c", spec(100)) else { panic!() };
     cluster.ok(report(1, "web", 1, running(3, HealthStatus::Pending)));
     assert_eq!(target(&cluster), 3);
     cluster.ok(report(1, "web", 1, unhealthy(3)));
-    assert_eq!(target(&cluster), 1, "the second was never seen to be healthy");
+    assert_eq!(target(&cluster), 1, "generation 2 was never healthy");
     let event = cluster.state.events.iter().next_back().unwrap().kind.clone();
     let (from, to, reason) = (GenerationNumber(3), GenerationNumber(1), "no answer".to_owned());
     assert_eq!(event, EventKind::Rollback { vm: vm("web"), from, to, reason });
     let [(_, Stage::Failed(told))] = &stages(&cluster.state, &vms, &[].into())[..] else { panic!() };
-    assert_eq!(told, "generation 3 did not become healthy, so generation 1 is to run again: no answer");
-    // What is still said of the one that is given up changes nothing.
+    assert_eq!(told, "rolled back to generation 1: generation 3 did not become healthy: no answer");
+    // Later reports about the failed generation change nothing.
     cluster.ok(report(1, "web", 1, unhealthy(3)));
     cluster.ok(report(1, "web", 1, failed(3, "boom")));
     assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0));
 }
 
 #[test]
-fn the_one_that_was_healthy_is_there_however_many_attempts_have_failed_since() {
+fn last_healthy_generation_is_never_pruned() {
     let mut cluster = upgraded(spec(100), spec(100));
     for generation in 2..20 {
         cluster.ok(report(1, "web", 1, unhealthy(generation)));
@@ -72,7 +72,7 @@ fn the_one_that_was_healthy_is_there_however_many_attempts_have_failed_since() {
 }
 
 #[test]
-fn one_that_cannot_be_started_does_so_once_it_would_wait_for_a_person() {
+fn generation_rolls_back_after_five_failed_starts() {
     let mut cluster = upgraded(spec(100), spec(100));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     for epoch in 2..2 + u64::from(FAILURES_MAX) {
@@ -80,11 +80,11 @@ fn one_that_cannot_be_started_does_so_once_it_would_wait_for_a_person() {
         cluster.ok(place("web", 1, epoch));
         cluster.ok(report(1, "web", epoch, failed(2, "boom")));
     }
-    assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0), "and is tried at once");
+    assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0), "the old generation starts without backoff");
 }
 
 #[test]
-fn one_for_which_hosts_lack_something_does_so_after_as_many_tries() {
+fn generation_rolls_back_after_five_host_failures() {
     let mut cluster = upgraded(spec(100), spec(100));
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     for epoch in 2..2 + u64::from(FAILURES_MAX) {
@@ -93,11 +93,11 @@ fn one_for_which_hosts_lack_something_does_so_after_as_many_tries() {
         let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
         cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
     }
-    assert_eq!((target(&cluster), cluster.vm("web").tries()), (1, 0), "and is tried at once");
+    assert_eq!((target(&cluster), cluster.vm("web").tries()), (1, 0), "the old generation starts without backoff");
 }
 
 #[test]
-fn what_was_healthy_stays_whatever_becomes_of_it() {
+fn once_healthy_generation_never_rolls_back() {
     let healthy = || vec![report(1, "web", 1, running(2, HealthStatus::Healthy))];
     check(spec(100), spec(100), healthy, false);
     let mut cluster = upgraded(spec(100), spec(100));
@@ -107,7 +107,7 @@ fn what_was_healthy_stays_whatever_becomes_of_it() {
 }
 
 #[test]
-fn the_first_generation_has_none_before() {
+fn first_generation_cannot_roll_back() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.deploy("web", "a", spec(100));
     cluster.ok(place("web", 1, 1));
@@ -123,9 +123,9 @@ fn tap() -> Spec {
 }
 
 #[test]
-fn what_another_vm_still_runs_with_is_not_taken_back() {
+fn rollback_waits_for_claim_of_other_vm() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    // Its host begins with what it was given first, and says so late.
+    // The host of `zed` starts its first generation, and reports that late.
     cluster.deploy("zed", "z", tap());
     cluster.ok(place("zed", 2, 1));
     cluster.deploy("zed", "y", spec(100));
@@ -142,7 +142,7 @@ fn what_another_vm_still_runs_with_is_not_taken_back() {
 }
 
 #[test]
-fn who_does_not_want_it_or_cannot_have_it_keeps_the_new_one() {
+fn rollback_is_skipped_when_disabled_or_impossible() {
     let new = |change: fn(&mut Spec)| {
         let mut new = spec(100);
         change(&mut new);
@@ -154,7 +154,7 @@ fn who_does_not_want_it_or_cannot_have_it_keeps_the_new_one() {
     check(spec(100), new(|spec| spec.kind = VmKind::Task), Vec::new, false);
     check(spec(100), new(|spec| spec.volumes = vec![volume("v", 5, VolumeKind::Ephemeral)]), Vec::new, false);
     check(spec(100), spec(100), || vec![desired("web", Desired::Stopped)], false);
-    // Meanwhile others have what the one before had.
+    // Other VMs have since taken the old generation's capacity or claims.
     let other = |node| vec![deploy(vec![definition("other", "o", spec(800))]), place("other", node, 1)];
     let replaced = || report(1, "web", 1, running(2, HealthStatus::Pending));
     check(spec(500), spec(100), || [vec![replaced()], other(1)].concat(), false);
@@ -164,7 +164,7 @@ fn who_does_not_want_it_or_cannot_have_it_keeps_the_new_one() {
 }
 
 #[test]
-fn the_same_deployed_again_is_another_generation_and_another_chance() {
+fn redeploying_failed_generation_adds_new_one() {
     let mut cluster = upgraded(spec(100), spec(100));
     cluster.ok(report(1, "web", 1, unhealthy(2)));
     let deployed = |outcome| {

@@ -1,7 +1,7 @@
-//! What holds after every sequence of commands, checked against what was said yes to so far.
+//! Invariants that must hold after every sequence of commands, checked against the accepted commands.
 //!
-//! The commands come from small domains, so that they collide; half of them are aimed (the next epoch,
-//! the daemon in charge), so that sequences get somewhere.
+//! Arguments come from small domains, so that they collide. Half of the commands use the current epoch and daemon, so
+//! that sequences make progress.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,27 +24,27 @@ const MEMORY_MIB: u64 = 1000;
 
 #[derive(Debug, Clone)]
 enum Op {
-    /// Forgets a node that is to go and runs nothing.
+    /// Forgets a leaving node that has no VMs.
     ForgetLeaving,
     Raw(Box<Command>),
-    /// Places a vm at its next epoch.
+    /// Places a VM at its next epoch.
     PlaceNext {
         vm: usize,
         node: u64,
     },
-    /// The daemon in charge reports on the epoch that the vm has.
+    /// The current daemon reports on the VM's current epoch.
     ReportCurrent {
         vm: usize,
         report: VmReport,
     },
-    /// It says whether the generation that it should run is healthy.
+    /// The current daemon reports the health of the target generation.
     Judge {
         vm: usize,
         health: HealthStatus,
     },
-    /// The command before, as another call.
+    /// The previous command, with a new request ID.
     Repeat,
-    /// The call before, proposed again.
+    /// The previous command, with the same request ID.
     Duplicate,
 }
 
@@ -82,7 +82,7 @@ fn deployments() -> impl Strategy<Value = Command> {
     })
 }
 
-/// Two tokens, two machines and two names that race for them; the nodes that exist, and some to come.
+/// Two tokens, with two machines and two names that race for them. Node IDs cover existing and future nodes.
 fn memberships() -> impl Strategy<Value = Command> {
     let secret = || (0..2_u8).prop_map(|secret| Sha256Hash::of(&[secret]));
     let roles = || {
@@ -142,7 +142,7 @@ fn ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The command that an op means in this state.
+/// The command for an op in this state.
 fn command(op: &Op, state: &ClusterState, before: Option<&Command>) -> Option<Command> {
     match op {
         Op::Raw(command) => Some((**command).clone()),
@@ -165,7 +165,7 @@ fn command(op: &Op, state: &ClusterState, before: Option<&Command>) -> Option<Co
     }
 }
 
-/// What the daemon in charge says of a vm that is placed.
+/// A report about a placed VM from its host's current daemon.
 fn report_current(at: usize, report: VmReport, state: &ClusterState) -> Option<Command> {
     let Run::Placed { node, epoch, .. } = state.vms.get(&vm(VMS[at]))?.run else {
         return None;
@@ -174,9 +174,9 @@ fn report_current(at: usize, report: VmReport, state: &ClusterState) -> Option<C
     Some(report_of(node.0, daemon, VMS[at], epoch.0, report))
 }
 
-/// What the accepted commands, and nothing else, say must be true.
+/// The expected state, derived only from the accepted commands.
 #[derive(Default)]
-struct Witness {
+struct Oracle {
     daemons: BTreeMap<NodeId, DaemonId>,
     replaced: BTreeSet<(NodeId, DaemonId)>,
     open: BTreeMap<VmId, (NodeId, Epoch)>,
@@ -189,11 +189,11 @@ struct Witness {
     tokens: BTreeMap<Sha256Hash, (Sha256Hash, NodeId)>,
 }
 
-impl Witness {
+impl Oracle {
     fn accepted(&mut self, command: &Command, outcome: &Outcome, after: &ClusterState) {
         match command {
             Command::OpenSession { node, daemon, .. } => {
-                assert!(!self.replaced.contains(&(*node, *daemon)), "a dead daemon is back");
+                assert!(!self.replaced.contains(&(*node, *daemon)), "a replaced daemon got its session back");
                 if let Some(before) = self.daemons.insert(*node, *daemon)
                     && before != *daemon
                 {
@@ -211,13 +211,13 @@ impl Witness {
                 self.open.insert(vm.clone(), (*node, *epoch));
             }
             Command::Report { node, daemon, vm, epoch, report: VmReport::FilesGone, .. } => {
-                assert_eq!(self.daemons.get(node), Some(daemon), "another daemon is in charge");
+                assert_eq!(self.daemons.get(node), Some(daemon), "the report is from a stale daemon");
                 assert_eq!(self.open.get(vm), None, "it is on a host");
                 assert_eq!(self.used.get(&(vm.clone(), *epoch)), Some(node), "another host has its files");
             }
             Command::Report { node, daemon, vm, epoch, report, .. } => {
-                assert_eq!(self.daemons.get(node), Some(daemon), "another daemon is in charge");
-                assert_eq!(self.open.get(vm), Some(&(*node, *epoch)), "not its epoch");
+                assert_eq!(self.daemons.get(node), Some(daemon), "the report is from a stale daemon");
+                assert_eq!(self.open.get(vm), Some(&(*node, *epoch)), "the report is for another epoch");
                 if matches!(report, VmReport::Stopped | VmReport::Failed { .. } | VmReport::HostFailed { .. })
                 {
                     self.open.remove(vm);
@@ -243,25 +243,25 @@ impl Witness {
     fn joined(&mut self, command: &MembershipCommand, outcome: &Outcome) {
         if let Outcome::Certified { node, serial, .. } = outcome {
             assert!(!self.gone.contains(node), "node {node} was removed");
-            assert!(self.serials.last_key_value().is_none_or(|(last, _)| last < serial), "counted twice");
+            assert!(self.serials.last_key_value().is_none_or(|(last, _)| last < serial), "a serial was reused");
             self.serials.insert(*serial, *node);
             if let MembershipCommand::AdmitNode(admit) = command {
                 self.members.insert(*node);
                 let made = self.tokens.entry(admit.token).or_insert((admit.key, *node));
-                assert_eq!(*made, (admit.key, *node), "a token makes one node, for one machine");
+                assert_eq!(*made, (admit.key, *node), "a token admits one node, for one machine");
             }
         }
         if let MembershipCommand::ForgetNode { node } = command {
             self.members.remove(node);
             self.gone.insert(*node);
-            assert!(self.open.values().all(|(host, _)| host != node), "vms of {node} are lost");
+            assert!(self.open.values().all(|(host, _)| host != node), "node {node} was removed with VMs");
         }
     }
 
     fn check_members(&self, state: &ClusterState) {
         assert_eq!(state.nodes.keys().copied().collect::<BTreeSet<_>>(), self.members);
         let names: BTreeSet<_> = state.nodes.values().map(|node| &node.name).collect();
-        assert_eq!(names.len(), state.nodes.len(), "two nodes of one name");
+        assert_eq!(names.len(), state.nodes.len(), "two nodes share a name");
         for (&serial, &node) in &self.serials {
             let raft_status = state.peer_status(node, serial);
             assert_ne!(raft_status, PeerStatus::Newer);
@@ -276,7 +276,7 @@ impl Witness {
             if one.change == VmChange::Unchanged {
                 let rollback = after.vms[&one.vm].rollback.as_ref();
                 let newest = rollback.map_or(one.generation, |rollback| rollback.from);
-                assert_eq!(seen.last(), Some(&newest), "the target is the newest, unless that was given up");
+                assert_eq!(seen.last(), Some(&newest), "the target is the newest generation, unless it was rolled back");
                 assert!(seen.contains(&one.generation));
             } else {
                 assert!(seen.last().is_none_or(|last| *last < one.generation));
@@ -285,7 +285,7 @@ impl Witness {
         }
     }
 
-    /// What is deleted may come back, with generations from 1, but at later epochs.
+    /// A deleted VM may be recreated. Its generations restart at 1, but its epochs continue.
     fn forget_deleted(&mut self, state: &ClusterState) {
         self.generations.retain(|vm, _| state.vms.contains_key(vm));
         self.last.retain(|vm, _| state.vms.contains_key(vm));
@@ -297,7 +297,7 @@ impl Witness {
             Run::Unplaced { .. } => None,
         };
         let open: BTreeMap<_, _> = state.vms.iter().filter_map(placed).collect();
-        assert_eq!(open, self.open, "placements end by a report only");
+        assert_eq!(open, self.open, "only a report ends a placement");
         let mut used = BTreeSet::new();
         for (vm, of) in &state.vms {
             assert!((1..=GENERATIONS_KEPT).contains(&of.generations.len()));
@@ -313,16 +313,16 @@ impl Witness {
     }
 }
 
-/// No command overbooks a host. One that says it runs what it was not let start, as these do, is believed (ADR 0093): it
-/// may have too much by that, and is given no more.
+/// No command overcommits a host. The exception is a report that a generation runs although it was not allowed to
+/// start: the report is believed, and the host gets nothing more. See docs/design/scheduling.md.
 fn check_capacity(before: &ClusterState, command: &Command, after: &ClusterState) {
-    // One may even name a generation before it is deployed, which counts from then on.
+    // A report may even name a generation before it is deployed. It counts from the deployment on.
     let named = |state: &ClusterState, id: &VmId| {
         let vm = state.vms.get(id)?;
         Some(vm.generations.contains_key(&vm.run.generation()?))
     };
     let comes_true = |id| named(before, id) == Some(false) && named(after, id) == Some(true);
-    // What it says of a generation that it may start is held to the limit: that may end in a rollback.
+    // A report about a generation that may start must respect the limit, even if it causes a rollback.
     let unasked = match command {
         Command::Report { vm, report: VmReport::Running { generation, .. }, .. } => {
             before.vms.get(vm).is_some_and(|of| {
@@ -335,12 +335,12 @@ fn check_capacity(before: &ClusterState, command: &Command, after: &ClusterState
     let is_fact = unasked || after.vms.keys().any(comes_true);
     for &node in after.nodes.keys() {
         let limit = if is_fact { after } else { before }.usage(node).memory_mib.max(MEMORY_MIB);
-        // One that leaves because of what it is to run next does not run that there.
+        // A VM that leaves because of its new generation does not run that generation here.
         let here = after.vms.values().filter(|vm| vm.run.host() == Some(node) && vm.wanted_there());
         let next = here.map(|vm| after.specs[&vm.generations[&vm.target].spec].resources.memory_mib).sum();
         let taken = after.usage(node).memory_mib;
         assert!(taken >= next, "{node} is to run {next} MiB, and {taken} are counted");
-        assert!(taken <= limit, "{node} is overbooked: {taken} MiB");
+        assert!(taken <= limit, "{node} is overcommitted: {taken} MiB");
     }
 }
 
@@ -351,8 +351,8 @@ fn unchanged_but_for_the_log(before: &ClusterState, after: &ClusterState) -> boo
     before == *after
 }
 
-/// The state without the counts of reports and calls: one that says nothing new is counted all the same.
-fn as_heard(state: &ClusterState) -> ClusterState {
+/// The state without the report and request counters, which also advance when nothing else changes.
+fn without_counters(state: &ClusterState) -> ClusterState {
     let mut state = state.clone();
     state.vms.values_mut().for_each(|vm| (vm.last_report_sequence, vm.desired_state_requests) = (0, 0));
     state
@@ -372,10 +372,10 @@ fn adopt() -> MembershipCommand {
 fn run(ops: &[Op]) {
     let mut cluster = hosts();
     let mut twin = cluster.clone();
-    let mut witness = Witness::default();
+    let mut oracle = Oracle::default();
     for node in 1..=2 {
-        witness.daemons.insert(NodeId(node), daemon(node, 1));
-        witness.members.insert(NodeId(node));
+        oracle.daemons.insert(NodeId(node), daemon(node, 1));
+        oracle.members.insert(NodeId(node));
     }
     let mut last: Option<(Command, Result<Outcome, Rejection>)> = None;
     for op in ops {
@@ -396,18 +396,18 @@ fn run(ops: &[Op]) {
         assert_eq!(outcome, twin.apply(command.clone()));
         match &outcome {
             Ok(said) => {
-                let same = unchanged_but_for_the_log(&as_heard(&state), &as_heard(&cluster.state));
-                // A deployment may leave every vm as it is.
+                let same = unchanged_but_for_the_log(&without_counters(&state), &without_counters(&cluster.state));
+                // A deployment may leave every VM unchanged.
                 let deployed = matches!(said, Outcome::Deployed { .. });
                 assert!(deployed || same == (*said == Outcome::Unchanged), "{command:?}");
-                witness.accepted(&command, said, &cluster.state);
+                oracle.accepted(&command, said, &cluster.state);
             }
             Err(refused) => {
                 assert!(unchanged_but_for_the_log(&state, &cluster.state), "{refused}");
             }
         }
-        witness.forget_deleted(&cluster.state);
-        witness.check(&cluster.state);
+        oracle.forget_deleted(&cluster.state);
+        oracle.check(&cluster.state);
         check_capacity(&state, &command, &cluster.state);
         last = Some((command, outcome));
     }
@@ -434,8 +434,8 @@ fn has_rolled_back(state: &ClusterState) -> bool {
 }
 
 #[test]
-fn the_sequences_reach_what_they_are_about() {
-    // A property over sequences that never place or end anything would prove nothing.
+fn generated_sequences_cover_interesting_cases() {
+    // The property would prove nothing if the sequences never placed or ended anything.
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();
@@ -452,8 +452,8 @@ fn the_sequences_reach_what_they_are_about() {
                     _ => "other",
                 },
                 (Command::Place { epoch, .. }, Ok(_)) if epoch.0 > 2 => "placed a third time",
-                (Command::Place { .. }, Err(Rejection::InsufficientCapacity { .. })) => "no room",
-                (Command::Deploy(_), Err(Rejection::NoPlace { .. })) => "no room to grow",
+                (Command::Place { .. }, Err(Rejection::InsufficientCapacity { .. })) => "no capacity",
+                (Command::Deploy(_), Err(Rejection::NoPlace { .. })) => "no capacity to grow",
                 (Command::Place { .. }, Err(Rejection::StillPlaced { .. })) => "still placed",
                 (Command::Report { .. }, Err(Rejection::StaleSession { .. })) => "stale",
                 (Command::OpenSession { .. }, Ok(Outcome::Changed { .. })) => "new daemon",

@@ -1,4 +1,4 @@
-//! Copies for vms that run elsewhere: who is to have one, who has, and when it is given up.
+//! Standby copies: which host must fetch one, which has one, and when it is released.
 
 use super::*;
 use blixard_types::GenerationNumber;
@@ -16,7 +16,7 @@ fn cluster() -> Cluster {
     cluster
 }
 
-/// The hosts that keep copies with the generations that they have, the next one first, and who is to get which.
+/// The standby hosts, newest first, with the generations that each has and must fetch.
 fn shown(cluster: &Cluster) -> String {
     let each = |one: &Standby| {
         let has: Vec<_> = one.has.iter().map(ToString::to_string).collect();
@@ -29,7 +29,7 @@ fn shown(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn a_copy_is_given_up_only_once_the_next_host_has_one() {
+fn old_copy_is_kept_until_new_one_exists() {
     let mut cluster = cluster();
     cluster.ok(standby("web", 1, Some(2)));
     assert_eq!(shown(&cluster), "2: gets 1");
@@ -40,7 +40,7 @@ fn a_copy_is_given_up_only_once_the_next_host_has_one() {
     cluster.ok(standby("web", 1, Some(2)));
     assert_eq!(shown(&cluster), "2: gets 1, 3:1");
     cluster.ok(standby("web", 1, Some(4)));
-    assert_eq!(shown(&cluster), "4: gets 1, 3:1", "whoever has it stays");
+    assert_eq!(shown(&cluster), "4: gets 1, 3:1", "the host that has the copy keeps it");
     cluster.ok(report(4, "web", 1, copied(1, Some("its disk is full"))));
     assert_eq!(shown(&cluster), "4: gets 1, 3:1");
     cluster.ok(report(4, "web", 1, copied(1, None)));
@@ -49,7 +49,7 @@ fn a_copy_is_given_up_only_once_the_next_host_has_one() {
 }
 
 #[test]
-fn the_next_generation_is_copied_too_and_the_one_before_is_kept() {
+fn standby_fetches_new_generation_and_keeps_old() {
     let mut cluster = cluster();
     cluster.ok(standby("web", 1, Some(2)));
     cluster.ok(report(2, "web", 1, copied(1, None)));
@@ -64,7 +64,7 @@ fn the_next_generation_is_copied_too_and_the_one_before_is_kept() {
 }
 
 #[test]
-fn a_vm_that_comes_to_its_copy_needs_it_no_more_and_others_are_told_who_has_it() {
+fn standby_becomes_host_or_source_after_failover() {
     let mut cluster = cluster();
     cluster.ok(standby("web", 1, Some(2)));
     cluster.ok(report(2, "web", 1, copied(1, None)));
@@ -81,7 +81,7 @@ fn a_vm_that_comes_to_its_copy_needs_it_no_more_and_others_are_told_who_has_it()
 }
 
 #[test]
-fn only_who_was_asked_is_heard_and_of_what_there_is() {
+fn prefetch_report_must_match_request() {
     let mut cluster = cluster();
     cluster.ok(standby("web", 1, Some(2)));
     for (node, epoch, generation) in [(3, 1, 1), (2, 2, 1), (2, 1, 2)] {
@@ -96,15 +96,15 @@ fn only_who_was_asked_is_heard_and_of_what_there_is() {
 }
 
 #[test]
-fn a_copy_is_asked_for_only_where_it_can_be_of_use() {
+fn invalid_standby_requests_are_rejected() {
     let mut cluster = cluster();
     cluster.ok(register(5, &[Role::Server]));
     let mut refused = |command| cluster.apply(command).unwrap_err().to_string();
-    assert_eq!(refused(standby("nobody", 1, Some(2))), "there is no vm default/nobody");
-    assert_eq!(refused(standby("web", 2, Some(2))), "vm default/web is not at epoch 2 on node 1");
+    assert_eq!(refused(standby("ghost", 1, Some(2))), "VM default/ghost does not exist");
+    assert_eq!(refused(standby("web", 2, Some(2))), "VM default/web is not at epoch 2 on node 1");
     assert_eq!(
         refused(standby("web", 1, Some(1))),
-        "vm default/web is placed on node 1 at epoch 1 and has not been stopped there"
+        "VM default/web is placed on node 1 at epoch 1 and has not been stopped there"
     );
     assert_eq!(refused(standby("web", 1, Some(5))), "node 5 does not run VMs");
     assert_eq!(cluster.ok(standby("web", 1, None)), Outcome::Unchanged);

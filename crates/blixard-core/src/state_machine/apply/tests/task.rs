@@ -1,4 +1,4 @@
-//! The life of a task: it runs to its end, once for each generation that goes well, more often where that does not.
+//! The lifecycle of a task: it runs to completion once per generation, and is retried if it fails.
 
 use blixard_types::spec::{Restart, VmKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
@@ -12,7 +12,7 @@ use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Command, FenceCommand, Outcome};
 use crate::state_machine::state::{Desired, Eligibility, HealthStatus, VmReport};
 
-/// Three failures, with pauses of 2 s and 4 s.
+/// A task with three attempts, and delays of 2 s and 4 s.
 fn task() -> Spec {
     let restart = Restart { delay_ms: 2000, burst: 3, within_ms: 60_000 };
     Spec { kind: VmKind::Task, restart, ..spec(100) }
@@ -27,7 +27,7 @@ fn runs(cluster: &mut Cluster, epoch: u64, generation: u64) {
     cluster.ok(report(1, "job", epoch, running(generation, HealthStatus::Healthy)));
 }
 
-/// A task that has done its work.
+/// A task that has succeeded.
 fn done() -> Cluster {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("job", "a", task());
@@ -46,18 +46,18 @@ fn waits(cluster: &Cluster, now: u64) -> Option<WaitingOn> {
 }
 
 #[test]
-fn a_task_that_has_succeeded_is_placed_no_more() {
+fn succeeded_task_is_not_placed_again() {
     let mut cluster = done();
     assert_eq!((planned(&cluster, u64::MAX), waits(&cluster, 0)), (vec![], None));
     assert_eq!(cluster.apply(place("job", 2, 2)), Err(Rejection::NotWanted { vm: vm("job") }));
-    // The same deployment again changes nothing of that, nor does the loss of its host.
+    // Neither an identical deployment nor the loss of its host changes that.
     assert!(matches!(cluster.deploy("job", "a", task()), Outcome::Deployed { .. }));
     cluster.ok(lost(1));
     assert_eq!(planned(&cluster, u64::MAX), []);
 }
 
 #[test]
-fn a_new_generation_and_whoever_starts_it_make_it_run_again() {
+fn new_generation_or_start_reruns_task() {
     let mut cluster = done();
     cluster.deploy("job", "b", task());
     assert_eq!(planned(&cluster, 0), [Epoch(2)]);
@@ -70,7 +70,7 @@ fn a_new_generation_and_whoever_starts_it_make_it_run_again() {
 }
 
 #[test]
-fn the_end_of_an_older_generation_is_not_that_of_the_newest() {
+fn success_of_old_generation_does_not_finish_task() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.deploy("job", "a", task());
     runs(&mut cluster, 1, 1);
@@ -80,7 +80,7 @@ fn the_end_of_an_older_generation_is_not_that_of_the_newest() {
 }
 
 #[test]
-fn a_task_whose_host_is_lost_runs_again_elsewhere_at_the_next_epoch() {
+fn task_on_lost_host_reruns_elsewhere() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("job", "a", task());
     runs(&mut cluster, 1, 1);
@@ -88,18 +88,18 @@ fn a_task_whose_host_is_lost_runs_again_elsewhere_at_the_next_epoch() {
     let plan = scheduler::plan(&cluster.state, UnixMillis(0));
     let [placement] = &plan.placements[..] else { panic!("{plan:?}") };
     assert_eq!((placement.node, placement.epoch), (NodeId(2), Epoch(2)));
-    // What the old host says late is of an epoch that is over.
+    // A late report from the old host is for an ended epoch.
     let late = cluster.apply(report(1, "job", 1, succeeded(1)));
     assert!(late.is_err(), "{late:?}");
 }
 
 #[test]
-fn a_task_that_fails_is_run_as_often_as_it_says_with_pauses_that_double() {
+fn failing_task_retries_with_exponential_backoff() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     cluster.at = UnixMillis(1000);
     cluster.deploy("job", "a", task());
     for (epoch, until) in [(1, 3000), (2, 5000)] {
-        // That it runs well for a while does not make it a first try.
+        // Being healthy for a while does not reset the attempts.
         runs(&mut cluster, epoch, 1);
         cluster.ok(report(1, "job", epoch, failed(1, "panic")));
         let waiting =
@@ -115,7 +115,7 @@ fn a_task_that_fails_is_run_as_often_as_it_says_with_pauses_that_double() {
 }
 
 #[test]
-fn a_restart_that_was_asked_for_comes_after_the_end_too_and_a_move_does_not() {
+fn finished_task_reruns_for_restart_but_not_move() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("job", "a", task());
     runs(&mut cluster, 1, 1);
@@ -131,7 +131,7 @@ fn a_restart_that_was_asked_for_comes_after_the_end_too_and_a_move_does_not() {
 }
 
 #[test]
-fn a_drain_lets_a_task_run_to_its_end_until_its_deadline() {
+fn drain_waits_for_task_until_deadline() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("job", "a", task());
     runs(&mut cluster, 1, 1);
@@ -145,7 +145,7 @@ fn a_drain_lets_a_task_run_to_its_end_until_its_deadline() {
 }
 
 #[test]
-fn a_deployment_waits_until_a_task_runs_and_not_for_its_end() {
+fn deployment_waits_for_task_start_not_completion() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
     let Outcome::Deployed { vms, .. } = cluster.deploy("job", "a", task()) else { panic!() };
     let mut reached = Vec::new();

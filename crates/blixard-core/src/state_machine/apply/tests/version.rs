@@ -1,4 +1,4 @@
-//! When newer rules begin to hold.
+//! When a newer state machine version becomes active.
 
 use blixard_types::{ClusterId, Incarnation, NodeId};
 
@@ -9,60 +9,60 @@ use crate::state_machine::version::{
     SUPPORTED_VERSIONS, StateMachineVersion, SupportedVersions, UnsupportedVersion,
 };
 
-fn know(node: u64, newest: u32) -> Command {
+fn announce(node: u64, newest: u32) -> Command {
     Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion(newest) }
 }
 
-/// Founded by rules 1, with servers 1 to 3 that have said so, and a host 4.
+/// A cluster at version 1, with servers 1 to 3 that have announced it, and host 4.
 fn servers() -> Cluster {
     let mut cluster = Cluster::default();
     cluster.ok(Command::InitCluster { cluster: ClusterId([1; 16]), machine_version: StateMachineVersion(1) });
     for node in 1..=3 {
         cluster.ok(register(node, &[Role::Server, Role::Host]));
-        cluster.ok(know(node, 1));
+        cluster.ok(announce(node, 1));
     }
     cluster.ok(register(4, &[Role::Host]));
     cluster
 }
 
 #[test]
-fn newer_rules_hold_once_the_last_server_knows_them() {
+fn version_activates_once_all_servers_support_it() {
     let mut cluster = servers();
     for (node, newest, active) in [(1, 3, 1), (2, 2, 1), (3, 4, 2), (2, 3, 3), (2, 4, 3)] {
-        cluster.ok(know(node, newest));
-        assert_eq!(cluster.state.machine_version, StateMachineVersion(active), "node {node} knows {newest}");
+        cluster.ok(announce(node, newest));
+        assert_eq!(cluster.state.machine_version, StateMachineVersion(active), "node {node} supports {newest}");
     }
-    assert_eq!(cluster.ok(know(2, 4)), Outcome::Unchanged);
+    assert_eq!(cluster.ok(announce(2, 4)), Outcome::Unchanged);
 }
 
 #[test]
-fn rules_that_hold_hold_for_ever() {
+fn active_version_never_decreases() {
     let mut cluster = servers();
     for node in 1..=3 {
-        cluster.ok(know(node, 2));
+        cluster.ok(announce(node, 2));
     }
-    cluster.ok(know(1, 1));
-    // One that comes has said nothing yet.
+    cluster.ok(announce(1, 1));
+    // A new server has not announced a version yet.
     cluster.ok(register(5, &[Role::Server]));
     assert_eq!(cluster.state.machine_version, StateMachineVersion(2));
-    cluster.ok(know(1, 3));
-    cluster.ok(know(2, 3));
-    cluster.ok(know(3, 3));
+    cluster.ok(announce(1, 3));
+    cluster.ok(announce(2, 3));
+    cluster.ok(announce(3, 3));
     assert_eq!(
         cluster.state.machine_version,
         StateMachineVersion(2),
-        "the one that has come may not know them"
+        "the new server may not support it"
     );
-    cluster.ok(know(5, 3));
+    cluster.ok(announce(5, 3));
     assert_eq!(cluster.state.machine_version, StateMachineVersion(3));
 }
 
 #[test]
-fn who_is_no_server_any_more_is_not_waited_for() {
+fn former_server_does_not_block_upgrade() {
     let behind = || {
         let mut cluster = servers();
-        cluster.ok(know(1, 2));
-        cluster.ok(know(2, 2));
+        cluster.ok(announce(1, 2));
+        cluster.ok(announce(2, 2));
         cluster
     };
     let leave = [
@@ -88,7 +88,7 @@ fn who_is_no_server_any_more_is_not_waited_for() {
 }
 
 #[test]
-fn a_log_of_before_goes_by_rules_without_a_number_until_its_servers_know_some() {
+fn unnumbered_log_upgrades_on_first_announcement() {
     let mut cluster = Cluster::default();
     cluster.ok(Command::InitCluster {
         cluster: ClusterId([1; 16]),
@@ -96,13 +96,13 @@ fn a_log_of_before_goes_by_rules_without_a_number_until_its_servers_know_some() 
     });
     cluster.ok(register(1, &[Role::Server]));
     assert_eq!(cluster.state.machine_version, StateMachineVersion::UNNUMBERED);
-    assert!(!serde_json::to_string(&cluster.state).unwrap().contains("\"rules\""), "as it was before");
-    cluster.ok(know(1, SUPPORTED_VERSIONS.newest.0));
+    assert!(!serde_json::to_string(&cluster.state).unwrap().contains("\"rules\""), "the stored form has no version key");
+    cluster.ok(announce(1, SUPPORTED_VERSIONS.newest.0));
     assert_eq!(cluster.state.machine_version, SUPPORTED_VERSIONS.newest);
 }
 
 #[test]
-fn a_program_goes_on_with_what_it_knows_alone() {
+fn unsupported_versions_are_refused() {
     let known = SupportedVersions { oldest: StateMachineVersion(3), newest: StateMachineVersion(5) };
     for fine in [StateMachineVersion::UNNUMBERED, StateMachineVersion(3), StateMachineVersion(5)] {
         assert_eq!(known.check(fine), Ok(()));
@@ -116,5 +116,5 @@ fn a_program_goes_on_with_what_it_knows_alone() {
         known.check(StateMachineVersion(2)),
         Err(UnsupportedVersion::Forgotten { active: StateMachineVersion(2), oldest })
     );
-    assert!(!known.contain(StateMachineVersion::UNNUMBERED), "nobody promises what was made of those");
+    assert!(!known.contain(StateMachineVersion::UNNUMBERED), "unnumbered states have no guaranteed digest");
 }

@@ -1,4 +1,4 @@
-//! Local volumes: where they are, what they weigh, and who may take them away.
+//! Local volumes: their location, their size and their deletion.
 
 use blixard_types::spec::{Spec, VolumeKind};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VolumeId};
@@ -41,7 +41,7 @@ fn hosts() -> Cluster {
     cluster
 }
 
-/// A vm that runs on host 1 with a volume of 100 MiB.
+/// A VM that runs on host 1 with a volume of 100 MiB.
 fn scene() -> Cluster {
     let mut cluster = hosts();
     cluster.deploy("db", "a", local(100));
@@ -74,10 +74,10 @@ fn refused(outcome: Result<Outcome, Rejection>) -> VolumeRejection {
 }
 
 #[test]
-fn a_placement_promises_a_volume_and_the_first_run_makes_it() {
+fn placement_reserves_volume_and_first_run_creates_it() {
     let mut cluster = hosts();
     cluster.deploy("db", "a", local(100));
-    assert!(cluster.state.volumes.is_empty(), "a deployment makes none");
+    assert!(cluster.state.volumes.is_empty(), "a deployment creates no volume");
     cluster.ok(place("db", 2, 1));
     let reserved = record(&cluster, "db:data");
     assert_eq!((reserved.node, reserved.instance, reserved.made), (NodeId(2), Epoch(1), Creation::Reserved));
@@ -87,26 +87,26 @@ fn a_placement_promises_a_volume_and_the_first_run_makes_it() {
     assert_eq!(run.volumes, [("data".parse().unwrap(), instance)].into());
     cluster.ok(report(2, "db", 1, running(1, HealthStatus::Pending)));
     assert_eq!(record(&cluster, "db:data").made, Creation::Created);
-    // Later placements find it as it is.
+    // Later placements reuse the instance.
     cluster.ok(report(2, "db", 1, VmReport::Stopped));
     cluster.ok(place("db", 2, 2));
     assert_eq!(record(&cluster, "db:data").instance, Epoch(1));
 }
 
 #[test]
-fn a_vm_is_placed_where_its_volume_is_and_waits_when_that_host_is_lost() {
+fn volume_pins_vm_even_to_lost_host() {
     let mut cluster = scene();
     cluster.ok(lost(1));
     let elsewhere = refused(cluster.apply(place("db", 2, 2)));
     assert_eq!(
         elsewhere.to_string(),
-        "volume default/db:data is on node 1, so vm default/db is not placed on node 2"
+        "volume default/db:data is on node 1, so VM default/db cannot be placed on node 2"
     );
     let waiting = plan(&cluster.state, cluster.at).waiting.remove(&vm("db")).unwrap();
     assert_eq!(
         waiting.to_string(),
-        "its volume data is on n1, which is lost: it waits for that host to be back; \
-         `blixard volume forget default/db:data` gives it up"
+        "its volume data is on n1, which is lost; wait for that host to return, or abandon the volume with \
+         `blixard volume forget default/db:data`"
     );
     let explained = explain(&cluster.state, &vm("db"), cluster.at).unwrap();
     assert_eq!(explained.best, None);
@@ -114,7 +114,7 @@ fn a_vm_is_placed_where_its_volume_is_and_waits_when_that_host_is_lost() {
     let host = "n1".to_owned();
     let reason = RefusalReason::VolumeElsewhere { volume: "data".parse().unwrap(), host };
     assert_eq!(other.result, Err(reason));
-    // Back: it runs there again, with what it had.
+    // When the host returns, the VM runs there again with the same instance.
     cluster.ok(crate::fixture::back(1));
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(1));
     cluster.ok(place("db", 1, 2));
@@ -122,7 +122,7 @@ fn a_vm_is_placed_where_its_volume_is_and_waits_when_that_host_is_lost() {
 }
 
 #[test]
-fn a_volume_is_not_gone_by_a_word_that_nobody_has_asked_for() {
+fn unrequested_volume_gone_report_is_rejected() {
     let mut cluster = scene();
     let before = record(&cluster, "db:data");
     let epoch = Epoch(1);
@@ -134,7 +134,7 @@ fn a_volume_is_not_gone_by_a_word_that_nobody_has_asked_for() {
 }
 
 #[test]
-fn a_volume_is_not_deleted_while_its_vm_is_being_stopped() {
+fn volume_of_stopping_vm_cannot_be_deleted() {
     let mut cluster = scene();
     cluster.ok(desired("db", Desired::Stopped));
     let in_use = refused(cluster.apply(delete_volume("db:data")));
@@ -145,7 +145,7 @@ fn a_volume_is_not_deleted_while_its_vm_is_being_stopped() {
 }
 
 #[test]
-fn the_host_of_a_volume_is_told_that_it_goes_when_its_vm_is_long_gone() {
+fn volume_of_deleted_vm_can_be_deleted() {
     let mut cluster = scene();
     stop(&mut cluster, 1);
     cluster.ok(delete("db"));
@@ -155,7 +155,7 @@ fn the_host_of_a_volume_is_told_that_it_goes_when_its_vm_is_long_gone() {
 }
 
 #[test]
-fn a_volume_that_is_given_up_lets_its_vm_run_elsewhere_with_one_of_another_life() {
+fn abandoning_volume_frees_vm_for_new_instance() {
     let mut cluster = scene();
     let in_use = refused(cluster.apply(forget_volumes("db", None)));
     assert!(matches!(in_use, VolumeRejection::InUse { placed: true, .. }), "{in_use}");
@@ -170,29 +170,30 @@ fn a_volume_that_is_given_up_lets_its_vm_run_elsewhere_with_one_of_another_life(
     cluster.deploy("web", "a", spec(1));
     let none = refused(cluster.apply(forget_volumes("web", None)));
     assert_eq!(none, VolumeRejection::None { vm: vm("web") });
-    let unknown = cluster.apply(forget_volumes("nobody", None));
-    assert_eq!(unknown, Err(Rejection::UnknownVm { vm: vm("nobody") }));
+    let unknown = cluster.apply(forget_volumes("ghost", None));
+    assert_eq!(unknown, Err(Rejection::UnknownVm { vm: vm("ghost") }));
 }
 
 #[test]
-fn a_volume_grows_with_its_spec_and_never_shrinks() {
+fn volume_grows_with_spec_and_never_shrinks() {
     let mut cluster = scene();
     cluster.deploy("db", "b", local(300));
     assert_eq!(record(&cluster, "db:data").size_mib, 300);
-    // A commit that is taken back is deployed; the disk stays.
+    // A reverted commit is deployed. The disk keeps its size.
     cluster.deploy("db", "a", local(100));
     assert_eq!(record(&cluster, "db:data").size_mib, 300);
     let kept: Vec<_> =
         cluster.state.kept_sizes(&vm("db"), &local(100)).iter().map(ToString::to_string).collect();
     assert_eq!(
         kept,
-        ["volume default/db:data keeps its 300 MiB, though its flake asks for 100: volumes do not shrink"]
+        ["volume default/db:data stays at 300 MiB although the flake specifies 100 MiB: volumes do not \
+             shrink"]
     );
     assert_eq!(cluster.state.kept_sizes(&vm("db"), &local(300)), []);
     let too_large = cluster.apply(deploy(vec![definition("db", "c", local(1001))]));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 1001, free: 1000 };
     assert_eq!(too_large, Err(Rejection::InsufficientCapacity { vm: vm("db"), node: NodeId(1), shortage }));
-    // Also when nothing runs, and when nobody defines the vm any more.
+    // Growth is also checked after the VM was deleted.
     stop(&mut cluster, 1);
     cluster.ok(delete("db"));
     assert!(!cluster.state.vms.contains_key(&vm("db")));
@@ -201,7 +202,7 @@ fn a_volume_grows_with_its_spec_and_never_shrinks() {
 }
 
 #[test]
-fn what_is_in_a_volume_is_not_lost_to_another_kind_image_or_name() {
+fn volume_cannot_change_kind_image_or_name() {
     let mut cluster = scene();
     let ephemeral = with(&[("data", 100, VolumeKind::Ephemeral)]);
     let refusal = refused(cluster.apply(deploy(vec![definition("db", "b", ephemeral)])));
@@ -218,7 +219,7 @@ fn what_is_in_a_volume_is_not_lost_to_another_kind_image_or_name() {
 }
 
 #[test]
-fn a_vm_that_gets_another_volume_is_placed_anew_for_it_to_be_made() {
+fn additional_volume_needs_new_placement() {
     let mut cluster = scene();
     let both = [("data", 100, VolumeKind::Local), ("more", 50, VolumeKind::Local)];
     cluster.deploy("db", "b", with(&both));
@@ -236,7 +237,7 @@ fn a_vm_that_gets_another_volume_is_placed_anew_for_it_to_be_made() {
 }
 
 #[test]
-fn a_vm_that_wants_a_volume_of_another_host_again_goes_back_there() {
+fn vm_returns_to_host_of_readded_volume() {
     let mut cluster = scene();
     cluster.deploy("db", "b", spec(100));
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
@@ -246,7 +247,7 @@ fn a_vm_that_wants_a_volume_of_another_host_again_goes_back_there() {
     assert_eq!(granted.assignments[&vm("db")].intent, Intent::Stop);
     cluster.ok(report(2, "db", 2, VmReport::Stopped));
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(1));
-    // With one volume here and one there it could be nowhere.
+    // With volumes on two hosts, it could not run anywhere.
     cluster.ok(place("db", 1, 3));
     cluster.deploy("db", "b", spec(100));
     cluster.ok(report(1, "db", 3, VmReport::Stopped));
@@ -258,40 +259,40 @@ fn a_vm_that_wants_a_volume_of_another_host_again_goes_back_there() {
 }
 
 #[test]
-fn volumes_take_room_wherever_their_vm_is() {
+fn volumes_use_disk_even_without_placement() {
     let mut cluster = scene();
     let both = [("data", 100, VolumeKind::Local), ("scratch", 50, VolumeKind::Ephemeral)];
     cluster.deploy("db", "b", with(&both));
     let used = |cluster: &Cluster| cluster.state.usage(NodeId(1)).disk_mib;
     assert_eq!(used(&cluster), 150);
     stop(&mut cluster, 1);
-    assert_eq!(used(&cluster), 100, "the ephemeral one goes with the placement");
+    assert_eq!(used(&cluster), 100, "the ephemeral volume ends with the placement");
     cluster.deploy("big", "a", with(&[("data", 901, VolumeKind::Local)]));
     let full = cluster.apply(place("big", 1, 1));
     let shortage = Shortage { resource: Resource::DiskMib, needed: 901, free: 900 };
     assert_eq!(full, Err(Rejection::InsufficientCapacity { vm: vm("big"), node: NodeId(1), shortage }));
     assert_eq!(plan(&cluster.state, cluster.at).placements[0].node, NodeId(2));
-    // What is counted there already is not needed once more.
+    // An existing volume is not counted twice.
     cluster.deploy("other", "a", with(&[("data", 880, VolumeKind::Local)]));
     cluster.ok(place("other", 1, 1));
     assert_eq!(cluster.state.needs(&vm("db"), &local(100)), Usage { disk_mib: 0, ..Usage::of(&spec(100)) });
 }
 
 #[test]
-fn a_volume_is_deleted_by_its_host_and_not_while_its_vm_should_run() {
+fn deletion_needs_stopped_vm_and_host_confirmation() {
     let mut cluster = scene();
     let in_use = refused(cluster.apply(delete_volume("db:data")));
-    assert_eq!(in_use.to_string(), "volume default/db:data is in use: vm default/db is on a host");
+    assert_eq!(in_use.to_string(), "volume default/db:data is in use: VM default/db is placed on a host");
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
     let wanted = refused(cluster.apply(delete_volume("db:data")));
-    assert_eq!(wanted.to_string(), "volume default/db:data is in use: vm default/db should run");
+    assert_eq!(wanted.to_string(), "volume default/db:data is in use: VM default/db is meant to be running");
     cluster.ok(desired("db", Desired::Stopped));
     cluster.ok(delete_volume("db:data"));
     assert_eq!(cluster.ok(delete_volume("db:data")), Outcome::Unchanged);
     assert_eq!(record(&cluster, "db:data").disposition, VolumeDisposition::Delete);
     let going = assignments_of(&cluster.state, NodeId(1)).deleted_volumes;
     assert_eq!(going, [(vm("db"), [("data".parse().unwrap(), Epoch(1))].into())].into());
-    // As long as it is not gone the vm waits, and runs nowhere else.
+    // Until the volume is gone, the VM is not placed anywhere.
     cluster.ok(desired("db", Desired::Running));
     for node in [1, 2] {
         assert!(matches!(refused(cluster.apply(place("db", node, 2))), VolumeRejection::Going { .. }));
@@ -299,9 +300,9 @@ fn a_volume_is_deleted_by_its_host_and_not_while_its_vm_should_run() {
     let waiting = plan(&cluster.state, cluster.at).waiting.remove(&vm("db")).unwrap();
     let reason = RefusalReason::VolumeGoing { volume: "data".parse().unwrap() };
     assert!(matches!(&waiting, WaitingOn::Volume { reason: found, .. } if *found == reason), "{waiting}");
-    let cure =
-        "if that host does not come back, `blixard volume forget default/db:data` does not wait for it";
-    assert!(waiting.to_string().ends_with(cure), "{waiting}");
+    let hint =
+        "if that host does not return, run `blixard volume forget default/db:data` to stop waiting";
+    assert!(waiting.to_string().ends_with(hint), "{waiting}");
     for (node, instance) in [(2, 1), (1, 2)] {
         assert!(cluster.apply(volume_gone(node, "db", "data", instance)).is_err());
     }
@@ -315,7 +316,7 @@ fn a_volume_is_deleted_by_its_host_and_not_while_its_vm_should_run() {
 }
 
 #[test]
-fn volumes_outlive_their_vm_unless_it_is_deleted_with_them() {
+fn volumes_outlive_vm_unless_discarded() {
     let mut cluster = scene();
     cluster.ok(delete("db"));
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
@@ -325,7 +326,7 @@ fn volumes_outlive_their_vm_unless_it_is_deleted_with_them() {
     let name = "n1".parse().unwrap();
     let kept = MembershipRejection::HasVolumes { name, volumes: 1 };
     assert_eq!(cluster.apply(leaving), Err(kept.into()));
-    // Who comes back under that name finds it.
+    // A new VM with the same name gets the volume.
     cluster.deploy("db", "b", local(100));
     refused(cluster.apply(place("db", 2, 2)));
     cluster.ok(place("db", 1, 2));
@@ -336,7 +337,7 @@ fn volumes_outlive_their_vm_unless_it_is_deleted_with_them() {
 }
 
 #[test]
-fn volumes_that_a_deleted_vm_has_elsewhere_are_removed_there() {
+fn discard_also_deletes_volumes_on_other_hosts() {
     let mut cluster = scene();
     cluster.deploy("db", "b", spec(100));
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
@@ -350,7 +351,7 @@ fn volumes_that_a_deleted_vm_has_elsewhere_are_removed_there() {
 }
 
 #[test]
-fn a_shared_volume_is_only_where_a_host_has_it_and_waits_for_a_lost_writer() {
+fn shared_volume_waits_for_lost_unfenced_writer() {
     let shared = |storage| NodeFacts { shared: [("media".parse().unwrap(), storage)].into(), ..facts(1000) };
     let wants = with(&[("media", 1, VolumeKind::Shared)]);
     let cases = [(SharedStorage::Unfenced, true), (SharedStorage::Fenced, false)];
@@ -363,7 +364,7 @@ fn a_shared_volume_is_only_where_a_host_has_it_and_waits_for_a_lost_writer() {
         let none = refused(cluster.apply(place("db", 3, 1)));
         assert_eq!(none, VolumeRejection::NotShared { node: NodeId(3), name: "media".parse().unwrap() });
         cluster.ok(place("db", 1, 1));
-        assert!(cluster.state.volumes.is_empty(), "it is not ours");
+        assert!(cluster.state.volumes.is_empty(), "shared volumes are not recorded");
         cluster.ok(lost(1));
         if removed {
             let node = NodeId(1);
@@ -386,7 +387,7 @@ fn a_shared_volume_is_only_where_a_host_has_it_and_waits_for_a_lost_writer() {
 }
 
 #[test]
-fn a_new_volume_beside_others_has_to_fit_on_their_host() {
+fn additional_volume_must_fit_on_same_host() {
     let mut cluster = scene();
     cluster.deploy("other", "a", with(&[("data", 800, VolumeKind::Local)]));
     cluster.ok(place("other", 1, 1));
@@ -410,7 +411,7 @@ fn a_new_volume_beside_others_has_to_fit_on_their_host() {
 }
 
 #[test]
-fn a_deletion_is_of_the_volume_that_was_looked_at_and_of_none_that_came_after_it() {
+fn deletion_applies_to_named_instance_only() {
     let mut cluster = scene();
     stop(&mut cluster, 1);
     let delete = |instance| {
@@ -423,7 +424,7 @@ fn a_deletion_is_of_the_volume_that_was_looked_at_and_of_none_that_came_after_it
 }
 
 #[test]
-fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
+fn uncreated_volume_does_not_pin_vm() {
     let host_failure = |start, generation| {
         let (generation, reason) = (GenerationNumber(generation), "no mkfs.ext4".to_owned());
         report_of(1, daemon(1, start), "db", 1, VmReport::HostFailed { generation, reason })
@@ -432,7 +433,7 @@ fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
     let starts = || report(1, "db", 1, starting(1));
     let fetches =
         |generation| report(1, "db", 1, VmReport::Fetching { generation: GenerationNumber(generation) });
-    // Another generation is deployed, and its host turns to that one.
+    // A new generation is deployed, and the host switches to it.
     let turns =
         || vec![starts(), deploy(vec![definition("db", "b", local(100))]), report(1, "db", 1, starting(2))];
     for (ends, free) in [
@@ -441,12 +442,12 @@ fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
         (vec![starts(), fetches(1), host_failed(1)], true),
         (vec![lost(1)], true),
         (vec![report(1, "db", 1, VmReport::Stopped)], true),
-        // It may have run by then, and have written something.
+        // The VM may have run by then and written data.
         (vec![starts(), lost(1)], false),
         (vec![starts(), report(1, "db", 1, failed(1, "boom"))], false),
         ([turns(), vec![host_failed(2)]].concat(), false),
         ([turns(), vec![fetches(2), lost(1)]].concat(), false),
-        // Nor does a new daemon know what the one before it has made.
+        // A new daemon does not know what its predecessor created.
         (vec![starts(), session(1, 2, disk(1000)), host_failure(2, 1)], false),
         (vec![session(1, 2, disk(1000)), host_failure(2, 1)], true),
     ] {
@@ -460,7 +461,7 @@ fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
         assert_eq!(cluster.state.volumes.is_empty(), free, "{shown}");
         assert_eq!(cluster.apply(place("db", 2, 2)).is_ok(), free, "{shown}");
     }
-    // What is in a volume of before stays.
+    // A volume from an earlier placement is kept.
     let mut cluster = scene();
     cluster.ok(report(1, "db", 1, VmReport::Stopped));
     cluster.ok(place("db", 1, 2));
@@ -469,7 +470,7 @@ fn a_volume_that_was_never_made_ties_its_vm_to_no_host() {
 }
 
 #[test]
-fn a_volume_that_an_interrupted_start_may_not_have_made_is_made_by_the_next_one() {
+fn next_start_creates_volume_after_interrupted_start() {
     let mut cluster = hosts();
     cluster.deploy("db", "a", local(100));
     cluster.ok(place("db", 1, 1));
