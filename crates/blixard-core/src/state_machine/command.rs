@@ -1,7 +1,7 @@
-//! What goes through the log: commands, and what applying one came to.
+//! The commands in the Raft log, and their outcomes.
 //!
-//! Time, ids and random numbers are in the command, because `apply` may draw none. The encoding is
-//! `blixard-proto`'s.
+//! Time, IDs and random numbers are part of a command, because `apply` must be deterministic. `blixard-proto` defines
+//! the encoding.
 
 mod fence;
 mod membership;
@@ -27,160 +27,140 @@ pub use fence::FenceCommand;
 pub use placement::PlacementCommand;
 pub use volume::VolumeCommand;
 
-/// Most bytes of an encoded command; a larger one is refused before it reaches the log. Room for a deployment of 500 vms
-/// with long names; a message between servers has to hold one beside a mebibyte of others.
+/// Maximum size of an encoded command. A larger one is rejected before it reaches the log. It fits a deployment of 500
+/// VMs with long names. A message between servers must hold one such command plus 1 MiB of others.
 pub const COMMAND_MAX_BYTES: usize = 960 << 10;
 
-/// A command with what every command has.
+/// A command with its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Envelope {
-    /// The call it comes from: applied once however often it is proposed.
+    /// The idempotency key. A request is applied once, however often it is proposed.
     pub request: RequestId,
     /// When the leader proposed it.
     pub at: UnixMillis,
-    /// Who asks for it; absent for what the cluster does by itself, and in logs of before this was kept.
+    /// Who requested it. `None` for the cluster's own decisions.
     pub by: Option<Principal>,
-    /// What is to change.
     pub command: Command,
 }
 
 /// A change of the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
-    /// Gives a new cluster its identity; the first command of every log.
+    /// Gives a new cluster its identity. It is the first command of every log.
     InitCluster {
-        /// The identity.
         cluster: ClusterId,
-        /// The rules by which what follows is applied.
+        /// The initial state machine version.
         machine_version: StateMachineVersion,
     },
     /// Adds a node, or renames it and changes its roles.
     RegisterNode {
-        /// The node.
         node: NodeId,
         /// Its name, unique in the cluster.
         name: NodeName,
-        /// What it is for.
         roles: Roles,
     },
-    /// A daemon has started on a node: from here on only its reports count.
+    /// A daemon has started on a node. From now on, only its reports are accepted.
     OpenSession {
-        /// The node.
         node: NodeId,
-        /// The daemon.
         daemon: DaemonId,
-        /// The kernel's boot id.
+        /// The kernel's boot ID.
         boot: String,
-        /// What the machine is.
+        /// The node's hardware and policy.
         facts: NodeFacts,
     },
-    /// Makes known by which key a node signs.
+    /// Publishes a node's signing key.
     SetNodeKey {
-        /// The node.
         node: NodeId,
-        /// Its key.
         key: NodeKey,
     },
-    /// Introduces generations.
+    /// Adds generations.
     Deploy(Deploy),
-    /// Places a vm that does not run.
+    /// Places a VM that has no host.
     Place {
-        /// The vm.
         vm: VmId,
-        /// Its host.
         node: NodeId,
         /// One more than its last epoch.
         epoch: Epoch,
     },
-    /// A host says how a vm does.
+    /// A host reports the status of a VM.
     Report {
-        /// The host.
         node: NodeId,
-        /// The daemon that says it.
         daemon: DaemonId,
-        /// Counts the daemon's reports: an older one that arrives later is refused.
+        /// The daemon's report sequence number. An older report that arrives later is rejected.
         sequence: u64,
-        /// The vm.
         vm: VmId,
-        /// The placement it speaks of.
+        /// The epoch that the report is about.
         epoch: Epoch,
-        /// How the vm does.
         report: VmReport,
     },
-    /// Starts or stops a vm.
+    /// Starts or stops a VM.
     SetDesired {
-        /// The vm.
         vm: VmId,
-        /// What it should do.
         desired: Desired,
     },
-    /// Stops a vm that should run, and places it anew.
+    /// Stops a VM that should run, and places it again.
     RestartVm {
-        /// The vm.
         vm: VmId,
     },
-    /// Stops a vm on its host, to be placed on another one.
+    /// Stops a VM so that it is placed on another host.
     MoveVm {
-        /// The vm.
         vm: VmId,
-        /// The placement that is to end.
+        /// The epoch to end.
         epoch: Epoch,
     },
-    /// Forgets a vm, once it does not run.
+    /// Deletes a VM once it has stopped.
     DeleteVm {
-        /// The vm.
         vm: VmId,
-        /// What becomes of its files.
+        /// Whether its files are deleted too.
         files: Files,
-        /// The flake whose vm it has to be, if it goes because that flake does not list it any more.
+        /// When pruning, the flake that the VM must still belong to.
         source: Option<SourceId>,
-        /// The newest change that could be known of when that flake was looked at.
+        /// When pruning, the cluster's revision when that flake was evaluated.
         base_revision: Option<Revision>,
     },
-    /// Forgets the generations beyond the newest of each vm that nothing needs.
+    /// Prunes the unused generations of every VM, except the newest.
     ForgetGenerations {
-        /// How many of the newest are kept.
+        /// How many of the newest to keep.
         keep: u64,
     },
-    /// Remembers what an evaluation gave.
+    /// Adds an entry to the evaluation cache.
     CacheEvaluation(CacheEvaluation),
-    /// Removes a volume, or gives it up.
+    /// Deletes or abandons a volume.
     Volume(VolumeCommand),
-    /// Changes where vms are that run already.
+    /// Rebalancing, preemption and standby copies.
     Placement(PlacementCommand),
-    /// Changes what is known of hosts and their leases.
+    /// Leases, lost hosts and host eligibility.
     Fence(FenceCommand),
-    /// Changes who belongs to the cluster.
+    /// Cluster membership.
     Membership(MembershipCommand),
-    /// Says what the state was at an earlier entry. A server whose state was another one stops.
+    /// Carries the state digest at an earlier entry. A server whose digest differs stops.
     CheckDigest {
-        /// The entry.
+        /// The earlier entry.
         revision: Revision,
         /// The digest of the state after it.
         digest: Sha256Hash,
-        /// The rules that held after it.
+        /// The state machine version after it.
         machine_version: StateMachineVersion,
     },
-    /// A server says which rules its program knows.
+    /// A server announces the state machine versions that it supports.
     AnnounceVersion {
-        /// The server.
         node: NodeId,
-        /// The newest of them.
+        /// The newest supported version.
         newest: StateMachineVersion,
     },
 }
 
-/// On whose behalf commands of a kind are proposed.
+/// On whose behalf a kind of command is proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
-    /// Somebody who calls.
+    /// An API client.
     Caller,
-    /// The servers and hosts, to keep vms running and never twice.
+    /// The servers and hosts, to keep each VM running exactly once.
     Cluster,
 }
 
 impl Command {
-    /// On whose behalf it is proposed.
+    /// On whose behalf this command is proposed.
     #[must_use]
     pub const fn caller(&self) -> Caller {
         match self {
@@ -215,103 +195,92 @@ impl Command {
 /// One run of `deploy`, evaluated and built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deploy {
-    /// Its id.
     pub deployment: DeploymentId,
-    /// The flake that defines the vms.
+    /// The flake that defines the VMs.
     pub source: SourceId,
-    /// Whether vms of other sources are taken over.
+    /// Whether VMs of other sources are taken over.
     pub take_over: TakeOver,
-    /// The vms.
     pub vms: Vec<VmDefinition>,
-    /// Who has built them, and says so.
+    /// The builder's signature.
     pub builder: Option<BuilderSignature>,
-    /// The newest change that its caller could know of when it began. Absent where nobody has looked.
+    /// The cluster's revision when the deployment began. `None` skips the check for concurrent deployments.
     pub base_revision: Option<Revision>,
 }
 
-/// What happens to a vm that another source has defined.
+/// What happens to a VM that another source defines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TakeOver {
-    /// The deployment is refused.
+    /// The deployment is rejected.
     Refuse,
     /// It belongs to this source from now on.
     Allow,
 }
 
-/// A vm as a deployment defines it.
+/// A VM as a deployment defines it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VmDefinition {
-    /// The vm.
     pub vm: VmId,
     /// The runner's derivation.
     pub drv: StorePath,
-    /// The platform, `x86_64-linux`.
+    /// The platform, such as `x86_64-linux`.
     pub system: String,
     /// The runner's closure.
     pub closure: ClosureRef,
-    /// The spec.
     pub spec: Spec,
 }
 
-/// What an evaluation gave, once all of it was built and deployed. The specs are those of that
-/// deployment, named by their digests.
+/// The result of an evaluation that was fully built and deployed. It refers to that deployment's specs by digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheEvaluation {
     /// What was evaluated.
     pub key: EvaluationKey,
-    /// Its vms, in the evaluator's order.
+    /// The VMs, in the evaluator's order.
     pub vms: Vec<CachedVm>,
-    /// The names of all configurations of the flake, if all its vms were asked for and it can list them.
+    /// The names of the flake's configurations, if all VMs were selected and the flake can list them.
     pub configurations: Option<Vec<String>>,
 }
 
-/// What applying a command came to.
+/// The result of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The state has changed.
     Changed {
-        /// At which revision.
         revision: Revision,
     },
-    /// The state was so already.
+    /// The state was already as requested.
     Unchanged,
     /// A certificate may be issued.
     Certified {
-        /// At which revision.
         revision: Revision,
-        /// For whom.
         node: NodeId,
-        /// Its number.
+        /// The certificate's serial number.
         serial: CertificateSerial,
     },
     /// A deployment was accepted.
     Deployed {
-        /// At which revision.
         revision: Revision,
-        /// What it means for each vm, in the command's order.
+        /// The effect on each VM, in the command's order.
         vms: Vec<DeployedVm>,
     },
 }
 
-/// What a deployment means for one vm.
+/// The effect of a deployment on one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployedVm {
-    /// The vm.
     pub vm: VmId,
-    /// The generation it should now run.
+    /// Its target generation.
     pub generation: GenerationNumber,
-    /// How that differs from before.
     pub change: VmChange,
 }
 
-/// How a deployment changes a vm.
+/// How a deployment changes a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VmChange {
-    /// It was not there.
+    /// The VM is new.
     Added,
     /// It has a new generation.
     Changed,
-    /// Closure and spec are what they were: no new generation.
+    /// The closure and the spec are unchanged, so there is no new generation.
     Unchanged,
 }

@@ -1,4 +1,4 @@
-//! Who asks for a change.
+//! Who requested a change.
 
 use std::fmt;
 
@@ -7,28 +7,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::state::ClusterState;
 
-/// Who asks for a change. What the cluster does by itself, by its rules, nobody has asked for.
+/// Who requested a change. The cluster's own decisions have no principal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Principal {
-    /// A user of a node, as the kernel there says. What a host says of its own users is believed.
+    /// A user on a node, as identified by that node's kernel. A node is trusted about its own users.
     User {
-        /// The node.
         node: NodeId,
-        /// The user.
         uid: u32,
     },
-    /// A node, as its certificate says.
+    /// A node, as identified by its certificate.
     Node {
-        /// The node.
         node: NodeId,
     },
-    /// A machine with a join token, which is no node yet.
+    /// A machine with a join token that is not a node yet.
     TokenHolder,
 }
 
 impl Principal {
-    /// The node that speaks.
+    /// The node that the request came from.
     #[must_use]
     pub const fn node(self) -> Option<NodeId> {
         match self {
@@ -37,7 +34,7 @@ impl Principal {
         }
     }
 
-    /// Whom a person would call this, by the names that nodes have now.
+    /// A description for users, with the node's current name.
     #[must_use]
     pub fn named(self, state: &ClusterState) -> String {
         match self {

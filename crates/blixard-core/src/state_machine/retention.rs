@@ -1,12 +1,12 @@
-//! Which generations may be forgotten, so that what only they need can be collected.
+//! Which generations can be pruned, so that their closures can be garbage collected.
 //!
-//! Never the one that a vm should run, nor the one that runs, which a reboot of the host would need.
+//! The target generation, the running one and the rollback target are never pruned.
 
 use blixard_types::{GenerationNumber, VmId};
 
 use crate::state_machine::state::{ClusterState, Vm};
 
-/// The generations beyond the newest `keep` of each vm that nothing needs.
+/// The unused generations of each VM, except its newest `keep`.
 #[must_use]
 pub fn forgettable(state: &ClusterState, keep: usize) -> Vec<(VmId, GenerationNumber)> {
     let of = |(id, vm): (&VmId, &Vm)| {
@@ -30,7 +30,7 @@ mod tests {
     use crate::state_machine::command::{Command, Outcome};
     use crate::state_machine::state::HealthStatus;
 
-    /// Five generations of `web`, of which the third runs and the fifth is wanted.
+    /// Five generations of `web`. The third runs, and the fifth is the target.
     fn cluster() -> Cluster {
         let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
         for round in 1..=3 {
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_and_what_runs_and_what_should_run_are_kept() {
+    fn newest_running_and_target_generations_are_kept() {
         let forgotten = |keep| {
             let forgettable = forgettable(&cluster().state, keep).into_iter();
             forgettable.map(|(_, generation)| generation.0).collect::<Vec<_>>()
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn forgetting_removes_them_and_their_specs_and_doing_it_again_changes_nothing() {
+    fn pruning_removes_specs_and_is_idempotent() {
         let mut cluster = cluster();
         let specs = cluster.state.specs.len();
         cluster.ok(Command::ForgetGenerations { keep: 2 });

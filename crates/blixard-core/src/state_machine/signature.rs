@@ -1,8 +1,8 @@
-//! What a builder signs, and whether it has.
+//! The statement that a builder signs, and its verification.
 //!
-//! The digest of a closure guards against peers that lie, not against who proposes it: a reference is
-//! taken only with the signature of a node that builds. Verifying is a pure function; nothing is signed
-//! here. Ed25519 (RFC 8032), verified strictly, so that all replicas agree on every signature.
+//! A closure's digest protects against peers that serve wrong data, but not against a forged proposal. So a closure is
+//! accepted only with a builder's signature. Signatures are Ed25519 (RFC 8032) and are verified strictly, so that all
+//! replicas agree on each one. Nothing is signed here.
 
 use blixard_types::{DeploymentId, NodeId};
 use ed25519_dalek::{Signature, VerifyingKey};
@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::command::VmDefinition;
 
-/// What a statement begins with, so that no other signature is ever taken for one.
+/// Domain separation prefix, so that no other signature can pass for a statement.
 const DOMAIN: &[u8] = b"blixard-deployment-v1\0";
 
-/// The public key by which a node signs what it has built.
+/// The public key with which a node signs its builds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeKey(pub [u8; 32]);
@@ -21,14 +21,14 @@ pub struct NodeKey(pub [u8; 32]);
 /// A builder's signature of a deployment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuilderSignature {
-    /// Who has built.
+    /// The builder.
     pub node: NodeId,
     /// The signature of [`statement`].
     pub signature: [u8; 64],
 }
 
-/// What a builder signs: the deployment, and for each vm its name, the root and the digest of its
-/// closure, and its derivation. Texts are preceded by their length; numbers are u64, little-endian.
+/// The bytes that a builder signs: the deployment ID, and each VM's name, closure reference and derivation. Strings are
+/// length-prefixed, and numbers are little-endian u64.
 #[must_use]
 pub fn statement(deployment: DeploymentId, vms: &[VmDefinition]) -> Vec<u8> {
     let mut out = DOMAIN.to_vec();
@@ -55,7 +55,7 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
     out.extend(text.as_bytes());
 }
 
-/// Whether this key has signed this statement.
+/// Whether `key` signed `statement`.
 #[must_use]
 pub fn verify(key: NodeKey, statement: &[u8], signature: &BuilderSignature) -> bool {
     let signature = Signature::from_bytes(&signature.signature);

@@ -1,7 +1,7 @@
-//! The cluster's state: what every server holds in memory, equal on all at the same log position.
+//! The cluster state. Every server holds it in memory, and it is identical on all of them at the same log position.
 //!
-//! Owns: the shape of the state and questions about it. Changes are made by [`crate::state_machine::apply`] alone.
-//! Only ordered maps are used, so that iterating gives the same order everywhere.
+//! This module defines its structure and queries. Only [`crate::state_machine::apply`] changes it. All maps are
+//! ordered, so that iteration is deterministic.
 
 mod device;
 mod evaluation;
@@ -55,73 +55,69 @@ pub use volume::{Creation, PinReason, Pin, SharedStorage, Volume, VolumeDisposit
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClusterState {
-    /// Who the cluster is; absent before the first command.
+    /// `None` before the first command.
     pub identity: Option<Identity>,
-    /// The rules by which the next entry is applied.
+    /// The state machine version that applies the next entry.
     #[serde(default, skip_serializing_if = "StateMachineVersion::are_unnumbered")]
     #[serde(rename = "rules")]
     pub machine_version: StateMachineVersion,
     /// The last entry that is part of this state.
     pub applied: LogPosition,
-    /// The machines.
     pub nodes: BTreeMap<NodeId, Node>,
-    /// Who may join and who has gone.
+    /// Join tokens, certificates and removed nodes.
     #[serde(default)]
     pub registry: Registry,
-    /// The vms.
     pub vms: BTreeMap<VmId, Vm>,
-    /// The local volumes, also of vms that are gone.
+    /// The local volumes, including those of deleted VMs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: Volumes,
-    /// Volumes that a person has given up: no vm has them any more, and their images take room on their hosts until
-    /// they are removed.
+    /// Volumes that an operator has abandoned. They belong to no VM, but use disk space until they are deleted.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[serde(rename = "givenUp")]
     pub abandoned: BTreeMap<VmId, Vec<(VolumeName, Volume)>>,
-    /// The highest epoch of the vms that were deleted. A vm that comes back under a name goes on after
-    /// it, so that a late report on the one before can never be taken for one on it.
+    /// The highest epoch of any deleted VM. A new VM's epochs start above it, so that a late report about a deleted VM
+    /// is never mistaken for one about a new VM with the same name.
     pub retired_epoch: Epoch,
-    /// What holds of leases.
+    /// The lease state.
     #[serde(default)]
     pub fencing: Fencing,
-    /// The rebalancing that is under way.
+    /// The running rebalance.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalancing: Option<Rebalancing>,
-    /// Whether vms make room for others of higher priority.
+    /// Whether preemption is enabled.
     #[serde(default, skip_serializing_if = "Preemption::is_off")]
     pub preemption: Preemption,
-    /// The specs that generations and evaluations refer to, by content.
+    /// The specs that generations and cached evaluations refer to, by digest.
     pub specs: BTreeMap<Sha256Hash, Spec>,
-    /// What the newest evaluations gave.
+    /// The evaluation cache.
     #[serde(default)]
     pub evaluations: EvaluationCache,
-    /// The outcomes of the newest calls.
+    /// The outcomes of recent requests, for deduplication.
     pub requests: RequestLog,
     /// The newest events.
     pub events: EventLog,
-    /// The newest revision of which an event has been forgotten: watchers resume from here on.
+    /// The newest revision with an expired event. Watchers can resume from here or later.
     #[serde(default)]
     pub events_forgotten: Revision,
 }
 
-/// Who a cluster is.
+/// The identity of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Identity {
-    /// Its id.
     pub cluster: ClusterId,
-    /// How often it was recovered or restored, from 1.
+    /// Starts at 1, and increases with each recovery or restore.
     pub incarnation: Incarnation,
 }
 
-/// Whether vms make room for others of higher priority that find none.
+/// Whether VMs are stopped for pending VMs of higher priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preemption {
-    /// They do not: who runs, runs.
+    /// Never.
     #[default]
     Off,
-    /// They do, for a vm whose spec says `placement.preempts`.
+    /// For VMs that set `placement.preempts`.
     On,
 }
 
@@ -132,14 +128,13 @@ impl Preemption {
     }
 }
 
-/// What placed vms take of a host.
+/// The resources that placed VMs use on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Usage {
     /// Memory of guests and hypervisors, in MiB.
     pub memory_mib: u64,
-    /// Virtual processors.
     pub vcpus: u64,
-    /// Volumes on the host's own disk, in MiB, at their full size.
+    /// Volumes on the host's own disk, at their full size.
     pub disk_mib: u64,
 }
 
@@ -149,17 +144,17 @@ impl ClusterState {
         self.identity.map_or(Incarnation(0), |identity| identity.incarnation)
     }
 
-    /// The spec of a vm's target generation.
+    /// The spec of a VM's target generation.
     pub fn target_spec(&self, vm: &Vm) -> Option<&Spec> {
         self.specs.get(&vm.target_generation()?.spec)
     }
 
-    /// Whether a vm runs to completion.
+    /// Whether a VM runs to completion.
     pub fn is_task(&self, vm: &Vm) -> bool {
         self.target_spec(vm).is_some_and(|spec| spec.kind == VmKind::Task)
     }
 
-    /// Whether the host that is to remove a vm's files is not there.
+    /// Whether the host that must delete a VM's files is lost or removed.
     pub fn discard_is_futile(&self, vm: &Vm) -> bool {
         let gone = |node: NodeId| self.nodes.get(&node).is_none_or(|node| node.presence != Presence::Present);
         vm.discards().is_some_and(gone)
@@ -170,7 +165,7 @@ impl ClusterState {
         self.nodes.iter().find(|(_, node)| node.name == *name).map(|(&id, node)| (id, node))
     }
 
-    /// What people are told of a node: its name, or its number if it is gone.
+    /// A node's name for messages, or its ID if it was removed.
     pub fn name_of(&self, node: NodeId) -> String {
         self.nodes.get(&node).map_or_else(|| format!("node {node}"), |node| node.name.to_string())
     }
@@ -178,24 +173,24 @@ impl ClusterState {
     /// The events after a revision, oldest first.
     ///
     /// # Errors
-    /// When some of them are forgotten.
+    /// Fails if some of them have expired.
     pub fn events_after(&self, revision: Revision) -> Result<impl Iterator<Item = &Event>, Compacted> {
         if revision < self.events_forgotten {
             return Err(Compacted { oldest: self.events_forgotten });
         }
-        // From the newest on: a watcher that keeps up is a few behind, and there are many.
+        // Count from the newest end, because watchers are usually only a few events behind.
         let after = self.events.iter().rev().take_while(|event| event.revision > revision).count();
         let before = self.events.iter().len().saturating_sub(after);
         Ok(self.events.iter().skip(before))
     }
 
-    /// What a vm takes of the host that it is placed on.
+    /// A VM's usage on its host.
     pub(crate) fn taken_by(&self, id: &VmId, vm: &Vm) -> Usage {
         self.taken_with((id, vm), self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
 
-    /// What it takes there if this is to run next: the larger of the two, because the one that runs has its memory and
-    /// its ephemeral volumes until it is replaced. New local volumes are made there if others of the vm are.
+    /// A VM's usage if it is to run `next`: the maximum of both generations, because the running one keeps its memory
+    /// and ephemeral volumes until it is replaced. New local volumes count if the VM's other volumes are on this host.
     pub(crate) fn taken_with(&self, (id, vm): (&VmId, &Vm), next: Option<&Spec>) -> Usage {
         let runs = self.spec_that_runs(vm).map(Usage::of).unwrap_or_default();
         let needs = |spec| match self.volumes_on(id, spec) {
@@ -205,12 +200,12 @@ impl ClusterState {
         runs.at_least(next.map(needs).unwrap_or_default())
     }
 
-    /// The spec of what its host has last said that it runs.
+    /// The spec of the generation that the host last reported.
     fn spec_that_runs(&self, vm: &Vm) -> Option<&Spec> {
         self.specs.get(&vm.generations.get(&vm.run.generation()?)?.spec)
     }
 
-    /// What the vms that are placed on a host, and the images of volumes that it has, take of it.
+    /// The total usage of a host's VMs and volume images.
     pub fn usage(&self, host: NodeId) -> Usage {
         let placed = self.vms.iter().filter(|(_, vm)| vm.run.host() == Some(host));
         let used = placed.map(|(id, vm)| self.taken_by(id, vm)).fold(Usage::default(), Usage::and);
@@ -221,8 +216,7 @@ impl ClusterState {
 }
 
 impl Usage {
-    /// What a vm of this spec takes while it is placed. Its local volumes stay when it goes, and count by
-    /// themselves.
+    /// The usage of a placed VM with this spec. Local volumes outlive the placement and are counted separately.
     #[must_use]
     pub fn of(spec: &Spec) -> Self {
         let with_it = spec.volumes.iter().filter(|volume| volume.kind == VolumeKind::Ephemeral);
@@ -233,13 +227,13 @@ impl Usage {
         }
     }
 
-    /// What is taken when a vm of this spec is there too.
+    /// This usage plus that of a VM with this spec.
     #[must_use]
     pub fn plus(self, spec: &Spec) -> Self {
         self.and(Self::of(spec))
     }
 
-    /// What both take.
+    /// The sum of both.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -249,7 +243,7 @@ impl Usage {
         }
     }
 
-    /// The larger of both, resource by resource.
+    /// The maximum of both, per resource.
     #[must_use]
     pub fn at_least(self, other: Self) -> Self {
         Self {
@@ -259,7 +253,7 @@ impl Usage {
         }
     }
 
-    /// What is left of it without that.
+    /// The saturating difference.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self {

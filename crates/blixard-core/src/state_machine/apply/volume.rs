@@ -1,4 +1,4 @@
-//! Volumes: promised by a placement, made by its host, grown by a deployment, gone only on somebody's word.
+//! Volumes: a placement reserves one, its host creates it, a deployment grows it, and only an operator removes it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -13,14 +13,12 @@ use crate::state_machine::state::{
     ClusterState, Creation, EventKind, PinReason, Phase, Run, Unplaced, Vm, Volume, VolumeDisposition,
 };
 
-/// A volume that is larger than its vm's flake asks, as after a commit that is taken back.
+/// A volume that is larger than its flake specifies, for example after a reverted commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeptSize {
-    /// The volume.
     pub id: VolumeId,
-    /// How large it is.
     pub size_mib: u64,
-    /// What is asked.
+    /// The size in the spec.
     pub wanted_mib: u64,
 }
 
@@ -29,7 +27,8 @@ impl fmt::Display for KeptSize {
         let Self { id, size_mib, wanted_mib } = self;
         write!(
             out,
-            "volume {id} keeps its {size_mib} MiB, though its flake asks for {wanted_mib}: volumes do not shrink"
+            "volume {id} stays at {size_mib} MiB although the flake specifies {wanted_mib} MiB: volumes do \
+             not shrink"
         )
     }
 }
@@ -50,7 +49,7 @@ impl ClusterState {
         }
     }
 
-    /// What a deployment says of volumes must leave what is in them as it is.
+    /// Rejects a deployment that would lose the data of an existing volume.
     pub(super) fn check_volumes(&self, deploy: &Deploy) -> Result<(), Rejection> {
         for VmDefinition { vm, spec, .. } in &deploy.vms {
             let Some(records) = self.volumes.get(vm) else { continue };
@@ -78,7 +77,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The volumes that stay larger than a spec asks: what is in them is not cut off.
+    /// The volumes that stay larger than the spec, because volumes are never truncated.
     pub fn kept_sizes(&self, vm: &VmId, spec: &Spec) -> Vec<KeptSize> {
         let kept = |(name, wanted, record): (VolumeName, &blixard_types::spec::Volume, Option<&Volume>)| {
             let (size_mib, wanted_mib) = (record?.size_mib, wanted.size_mib);
@@ -104,7 +103,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// The volumes of a vm grow with its spec. Its host makes them so when it starts it next.
+    /// Grows a VM's volume records to its spec. The host resizes the images at the next start.
     pub(super) fn grow_volumes(&mut self, vm: &VmId, spec: &Spec) {
         let Some(records) = self.volumes.get_mut(vm) else { return };
         for (name, volume) in spec.volumes_of(VolumeKind::Local) {
@@ -114,7 +113,7 @@ impl ClusterState {
         }
     }
 
-    /// A vm is placed where its volumes are, and where what it shares is.
+    /// Checks that the host has the VM's local and shared volumes.
     pub(super) fn check_pin(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let spec = self.target_spec(vm).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;
         if let Some(name) = self.going_volume(id, spec) {
@@ -135,7 +134,7 @@ impl ClusterState {
         })
     }
 
-    /// Whether a lost host may still write to what a vm shares with others.
+    /// Fails if a lost host may still write to one of the VM's shared volumes.
     pub(super) fn check_written(&self, id: &VmId) -> Result<(), Rejection> {
         let written = self.vms.get(id).and_then(|vm| self.may_be_written(vm, self.target_spec(vm)?));
         match written.and_then(|(host, names)| Some((host, names.into_iter().next()?))) {
@@ -144,7 +143,7 @@ impl ClusterState {
         }
     }
 
-    /// A placement makes the volumes that there are not yet, on its host and on no other.
+    /// Reserves the VM's new local volumes on the host of this placement.
     pub(super) fn reserve_volumes(&mut self, id: &VmId, node: NodeId, epoch: Epoch) {
         let spec = self.vms.get(id).and_then(|vm| self.target_spec(vm));
         let Some(spec) = spec else { return };
@@ -162,8 +161,9 @@ impl ClusterState {
         }
     }
 
-    /// A placement has ended before anything ran: what it was to make does not tie its vm to a host that may never make
-    /// it. A host says that it starts a vm before it makes anything of it, and what it hindered has not run.
+    /// Releases the reservations of a placement that ended before anything ran, so that they do not pin the VM to a
+    /// host that may never create them. A host reports `Starting` before it creates anything, and a host failure means
+    /// that the VM did not run.
     pub(super) fn release_reserved_volumes(&mut self, id: &VmId, epoch: Epoch, why: &Unplaced) {
         let run = self.vms.get(id).map(|vm| &vm.run);
         let idle = matches!(run, Some(Run::Placed { phase: Phase::Assigned | Phase::Fetching { .. }, .. }));
@@ -177,8 +177,8 @@ impl ClusterState {
         }
     }
 
-    /// Its host was starting it, and has turned to another generation or has another daemon: what was begun may have
-    /// written by then, and its images stay.
+    /// Marks reserved volumes as possibly created, when a start is interrupted by another generation or a daemon
+    /// restart. The VM may have written data by then, so the images are kept.
     pub(super) fn mark_volumes_begun(&mut self, id: &VmId) {
         let records = self.volumes.get_mut(id).into_iter().flat_map(BTreeMap::values_mut);
         for record in records.filter(|record| record.made == Creation::Reserved) {
@@ -186,7 +186,7 @@ impl ClusterState {
         }
     }
 
-    /// A host runs a generation: the volumes of it are there.
+    /// Marks the volumes of a running generation as created.
     pub(super) fn mark_volumes_created(&mut self, id: &VmId, node: NodeId, generation: GenerationNumber) {
         let spec = self.vms.get(id).and_then(|vm| vm.generations.get(&generation));
         let Some(spec) = spec.and_then(|generation| self.specs.get(&generation.spec)) else { return };
@@ -198,10 +198,10 @@ impl ClusterState {
         }
     }
 
-    /// Whether a volume may be deleted. One that was given up is meant only by its life.
+    /// Checks that a volume may be deleted. An abandoned volume must be named by its instance.
     ///
     /// # Errors
-    /// When there is none, or when its vm has to be stopped first.
+    /// Fails if the volume does not exist, or if its VM must be stopped first.
     pub fn check_volume_deletion(
         &self,
         id: &VolumeId,
@@ -211,7 +211,7 @@ impl ClusterState {
         let Some(record) =
             record.filter(|record| instance.is_none_or(|instance| instance == record.instance))
         else {
-            return self.left_of(id, instance).map_err(Rejection::from);
+            return self.find_abandoned(id, instance).map_err(Rejection::from);
         };
         let placed = self.uses(&id.vm, &id.name);
         let wanted = self.vms.get(&id.vm).filter(|vm| vm.wanted()).and_then(|vm| self.target_spec(vm));
@@ -222,8 +222,8 @@ impl ClusterState {
         Ok(record)
     }
 
-    /// What is left of a volume that was given up.
-    fn left_of(&self, id: &VolumeId, instance: Option<Epoch>) -> Result<&Volume, Refused> {
+    /// Finds an abandoned instance of a volume.
+    fn find_abandoned(&self, id: &VolumeId, instance: Option<Epoch>) -> Result<&Volume, Refused> {
         let abandoned = self.abandoned.get(&id.vm).into_iter().flatten();
         let mut left = abandoned.filter(|(name, _)| *name == id.name).map(|(_, image)| image);
         let id = id.clone();
@@ -259,14 +259,14 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// The volumes of a vm, and what is left of those that were given up.
+    /// The current and abandoned volumes of a VM.
     fn images_of_mut(&mut self, id: &VmId) -> impl Iterator<Item = (&VolumeName, &mut Volume)> {
         let abandoned = self.abandoned.get_mut(id).into_iter().flatten();
         let volumes = self.volumes.get_mut(id).into_iter().flatten();
         volumes.chain(abandoned.map(|(name, image)| (&*name, image)))
     }
 
-    /// What a vm that is gone has left elsewhere than where it was last.
+    /// Marks the volumes that a deleted VM has on other hosts for deletion.
     pub(super) fn discard_volumes(&mut self, id: &VmId, context: ApplyContext) {
         let mut going = Vec::new();
         for (name, image) in
@@ -283,7 +283,7 @@ impl ClusterState {
         }
     }
 
-    /// A host has removed a volume as it was told.
+    /// Records that a host has deleted a volume as requested.
     pub(super) fn volume_gone(
         &mut self,
         id: &VmId,
@@ -303,7 +303,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Takes records out.
+    /// Removes and returns these volume records.
     fn take_volumes(&mut self, id: &VmId, names: &[VolumeName]) -> Vec<(VolumeName, Volume)> {
         let Some(records) = self.volumes.get_mut(id) else { return Vec::new() };
         let taken = names.iter().filter_map(|name| records.remove_entry(name)).collect();
@@ -313,7 +313,7 @@ impl ClusterState {
         taken
     }
 
-    /// Nothing is left of the volumes that were given up for which this holds. Whether there were any.
+    /// Removes the abandoned volumes that match `gone`. Returns whether there were any.
     pub(super) fn drop_abandoned(&mut self, gone: impl Fn(&VmId, &VolumeName, &Volume) -> bool) -> bool {
         let mut any = false;
         self.abandoned.retain(|id, images| {
@@ -325,8 +325,8 @@ impl ClusterState {
         any
     }
 
-    /// Its data is given up by a person, so its vm may run again, with a new one. What its host still has of it
-    /// is never taken for that: it is of another life. It takes room there until it is deleted.
+    /// Abandons volumes, so that the VM can run again with new ones. The old image is another instance, so it is never
+    /// mistaken for the new volume. It uses disk space until it is deleted.
     fn forget_volumes(
         &mut self,
         id: &VmId,
@@ -354,10 +354,10 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// The volumes of a vm that would be given up, with their hosts.
+    /// The volumes that `volume forget` would abandon, with their hosts.
     ///
     /// # Errors
-    /// When there are none, or when the vm is on a host with one.
+    /// Fails if there are none, or if the VM is placed with one of them.
     pub fn to_declare_lost(
         &self,
         id: &VmId,

@@ -1,79 +1,70 @@
-//! Commands about leases and about hosts that are silent, lost, or to be emptied.
+//! Commands about leases, and about hosts that are lost, cordoned or draining.
 
 use blixard_types::{DaemonId, Incarnation, NodeId, Revision};
 
 use crate::fencing::LeaseTimings;
 use crate::state_machine::state::{Eligibility, LeaderStamp};
 
-/// A change of what the log says of hosts and their leases.
+/// A change to the state of hosts and their leases.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FenceCommand {
-    /// A host has been silent for longer than any of its leases can last: nothing that may stop runs there.
+    /// A host's heartbeat timeout has passed, so its lease has expired and no fenced VM runs there.
     NodeLost {
-        /// The host.
         node: NodeId,
-        /// Whose decision it is.
+        /// The leadership that made the decision.
         stamp: LeaderStamp,
     },
-    /// A host that was lost speaks again.
+    /// A lost host sends heartbeats again.
     NodeBack {
-        /// The host.
         node: NodeId,
-        /// Whose decision it is.
+        /// The leadership that made the decision.
         stamp: LeaderStamp,
     },
-    /// A person says that a machine is off.
+    /// An operator confirms that a host is powered off.
     DeclareLost {
-        /// The host.
         node: NodeId,
     },
-    /// A host holds a lease: what may stop there stops when the lease ends.
+    /// A host confirms that its fenced VMs stop when its lease expires.
     FenceArmed {
-        /// The host.
         node: NodeId,
-        /// Its daemon.
         daemon: DaemonId,
         /// The revision of the grant that it holds.
         held: Revision,
     },
-    /// Changes how long leases last.
+    /// Changes the lease timings.
     SetLeaseTimings {
-        /// The new times.
         timings: LeaseTimings,
     },
-    /// No lease from before the last change of the times can be left.
+    /// All leases from before the last timing change have expired.
     CommitLeaseTimings {
-        /// Whose decision it is.
+        /// The leadership that made the decision.
         stamp: LeaderStamp,
-        /// The revision of that change: another one may have followed.
+        /// The revision of that change, because another may have followed.
         since: Revision,
     },
-    /// The cluster was recovered or restored: what was placed is to be placed anew, once it has ended.
+    /// The cluster was recovered or restored. Fenced VMs are rescheduled after the quarantine.
     BeginIncarnation {
-        /// The new incarnation: higher than the last, and one that no other recovery or restore has begun.
+        /// Higher than the last incarnation, and not used by any other recovery or restore.
         incarnation: Incarnation,
-        /// The one server that is left, where the others are lost for ever: they are cut off.
+        /// In a recovery, the only remaining server. All other nodes are cut off.
         survivor: Option<NodeId>,
     },
-    /// No lease of an earlier incarnation can be left.
+    /// All leases of earlier incarnations have expired.
     EndQuarantine {
-        /// Whose decision it is.
+        /// The leadership that made the decision.
         stamp: LeaderStamp,
     },
-    /// Empties a host.
+    /// Moves all VMs off a host.
     Drain {
-        /// The host.
         node: NodeId,
-        /// How many vms are moved away at a time.
+        /// Maximum number of VMs that move at the same time.
         max_parallel: u32,
-        /// After how many milliseconds, by the clock of the leader, all that are left are stopped.
+        /// The time, by the leader's clock, after which all remaining VMs are stopped.
         within_ms: Option<u64>,
     },
-    /// Says whether vms are placed on a host.
+    /// Sets whether a host accepts placements.
     SetEligibility {
-        /// The host.
         node: NodeId,
-        /// Whether.
         eligibility: Eligibility,
     },
 }

@@ -1,51 +1,45 @@
-//! Commands on who belongs to the cluster.
+//! Commands about cluster membership.
 
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, NodeName, Sha256Hash};
 
 use crate::state_machine::state::Roles;
 
-/// A change of who belongs to the cluster.
+/// A change of cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipCommand {
-    /// Gives the cluster its certificate authority, once in its life.
+    /// Sets the cluster's certificate authority. It can be set only once.
     AdoptAuthority {
         /// SHA-256 of the authority's certificate.
         fingerprint: Sha256Hash,
     },
-    /// A node is reached elsewhere from now on.
+    /// Changes a node's address.
     SetAddress {
-        /// The node.
         node: NodeId,
-        /// Where.
         address: NodeAddress,
     },
     /// Allows one machine to join.
     CreateToken {
         /// The hash of the token's secret.
         token: Sha256Hash,
-        /// What the machine may be, at most.
+        /// The roles that the machine may request.
         roles: Roles,
-        /// For how long, in milliseconds from the command's time.
+        /// The token's lifetime, from the command's time.
         ttl_ms: u64,
     },
-    /// A machine joins with a token, or asks again after an interruption.
+    /// A machine joins with a token, or retries an interrupted join.
     AdmitNode(AdmitNode),
-    /// Counts a certificate for a node that is a member.
+    /// Allocates a certificate serial for a member.
     CertifyNode {
-        /// The node.
         node: NodeId,
-        /// The certificate that it has shown when it asked: it may never get the next one, and goes on counting. Absent where
-        /// it has shown none, and in logs of before this was said.
+        /// The certificate that the node presented, if any. It stays valid, because the new one may never arrive.
         shown: Option<CertificateSerial>,
     },
-    /// A node is to go.
+    /// Starts the removal of a node.
     RemoveNode {
-        /// The node.
         node: NodeId,
     },
-    /// A node that was to go is out of the consensus group: its certificates count no more.
+    /// Completes the removal of a node that has left the Raft group, and revokes its certificates.
     ForgetNode {
-        /// The node.
         node: NodeId,
     },
 }
@@ -55,12 +49,11 @@ pub enum MembershipCommand {
 pub struct AdmitNode {
     /// The hash of the token's secret.
     pub token: Sha256Hash,
-    /// The hash of the machine's public key request: who used the token may use it again.
+    /// The hash of the machine's public key request. The same key may use the token again.
     pub key: Sha256Hash,
     /// Its name, unique in the cluster.
     pub name: NodeName,
-    /// What it is for.
     pub roles: Roles,
-    /// Where others reach it; a server must be reached.
+    /// The address that other nodes connect to. Required for a server.
     pub address: Option<NodeAddress>,
 }

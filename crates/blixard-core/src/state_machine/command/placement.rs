@@ -1,42 +1,40 @@
-//! Commands about where vms are that run already.
+//! Commands about placed VMs.
 
 use blixard_types::{Epoch, NodeId, VmId};
 
 use crate::state_machine::state::Preemption;
 
-/// What is to change about where vms are.
+/// A change that affects placed VMs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlacementCommand {
-    /// Begins a rebalancing, in place of one that is under way.
+    /// Starts a rebalance, replacing any running one.
     Rebalance {
-        /// The placements that are to end, in this order.
+        /// The placements to end, in order.
         moves: Vec<(VmId, Epoch)>,
-        /// How many vms may be on their way at a time.
+        /// Maximum number of VMs that move at the same time.
         max_parallel: u32,
     },
-    /// Ends a rebalancing; what is on its way goes on.
+    /// Ends a rebalance. Moves in progress finish.
     EndRebalance,
-    /// Whether vms make room for others of higher priority.
+    /// Enables or disables preemption.
     SetPreemption {
-        /// Whether they do.
         preemption: Preemption,
     },
-    /// Has another host keep a copy of what a vm runs.
+    /// Sets or clears a VM's standby host.
     SetStandby {
-        /// The vm.
         vm: VmId,
-        /// Its placement.
+        /// The VM's current epoch.
         epoch: Epoch,
-        /// The host; none if no copy is of use.
+        /// The standby host, or `None` to release it.
         node: Option<NodeId>,
     },
-    /// Stops a vm, for another one to have its room.
+    /// Stops a VM to free capacity for another.
     Preempt {
-        /// The vm that is stopped.
+        /// The VM that is stopped.
         vm: VmId,
-        /// Its placement, which ends.
+        /// The epoch to end.
         epoch: Epoch,
-        /// The one that has a higher priority and finds no room.
+        /// The pending VM with a higher priority.
         by: VmId,
     },
 }

@@ -2,23 +2,21 @@
 
 use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
-/// What becomes of a volume.
+/// A change to a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VolumeCommand {
-    /// Its host removes it.
+    /// Has the volume's host delete it.
     Delete {
-        /// Which.
         volume: VolumeId,
-        /// The placement that it was made for: one that has come in its place since is left alone, and one that was
-        /// given up is meant by nothing else. Any that its vm has, in logs of before it was said.
+        /// The instance to delete, so that a newer one is left alone. An abandoned volume must be named this way.
+        /// `None` means the VM's current instance.
         instance: Option<Epoch>,
     },
-    /// It is given up: its vm may be placed elsewhere, with a new one. What its host has of it stays there until it is
-    /// deleted.
+    /// Abandons volumes, so that the VM can be placed elsewhere with new ones. The images stay on their host until they
+    /// are deleted.
     Forget {
-        /// The vm.
         vm: VmId,
-        /// Which of its volumes; all if absent.
+        /// One volume, or all if `None`.
         volume: Option<VolumeName>,
     },
 }

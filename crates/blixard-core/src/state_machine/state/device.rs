@@ -1,7 +1,7 @@
-//! Which of its devices a host gives to vms, and which vm has one.
+//! The devices that a host offers to VMs, and which VM has each.
 //!
-//! An address is written into a runner when that is built, and is another device on each host. So two vms may ask for the
-//! same one and get it, each on a host of its own; unlike what [`blixard_types::spec::Claim`] names, it is not the cluster's.
+//! A PCI address is built into a runner, and means a different device on each host. So two VMs can use the same address
+//! on different hosts. Unlike a [`blixard_types::spec::Claim`], it is not unique across the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,23 +10,23 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Restart, Vm};
 
-/// Why a vm does not get a device of a host.
+/// Why a VM cannot have a host's device.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoDevice {
-    /// Nobody there has said that vms may have it.
-    #[error("does not give {device} to vms: `devices` of its configuration does not name it")]
+    /// The host policy does not list the device.
+    #[error("does not offer {device} to VMs: add it to the host's `devices`")]
     NotNamed { device: String },
-    /// Another vm is there that has it, or is to get it.
-    #[error("has given {device} to {vm}")]
+    /// Another VM on the host has it, or is about to.
+    #[error("has assigned {device} to {vm}")]
     Taken { device: String, vm: VmId },
 }
 
-/// Whether a host that gives these devices to vms has all that one wants.
+/// Checks that a host offers all wanted devices.
 ///
 /// # Errors
-/// The first that it does not give.
+/// Names the first device that it does not offer.
 pub fn offers<'a>(
     given: &BTreeSet<String>,
     wanted: impl IntoIterator<Item = &'a String>,
@@ -38,18 +38,18 @@ pub fn offers<'a>(
 }
 
 impl ClusterState {
-    /// The devices that a vm has on the host that it is placed on.
+    /// The devices that a VM holds on its host.
     pub(crate) fn devices_of(&self, vm: &Vm) -> BTreeSet<String> {
         self.devices_with(vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
 
-    /// Those that it has there if this is to run next: what runs has its own until it is gone, as with room.
+    /// The devices that it holds if it is to run `next`. The running generation keeps its devices until it stops.
     fn devices_with(&self, vm: &Vm, next: Option<&Spec>) -> BTreeSet<String> {
         let specs = self.spec_that_runs(vm).into_iter().chain(next);
         specs.flat_map(|spec| spec.devices.iter().cloned()).collect()
     }
 
-    /// Whether a vm of this spec finds its devices free on a host, once these are defined.
+    /// Checks that a spec's devices are free on a host, after the definitions in `defined` apply.
     pub(crate) fn check_devices(
         &self,
         defined: &BTreeMap<&VmId, &Spec>,

@@ -1,8 +1,7 @@
-//! What flakes gave when they were evaluated, so that the same source is not evaluated again.
+//! The evaluation cache, which avoids evaluating the same source twice.
 //!
-//! Owns: what an evaluation depends on (its key), and how much is kept. Refuses to know: how a flake is
-//! evaluated. A pure evaluation is a function of its key, so an entry is never wrong; it is only
-//! forgotten. What it names may have left a store since: whoever uses it looks.
+//! A pure evaluation is a function of its key, so an entry is never stale, only evicted. The store paths that it names
+//! may have been garbage collected, so users must check them. Out of scope: evaluating a flake.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,18 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::ports::nix::{LockedSource, Selection};
 
-/// Evaluations kept, the oldest forgotten first. A cluster deploys the newest state of a few dozen
-/// flakes and selections over and over; older ones are not asked for again.
+/// Maximum number of entries. The oldest is evicted first. A cluster repeatedly deploys the newest state of a few dozen
+/// flakes and selections, and rarely needs older ones.
 pub const EVALUATIONS_KEPT: usize = 64;
 
-/// Bytes kept of all of them, specs included: every server holds them in memory and writes them with
-/// each checkpoint. A vm takes about 1.5 KB, so this is room for 2,800 of them.
+/// Maximum total size, including specs. Every server holds the cache in memory and writes it with each checkpoint. At
+/// about 1.5 KB per VM, it fits 2,800 VMs.
 pub const EVALUATIONS_MAX_BYTES: usize = 4 << 20;
 
-/// What a key begins with, so that no other hash is ever taken for one.
+/// Domain separation prefix of a key.
 const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v1\0";
 
-/// What a vm takes beside its texts and its spec: the spec's digest and the collections' overhead.
+/// A VM's size in addition to its strings and spec: the spec digest and collection overhead.
 const VM_OVERHEAD: usize = 128;
 
 /// Everything an evaluation depends on, as one hash.
@@ -31,11 +30,10 @@ const VM_OVERHEAD: usize = 128;
 pub struct EvaluationKey(pub Sha256Hash);
 
 impl EvaluationKey {
-    /// The key of evaluating this of that, by an evaluator of this fingerprint.
+    /// The key for evaluating a selection of a source with this evaluator.
     ///
-    /// The lock file is part of the source, and the source is known by its hash; one that is used instead is
-    /// known by its path, which is made of its content. Whatever else a flake
-    /// can read of itself is in the key too: its path, its folder, its revision, its dates.
+    /// The source's hash covers its lock file. A substitute lock file is identified by its content-addressed path. The
+    /// key also includes everything else that a flake can read about itself: its path, directory, revision and dates.
     #[must_use]
     pub fn of(source: &LockedSource, selection: &Selection, evaluator: Sha256Hash) -> Self {
         let mut text = KEY_DOMAIN.to_vec();
@@ -62,7 +60,7 @@ impl EvaluationKey {
             Selection::Configurations(names) => (2, names.as_slice()),
         };
         text.push(kind);
-        // The evaluator gives each once and sorted, however they are named.
+        // The evaluator sorts and deduplicates the names.
         let names: BTreeSet<&String> = names.iter().collect();
         for name in names {
             put(&mut text, name);
@@ -81,20 +79,20 @@ fn put_option(text: &mut Vec<u8>, part: Option<&str>) {
     put(text, part.unwrap_or_default());
 }
 
-/// What one evaluation gave.
+/// The result of one evaluation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Evaluation {
-    /// Its vms, in the evaluator's order.
+    /// The VMs, in the evaluator's order.
     pub vms: Vec<CachedVm>,
-    /// The names of all configurations of the flake, if all its vms were asked for and it can list them.
+    /// The names of the flake's configurations, if all VMs were selected and the flake can list them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configurations: Option<Vec<String>>,
-    /// What it counts against [`EVALUATIONS_MAX_BYTES`].
+    /// Its size, counted against [`EVALUATIONS_MAX_BYTES`].
     pub bytes: usize,
 }
 
-/// A vm as an evaluation gave it.
+/// One VM of a cached evaluation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CachedVm {
@@ -102,16 +100,16 @@ pub struct CachedVm {
     pub attribute: String,
     /// The runner's derivation.
     pub drv: StorePath,
-    /// The runner.
+    /// The runner's output path.
     pub out: StorePath,
-    /// The platform, `x86_64-linux`.
+    /// The platform, such as `x86_64-linux`.
     pub system: String,
     /// The digest of its spec, a key of the state's specs.
     pub spec: Sha256Hash,
 }
 
 impl CachedVm {
-    /// What it counts against [`EVALUATIONS_MAX_BYTES`], with a spec of this length.
+    /// Its size for [`EVALUATIONS_MAX_BYTES`], given the length of its spec.
     pub(crate) fn bytes(&self, spec: usize) -> usize {
         let texts = [self.attribute.as_str(), self.drv.as_str(), self.out.as_str(), &self.system];
         texts.iter().map(|text| text.len()).sum::<usize>() + spec + VM_OVERHEAD
@@ -128,7 +126,7 @@ pub struct EvaluationCache {
 }
 
 impl EvaluationCache {
-    /// What evaluating this gave, if it is remembered.
+    /// The cached result for a key.
     pub fn get(&self, key: EvaluationKey) -> Option<&Evaluation> {
         self.entries.get(&key)
     }
@@ -138,8 +136,8 @@ impl EvaluationCache {
         self.entries.values().flat_map(|entry| entry.vms.iter().map(|vm| vm.spec))
     }
 
-    /// Remembers an evaluation as the newest, and forgets the oldest ones that are too many or too much,
-    /// itself if need be. Gives whether anything has changed.
+    /// Inserts an evaluation as the newest, and evicts the oldest entries beyond the limits, possibly including this
+    /// one. Returns whether the cache changed.
     pub(crate) fn remember(&mut self, key: EvaluationKey, evaluation: Evaluation) -> bool {
         if self.entries.get(&key) == Some(&evaluation) && self.order.back() == Some(&key) {
             return false;

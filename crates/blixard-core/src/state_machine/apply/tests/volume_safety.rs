@@ -1,4 +1,4 @@
-//! What holds of volumes after every sequence of commands, checked against what was said yes to so far.
+//! Volume invariants that must hold after every sequence of commands, checked against the accepted commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,35 +26,35 @@ const DISK_MIB: u64 = 100;
 
 #[derive(Debug, Clone)]
 enum Op {
-    /// Volumes by name, size and kind.
+    /// Deploys a VM with these volumes (name, size and kind).
     Deploy {
         vm: usize,
         volumes: Vec<(usize, u64, VolumeKind)>,
     },
-    /// At its next epoch.
+    /// Places a VM at its next epoch.
     Place {
         vm: usize,
         node: u64,
     },
-    /// Deploys all volumes that there are of a vm.
+    /// Deploys a VM with all possible volumes.
     DeployAll {
         vm: usize,
     },
-    /// A vm that does not run and should, at its next epoch.
+    /// Places every pending VM on this host.
     PlaceWaiting {
         node: u64,
     },
-    /// Has a volume deleted of a vm that is stopped, and starts it before that is done.
-    Hurry {
+    /// Stops a VM, deletes a volume, and starts the VM before the deletion has finished.
+    StartDuringDeletion {
         vm: usize,
         volume: usize,
         node: u64,
     },
-    /// Whatever the scheduler says.
+    /// Applies the scheduler's plan.
     Follow,
-    /// Has everything deleted that was given up.
+    /// Deletes all abandoned volumes.
     DeleteAbandoned,
-    /// The host says what becomes of its epoch.
+    /// The host reports on the VM's current epoch.
     Report {
         vm: usize,
         report: VmReport,
@@ -75,7 +75,7 @@ enum Op {
         vm: usize,
         volume: Option<usize>,
     },
-    /// Hosts do what they are told with volumes and files.
+    /// A host deletes the volumes and files that it must delete.
     Clean {
         node: u64,
     },
@@ -103,7 +103,7 @@ fn ops() -> impl Strategy<Value = Op> {
         4 => (vm(), node()).prop_map(|(vm, node)| Op::Place { vm, node }),
         8 => vm().prop_map(|vm| Op::DeployAll { vm }),
         3 => node().prop_map(|node| Op::PlaceWaiting { node }),
-        2 => (vm(), name(), node()).prop_map(|(vm, volume, node)| Op::Hurry { vm, volume, node }),
+        2 => (vm(), name(), node()).prop_map(|(vm, volume, node)| Op::StartDuringDeletion { vm, volume, node }),
         4 => Just(Op::Follow),
         6 => (vm(), said).prop_map(|(vm, report)| Op::Report { vm, report }),
         3 => (vm(), wanted).prop_map(|(vm, desired)| Op::Desired { vm, desired }),
@@ -124,7 +124,7 @@ fn wants(volumes: &[(usize, u64, VolumeKind)]) -> Spec {
     spec
 }
 
-/// The commands that an op means in this state.
+/// The commands for an op in this state.
 fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
     match op {
         Op::Deploy { vm, volumes } => {
@@ -140,7 +140,7 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
             let waiting = state.vms.iter().filter(waits);
             waiting.map(|(id, vm)| place(&id.to_string(), *node, vm.last_epoch.next().0)).collect()
         }
-        Op::Hurry { vm: at, volume, node } => {
+        Op::StartDuringDeletion { vm: at, volume, node } => {
             let volume = format!("{}:{}", VMS[*at], VOLUMES[*volume]).parse().unwrap();
             let Some(last) = state.vms.get(&vm(VMS[*at])).map(|vm| vm.last_epoch.next().0) else {
                 return vec![];
@@ -213,7 +213,8 @@ fn commands(op: &Op, state: &ClusterState) -> Vec<Command> {
     }
 }
 
-/// What a host can say: it runs only what it has said to start. When it says that, it may not have heard of something newer.
+/// Restricts a report to what a real host could send: it runs only what it has reported as starting. That may be an
+/// outdated generation.
 fn truthful(vm: &Vm, report: &VmReport) -> VmReport {
     match (report, vm.run.generation()) {
         (VmReport::Running { health, .. }, Some(generation)) => {
@@ -237,16 +238,16 @@ fn hosts() -> Cluster {
     cluster
 }
 
-/// What the accepted commands say of volumes: those that were made, where, and how large.
+/// The expected volumes according to the accepted commands, with their host, instance and size.
 #[derive(Default)]
-struct Witness {
+struct Oracle {
     held: BTreeMap<VolumeId, (NodeId, Epoch, u64)>,
-    /// A life is lived once.
+    /// Every instance so far. An instance is never reused.
     instances: BTreeSet<(VolumeId, Epoch)>,
 }
 
-impl Witness {
-    /// A record is there until somebody has said that it may go, stays on its host, and does not shrink.
+impl Oracle {
+    /// A record stays on its host, never shrinks, and is only removed on request.
     fn accepted(&mut self, command: &Command, before: &ClusterState, after: &ClusterState) {
         let records = after.volumes.iter().flat_map(|(vm, of)| of.iter().map(move |one| (vm, one)));
         let now: BTreeMap<VolumeId, _> = records
@@ -266,8 +267,8 @@ impl Witness {
         for (id, &(node, instance, _)) in now.iter().filter(|(id, _)| !self.held.contains_key(id)) {
             let placed = matches!(command, Command::Place { vm, node: on, epoch }
                 if *vm == id.vm && *on == node && *epoch == instance);
-            assert!(placed, "{id} was made by {command:?}");
-            assert!(self.instances.insert((id.clone(), instance)), "{id} has lived at {instance} before");
+            assert!(placed, "{id} was created by {command:?}");
+            assert!(self.instances.insert((id.clone(), instance)), "instance {instance} of {id} was reused");
         }
         self.held = now;
     }
@@ -294,34 +295,34 @@ fn may_go(command: &Command, id: &VolumeId, before: &ClusterState) -> bool {
     }
 }
 
-/// A vm is told to run only where all of its volumes are; disks hold what is on them.
+/// A VM is assigned only where all its volumes are, and no disk is overcommitted.
 fn check(state: &ClusterState) {
     for node in (1..=HOSTS).map(NodeId) {
         for (vm, assignment) in assignments_of(state, node).assignments {
             let Intent::Run(run) = assignment.intent else { continue };
             for (name, _) in run.spec.volumes_of(VolumeKind::Local) {
                 let record = state.volumes.get(&vm).and_then(|of| of.get(&name));
-                assert_eq!(record.map(|record| record.node), Some(node), "{vm} runs away from {name}");
+                assert_eq!(record.map(|record| record.node), Some(node), "{vm} is assigned to a host without {name}");
                 assert_eq!(
                     record.map(|record| record.disposition),
                     Some(VolumeDisposition::Keep),
                     "{vm} runs with {name}"
                 );
-                assert!(run.volumes.contains_key(&name), "{vm} does not know {name}");
+                assert!(run.volumes.contains_key(&name), "the assignment of {vm} lacks {name}");
             }
         }
         let used = state.usage(node).disk_mib;
-        assert!(used <= DISK_MIB, "{node} is overbooked: {used} MiB");
+        assert!(used <= DISK_MIB, "{node} is overcommitted: {used} MiB");
     }
     for (id, vm) in &state.vms {
         let Some(spec) = state.target_spec(vm).filter(|_| vm.wanted()) else { continue };
         let on: BTreeSet<NodeId> =
             state.local_volumes(id, spec).filter_map(|(_, _, record)| Some(record?.node)).collect();
-        assert!(on.len() <= 1, "{id} is torn apart: {on:?}");
+        assert!(on.len() <= 1, "{id} has volumes on several hosts: {on:?}");
     }
 }
 
-/// What the scheduler says is what is accepted, whether it has followed or looks anew.
+/// The incremental and the rebuilt plan are equal, and `apply` accepts them.
 fn check_plan(planner: &mut Planner, cluster: &Cluster) {
     let now = crate::ports::UnixMillis(u64::MAX);
     let fresh = plan(&cluster.state, now);
@@ -334,14 +335,14 @@ fn check_plan(planner: &mut Planner, cluster: &Cluster) {
 }
 
 fn run(ops: &[Op]) -> BTreeMap<&'static str, u32> {
-    let (mut cluster, mut witness, mut planner) = (hosts(), Witness::default(), Planner::default());
+    let (mut cluster, mut oracle, mut planner) = (hosts(), Oracle::default(), Planner::default());
     let (mut index, mut reached) = (Index::default(), BTreeMap::<&str, u32>::new());
     for op in ops {
         for command in commands(op, &cluster.state) {
             let before = cluster.state.clone();
             let outcome = cluster.apply(command.clone());
             if outcome.is_ok() {
-                witness.accepted(&command, &before, &cluster.state);
+                oracle.accepted(&command, &before, &cluster.state);
             }
             *reached.entry(kind(&command, outcome.as_ref().err())).or_default() += 1;
             check(&cluster.state);
@@ -359,10 +360,10 @@ fn kind(command: &Command, refused: Option<&Rejection>) -> &'static str {
     use crate::state_machine::apply::VolumeRejection as Refused;
     match (command, refused) {
         (Command::Deploy(_), Some(Rejection::Volume(Refused::Apart { .. }))) => "apart refused",
-        (Command::Deploy(_), Some(Rejection::InsufficientCapacity { .. })) => "no room to grow",
+        (Command::Deploy(_), Some(Rejection::InsufficientCapacity { .. })) => "no capacity to grow",
         (Command::Place { .. }, Some(Rejection::Volume(Refused::Elsewhere { .. }))) => "elsewhere refused",
         (Command::Place { .. }, Some(Rejection::Volume(Refused::Going { .. }))) => "going refused",
-        (Command::Place { .. }, Some(Rejection::InsufficientCapacity { .. })) => "no room",
+        (Command::Place { .. }, Some(Rejection::InsufficientCapacity { .. })) => "no capacity",
         (Command::Place { epoch, .. }, None) if epoch.0 > 1 => "placed again",
         (Command::Volume(VolumeCommand::Forget { .. }), None) => "forgotten",
         (Command::Report { report: VmReport::VolumeGone { .. }, .. }, None) => "gone",
@@ -381,7 +382,7 @@ proptest! {
 }
 
 #[test]
-fn the_sequences_reach_what_they_are_about() {
+fn generated_sequences_cover_interesting_cases() {
     use proptest::strategy::ValueTree;
     use proptest::test_runner::TestRunner;
     let mut runner = TestRunner::deterministic();

@@ -24,7 +24,7 @@ fn named(names: &[&str]) -> EvaluationKey {
 }
 
 #[test]
-fn whatever_a_flake_can_read_of_itself_makes_another_key() {
+fn key_covers_everything_a_flake_can_observe() {
     let own = source();
     let git = |dirty_rev: Option<&str>, submodules| {
         Some(crate::ports::nix::GitTree { dirty_rev: dirty_rev.map(str::to_owned), submodules })
@@ -52,7 +52,7 @@ fn whatever_a_flake_can_read_of_itself_makes_another_key() {
 }
 
 #[test]
-fn the_order_of_names_makes_no_other_key() {
+fn key_ignores_order_of_names() {
     assert_eq!(named(&["b", "a", "b"]), named(&["a", "b"]));
     assert_eq!(key(&source()), key(&source()));
 }
@@ -68,16 +68,16 @@ fn kept(cache: &EvaluationCache, numbers: std::ops::Range<usize>) -> Vec<usize> 
 }
 
 #[test]
-fn the_oldest_of_too_many_is_forgotten() {
+fn oldest_entry_is_evicted_at_count_limit() {
     let mut cache = EvaluationCache::default();
     for number in 0..EVALUATIONS_KEPT {
         let (key, evaluation) = entry(number, 1);
         assert!(cache.remember(key, evaluation));
     }
-    // Deployed again after it was forgotten elsewhere: it is the newest now.
+    // Inserting an existing entry makes it the newest.
     let (key, evaluation) = entry(0, 1);
     assert!(cache.remember(key, evaluation.clone()));
-    assert!(!cache.remember(key, evaluation), "the newest again changes nothing");
+    assert!(!cache.remember(key, evaluation), "reinserting the newest entry changes nothing");
     let (key, evaluation) = entry(EVALUATIONS_KEPT, 1);
     cache.remember(key, evaluation);
     let all = 0..EVALUATIONS_KEPT + 1;
@@ -85,7 +85,7 @@ fn the_oldest_of_too_many_is_forgotten() {
 }
 
 #[test]
-fn what_is_too_much_pushes_out_the_oldest_and_itself_if_alone() {
+fn size_limit_evicts_oldest_and_oversized_entries() {
     let mut cache = EvaluationCache::default();
     let half = EVALUATIONS_MAX_BYTES / 2;
     for (number, bytes) in [(0, half), (1, half), (2, 1)] {
