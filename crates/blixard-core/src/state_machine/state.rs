@@ -58,7 +58,7 @@ pub struct ClusterState {
     /// `None` before the first command.
     pub identity: Option<Identity>,
     /// The state machine version that applies the next entry.
-    #[serde(default, skip_serializing_if = "StateMachineVersion::are_unnumbered")]
+    #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
     #[serde(rename = "rules")]
     pub machine_version: StateMachineVersion,
     /// The last entry that is part of this state.

@@ -1,11 +1,11 @@
-//! By which rules `apply` makes a state of a log, and which of them this program knows.
+//! State machine versions: which behaviour `apply` uses, and which versions this program supports.
 //!
-//! Rules are numbered. Those that hold stand in the state, and every entry is applied by them, whichever program reads
-//! it: so all servers have the same state, also while they are upgraded one by one, and a log that is read again
-//! gives what it gave. The next ones hold from the entry on by which the last server says that it knows them.
+//! The active version is part of the state, and every program applies each entry with it. So all servers have the same
+//! state during a rolling upgrade, and replaying a log gives the same result. A newer version becomes active after the
+//! entry in which the last server announces it.
 //!
 //! ```text
-//! InitCluster ──▶ rules of the founder ── every server knows newer ones (KnowRules) ──▶ the oldest of what they know
+//! InitCluster ──▶ the bootstrap node's version ── AnnounceVersion by every server ──▶ the newest that all support
 //! ```
 
 use blixard_types::NodeId;
@@ -13,59 +13,54 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::state::ClusterState;
 
-/// Rules, by their number.
+/// A version of the behaviour of `apply`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct StateMachineVersion(pub u32);
 
-/// What this program applies entries by.
+/// The versions that this program supports.
 ///
-/// `newest` grows by one with every change of what `apply` makes of an entry that could be in a log already; the change
-/// asks [`ClusterState::machine_version`] whether it holds. `oldest` grows when branches of old rules are removed.
+/// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
+/// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
     SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion(1) };
 
-/// The rules that a program knows.
+/// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SupportedVersions {
-    /// The oldest.
     pub oldest: StateMachineVersion,
-    /// The newest.
     pub newest: StateMachineVersion,
 }
 
-/// Why a program cannot go on with a state.
+/// Why a program cannot continue from a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsupportedVersion {
-    /// Newer programs have moved on.
+    /// The cluster has moved to a newer version.
     #[error(
-        "the cluster goes by rules {active}, which are newer than what this program knows ({newest}): upgrade \
-         this server to what the others run"
+        "the cluster uses state machine version {active}, but this program supports at most {newest}: \
+         upgrade this server to the release that the others run"
     )]
     Newer {
-        /// What holds.
         active: StateMachineVersion,
-        /// What is known.
         newest: StateMachineVersion,
     },
-    /// The cluster has missed a version.
+    /// The cluster has skipped a release.
     #[error(
-        "the cluster goes by rules {active}, which this program has forgotten (it knows {oldest} and later): run \
-         a version between the two on every server first"
+        "the cluster uses state machine version {active}, but this program needs at least {oldest}: first \
+         run an intermediate release on every server"
     )]
     Forgotten {
-        /// What holds.
         active: StateMachineVersion,
-        /// What is known.
         oldest: StateMachineVersion,
     },
 }
 
 impl StateMachineVersion {
-    /// Those of logs of before rules had numbers. No program promises to make of such a log what another one did.
+    /// No version: a server that has not announced one, or a log that predates versions. Programs may apply such a log
+    /// differently.
     pub const UNNUMBERED: Self = Self(0);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
-    pub(crate) fn are_unnumbered(&self) -> bool {
+    pub(crate) fn is_unnumbered(&self) -> bool {
         *self == Self::UNNUMBERED
     }
 }
@@ -77,16 +72,16 @@ impl std::fmt::Display for StateMachineVersion {
 }
 
 impl SupportedVersions {
-    /// Whether a program with these makes of an entry what every other one makes of it by those rules.
+    /// Whether this range includes the version, so that the program applies entries exactly as others do.
     #[must_use]
     pub fn contain(self, machine_version: StateMachineVersion) -> bool {
         (self.oldest..=self.newest).contains(&machine_version)
     }
 
-    /// Whether a program with these can go on where those hold.
+    /// Checks that a program with this range can continue at version `active`.
     ///
     /// # Errors
-    /// When it would make something else of the next entry than the other servers do.
+    /// Fails if it would apply the next entry differently from the other servers.
     pub fn check(self, active: StateMachineVersion) -> Result<(), UnsupportedVersion> {
         let Self { oldest, newest } = self;
         match active {
@@ -100,7 +95,7 @@ impl SupportedVersions {
 }
 
 impl ClusterState {
-    /// Whether a server has said that these are the newest rules it knows.
+    /// Whether a server has announced this as its newest version.
     #[must_use]
     pub fn has_announced(&self, server: NodeId, machine_version: StateMachineVersion) -> bool {
         self.nodes.get(&server).is_some_and(|node| node.machine_version == machine_version)

@@ -1,4 +1,4 @@
-//! The newest changes, as part of the state, so that any server can serve a watcher.
+//! Recent events. They are part of the state, so that any server can serve a watcher.
 
 use std::collections::VecDeque;
 
@@ -10,55 +10,54 @@ use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
-/// Events kept. A watcher further behind lists anew.
+/// Number of events kept. A watcher that falls further behind must list again.
 pub const EVENTS_KEPT: usize = 1000;
 
-/// Something that happened.
+/// A change of the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Event {
-    /// The change it belongs to.
+    /// The revision of the change.
     pub revision: Revision,
-    /// When the leader proposed that.
+    /// When the leader proposed it.
     pub at: UnixMillis,
-    /// Who asked for it.
+    /// Who requested it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
-    /// What.
     pub kind: EventKind,
 }
 
-/// What happened.
+/// The kinds of events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "event")]
 #[expect(missing_docs, reason = "the fields are those of the commands that make the events")]
 pub enum EventKind {
     /// A node was added or changed.
     NodeRegistered { node: NodeId, name: NodeName },
-    /// A node is to go.
+    /// A node's removal has started.
     NodeLeaving { node: NodeId, name: NodeName },
-    /// A node is gone.
+    /// A node was removed.
     NodeRemoved { node: NodeId, name: NodeName },
-    /// A machine may join.
+    /// A join token was created.
     TokenCreated { roles: Roles, expires: UnixMillis },
     /// A daemon started on a node.
     SessionOpened { node: NodeId },
-    /// A vm has a new generation.
+    /// A VM has a new generation.
     GenerationAdded { vm: VmId, generation: GenerationNumber },
-    /// A vm returns to a generation that was healthy, from one that never was.
+    /// A VM was rolled back from a generation that never became healthy.
     #[serde(rename = "returned")]
     Rollback { vm: VmId, from: GenerationNumber, to: GenerationNumber, reason: String },
-    /// Another builder has built a generation again, and has it from now on.
+    /// Another builder rebuilt a generation, and is now its source.
     Rebuilt { vm: VmId, generation: GenerationNumber, node: NodeId },
-    /// A vm was started or stopped by someone.
+    /// An operator started or stopped a VM.
     DesiredSet { vm: VmId, desired: Desired },
-    /// A vm is to be stopped and placed anew.
+    /// A VM must be stopped and placed again.
     RestartRequested { vm: VmId },
-    /// A vm is to leave its host for another one.
+    /// A VM must move off its host.
     MoveRequested { vm: VmId, node: NodeId },
-    /// A vm was placed.
+    /// A VM was placed.
     Placed { vm: VmId, node: NodeId, epoch: Epoch },
-    /// A host makes a generation ready, and the one before it runs on.
+    /// A host is prefetching a generation while the previous one runs.
     Preparing {
         vm: VmId,
         epoch: Epoch,
@@ -66,9 +65,9 @@ pub enum EventKind {
         #[serde(rename = "trouble")]
         last_error: Option<String>,
     },
-    /// Another host is to keep a copy of what a vm runs, or none is any more.
+    /// A VM's standby host was set or cleared.
     StandbySet { vm: VmId, node: Option<NodeId> },
-    /// A host keeps a copy of what a vm runs elsewhere, or cannot have one.
+    /// A standby host prefetched a closure, or failed to.
     #[serde(rename = "copied")]
     Prefetched {
         vm: VmId,
@@ -77,56 +76,56 @@ pub enum EventKind {
         #[serde(rename = "trouble")]
         last_error: Option<String>,
     },
-    /// A placement has come further.
+    /// A placement reached another phase.
     PhaseReached { vm: VmId, epoch: Epoch, phase: Phase },
-    /// A host has stopped a vm.
+    /// A host has stopped a VM.
     Stopped { vm: VmId, epoch: Epoch },
-    /// A task has run to its end.
+    /// A task has finished successfully.
     Succeeded { vm: VmId, epoch: Epoch },
-    /// A vm has failed.
+    /// A VM has failed.
     Failed { vm: VmId, epoch: Epoch, reason: String },
-    /// A vm's host was lost.
+    /// A VM's host was lost.
     HostLost { vm: VmId, epoch: Epoch },
-    /// A person says that a node is off.
+    /// An operator declared a node lost.
     NodeDeclaredLost { node: NodeId },
-    /// A node was given up.
+    /// A node's heartbeat timeout has passed.
     NodeLost { node: NodeId },
-    /// A node that was lost is back.
+    /// A lost node is back.
     NodeBack { node: NodeId },
-    /// A node holds a lease.
+    /// A node's fence is armed.
     NodeFenced { node: NodeId },
-    /// Whether vms are placed on a node has changed.
+    /// A node was cordoned, drained or reopened.
     #[serde(rename = "admission-set")]
     EligibilitySet {
         node: NodeId,
         #[serde(rename = "admission")]
         eligibility: Eligibility,
     },
-    /// Leases last for another time.
+    /// The lease timings changed.
     #[serde(rename = "lease-times-set")]
     LeaseTimingsSet {
         #[serde(rename = "times")]
         timings: LeaseTimings,
     },
-    /// Vms are moved to where they are better placed.
+    /// A rebalance started.
     RebalanceBegun { moves: u64 },
-    /// No more are.
+    /// A rebalance ended.
     RebalanceEnded,
-    /// Whether vms make room for others has changed.
+    /// Preemption was enabled or disabled.
     PreemptionSet { preemption: Preemption },
-    /// A vm is stopped for another one to have its room.
+    /// A VM is being stopped for one with a higher priority.
     Preempted { vm: VmId, by: VmId },
     /// The cluster was recovered or restored.
     IncarnationBegun { incarnation: Incarnation },
-    /// A vm is to go.
+    /// A VM's deletion was requested.
     DeletionRequested { vm: VmId },
-    /// A vm is gone.
+    /// A VM was deleted.
     Deleted { vm: VmId },
-    /// A volume is to be removed.
+    /// A volume's deletion was requested.
     VolumeDeletionRequested { vm: VmId, volume: VolumeName, node: NodeId },
-    /// A volume is removed.
+    /// A volume was deleted.
     VolumeDeleted { vm: VmId, volume: VolumeName, node: NodeId },
-    /// A volume was given up.
+    /// A volume was abandoned.
     VolumeForgotten { vm: VmId, volume: VolumeName, node: NodeId },
 }
 
@@ -140,7 +139,6 @@ pub(crate) enum Subject<'a> {
 }
 
 impl EventKind {
-    /// What it is about.
     pub(crate) fn subject(&self) -> Subject<'_> {
         match self {
             Self::NodeRegistered { node, .. }
@@ -182,8 +180,8 @@ impl EventKind {
         }
     }
 
-    /// Whether this is somebody's wish for a vm.
-    fn asks(&self, wanted: &VmId) -> bool {
+    /// Whether this event is a user's request for the VM.
+    fn is_request_for(&self, wanted: &VmId) -> bool {
         match self {
             Self::GenerationAdded { vm, .. }
             | Self::DesiredSet { vm, .. }
@@ -194,9 +192,9 @@ impl EventKind {
     }
 }
 
-/// Events after the revision that was asked for are forgotten: list anew, then watch from there.
+/// Some events after the requested revision have expired. List again, then watch from there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("events before revision {oldest} are forgotten")]
+#[error("events before revision {oldest} have expired")]
 pub struct Compacted {
     /// The oldest revision that can be watched from.
     pub oldest: Revision,
@@ -208,7 +206,7 @@ pub struct Compacted {
 pub struct EventLog(VecDeque<Event>);
 
 impl EventLog {
-    /// Adds one, and gives back the oldest when there are too many.
+    /// Appends an event. Returns the oldest one if it was evicted.
     pub(crate) fn push(&mut self, event: Event) -> Option<Event> {
         let forgotten = if self.0.len() == EVENTS_KEPT { self.0.pop_front() } else { None };
         self.0.push_back(event);
@@ -220,8 +218,8 @@ impl EventLog {
         self.0.iter()
     }
 
-    /// What somebody asked of a vm last, among the events that are kept.
+    /// The latest user request for a VM among the kept events.
     pub fn last_asked(&self, vm: &VmId) -> Option<&Event> {
-        self.iter().rev().find(|event| event.by.is_some() && event.kind.asks(vm))
+        self.iter().rev().find(|event| event.by.is_some() && event.kind.is_request_for(vm))
     }
 }

@@ -1,9 +1,9 @@
-//! What the log says of leases: whether hosts hold them, and how long they last.
+//! The replicated lease state: whether leases have deadlines, and their timings.
 //!
 //! ```text
-//! one host ── a second one is registered ──▶ required ── it leaves ──▶ one host
-//!  no deadline         deadlines in all grants from here on; nothing is placed on a host
-//!                      before every other one holds its lease (FenceArmed)
+//! one host ── a second host registers ──▶ leases required ── it leaves ──▶ one host
+//!  no deadline         all grants have a deadline from here on; a host gets no
+//!                      placements until every other host is fenced (FenceArmed)
 //! ```
 
 use blixard_types::{Incarnation, NodeId, Revision};
@@ -13,57 +13,57 @@ use super::ClusterState;
 use crate::fencing::{LeaseTimings, Profile};
 use crate::ports::UnixMillis;
 
-/// What the log says of leases.
+/// The replicated lease state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Fencing {
-    /// Since when there is more than one host: every grant from a state with this has a deadline.
+    /// The revision since which there is more than one host. While it is set, every grant has a deadline.
     pub since: Option<Revision>,
     /// Whether a grant may ever have had a deadline.
     #[serde(default)]
     pub deadlines: Deadlines,
-    /// How long leases last.
+    /// The current timings.
     #[serde(rename = "times")]
     pub timings: LeaseTimings,
-    /// How long they lasted before the last change, until none of those can be left.
+    /// The previous timings, until all leases granted with them have expired.
     #[serde(rename = "settling")]
     pub pending_change: Option<LeaseTimings>,
     /// The revision of that change.
     #[serde(default)]
     #[serde(rename = "settlingSince")]
     pub pending_change_since: Revision,
-    /// The longest that a host was ever waited for, in milliseconds; 0 while that never changed.
+    /// The longest heartbeat timeout before any change. 0 if the timings never changed.
     #[serde(default)]
     #[serde(rename = "longestSilenceMs")]
     pub max_heartbeat_timeout_ms: u64,
-    /// Whether a new incarnation waits for what the one before has granted to end.
+    /// Whether a new incarnation waits for the previous one's leases to expire.
     pub quarantine: Quarantine,
 }
 
-/// Whether a lease with an end can ever have been granted.
+/// Whether a lease with a deadline can ever have been granted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Deadlines {
-    /// There was one host, always: whatever the times of leases become, none of other times can be left.
+    /// There has only ever been one host, so the timings can change without a wait.
     #[default]
     NeverGranted,
-    /// There were two hosts, at least once.
+    /// There were at least two hosts at some point.
     Granted,
 }
 
-/// Whether placements wait for the leases of an earlier incarnation to end.
+/// Whether placements wait for the leases of an earlier incarnation to expire.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Quarantine {
-    /// None is left.
+    /// All have expired.
     #[default]
     Over,
-    /// Some may be left.
+    /// Some may still be valid.
     Waiting,
 }
 
-/// Under whose leadership a command was proposed. It is refused under any other: what one leader knows of
-/// a host's silence, the next one does not.
+/// The leadership under which a command was proposed. The command is rejected under any other, because heartbeat
+/// timeouts do not carry over to the next leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderStamp {
     /// The cluster's incarnation.
@@ -72,79 +72,79 @@ pub struct LeaderStamp {
     pub term: u64,
 }
 
-/// Whether everything that may stop on a host stops when its lease ends.
+/// Whether a host's VMs stop when its lease expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fence {
-    /// It runs no vms.
+    /// The node is not a host.
     None,
-    /// It has been granted vms without a deadline, and has not said that it has one now.
+    /// It was granted VMs without a deadline, and has not confirmed that it has one now.
     #[default]
     Open,
-    /// It has only grants with a deadline, or has said that it holds one.
+    /// All its grants had a deadline, or it has confirmed that it holds one.
     Armed,
 }
 
-/// Whether a host is there.
+/// Whether a host is present or lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Presence {
-    /// As far as is known.
+    /// It is not known to be lost.
     #[default]
     Present,
-    /// A person says that it is off. It is granted nothing; what may run there is waited for.
+    /// An operator declared it lost. It gets no grants, and its fenced VMs wait for the heartbeat timeout.
     DeclaredLost,
-    /// Nothing that may stop runs there. It is granted nothing before the log says that it is back.
+    /// No fenced VM runs there. It gets no grants until `NodeBack` is in the log.
     Lost,
 }
 
-/// Whether vms are placed on a host.
+/// Whether a host accepts placements.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Eligibility {
-    /// They are.
+    /// It does.
     #[default]
     Open,
-    /// No new ones are; those that are there stay.
+    /// It accepts no new VMs. Its VMs stay.
     Cordoned,
-    /// No new ones are; those that are there are moved away, this many at a time.
+    /// It accepts no new VMs, and its VMs are moved away.
     Draining {
-        /// How many at a time.
+        /// Maximum number of VMs that move at the same time.
         max_parallel: u32,
-        /// When all that are left are stopped, whether they have a place elsewhere or not.
+        /// When all remaining VMs are stopped, whether or not they can be placed elsewhere.
         #[serde(default)]
         deadline: Option<UnixMillis>,
     },
 }
 
 impl Fencing {
-    /// Whether a lease of the present times may be held anywhere, by anybody's word.
+    /// Whether any host may hold a lease with a deadline, from this incarnation or an earlier one.
     pub(crate) fn may_be_held(&self) -> bool {
         self.deadlines == Deadlines::Granted || self.quarantine == Quarantine::Waiting
     }
 
-    /// What the next grant says of its deadline, in milliseconds.
+    /// The lease duration of the next grant, or `None` for no deadline.
     #[must_use]
     pub fn lease_ms(&self) -> Option<u64> {
         self.since.map(|_| self.timings.lease_ms)
     }
 
-    /// W: how long any lease that may have been granted can last, as the leader counts it (rule R12).
+    /// W: the heartbeat timeout that covers every lease that may still be valid (lease rule R12).
     #[must_use]
     pub fn heartbeat_timeout_ms(&self) -> u64 {
         let before = self.pending_change.map_or(0, |timings| timings.heartbeat_timeout_ms);
         self.timings.heartbeat_timeout_ms.max(before)
     }
 
-    /// How long a new incarnation waits for what the one before has granted (rule R10): as long as any times that the
-    /// state knows of would have it. It knows nothing of times that were set after the backup that it comes from.
+    /// How long a new incarnation waits for the previous one's leases (lease rule R10): the longest timeout that the
+    /// state knows. Timings that were set after the backup are unknown.
     #[must_use]
     pub fn quarantine_ms(&self) -> u64 {
         self.heartbeat_timeout_ms().max(self.max_heartbeat_timeout_ms)
     }
 
-    /// The same when a server goes on alone with what it has. Its state may be as old as a copy can be, and know nothing
-    /// of times that were set since: never shorter than with the longest of the profiles.
+    /// The quarantine after a recovery. The survivor's state may be arbitrarily old and miss later timings, so this is
+    /// at least the timeout of the slowest profile.
     #[must_use]
     pub fn recovery_quarantine_ms(&self) -> u64 {
         self.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms)
@@ -152,12 +152,12 @@ impl Fencing {
 }
 
 impl ClusterState {
-    /// The machines that run vms, or are to.
+    /// The nodes that are hosts or still run VMs.
     pub fn hosts(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.iter().filter(|(_, node)| node.fence != Fence::None).map(|(&id, _)| id)
     }
 
-    /// The hosts that may run something without a deadline, so that nothing may be placed beside them.
+    /// The hosts that may run VMs without a deadline. They block placements on all other hosts.
     pub fn unfenced(&self) -> impl Iterator<Item = NodeId> {
         let open = self.nodes.iter().filter(|(_, node)| node.fence == Fence::Open);
         open.filter(|(_, node)| node.presence != Presence::Lost).map(|(&id, _)| id)

@@ -1,4 +1,4 @@
-//! A machine of the cluster.
+//! A node of the cluster.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,21 +10,20 @@ use super::{Eligibility, Fence, Presence, SharedStorage, Sharing, Usage};
 use crate::state_machine::signature::NodeKey;
 use crate::state_machine::version::StateMachineVersion;
 
-/// Virtual processors placed per processor of a host, at most, unless its configuration says otherwise.
-/// OpenStack's default ratio; most guests idle most of the time.
+/// Default maximum of vCPUs per host CPU. It is OpenStack's default ratio: most guests are idle most of the time.
 pub const CPU_OVERCOMMIT: u32 = 16;
 
-/// Replaced daemons remembered of each node. Their commands may still be on the way; one that is
-/// overtaken by this many starts of the daemon is not.
+/// Number of replaced daemons remembered per node, because their commands may still be in flight. A command is assumed
+/// not to outlive this many daemon restarts.
 pub const DAEMONS_REMEMBERED: usize = 16;
 
-/// What a node is for.
+/// A role of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Holds the log and serves the API.
+    /// Holds the Raft log and serves the API.
     Server,
-    /// Runs vms.
+    /// Runs VMs.
     Host,
     /// Evaluates and builds.
     Builder,
@@ -33,59 +32,54 @@ pub enum Role {
 /// The roles of a node.
 pub type Roles = BTreeSet<Role>;
 
-/// A machine of the cluster.
+/// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Node {
     /// Its name, unique in the cluster.
     pub name: NodeName,
-    /// What it is for.
     pub roles: Roles,
-    /// Its running daemon; absent until one has spoken.
+    /// Its current daemon. `None` until one has opened a session.
     pub session: Option<Session>,
-    /// The daemons before that one, oldest first: dead, whatever of theirs arrives late.
+    /// Its previous daemons, oldest first. Their late commands are rejected.
     pub replaced: VecDeque<DaemonId>,
-    /// Whether what may stop there stops when its lease ends.
     #[serde(default)]
     pub fence: Fence,
-    /// Whether it is there.
     #[serde(default)]
     pub presence: Presence,
-    /// Whether vms are placed there.
     #[serde(default)]
     #[serde(rename = "admission")]
     pub eligibility: Eligibility,
-    /// Where other nodes reach it; absent where nobody has to.
+    /// The address that other nodes connect to. `None` if no node needs to connect.
     #[serde(default)]
     pub address: Option<NodeAddress>,
-    /// Its certificates that count, oldest first.
+    /// Its valid certificates, oldest first.
     #[serde(default)]
     pub certificates: VecDeque<CertificateSerial>,
-    /// Whether it is to go.
     #[serde(default)]
     pub departure: Departure,
-    /// The key by which it signs what it has built; absent until it has made it known.
+    /// The key with which it signs its builds. `None` until it has published one.
     #[serde(default)]
     pub key: Option<NodeKey>,
-    /// The newest rules that it knows, if it is a server and has said so.
-    #[serde(default, skip_serializing_if = "StateMachineVersion::are_unnumbered")]
+    /// The newest state machine version that it has announced, if it is a server.
+    #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
     #[serde(rename = "rules")]
     pub machine_version: StateMachineVersion,
 }
 
-/// Whether a node is to go.
+/// Whether a node is being removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Departure {
     /// It is not.
     #[default]
     Stays,
-    /// It is: nothing is placed on it, and it leaves the consensus group.
+    /// It gets no placements, and it leaves the Raft group.
     Requested,
 }
 
 impl Node {
-    /// A node whose daemon has not spoken yet.
+    /// A node without a session.
     #[must_use]
     pub fn new(name: NodeName, roles: Roles, fence: Fence) -> Self {
         Self {
@@ -109,42 +103,39 @@ impl Node {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Session {
-    /// The daemon.
     pub daemon: DaemonId,
-    /// The kernel's boot id.
+    /// The kernel's boot ID.
     pub boot: String,
-    /// What the machine is.
     pub facts: NodeFacts,
-    /// When it was opened.
+    /// The revision at which it was opened.
     pub opened: Revision,
 }
 
-/// What a machine is, as its daemon finds it.
+/// A node's hardware, software and policy, as its daemon reports them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeFacts {
-    /// Processors.
     pub cpus: u32,
     /// Memory in MiB.
     pub memory_mib: u64,
-    /// The platform in Nix's words, `x86_64-linux`.
+    /// The Nix platform, such as `x86_64-linux`.
     pub system: String,
-    /// Whether its daemon can open `/dev/kvm`. That guests boot with it is not tried.
+    /// Whether its daemon can open `/dev/kvm`. Booting a guest with it is not tested.
     pub kvm: bool,
     /// The kernel's release.
     pub kernel: String,
     /// The version of Blixard.
     pub version: String,
-    /// Space for volumes in MiB; absent where it is not known, and then not counted.
+    /// Space for volumes. If it is unknown, disk usage is not limited.
     #[serde(default)]
     pub disk_mib: Option<u64>,
-    /// The hypervisors whose programs are installed. A runner brings its own, so that none has to be.
+    /// The installed hypervisors. None is required, because a runner brings its own.
     #[serde(default)]
     pub hypervisors: BTreeSet<Hypervisor>,
-    /// The version of Nix; empty where it is not known.
+    /// The version of Nix. Empty if it is unknown.
     #[serde(default)]
     pub nix_version: String,
-    /// On which terms it takes vms.
+    /// Which VMs it accepts.
     #[serde(default)]
     #[serde(rename = "terms")]
     pub policy: HostPolicy,
@@ -153,22 +144,22 @@ pub struct NodeFacts {
     pub shared: BTreeMap<VolumeName, SharedStorage>,
 }
 
-/// On which terms a machine takes vms, as its configuration says.
+/// Which VMs a host accepts, according to its configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct HostPolicy {
-    /// What constraints of vms match on.
+    /// The labels that placement constraints match.
     pub labels: BTreeMap<String, String>,
-    /// Virtual processors placed per processor, at most.
+    /// Maximum number of vCPUs per CPU.
     pub cpu_overcommit: u32,
-    /// Whose vms it takes; everybody's if empty.
+    /// The allowed tenants. Empty allows all.
     pub tenants: BTreeSet<TenantName>,
-    /// The hypervisors that may run there; any if empty.
+    /// The allowed hypervisors. Empty allows all.
     pub hypervisors: BTreeSet<Hypervisor>,
-    /// What of its directories vms may share.
+    /// The directories that VMs may share.
     #[serde(default, skip_serializing_if = "Sharing::is_none")]
     pub sharing: Sharing,
-    /// Its PCI devices that vms may have, by address.
+    /// The PCI devices that VMs may use, by address.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub devices: BTreeSet<String>,
 }
@@ -193,7 +184,7 @@ impl Node {
 }
 
 impl NodeFacts {
-    /// What it has to give.
+    /// The host's total capacity.
     pub fn capacity(&self) -> Capacity {
         Capacity {
             memory_mib: self.memory_mib,
@@ -203,22 +194,21 @@ impl NodeFacts {
     }
 }
 
-/// What a host has to give.
+/// A host's total capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
     /// Memory in MiB.
     pub memory_mib: u64,
-    /// Virtual processors.
     pub vcpus: u64,
-    /// Space for volumes in MiB; unlimited if absent.
+    /// Space for volumes. `None` means unlimited.
     pub disk_mib: Option<u64>,
 }
 
 impl Capacity {
-    /// Whether this fits beside what is used, or what it lacks.
+    /// Checks that `wanted` fits in addition to `used`.
     ///
     /// # Errors
-    /// The first resource that does not suffice.
+    /// Names the first resource that is short.
     pub fn fits(&self, used: Usage, wanted: Usage) -> Result<(), Shortage> {
         let of = |resource, capacity: u64, used: u64, needed: u64| {
             let free = capacity.saturating_sub(used);
@@ -227,7 +217,7 @@ impl Capacity {
         of(Resource::MemoryMib, self.memory_mib, used.memory_mib, wanted.memory_mib)?;
         of(Resource::Vcpus, self.vcpus, used.vcpus, wanted.vcpus)?;
         match self.disk_mib {
-            // What takes no disk fits also where there is none left.
+            // A VM that needs no disk space fits even on a full disk.
             Some(disk_mib) if wanted.disk_mib > 0 => {
                 of(Resource::DiskMib, disk_mib, used.disk_mib, wanted.disk_mib)
             }
@@ -236,26 +226,22 @@ impl Capacity {
     }
 }
 
-/// Something a host has too little of.
+/// A resource of which a host has too little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("needs {needed} {resource}, {free} free")]
+#[error("needs {}, {free} free")]
 pub struct Shortage {
-    /// Of what.
     pub resource: Resource,
-    /// How much the vm needs.
+    /// How much the VM needs.
     pub needed: u64,
     /// How much is free.
     pub free: u64,
 }
 
-/// Something that vms take of a host.
+/// A host resource that VMs use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Resource {
-    /// Memory.
     MemoryMib,
-    /// Virtual processors.
     Vcpus,
-    /// Space for volumes.
     DiskMib,
 }
 

@@ -1,9 +1,8 @@
-//! Who may join, who has gone, and how far nodes and certificates are counted.
+//! Join tokens, removed nodes, and the counters for node IDs and certificate serials.
 //!
-//! Nodes and certificates are numbered from 1 and no number is used twice. So a number up to the highest
-//! that is not there has been revoked, and one past it is newer than this copy of the state. A server that
-//! has been away can tell the two apart without a list of all that ever was revoked. A recovery counts both on to
-//! where its incarnation begins: what it does not know of is cut off, too.
+//! Both are numbered from 1 and never reused. So an unknown number up to the highest has been revoked, and a higher one
+//! is newer than this copy of the state. A lagging server can distinguish the two without a revocation list. A recovery
+//! advances both counters to its incarnation's range, which also revokes the numbers that it does not know.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,31 +12,31 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterState, Roles};
 use crate::ports::UnixMillis;
 
-/// Tokens at once. Each is a line that someone has to carry to a machine.
+/// Maximum number of stored tokens.
 pub const TOKENS_MAX: usize = 256;
-/// Longest life of a token: what lies around longer is found.
+/// Maximum lifetime of a token, which limits the risk from a leaked one.
 pub const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
-/// For how long past its end a token that was used is remembered, so that an interrupted join can go on.
+/// How long a used token is kept after it expires, so that an interrupted join can resume.
 pub const TOKEN_REMEMBERED_MS: u64 = 24 * 3600 * 1000;
-/// Nodes that are gone and whose names are remembered, for messages only.
+/// Number of removed nodes whose names are kept, for messages only.
 pub const REMOVED_REMEMBERED: usize = 64;
-/// Certificates of a node that count: the newest, and the one that it had when it asked for that, in case the newest got
-/// lost on its way.
+/// Number of valid certificates per node: the newest, and the one that it presented when renewing, in case the newest
+/// never arrived.
 pub const CERTIFICATES_KEPT: usize = 2;
 
-/// Who may join, who has gone, and how far nodes and certificates are counted.
+/// Join tokens, removed nodes, and the counters for node IDs and certificate serials.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Registry {
-    /// SHA-256 of the authority's certificate; absent before `cluster init`.
+    /// SHA-256 of the certificate authority's certificate. `None` before `cluster init`.
     pub authority: Option<Sha256Hash>,
-    /// The highest number that a node has had.
+    /// The highest node ID ever issued.
     pub highest_node: NodeId,
-    /// The highest number that a certificate has had.
+    /// The highest certificate serial ever issued.
     pub highest_serial: CertificateSerial,
     /// Tokens by the hash of their secret.
     pub tokens: BTreeMap<Sha256Hash, Token>,
-    /// The newest nodes that have gone, oldest first.
+    /// The most recently removed nodes, oldest first.
     pub removed: VecDeque<RemovedNode>,
 }
 
@@ -45,59 +44,58 @@ pub struct Registry {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Token {
-    /// What the machine may be, at most.
+    /// The roles that the machine may request.
     pub roles: Roles,
-    /// Until when it can be used.
+    /// When it expires.
     pub expires: UnixMillis,
-    /// Who has used it.
+    /// Set once it has been used.
     pub used: Option<TokenUse>,
 }
 
-/// Who has used a token.
+/// The use of a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TokenUse {
-    /// The node that it made.
+    /// The node that it admitted.
     pub node: NodeId,
     /// The hash of the machine's key.
     pub key: Sha256Hash,
 }
 
-/// A node that has gone.
+/// A removed node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RemovedNode {
-    /// Its number.
     pub node: NodeId,
-    /// Its name; another node may have it now.
+    /// Its name, which another node may have now.
     pub name: NodeName,
-    /// When it went.
+    /// When it was removed.
     pub at: UnixMillis,
 }
 
-/// How a node that shows a certificate stands.
+/// The status of a peer that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerStatus {
-    /// It is a member, and the certificate counts.
+    /// It is a member, and the certificate is valid.
     Member,
     /// It was removed.
     Removed,
-    /// It is a member, and has newer certificates.
+    /// It is a member, but the certificate was replaced.
     Replaced,
-    /// Node or certificate are newer than this copy of the state.
+    /// The node or the certificate is newer than this copy of the state.
     Newer,
 }
 
 impl PeerStatus {
-    /// How a node stands, by the certificates of it that count, absent if it is no member, and the highest numbers
-    /// that nodes and certificates have had.
+    /// Computes the status from the node's valid certificates (`None` if it is not a member), and the highest node ID
+    /// and serial.
     pub(crate) fn of(
         certificates: Option<&VecDeque<CertificateSerial>>,
         (node, serial): (NodeId, CertificateSerial),
         (highest_node, highest_serial): (NodeId, CertificateSerial),
     ) -> Self {
         match certificates {
-            // A node that is newer than this copy has no certificate that is not.
+            // A node that is newer than this copy cannot have an older certificate.
             None if node <= highest_node || serial <= highest_serial => Self::Removed,
             Some(certificates) if certificates.contains(&serial) => Self::Member,
             Some(_) if serial <= highest_serial => Self::Replaced,
@@ -107,7 +105,7 @@ impl PeerStatus {
 }
 
 impl ClusterState {
-    /// How a node stands that shows this certificate.
+    /// The status of a peer that presents this certificate.
     pub fn peer_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
         let highest = (self.registry.highest_node, self.registry.highest_serial);

@@ -1,7 +1,7 @@
-//! The outcomes of the calls of the last minute, so that a call that is proposed twice changes the state once.
+//! Request deduplication: the outcomes of the last minute's requests, so that a retried request is applied once.
 //!
-//! Owns how long an outcome is remembered: by time, which is the leader's, in the command. Nothing is
-//! forgotten early to make room: what does not fit is refused.
+//! Outcomes expire by the leader's time in the commands. None is evicted early. When the table is full, new requests
+//! are rejected.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,51 +12,50 @@ use crate::ports::UnixMillis;
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Caller, Outcome};
 
-/// How long an outcome is remembered at least. A server asks for 8 s, and `blixard` waits for a server for
-/// 30 s, so the last repetition of a call comes within 38.
+/// Minimum retention of an outcome. A server retries for 8 s and the CLI waits 30 s for a server, so the last retry
+/// comes within 38 s.
 pub const REQUESTS_KEPT_MS: u64 = 60_000;
 
-/// How much later than it was stamped a command may stand in the log: a server asks for 8 s.
+/// Maximum delay between a command's timestamp and its arrival in the log. A server retries for 8 s.
 const LATE_MAX_MS: u64 = 10_000;
 
-/// Outcomes kept at most: for a minute of 2,000 calls a second.
+/// Maximum number of outcomes: one minute at 2,000 requests per second.
 pub const REQUESTS_MAX: usize = 131_072;
 
-/// Room beyond that for what the cluster asks itself, so that callers who ask too much do not keep a host
-/// from being given up: as many as 100 hosts with 80 vms each.
+/// Extra capacity for the cluster's own commands, so that a flood of client requests cannot prevent a host from being
+/// declared lost. It covers 100 hosts with 80 VMs each.
 const REQUESTS_RESERVED: usize = 8_192;
 
-/// The outcomes of the newest calls.
+/// The outcomes of recent requests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestLog {
-    /// Each call, with the clock when it was applied; in order.
+    /// Each request with the value of `clock` when it was applied, in order.
     applied: VecDeque<(RequestId, u64)>,
     outcomes: BTreeMap<RequestId, Result<Outcome, Rejection>>,
-    /// Milliseconds that have passed for sure: those between two commands of one leader. What passes
-    /// from one leader to the next is not counted, because their clocks may differ; an outcome is then
-    /// remembered for longer.
+    /// A lower bound on the elapsed milliseconds: the sum of the intervals between commands of the same leader. The gap
+    /// between leaders is not counted, because their clocks may differ. Outcomes are then kept longer.
     clock: u64,
-    /// The term of the command before, and the latest time of the commands of that term.
+    /// The term of the previous command, and the latest timestamp in that term.
     before: Option<(u64, UnixMillis)>,
 }
 
 impl RequestLog {
-    /// What the call came to, if it was applied not long ago.
+    /// The outcome of a recently applied request.
     pub fn outcome(&self, request: RequestId) -> Option<&Result<Outcome, Rejection>> {
         self.outcomes.get(&request)
     }
 
-    /// Goes on to a command of this term and time, and forgets what is old by then.
+    /// Advances the clock to a command's term and time, and expires old outcomes.
     pub(crate) fn advance(&mut self, term: u64, at: UnixMillis) {
-        // The first command of a leader may be a late one, and the time before it came must not be counted.
+        // A leader's first command may be delayed, and that delay must not count as elapsed time.
         let mut latest = UnixMillis(at.0.saturating_add(LATE_MAX_MS));
         if let Some((before_term, before)) = self.before
             && before_term == term
         {
             self.clock = self.clock.saturating_add(at.since(before));
-            // What comes late must not set the time back, or the way up again would be counted twice. What is older
-            // than anything that comes late tells that the leader's clock was set back: it begins anew.
+            // A delayed command must not move the time back, or the interval would be counted twice. A timestamp older
+            // than any possible delay means that the leader's clock was set back, so counting restarts from it.
             if before.since(at) <= 2 * LATE_MAX_MS {
                 latest = at.max(before);
             }
@@ -70,7 +69,7 @@ impl RequestLog {
         }
     }
 
-    /// Whether there is no room for another.
+    /// Whether the table is full for this kind of caller.
     pub(crate) fn is_full(&self, caller: Caller) -> bool {
         let room = match caller {
             Caller::Caller => REQUESTS_MAX,
@@ -79,7 +78,7 @@ impl RequestLog {
         self.applied.len() >= room
     }
 
-    /// Remembers what a new call came to.
+    /// Stores the outcome of a new request.
     pub(crate) fn remember(&mut self, request: RequestId, outcome: Result<Outcome, Rejection>) {
         if self.outcomes.insert(request, outcome).is_none() {
             self.applied.push_back((request, self.clock));

@@ -1,7 +1,7 @@
-//! Which directories of a host vms may share.
+//! The host directories that VMs may share.
 //!
-//! A flake names any directory it likes; a host shares the store, and what its configuration names. Servers look at that
-//! before they choose a host, and the host looks again before it serves anything.
+//! A flake can name any directory, but a host only shares the Nix store and the directories in its configuration. The
+//! scheduler checks this before it chooses a host, and the host checks again before it serves a share.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,55 +9,54 @@ use blixard_types::Spec;
 use blixard_types::spec::{Share, ShareProtocol};
 use serde::{Deserialize, Serialize};
 
-/// What vms may do with a directory of a host.
+/// The access that VMs have to a host directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DirectoryUse {
-    /// Read it.
+    /// Read-only.
     Read,
-    /// Write to it, too.
+    /// Read and write.
     Write,
 }
 
-/// What a host lets vms share, besides its store.
+/// The directories that a host shares, in addition to the Nix store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Sharing {
-    /// Whether it has the program that serves directories by virtiofs.
+    /// Whether it has virtiofsd.
     pub virtiofs: bool,
-    /// Its directories, by their absolute paths.
+    /// The directories, by absolute path.
     pub directories: BTreeMap<String, DirectoryUse>,
 }
 
-/// What a share asks of a host: the same for shares that differ only in what the guest sees.
+/// What a share requires of a host, without the parts that only the guest sees.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareRequirement {
-    /// How it is carried.
     protocol: ShareProtocol,
-    /// The directory, and what is done there; absent for the store.
+    /// The directory and the access. `None` for the Nix store.
     directory: Option<(String, DirectoryUse)>,
 }
 
-/// Why a directory is not shared.
+/// Why a host cannot serve a share.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoShare {
-    /// Nobody there has said that vms may see it.
-    #[error("does not let vms share {directory}: `shared_directories` of its configuration does not name it")]
+    /// The host policy does not list the directory.
+    #[error("does not allow sharing {directory}: add it to the host's `shared_directories`")]
     NotNamed { directory: String },
-    /// The vm may write, and the host lets it read.
+    /// The share is writable, but the host only allows reading.
     #[error(
-        "shares {directory} with vms that only read it: set `readOnly` of the share, or `writable` on the host"
+        "shares {directory} read-only: set `readOnly` on the share, or `writable` on the host"
     )]
     NotWritable { directory: String },
-    /// Its configuration names directories, and nothing can serve them.
-    #[error("has no virtiofsd, by which the vm shares directories")]
+    /// The share uses virtiofs, and the host has no virtiofsd.
+    #[error("has no virtiofsd, which the VM's shares require")]
     NoVirtiofs,
 }
 
 impl ShareRequirement {
-    /// What the shares of a spec ask for.
+    /// The requirements of a spec's shares.
     #[must_use]
     pub fn of(spec: &Spec) -> BTreeSet<Self> {
         spec.shares.iter().map(Self::of_share).collect()
@@ -71,25 +70,25 @@ impl ShareRequirement {
 }
 
 impl Sharing {
-    /// Whether there is nothing but the store, by 9p.
+    /// Whether the host can only share the Nix store, over 9p.
     #[must_use]
     pub fn is_none(&self) -> bool {
         *self == Self::default()
     }
 
-    /// Whether a host with this lets a vm share what it wishes.
+    /// Checks that the host can serve these shares.
     ///
     /// # Errors
-    /// The first wish that it does not fulfil, and why.
+    /// Describes the first share that it cannot serve.
     pub fn grants<'a>(
         &self,
-        desired_state_requests: impl IntoIterator<Item = &'a ShareRequirement>,
+        requirements: impl IntoIterator<Item = &'a ShareRequirement>,
     ) -> Result<(), NoShare> {
-        desired_state_requests.into_iter().try_for_each(|wish| self.grant(wish))
+        requirements.into_iter().try_for_each(|requirement| self.grant(requirement))
     }
 
-    fn grant(&self, wish: &ShareRequirement) -> Result<(), NoShare> {
-        if let Some((directory, wanted)) = &wish.directory {
+    fn grant(&self, requirement: &ShareRequirement) -> Result<(), NoShare> {
+        if let Some((directory, wanted)) = &requirement.directory {
             match self.directories.get(directory) {
                 None => return Err(NoShare::NotNamed { directory: directory.clone() }),
                 Some(allowed) if allowed < wanted => {
@@ -98,7 +97,7 @@ impl Sharing {
                 Some(_) => {}
             }
         }
-        if wish.protocol == ShareProtocol::Virtiofs && !self.virtiofs {
+        if requirement.protocol == ShareProtocol::Virtiofs && !self.virtiofs {
             Err(NoShare::NoVirtiofs)
         } else {
             Ok(())
@@ -120,13 +119,13 @@ mod tests {
     }
 
     #[test]
-    fn a_host_shares_its_store_and_what_its_configuration_names_as_it_says() {
+    fn host_shares_store_and_configured_directories() {
         use ShareProtocol::{NineP, Virtiofs};
         let mut host = Sharing::default();
         assert_eq!(refused(&host, "/nix/store", NineP, false), "shared");
         assert_eq!(
             refused(&host, "/nix/store", Virtiofs, true),
-            "has no virtiofsd, by which the vm shares directories"
+            "has no virtiofsd, which the VM's shares require"
         );
         host.virtiofs = true;
         assert_eq!(refused(&host, "/nix/store", Virtiofs, false), "shared");
@@ -134,11 +133,11 @@ mod tests {
         for protocol in [NineP, Virtiofs] {
             for unnamed in ["/etc", "/srv", "/srv/media/films", "/nix"] {
                 let why = refused(&host, unnamed, protocol, true);
-                assert!(why.starts_with(&format!("does not let vms share {unnamed}: ")), "{why}");
+                assert!(why.starts_with(&format!("does not allow sharing {unnamed}: ")), "{why}");
             }
             assert_eq!(refused(&host, "/srv/media", protocol, true), "shared");
             let why = refused(&host, "/srv/media", protocol, false);
-            assert!(why.starts_with("shares /srv/media with vms that only read it"), "{why}");
+            assert!(why.starts_with("shares /srv/media read-only"), "{why}");
         }
         host.directories.insert("/srv/media".to_owned(), DirectoryUse::Write);
         assert_eq!(refused(&host, "/srv/media", Virtiofs, false), "shared");

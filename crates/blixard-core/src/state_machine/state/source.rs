@@ -1,38 +1,36 @@
-//! Which flake defines a vm.
+//! Identifies the flake that defines a VM.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A stable id of the flake that defines a vm: its reference without what changes from commit to
-/// commit.
+/// A stable ID of the flake that defines a VM: its reference without the parts that change between commits.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(transparent)]
 pub struct SourceId(String);
 
-/// A text that cannot be the id of a source.
+/// An invalid source ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a source id has 1 to {max} bytes and no control characters", max = SourceId::MAX_BYTES)]
+#[error("a source ID must have 1 to {max} bytes and no control characters", max = SourceId::MAX_BYTES)]
 pub struct SourceIdError;
 
 impl SourceId {
-    /// Longest id in bytes.
+    /// Maximum length in bytes.
     pub const MAX_BYTES: usize = 512;
 
-    /// The id as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// Whether it is a path, which says nothing of the machine that it is on: another one has another flake there.
+    /// Whether it is a local path. The same path on another node is a different flake.
     #[must_use]
     pub fn is_local(&self) -> bool {
         let scheme = self.0.split_once(':').map_or("", |(scheme, _)| scheme);
         scheme == "path" || scheme.ends_with("file")
     }
 
-    /// What people are told of a path on this machine.
+    /// A local path together with its node's name, for messages.
     #[must_use]
     pub fn on(&self, machine: &str) -> Self {
         format!("{self} on {machine}").parse().unwrap_or_else(|_| self.clone())

@@ -1,15 +1,15 @@
-//! A vm: its generations, what is wanted of it, and where it is in its life.
+//! A VM: its generations, its desired state and its lifecycle.
 //!
 //! ```text
 //!            Place(e + 1)             Report(Starting)             Report(Running)
 //! Unplaced ───────────────▶ Placed(e) ───────────────▶ Starting ───────────────▶ Running
 //!    ▲                        │                            │                        │
-//!    └────────────────────────┴── Report(Stopped | Failed | Succeeded) ┴────────────────────────┘
+//!    └────────────────────────┴────────────────────────────┴────────────────────────┘
+//!                      Report(Stopped | Failed | Succeeded), or the host is lost
 //! ```
 //!
-//! A host that is lost ends its epochs, too. `Stopped`, `Failed`, `Succeeded` and lost end an epoch for good: after them the vm runs again only by a
-//! new placement, and a task that has succeeded gets one only for another generation, or when somebody starts it.
-//! So no late report can be taken for one of a placement that came after it.
+//! An epoch ends permanently: the VM runs again only through a new placement, so a late report is never mistaken for
+//! one about a later placement. A task that has succeeded is placed again only for a new generation or a start.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,112 +25,111 @@ use crate::state_machine::principal::Principal;
 
 use super::SourceId;
 
-/// Generations kept of each vm; older ones are forgotten, with their roots.
+/// Number of generations kept per VM. Older ones are pruned with their GC roots.
 pub const GENERATIONS_KEPT: usize = 10;
 
-/// A vm.
+/// A VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Vm {
     /// The flake that defines it.
     pub source: SourceId,
-    /// What is wanted; a deployment never changes it.
+    /// The desired state. A deployment never changes it.
     pub desired: Desired,
-    /// How many calls have started or stopped it, those that found it so already included.
+    /// Number of start and stop requests, including those that changed nothing.
     #[serde(default)]
     #[serde(rename = "wishes")]
     pub desired_state_requests: u64,
-    /// Whether it goes away once it has stopped.
+    /// Whether it is deleted once it has stopped.
     pub deletion: Deletion,
-    /// What becomes of its files then.
+    /// Whether its files are deleted with it.
     #[serde(default)]
     pub files: Files,
-    /// Whether its placement is to end, for a new one to follow.
+    /// Whether its placement must end so that a new one can follow.
     #[serde(default)]
     pub restart: Restart,
-    /// The host it is moved away from, until it is healthy on another one.
+    /// The host that it is moving away from, until it is healthy on another.
     #[serde(default)]
     pub moves_from: Option<NodeId>,
-    /// Whether it is moved for the sake of balance: it goes where that is best, wherever copies of it are.
+    /// Whether the move is part of a rebalance, which ignores standby copies when it chooses the host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub balances: bool,
     /// The newest generations.
     pub generations: BTreeMap<GenerationNumber, Generation>,
-    /// The generation it should run.
+    /// The generation that it should run.
     pub target: GenerationNumber,
-    /// Where it is in its life.
     pub run: Run,
-    /// Its newest epoch; before its first placement [`super::ClusterState::retired_epoch`] of then.
+    /// Its newest epoch. Before its first placement, this is [`super::ClusterState::retired_epoch`] at its creation.
     pub last_epoch: Epoch,
-    /// The host it was placed on last.
+    /// The host of its latest placement.
     pub last_host: Option<NodeId>,
-    /// The host that it has left, until it runs elsewhere: it has the closure, and keeps it until then.
+    /// Its previous host, which keeps the closure until the VM runs elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub came_from: Option<NodeId>,
-    /// The hosts that keep copies of what it runs.
+    /// Its standby hosts.
     #[serde(default, skip_serializing_if = "Standbys::is_empty")]
     pub standbys: Standbys,
-    /// What its host makes ready while another generation runs on.
+    /// The generation that its host is prefetching while another one runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparing: Option<Preparing>,
-    /// The number of the newest report on its placement by the daemon whose session is open; 0 if none.
+    /// Sequence number of the current daemon's latest report about this placement, or 0.
     #[serde(rename = "heard")]
     pub last_report_sequence: u64,
-    /// What a cut-off host may do with it at its newest epoch.
+    /// How its newest epoch behaves in a partition.
     #[serde(default)]
     pub in_partition: InPartition,
-    /// Epochs in a row in which the target generation failed without having been healthy.
+    /// Consecutive placements in which the target generation failed without becoming healthy.
     pub failures: u32,
-    /// Epochs since then in which its host could not run it, which says nothing of the generation.
+    /// Placements that failed because of the host, such as a full disk. Reset together with `failures`.
     #[serde(default)]
     #[serde(rename = "hindrances")]
     pub host_failures: u32,
-    /// The hosts of those epochs.
+    /// The hosts of those failed placements.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_on: BTreeSet<NodeId>,
-    /// The vm for which it was stopped, until it is placed again.
+    /// The VM that preempted it, until it is placed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<VmId>,
-    /// The generation that it has returned from, until it gets another one.
+    /// Its last rollback, until it gets a new generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "returned")]
     pub rollback: Option<Rollback>,
 }
 
-/// A return to a generation that was healthy, from a newer one that never was.
+/// A rollback from a generation that never became healthy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rollback {
-    /// The newer one.
+    /// The generation that failed.
     pub from: GenerationNumber,
-    /// What it lacked, in the host's words.
+    /// Why it failed, as reported by the host.
     pub reason: String,
 }
 
 impl Vm {
-    /// The generation it should run.
+    /// The generation that it should run.
     pub fn target_generation(&self) -> Option<&Generation> {
         self.generations.get(&self.target)
     }
 
-    /// Its newest generation, if it has got that after this change: who began before it cannot know of it.
+    /// Its newest generation, if that was added after `base_revision`.
     pub fn newer_than(&self, base_revision: Revision) -> Option<(GenerationNumber, &Generation)> {
         let (&number, newest) = self.generations.last_key_value()?;
         (newest.revision > base_revision).then_some((number, newest))
     }
 
-    /// Its next try is a first one.
+    /// Clears the failure history, so that the next start has no backoff.
     pub(crate) fn reset_failures(&mut self) {
         (self.failures, self.host_failures) = (0, 0);
         self.failed_on.clear();
     }
 
-    /// How often in a row it did not come up, for whatever reason.
+    /// Number of consecutive failures, of the guest or of the host.
     pub fn tries(&self) -> u32 {
         self.failures.saturating_add(self.host_failures)
     }
 
-    /// The newest generation that was healthy: what one after it may return to.
+    /// The newest generation that was healthy, which is the rollback target.
     pub(crate) fn last_healthy(&self) -> Option<GenerationNumber> {
         self.generations
             .iter()
@@ -139,20 +138,20 @@ impl Vm {
             .map(|(&number, _)| number)
     }
 
-    /// Whether the host that it is placed on should run it.
+    /// Whether its current host should run it.
     pub fn wanted_there(&self) -> bool {
         self.wanted() && self.restart == Restart::No
     }
 
-    /// It is placed on a host, and has left another one if it was there before.
+    /// Records a placement on `node`, and the host that it came from.
     pub(crate) fn goes_to(&mut self, node: NodeId) {
-        // Of several hosts on which it failed to come up, the first is the one that had it.
+        // After failed starts on several hosts, the first host is still the one with the closure.
         let from = self.came_from.or(self.last_host);
         self.came_from = from.filter(|&from| from != node);
         self.last_host = Some(node);
     }
 
-    /// The host that has to remove its files before it is forgotten.
+    /// The host that must delete its files before the VM is removed from the state.
     pub fn discards(&self) -> Option<NodeId> {
         let over = self.deletion == Deletion::Requested && self.run.host().is_none();
         self.last_host.filter(|_| over && self.files == Files::Discard)
@@ -163,102 +162,97 @@ impl Vm {
         self.desired == Desired::Running && self.deletion == Deletion::Keep && !self.is_done()
     }
 
-    /// Whether it is a task that has done what it should do.
+    /// Whether it is a task whose target generation has succeeded.
     pub fn is_done(&self) -> bool {
         matches!(self.run, Run::Unplaced { why: Unplaced::Succeeded { generation, .. } } if generation == self.target)
     }
 }
 
 impl Rollback {
-    /// What people are told of it, with the generation that is to run instead.
+    /// Describes the rollback to generation `to` for users.
     #[must_use]
     pub fn told(&self, to: GenerationNumber) -> String {
         format!(
-            "generation {} did not become healthy, so generation {to} is to run again: {}",
+            "rolled back to generation {to}: generation {} did not become healthy: {}",
             self.from, self.reason
         )
     }
 }
 
-/// A generation that a host makes ready while the one before it runs on.
+/// A generation that a host is prefetching while the previous one runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Preparing {
-    /// Which.
     pub generation: GenerationNumber,
-    /// Why it is not ready yet, where that is more than a matter of time. The host goes on trying.
+    /// The last prefetch error. The prefetch is retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "trouble")]
     pub last_error: Option<String>,
 }
 
-/// What is wanted of a vm.
+/// The desired state of a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Desired {
-    /// It runs.
     Running,
-    /// It does not.
     Stopped,
 }
 
-/// Whether a vm goes away once it has stopped.
+/// Whether a VM is deleted once it has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Deletion {
-    /// It stays.
     Keep,
-    /// It goes.
     Requested,
 }
 
-/// What becomes of the files of a vm that goes away.
+/// What happens to the files of a deleted VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Files {
     /// They stay on its host.
     #[default]
     Keep,
-    /// Its host removes them, and says so, before the vm is forgotten.
+    /// Its host deletes them and reports that, before the VM is removed from the state.
     Discard,
 }
 
-/// Whether a placement is to end, for a new one to follow.
+/// Whether a placement must end so that a new one can follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
-    /// It goes on.
+    /// The placement continues.
     #[default]
     No,
-    /// Its host stops it; then it is placed again.
+    /// Its host stops the VM, and then it is placed again.
     Requested,
-    /// The same, whatever is wanted meanwhile: its host cannot run what it should run next.
+    /// Like `Requested`, but a stop does not cancel it, because the host cannot run the target generation.
     Leaves,
 }
 
 impl Restart {
-    /// What it is once somebody asks for another placement.
+    /// The state after a restart is requested.
     #[must_use]
     pub(crate) fn asked(self) -> Self {
         if self == Self::No { Self::Requested } else { self }
     }
 }
 
-/// What a host that is cut off may do with a vm. A generation that is kept may run for a while after one
-/// that is stopped has replaced it as the target, so this is of an epoch, not of a generation.
+/// How a VM behaves on a partitioned host. It belongs to an epoch and not to a generation, because a `keep` generation
+/// may still run after a fenced one has become the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum InPartition {
-    /// It stops it when its lease ends, whatever generation runs.
+    /// It stops when the lease expires.
     #[default]
     Stops,
-    /// It may go on: whatever was to run at this epoch is kept.
+    /// It may keep running: every target generation of this epoch was `keep`.
     MayRun,
-    /// It may go on, or stop with the lease: generations of both kinds were to run at this epoch.
+    /// It may do either: this epoch had target generations of both kinds.
     Either,
 }
 
-/// One (closure reference, spec) of a vm.
+/// One version of a VM: a closure and a spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Generation {
@@ -268,19 +262,19 @@ pub struct Generation {
     pub spec: Sha256Hash,
     /// The runner's derivation.
     pub drv: StorePath,
-    /// The platform, `x86_64-linux`.
+    /// The platform, such as `x86_64-linux`.
     pub system: String,
     /// The deployment that introduced it.
     pub deployment: DeploymentId,
-    /// The node that has built it, and has signed for it.
+    /// The node that built and signed it.
     #[serde(default)]
     pub builder: Option<NodeId>,
-    /// When.
+    /// When it was added.
     pub at: UnixMillis,
-    /// Who deployed it, or has taken it over since.
+    /// Who deployed it, or took it over since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
-    /// The change that it came with.
+    /// The revision that added it.
     #[serde(default)]
     pub revision: Revision,
     /// Whether it has ever been healthy.
@@ -289,14 +283,12 @@ pub struct Generation {
     pub health_history: HealthHistory,
 }
 
-/// Whether a generation has ever been healthy. In logs of before this was kept, none has.
+/// Whether a generation has ever been healthy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HealthHistory {
-    /// It has not.
     #[default]
     None,
-    /// It has.
     #[serde(rename = "was-healthy")]
     EverHealthy,
 }
@@ -308,22 +300,18 @@ impl HealthHistory {
     }
 }
 
-/// Where a vm is in its life.
+/// Where a VM is in its lifecycle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Run {
-    /// On no host: it may be placed.
+    /// It has no host, and may be placed.
     Unplaced {
-        /// Why it is on none.
         why: Unplaced,
     },
-    /// On a host, which alone may run it.
+    /// It is on a host, which is the only one that may run it.
     Placed {
-        /// The host.
         node: NodeId,
-        /// The placement.
         epoch: Epoch,
-        /// How far it has come.
         phase: Phase,
     },
 }
@@ -337,7 +325,7 @@ impl Run {
         }
     }
 
-    /// The generation that its host has last said to run.
+    /// The generation that its host last reported.
     pub fn generation(&self) -> Option<GenerationNumber> {
         match self {
             Self::Placed { phase: Phase::Fetching { generation }, .. }
@@ -348,152 +336,129 @@ impl Run {
     }
 }
 
-/// Why a vm is on no host.
+/// Why a VM has no host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unplaced {
-    /// It is new.
+    /// It has never been placed.
     New,
     /// Its host has stopped it.
     Stopped,
-    /// Its host was lost, and cannot run it any more.
+    /// Its host was lost, and can no longer run it.
     Lost {
-        /// That host.
         node: NodeId,
     },
-    /// It was to run once, and has done so.
+    /// A task has finished successfully.
     Succeeded {
-        /// When.
         at: UnixMillis,
-        /// What ran.
         generation: GenerationNumber,
     },
-    /// It ended by itself, or could not be started.
+    /// It exited, or could not be started.
     Failed {
-        /// What happened, in the host's words.
+        /// As reported by the host.
         reason: String,
-        /// When.
         at: UnixMillis,
-        /// What it was to run.
         generation: GenerationNumber,
-        /// Whether it was the host that could not run it. Such a vm is tried again for ever.
+        /// Whether the host was at fault. Such a VM is retried without limit.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         #[serde(rename = "hindered")]
         host_failed: bool,
     },
 }
 
-/// How far a placement has come.
+/// The progress of a placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// The host has not spoken of it.
+    /// The host has not reported yet.
     Assigned,
-    /// The host fetches its closure from other nodes.
+    /// The host is fetching the closure from other nodes.
     Fetching {
-        /// What it fetches.
         generation: GenerationNumber,
     },
-    /// The host starts it.
+    /// The host is starting the VM.
     Starting {
-        /// What it starts.
         generation: GenerationNumber,
     },
-    /// Its hypervisor runs.
+    /// The hypervisor is running.
     Running {
-        /// What it runs.
         generation: GenerationNumber,
-        /// How it does.
         health: HealthStatus,
     },
 }
 
-/// Whether a running vm does what it is for.
+/// The health of a running VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HealthStatus {
     /// Not known yet.
     Pending,
-    /// It was READY or long enough active, and all checks passed.
+    /// It sent READY or stayed active long enough, and all checks passed.
     Healthy,
-    /// It was not so within its deadline.
+    /// It was not healthy by its deadline.
     Unhealthy {
-        /// What is missing.
         reason: String,
     },
 }
 
-/// Most bytes of a reason that a host gives; the rest is cut. Far below what a command may have.
+/// Maximum length of a reason from a host. The rest is truncated. This is far below the command size limit.
 pub const REASON_MAX_BYTES: usize = 4096;
 
-/// As much of a reason as is kept.
+/// Truncates a reason to [`REASON_MAX_BYTES`].
 #[must_use]
 pub fn cut_reason(reason: &str) -> &str {
     reason.get(..reason.floor_char_boundary(REASON_MAX_BYTES)).unwrap_or_default()
 }
 
-/// What a host says of a vm.
+/// A host's report about a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VmReport {
-    /// It fetches the closure of this generation from other nodes.
+    /// It is fetching this generation's closure from other nodes.
     Fetching {
-        /// What it fetches.
         generation: GenerationNumber,
     },
-    /// It makes the closure of this generation ready, and the generation before it runs on.
+    /// It is prefetching this generation's closure while the previous generation runs.
     Preparing {
-        /// What is made ready.
         generation: GenerationNumber,
-        /// Why it cannot be had; it is tried again.
+        /// The last error. The prefetch is retried.
         last_error: Option<String>,
     },
-    /// It keeps a copy of this generation's closure, for a vm that is not placed there. Said of the placement at which it was
-    /// asked to.
+    /// It has prefetched a standby copy, or failed to. The report carries the epoch at which the copy was requested.
     Prefetched {
-        /// What is kept.
         generation: GenerationNumber,
-        /// Why it cannot be had; it is tried again.
+        /// The last error. The prefetch is retried.
         last_error: Option<String>,
     },
-    /// It starts this generation.
+    /// It is starting this generation.
     Starting {
-        /// What it starts.
         generation: GenerationNumber,
     },
-    /// The hypervisor runs.
+    /// The hypervisor is running.
     Running {
-        /// What it runs.
         generation: GenerationNumber,
-        /// How it does.
         health: HealthStatus,
     },
-    /// It was stopped as told; no process of it is left.
+    /// The VM was stopped on request, and no process is left.
     Stopped,
-    /// Its files are removed, as was asked with its deletion. Said of an epoch that is over.
+    /// The files of a deleted VM are gone. The report carries the VM's last epoch.
     FilesGone,
-    /// One of its volumes is removed, as was asked. Said of the placement that it was made for.
+    /// A volume was deleted on request. The report's epoch is the volume instance.
     VolumeGone {
-        /// Which.
         volume: VolumeName,
     },
-    /// It was to run once, and has ended well; no process of it is left.
+    /// A task has finished successfully, and no process is left.
     Succeeded {
-        /// What ran.
         generation: GenerationNumber,
     },
-    /// It ended by itself or could not be started; no process of it is left.
+    /// The VM exited or could not be started, and no process is left.
     Failed {
-        /// What it was to run.
         generation: GenerationNumber,
-        /// What happened.
         reason: String,
     },
-    /// Its host could not run it, because of something that is not the vm's: a closure that nobody gave, a bus that is
-    /// gone, a disk that is full. No process of it is left.
+    /// The host could not run the VM, for example because of a missing closure, a D-Bus failure or a full disk. No
+    /// process is left.
     HostFailed {
-        /// What it was to run.
         generation: GenerationNumber,
-        /// What happened.
         reason: String,
     },
 }

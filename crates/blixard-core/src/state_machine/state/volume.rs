@@ -1,16 +1,17 @@
-//! Local volumes: which host has them, and how large they are.
+//! Local volumes: their hosts and sizes.
 //!
 //! ```text
-//!        Place                Report(Running)            Delete                 Report(VolumeGone)
-//! none ─────────▶ Promised ───────────────────▶ Made ───────────▶ (to be deleted) ───────────▶ none
-//!                     └──────────────── Forget, from any of them, while it is not in use ────▶ given up
+//!        Place                Report(Running)               Delete                 Report(VolumeGone)
+//! none ─────────▶ Reserved ───────────────────▶ Created ───────────▶ (to be deleted) ───────────▶ none
+//!                     └──────────────── Forget, from any of these, while it is not in use ──────▶ abandoned
 //! ```
 //!
-//! One that was promised to a placement which has ended before its vm ran there is none; one that a start may have written
-//! to is `Begun`, and stays. A volume outlives the placements of its vm, and the vm itself. As long as its record is there
-//! it is on that host and on no other, and a vm that wants it is placed there or waits. One that is given up is no vm's any
-//! more, and takes its host's disk until it is deleted, too. Ephemeral volumes belong to a placement, shared ones to whoever
-//! runs the hosts: neither has a record.
+//! A reservation is released if its placement ends before the VM has run. If a start may have written to the volume, it
+//! becomes `Begun` and stays.
+//!
+//! A volume outlives its VM's placements and the VM itself. While its record exists, it is on exactly that host, and a
+//! VM that needs it is placed there or waits. An abandoned volume belongs to no VM, but uses disk space until it is
+//! deleted. Ephemeral volumes belong to a placement and shared ones to the operator, so neither has a record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Node, Run, Unplaced, Usage, Vm};
 
-/// The local volumes of all vms, those of vms that are gone included.
+/// The local volumes of all VMs, including deleted ones.
 pub type Volumes = BTreeMap<VmId, BTreeMap<VolumeName, Volume>>;
 
 /// A local volume.
@@ -29,85 +30,82 @@ pub type Volumes = BTreeMap<VmId, BTreeMap<VolumeName, Volume>>;
 pub struct Volume {
     /// The host that has it.
     pub node: NodeId,
-    /// The placement that it was made for: what tells its image from any other of its name.
+    /// The epoch that it was created for. It distinguishes this image from others with the same name.
     #[serde(rename = "life")]
     pub instance: Epoch,
-    /// Its size in MiB, which never shrinks.
+    /// Its size, which never shrinks.
     pub size_mib: u64,
-    /// Its image, relative to the vm's directory.
+    /// Its image, relative to the VM's directory.
     pub image: String,
-    /// Whether there is something in it.
+    /// Whether the image exists and may hold data.
     pub made: Creation,
-    /// Whether it is to go.
+    /// Whether it is being deleted.
     #[serde(rename = "fate")]
     pub disposition: VolumeDisposition,
 }
 
-/// Whether a volume's image was made.
+/// Whether a volume's image has been created.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Creation {
-    /// Its host makes it when it starts the vm.
+    /// Its host creates it when it starts the VM.
     #[serde(rename = "promised")]
     Reserved,
-    /// The same, but its host has begun to start a generation and then turned to another, or its daemon was replaced: there
-    /// may be an image, and something in it.
+    /// Like `Reserved`, but a start was interrupted by another generation or a daemon restart. The image may exist and
+    /// hold data.
     Begun,
-    /// The vm has run with it: if the image is missing, data is lost, and no empty one takes its place.
+    /// The VM has run with it. If the image is missing, data is lost, and no empty image replaces it.
     #[serde(rename = "made")]
     Created,
 }
 
-/// Whether a volume is to go.
+/// Whether a volume is being deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeDisposition {
-    /// It stays.
     #[default]
     Keep,
-    /// Its host removes it, and says so.
+    /// Its host must delete it and report that.
     Delete,
 }
 
-/// Why a vm may be on one host only.
+/// Restricts a VM to one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
-    /// That host.
     pub node: NodeId,
-    /// The volumes that are there.
+    /// The volumes that cause the restriction.
     pub volumes: BTreeSet<VolumeName>,
-    /// What holds it there.
     pub hold: PinReason,
 }
 
-/// What holds a vm on a host.
+/// Why a VM is pinned to a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinReason {
-    /// Its volumes are there.
+    /// The host has its local volumes.
     Has,
-    /// It was lost, and may still write to what all hosts see.
+    /// The host is lost, and may still write to its shared volumes.
     MayWrite,
 }
 
 impl ClusterState {
-    /// The volumes of a vm.
+    /// The volumes of a VM.
     pub fn volumes_of(&self, vm: &VmId) -> impl Iterator<Item = (&VolumeName, &Volume)> {
         self.volumes.get(vm).into_iter().flatten()
     }
 
-    /// Everything of a vm that takes a disk for good: its volumes, and what is left of those that were given up.
+    /// All persistent images of a VM: its current and its abandoned volumes.
     pub fn images_of(&self, vm: &VmId) -> impl Iterator<Item = (&VolumeName, &Volume)> {
         let abandoned = self.abandoned.get(vm).into_iter().flatten();
         self.volumes_of(vm).chain(abandoned.map(|(name, image)| (name, image)))
     }
 
-    /// What is left on a host of volumes that were given up, in MiB.
+    /// The total size of the abandoned volumes on a host, in MiB.
     pub(crate) fn abandoned_on(&self, host: NodeId) -> u64 {
         let images = self.abandoned.values().flatten().map(|(_, image)| image);
         images.filter(|image| image.node == host).map(|image| image.size_mib).sum()
     }
 
-    /// The records of the local volumes that a spec names, with the size it wants, and those that have none yet.
+    /// Each local volume of a spec, with its record if it has one.
     pub(crate) fn local_volumes<'a>(
         &'a self,
         vm: &'a VmId,
@@ -120,12 +118,12 @@ impl ClusterState {
         })
     }
 
-    /// The host that has volumes of a spec.
+    /// The host that has the local volumes of a spec, if any exist.
     pub(crate) fn volumes_on(&self, id: &VmId, spec: &Spec) -> Option<NodeId> {
         self.local_volumes(id, spec).find_map(|(_, _, record)| Some(record?.node))
     }
 
-    /// The one host that a vm of this spec may be placed on; `None` if any will do.
+    /// The only host that a VM with this spec may be placed on, or `None` if it is not pinned.
     pub fn pin(&self, id: &VmId, vm: &Vm, spec: &Spec) -> Option<Pin> {
         let recorded =
             self.local_volumes(id, spec).filter_map(|(name, _, record)| Some((name, record?.node)));
@@ -138,8 +136,8 @@ impl ClusterState {
         Some(Pin { node, volumes, hold: PinReason::MayWrite })
     }
 
-    /// The shared volumes of a spec that the vm's lost host may still write to: what was killed with its lease may
-    /// have left writes on their way to a storage that does not fence.
+    /// The shared volumes that the VM's lost host may still write to. A VM that was killed at lease expiry can leave
+    /// writes in flight to storage that does not fence.
     pub(crate) fn may_be_written(&self, vm: &Vm, spec: &Spec) -> Option<(NodeId, BTreeSet<VolumeName>)> {
         let Run::Unplaced { why: Unplaced::Lost { node } } = vm.run else { return None };
         let open = |name: &VolumeName| !self.is_fenced_from(node, name);
@@ -148,8 +146,8 @@ impl ClusterState {
         (!volumes.is_empty()).then_some((node, volumes))
     }
 
-    /// Whether a storage takes no writes of a host that is lost. Where that one cannot be asked any more, because it was
-    /// removed or cut off, the others know.
+    /// Whether the storage rejects writes from a lost host. If that host has no session, because it was removed or cut
+    /// off, the other hosts' configuration decides.
     fn is_fenced_from(&self, lost: NodeId, name: &VolumeName) -> bool {
         let says = |node: &Node| node.session.as_ref()?.facts.shared.get(name).copied();
         if let Some(session) = self.nodes.get(&lost).and_then(|node| node.session.as_ref()) {
@@ -168,21 +166,21 @@ impl ClusterState {
             .map(|(name, ..)| name)
     }
 
-    /// What a vm of this spec would take of a host beside what is counted there already.
+    /// The additional usage of a VM with this spec, excluding volumes that are already counted.
     pub fn needs(&self, id: &VmId, spec: &Spec) -> Usage {
         let new = self.local_volumes(id, spec).filter(|(_, _, record)| record.is_none());
         let new_mib = new.map(|(_, wanted, _)| wanted.size_mib).sum();
         Usage::of(spec).and(Usage { disk_mib: new_mib, ..Usage::default() })
     }
 
-    /// Whether a host has all the local volumes of a spec: a vm that is there without them has to go to where they
-    /// are, or has to be placed anew for them to be made.
+    /// Whether a host has all local volumes of a spec. If not, the VM must move to them, or be placed again so that
+    /// they are created.
     pub fn has_volumes(&self, id: &VmId, spec: &Spec, host: NodeId) -> bool {
         let there = |record: &Volume| record.node == host && record.disposition == VolumeDisposition::Keep;
         self.local_volumes(id, spec).all(|(_, _, record)| record.is_some_and(there))
     }
 
-    /// Whether a vm that is on a host has this volume, or will have it.
+    /// Whether a placed VM uses this volume in its running or its target generation.
     pub fn uses(&self, id: &VmId, name: &VolumeName) -> bool {
         let Some(vm) = self.vms.get(id) else { return false };
         let names = |spec: &Spec| spec.volumes.iter().any(|volume| volume.name == name.as_str());
@@ -192,12 +190,12 @@ impl ClusterState {
     }
 }
 
-/// Whether a storage that all hosts see takes writes of a host that is lost.
+/// Whether shared storage accepts writes from a lost host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SharedStorage {
-    /// Whoever runs it says that it does not.
+    /// The operator states that it does not.
     Fenced,
-    /// Nobody says so.
+    /// It may.
     Unfenced,
 }

@@ -1,4 +1,4 @@
-//! What is remembered, whatever the leaders' clocks say.
+//! Request deduplication with unreliable leader clocks.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// The latest that a call is repeated: a client's patience and a server's.
+/// The latest retry of a request: the client's timeout plus the server's.
 const LAST_REPETITION_MS: u64 = 38_000;
 
 fn request(number: u64) -> RequestId {
@@ -21,10 +21,10 @@ fn apply(log: &mut RequestLog, number: u64, term: u64, at: u64) {
 }
 
 #[test]
-fn an_outcome_is_remembered_for_a_minute_and_then_forgotten() {
+fn outcome_expires_after_one_minute() {
     let mut log = RequestLog::default();
     apply(&mut log, 1, 1, 1_000);
-    // A minute, and what the leader's first command may have been late.
+    // One minute, plus the allowance for a delay of the leader's first command.
     apply(&mut log, 2, 1, 71_000);
     assert!(log.outcome(request(1)).is_some());
     apply(&mut log, 3, 1, 71_001);
@@ -33,13 +33,13 @@ fn an_outcome_is_remembered_for_a_minute_and_then_forgotten() {
 }
 
 #[test]
-fn many_calls_in_a_minute_push_none_out_and_are_refused_when_there_is_no_room() {
+fn full_table_rejects_instead_of_evicting() {
     let mut log = RequestLog::default();
     for number in 0..=REQUESTS_MAX as u64 {
         apply(&mut log, number, 1, 1_000);
     }
     assert!(log.is_full(Caller::Caller));
-    assert!(log.outcome(request(0)).is_some(), "the oldest is pushed out");
+    assert!(log.outcome(request(0)).is_some(), "the oldest outcome was evicted");
     assert!(log.outcome(request(REQUESTS_MAX as u64)).is_none());
     apply(&mut log, REQUESTS_MAX as u64, 1, 71_001);
     assert!(log.outcome(request(REQUESTS_MAX as u64)).is_some());
@@ -47,7 +47,7 @@ fn many_calls_in_a_minute_push_none_out_and_are_refused_when_there_is_no_room() 
 }
 
 #[test]
-fn where_there_is_no_room_for_callers_there_is_some_for_the_cluster_but_not_without_end() {
+fn cluster_commands_have_bounded_reserve() {
     let mut log = RequestLog::default();
     for number in 0..REQUESTS_MAX as u64 {
         apply(&mut log, number, 1, 1_000);
@@ -60,19 +60,19 @@ fn where_there_is_no_room_for_callers_there_is_some_for_the_cluster_but_not_with
 }
 
 #[test]
-fn a_leader_whose_clock_is_an_hour_ahead_or_behind_makes_nothing_forgotten() {
+fn clock_jump_between_leaders_expires_nothing() {
     let mut log = RequestLog::default();
     apply(&mut log, 1, 1, 4_000_000);
     apply(&mut log, 2, 2, 8_000_000);
     apply(&mut log, 3, 3, 1_000);
     assert!(log.outcome(request(1)).is_some());
-    // And nothing is stuck afterwards.
+    // Expiry still works afterwards.
     apply(&mut log, 4, 3, 72_000);
     assert!(log.outcome(request(1)).is_none());
 }
 
 #[test]
-fn a_leader_whose_clock_is_set_back_goes_on_forgetting_from_there() {
+fn expiry_continues_after_clock_is_set_back() {
     let mut log = RequestLog::default();
     apply(&mut log, 1, 1, 1_000_000);
     apply(&mut log, 2, 1, 100_000);
@@ -82,7 +82,7 @@ fn a_leader_whose_clock_is_set_back_goes_on_forgetting_from_there() {
 }
 
 #[test]
-fn commands_that_come_late_do_not_make_time_pass_faster() {
+fn delayed_commands_do_not_speed_up_expiry() {
     let mut log = RequestLog::default();
     apply(&mut log, 1, 1, 100_000);
     for number in 0..100 {
@@ -93,7 +93,7 @@ fn commands_that_come_late_do_not_make_time_pass_faster() {
 }
 
 #[test]
-fn leaders_that_begin_with_late_commands_do_not_make_time_pass_faster() {
+fn delayed_first_commands_do_not_speed_up_expiry() {
     let mut log = RequestLog::default();
     apply(&mut log, 1, 1, 100_000);
     // Five leaders within 35 s, the first command of each 8 s late.
@@ -105,7 +105,7 @@ fn leaders_that_begin_with_late_commands_do_not_make_time_pass_faster() {
     assert!(log.outcome(request(1)).is_some());
 }
 
-/// Some time passes, perhaps another leads, and a call is applied, perhaps again, and perhaps late.
+/// Steps of (elapsed time, new leader, request number, delay).
 fn steps() -> impl Strategy<Value = Vec<(u64, bool, u64, u64)>> {
     let passes = prop_oneof![4 => 0..50_u64, 2 => 0..20_000_u64, 1 => 0..200_000_u64];
     let late = prop_oneof![1 => Just(0), 2 => 0..8_000_u64];
@@ -114,7 +114,7 @@ fn steps() -> impl Strategy<Value = Vec<(u64, bool, u64, u64)>> {
 
 proptest! {
     #[test]
-    fn no_call_is_applied_twice_within_the_time_in_which_it_is_repeated(
+    fn no_request_applies_twice_within_retry_window(
         steps in steps(),
         offsets in prop::collection::vec(0..10_000_000_u64, 1..30),
     ) {
@@ -124,7 +124,7 @@ proptest! {
         for (passes, elected, call, late) in steps {
             now += passes;
             term += usize::from(elected);
-            // Each leader has a clock of its own, and commands stand in the log in another order than stamped.
+            // Each leader has its own clock, and commands reach the log out of timestamp order.
             let at = (10_000 + now + offsets[term % offsets.len()]) - late;
             log.advance(term as u64, UnixMillis(at));
             let known = log.outcome(request(call)).is_some();
