@@ -1,4 +1,4 @@
-//! Where a node is reached: `host:port`.
+//! The network address of a node: `host:port`.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -6,15 +6,15 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Longest host name in bytes (RFC 1035 §2.3.4).
+/// Maximum length of a host name in bytes (RFC 1035 §2.3.4).
 const HOST_MAX: usize = 253;
 
-/// Where a node is reached: a DNS name or an IP address, and a port. An IPv6 address is in brackets.
+/// A node's address: a DNS name or an IP address, and a port. An IPv6 address is in brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct NodeAddress(String);
 
-/// A text that is no address.
+/// An invalid address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address: expected HOST:PORT, {problem}")]
 pub struct AddressError {
@@ -39,7 +39,7 @@ impl NodeAddress {
         self.0.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default()
     }
 
-    /// Whether others can reach it: `0.0.0.0` and `[::]` are for listening only.
+    /// Whether the host is `0.0.0.0` or `[::]`, which can be listened on but not connected to.
     pub fn is_unspecified(&self) -> bool {
         let host = self.host();
         host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_unspecified())
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_host_and_a_port() {
+    fn address_parses_into_host_and_port() {
         for (text, host, port) in [
             ("n1:7440", "n1", 7440),
             ("alpha.example.org:1", "alpha.example.org", 1),
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_could_dial_is_refused_with_the_reason() {
+    fn invalid_addresses_are_rejected_with_reason() {
         let mut table = String::new();
         for text in
             ["", "n1", "n1:", "n1:0", "n1:65536", "n1:+1", ":7", "a b:7", "fd00::1:7", "[n1]:7", "a..b:7"]

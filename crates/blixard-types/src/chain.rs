@@ -1,15 +1,15 @@
-//! An error as one line of text.
+//! Formats an error as one line.
 
 use std::error::Error;
 use std::fmt::Write as _;
 
-/// An error and its causes, outermost first, parted by colons: for logs and for answers to other nodes.
+/// An error and its causes, outermost first, separated by colons. For logs and for replies to other nodes.
 #[must_use]
 pub fn chain(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        // A string takes whatever it is given.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, ": {error}");
         cause = error.source();
     }
@@ -25,7 +25,7 @@ mod tests {
     struct Outer(#[source] std::fmt::Error);
 
     #[test]
-    fn every_cause_is_told_after_what_it_caused() {
+    fn causes_follow_outer_error() {
         let text = chain(&Outer(std::fmt::Error));
         assert_eq!(text, format!("cannot read the manifest: {}", std::fmt::Error));
     }

@@ -1,7 +1,7 @@
-//! Closures by content: the manifest that lists one, and the reference that pins it.
+//! Content-addressed closures: the manifest that lists one, and the reference that pins it.
 //!
-//! Only the reference goes through the log; a manifest can come from anyone, because its digest is in
-//! the reference.
+//! Only the reference goes through the log. A manifest can come from any peer, because the reference contains its
+//! digest.
 
 use std::collections::BTreeSet;
 
@@ -10,14 +10,14 @@ use sha2::{Digest, Sha256};
 
 use crate::{Sha256Hash, StorePath};
 
-/// What a digest begins with, so that no other hash is ever taken for one.
+/// Domain separation prefix of the digest.
 const DIGEST_DOMAIN: &[u8] = b"blixard-closure-v1\0";
 
 /// Pins a root's whole closure by content. Under 600 bytes however large the closure is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClosureRef {
-    /// The path that needs the others: a runner.
+    /// The top-level path: a runner.
     pub root: StorePath,
     /// SHA-256 of the root's NAR.
     pub nar_hash: Sha256Hash,
@@ -50,7 +50,7 @@ pub struct Manifest {
     records: Vec<PathRecord>,
 }
 
-/// Why records are not the closure of a root.
+/// Why records do not form the closure of a root.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     /// The same path twice.
@@ -62,9 +62,9 @@ pub enum ManifestError {
     /// A path refers to one that is not listed.
     #[error("{path} refers to {missing}, which is not listed")]
     Dangling {
-        /// The path that refers.
+        /// The referring path.
         path: StorePath,
-        /// The path that is not there.
+        /// The missing path.
         missing: StorePath,
     },
     /// The root is not listed.
@@ -73,13 +73,13 @@ pub enum ManifestError {
         /// The root.
         root: StorePath,
     },
-    /// A path that the root does not need.
-    #[error("{path} is not needed by the root")]
+    /// A path is not reachable from the root.
+    #[error("{path} is not reachable from the root")]
     Unreachable {
         /// The path.
         path: StorePath,
     },
-    /// The sizes add up to more than can be.
+    /// The total size overflows.
     #[error("the NAR sizes add up to more than 2^64 bytes")]
     SizeOverflow,
 }
@@ -161,7 +161,7 @@ impl Manifest {
     /// The reference that pins this closure.
     ///
     /// # Errors
-    /// Never for a manifest made by [`Manifest::new`], which has checked both conditions.
+    /// Never fails for a manifest from [`Manifest::new`], which has checked the root and the size.
     pub fn closure_ref(&self) -> Result<ClosureRef, ManifestError> {
         let root = self.find(&self.root).ok_or_else(|| ManifestError::NoRoot { root: self.root.clone() })?;
         Ok(ClosureRef {

@@ -7,7 +7,7 @@ use nix_derivation::NixHash;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// A SHA-256 of something; what of, the field that holds it says.
+/// A SHA-256 hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Sha256Hash(pub [u8; 32]);
 
@@ -19,7 +19,7 @@ impl Sha256Hash {
     }
 }
 
-/// A text that is not a SHA-256 in a form that Nix prints.
+/// A string that is not a SHA-256 hash in a format that Nix prints.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0:?} is not a SHA-256 hash: expected sha256-<base64>, or sha256: with base 32 or base 16")]
 pub struct HashError(String);
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_that_nix_prints_is_read() {
+    fn all_nix_hash_formats_parse() {
         // `nix hash file` of an empty file, in three forms.
         let empty = Sha256Hash::of(b"");
         for text in [
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn other_algorithms_and_lengths_are_refused() {
+    fn other_algorithms_and_lengths_are_rejected() {
         for text in
             ["", "sha256-", "sha256-AAAA", "sha1:da39a3ee5e6b4b0d3255bfef95601890afd80709", "sha512-AAAA"]
         {

@@ -1,11 +1,11 @@
-//! Identifiers: every one its own type, so that an epoch is never passed for a generation.
+//! Identifiers. Each has its own type, so that an epoch cannot be passed as a generation.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// Declares a counter: a `u64` with a meaning, ordered, shown as the number.
+/// Declares a counter: an ordered `u64` newtype that displays as its number.
 macro_rules! counter {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -16,7 +16,7 @@ macro_rules! counter {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The one after this.
+            /// The next value.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -32,28 +32,28 @@ macro_rules! counter {
 }
 
 counter!(
-    /// A member of the cluster, numbered from 1; never used again after the node is removed.
+    /// The ID of a node, from 1. It is never reused after the node is removed.
     NodeId
 );
 counter!(
-    /// How often a vm has been placed anew. Two hosts never run the same vm at the same epoch.
+    /// The number of a VM's placement. Two hosts never run the same VM at the same epoch.
     Epoch
 );
 counter!(
-    /// One (closure reference, spec) of a vm, numbered from 1.
+    /// The number of a VM's generation (a closure and a spec), from 1.
     GenerationNumber
 );
 counter!(
-    /// The index of the log entry that made a change; watchers resume from one.
+    /// The index of the log entry that made a change. Watchers resume from one.
     Revision
 );
 counter!(
-    /// A certificate of a node, counted over the whole cluster from 1: what is missing in the middle is
-    /// revoked, what is past the end is newer than who looks.
+    /// The serial number of a node certificate, counted across the cluster from 1. An unknown serial below the highest
+    /// is revoked, and one above it is newer than the local state.
     CertificateSerial
 );
 counter!(
-    /// Grows when a cluster is recovered or restored, so that messages from before are refused.
+    /// Increases when a cluster is recovered or restored, so that older messages are rejected.
     Incarnation
 );
 
@@ -99,7 +99,7 @@ macro_rules! random_id {
 }
 
 random_id!(
-    /// A cluster, drawn when it is initialised.
+    /// The random ID that a cluster gets when it is initialised.
     ClusterId
 );
 random_id!(
@@ -107,7 +107,7 @@ random_id!(
     DeploymentId
 );
 random_id!(
-    /// One mutating call; the same id applied twice changes the state once.
+    /// The idempotency key of a mutating request. The same ID changes the state only once.
     RequestId
 );
 random_id!(
@@ -115,11 +115,11 @@ random_id!(
     UploadId
 );
 random_id!(
-    /// One start of a daemon process; a report of an earlier one is refused.
+    /// One daemon process. Reports from an earlier process are rejected.
     DaemonId
 );
 
-/// A text that is not 32 lower-case hex digits.
+/// A string that is not 32 lower-case hex digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected 32 lower-case hex digits, got {0:?}")]
 pub struct IdError(String);
@@ -131,7 +131,7 @@ fn parse_hex(text: &str) -> Result<[u8; 16], IdError> {
     if decoded { Ok(id) } else { Err(IdError(text.to_owned())) }
 }
 
-/// Where an entry stands in the replicated log.
+/// The position of an entry in the replicated log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LogPosition {
     /// The term of the leader that proposed it.
@@ -159,14 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_random_id_reads_back_what_it_shows() {
+    fn random_id_round_trips() {
         let id = RequestId([0xab; 16]);
         assert_eq!(id.to_string().parse(), Ok(id));
         assert_eq!(serde_json::from_str::<RequestId>(&serde_json::to_string(&id).unwrap()).unwrap(), id);
     }
 
     #[test]
-    fn a_random_id_refuses_other_lengths_and_digits() {
+    fn random_id_rejects_other_lengths_and_digits() {
         for text in ["", "ab", &"ab".repeat(17), &"AB".repeat(16), &"zz".repeat(16), &"é".repeat(16)] {
             assert!(text.parse::<RequestId>().is_err(), "{text:?}");
         }

@@ -1,7 +1,7 @@
-//! What the daemon tells the holder of a host's lease, and what the holder tells whoever looks.
+//! The protocol between the daemon and the lease watchdog, and the watchdog's status file.
 //!
-//! The holder is a process of its own, so that a daemon that hangs cannot keep it from its duty. Orders are
-//! datagrams with an absolute instant of `CLOCK_BOOTTIME`: one that is late is not a longer lease.
+//! The watchdog is a separate process, so that a hung daemon cannot block it. Each message is a datagram with an
+//! absolute `CLOCK_BOOTTIME` deadline, so a delayed one does not extend the lease.
 
 use std::fmt;
 use std::num::ParseIntError;
@@ -9,38 +9,38 @@ use std::str::FromStr;
 
 use crate::Epoch;
 
-/// Where the holder listens.
+/// The lease watchdog's socket.
 pub const WATCHDOG_SOCKET: &str = "/run/blixard-lease/socket";
-/// Where the holder writes which lease it holds, and until when.
+/// The file in which the lease watchdog publishes its lease and deadline.
 pub const WATCHDOG_STATUS: &str = "/run/blixard-lease/status";
-/// The cgroup of everything that stops when the lease is over.
+/// The cgroup of all fenced VMs, which is killed when the lease expires.
 pub const FENCED_CGROUP: &str = "/sys/fs/cgroup/blixard.slice";
-/// The environment variable that says under which lease a unit was started.
+/// Environment variable: the lease under which a unit was started.
 pub const ENV_LEASE: &str = "BLIXARD_LEASE";
 
-/// Where a host says which epochs are over there: a file for each vm, named like its run unit, with the newest
-/// of them. Empty after a boot, when nothing runs.
+/// The directory of epoch tombstones. It has one file per VM, named like its run unit, with the newest epoch that has
+/// ended on this host. It is empty after a boot, when nothing runs.
 pub const EPOCHS_DIR: &str = "/run/blixard-epochs";
-/// The file there that is made when a lease is held for the first time: what was to start without one, while
-/// the machine was alone, does not start any more.
+/// A marker file in that directory, created when a lease is first held. It blocks pending starts without a lease, from
+/// when this was the only host.
 pub const EPOCHS_LEASED: &str = "leased";
 
-/// The newest epoch that is over, as the file says; it is written by [`Epoch`]'s `Display`.
+/// Parses an epoch tombstone, which is written with [`Epoch`]'s `Display`.
 ///
 /// # Errors
-/// When the text is no number: it is not taken for none.
+/// Fails if the text is not a number. A corrupt tombstone must not count as a missing one.
 pub fn epoch_over(mark: &str) -> Result<Epoch, ParseIntError> {
     mark.trim_end().parse().map(Epoch)
 }
 
-/// Under what a vm's program is executed.
+/// The condition under which a VM's program may execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartUnder {
-    /// Under this lease, if it is held then.
+    /// Only while this lease is held.
     Lease(LeaseName),
-    /// It goes on in a partition, and needs none.
+    /// It keeps running in a partition, and needs no lease.
     Kept,
-    /// The machine is alone and was never fenced.
+    /// Only while this is the single host and has never been fenced.
     Alone,
 }
 
@@ -54,7 +54,7 @@ impl fmt::Display for StartUnder {
     }
 }
 
-/// A text that is no [`StartUnder`].
+/// An invalid [`StartUnder`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected `lease=NAME`, `kept` or `alone`")]
 pub struct NoStartUnder;
@@ -74,7 +74,7 @@ impl FromStr for StartUnder {
     }
 }
 
-/// The name of a lease: each holder that begins has another one.
+/// The name of a lease. Each start of the lease watchdog uses a new one.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LeaseName(pub String);
 
@@ -84,18 +84,18 @@ impl fmt::Display for LeaseName {
     }
 }
 
-/// Until when everything may run.
+/// The deadline of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
     /// Until this instant of `CLOCK_BOOTTIME`, in milliseconds.
     At(u64),
-    /// Without an end: the host is the only one again.
+    /// No deadline, because the host is the only one again.
     Endless,
 }
 
 impl Until {
-    /// What holds after an order, if this held before. Orders may be late, so an instant is never taken
-    /// back by an earlier one; a lease that had no end gets one.
+    /// The deadline after receiving `order`. Messages can be delayed, so an earlier instant never replaces a later one.
+    /// A lease without a deadline does get one.
     #[must_use]
     pub const fn and_then(self, order: Self) -> Self {
         match (self, order) {
@@ -104,7 +104,7 @@ impl Until {
         }
     }
 
-    /// Whether it holds at this instant.
+    /// Whether the lease is valid at `now`.
     #[must_use]
     pub const fn holds_at(self, now: u64) -> bool {
         match self {
@@ -114,7 +114,7 @@ impl Until {
     }
 }
 
-/// A text that is no order.
+/// An invalid deadline message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected `until MILLISECONDS` or `endless`")]
 pub struct NoOrder;
@@ -140,12 +140,12 @@ impl FromStr for Until {
     }
 }
 
-/// Which lease a holder holds, as its status file says.
+/// The content of the lease watchdog's status file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchdogStatus {
-    /// The lease: another one after every lapse.
+    /// The lease name, which changes after every expiry.
     pub lease: String,
-    /// Until when.
+    /// Its deadline.
     pub until: Until,
 }
 
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_reads_back_as_it_was_and_nothing_else_is_one() {
+    fn deadline_round_trips_and_rejects_garbage() {
         for until in [Until::At(0), Until::At(u64::MAX), Until::Endless] {
             assert_eq!(until.to_string().parse(), Ok(until));
             let status = WatchdogStatus { lease: "7-1".to_owned(), until };
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn under_what_something_starts_reads_back_as_it_was() {
+    fn start_condition_round_trips() {
         let lease = StartUnder::Lease(LeaseName("kept".to_owned()));
         for under in [lease, StartUnder::Kept, StartUnder::Alone] {
             assert_eq!(under.to_string().parse(), Ok(under));
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_order_does_not_shorten_a_lease_and_one_without_an_end_gets_one() {
+    fn delayed_deadline_never_shortens_lease() {
         let (early, late) = (Until::At(5), Until::At(9));
         assert_eq!(late.and_then(early), late);
         assert_eq!(early.and_then(late), late);

@@ -1,7 +1,6 @@
-//! The words that every layer shares: ids, names, spec, closure references, unit names.
+//! Types that all layers share: IDs, names, the VM spec, closure references and unit names.
 //!
-//! Owns: plain data, its validation, and its one textual form. Refuses to know: I/O, async, time,
-//! randomness, and what anybody does with the data.
+//! This crate has plain data, its validation and its canonical text form. It uses no I/O, async, time or randomness.
 
 #![warn(missing_docs)]
 

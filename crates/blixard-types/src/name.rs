@@ -1,7 +1,7 @@
-//! Names that people choose: tenants, vms, nodes.
+//! User-chosen names of tenants, VMs, nodes and volumes.
 //!
-//! A name is a lower-case DNS label, because it becomes a host name, part of a unit name and of paths;
-//! so nothing that a shell, systemd or a file system treats specially can be in it.
+//! A name is a lower-case DNS label, because it becomes a host name and a part of unit names and paths. So it cannot
+//! contain anything that a shell, systemd or a file system treats specially.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::unit::{RunUnitName, UNIT_NAME_MAX};
 
-/// Longest name in bytes: a DNS label (RFC 1035 §2.3.4).
+/// Maximum length of a name in bytes: a DNS label (RFC 1035 §2.3.4).
 pub const NAME_MAX: usize = 63;
 
-/// Why a text is not a name.
+/// Why a string is not a valid name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Nothing there.
+    /// The string is empty.
     #[error("the {what} is empty")]
     Empty {
-        /// What the text should have named.
+        /// The kind of name.
         what: &'static str,
     },
     /// More than [`NAME_MAX`] bytes.
     #[error("the {what} has {length} bytes, at most {NAME_MAX} are allowed")]
     TooLong {
-        /// What the text should have named.
+        /// The kind of name.
         what: &'static str,
         /// Its length in bytes.
         length: usize,
@@ -36,24 +36,24 @@ pub enum NameError {
          letter or digit"
     )]
     Character {
-        /// What the text should have named.
+        /// The kind of name.
         what: &'static str,
         /// The text.
         text: String,
     },
-    /// Both parts are fine, but the unit name made of them is not.
+    /// Both parts are valid, but the unit name built from them is too long.
     #[error(
-        "the names {tenant}/{name} are too long together: each `-` takes four bytes of a unit name, \
-         which may have {UNIT_NAME_MAX}"
+        "the names {tenant}/{name} are too long together: a systemd unit name is limited to \
+         {UNIT_NAME_MAX} bytes, and each `-` takes four"
     )]
     UnitTooLong {
         /// The tenant.
         tenant: String,
-        /// The vm's name in it.
+        /// The VM's name.
         name: String,
     },
     /// More than one `/`.
-    #[error("{text:?} is not a vm: expected `name` or `tenant/name`")]
+    #[error("{text:?} is not a valid VM name: expected `name` or `tenant/name`")]
     Shape {
         /// The text.
         text: String,
@@ -121,36 +121,36 @@ macro_rules! name {
 }
 
 name!(
-    /// A namespace of vms, with quotas.
+    /// A namespace of VMs.
     TenantName,
     "tenant name"
 );
 name!(
-    /// A vm within its tenant.
+    /// The name of a VM within its tenant.
     VmName,
-    "vm name"
+    "VM name"
 );
 name!(
-    /// A machine in the cluster.
+    /// The name of a node.
     NodeName,
     "node name"
 );
 
 impl NodeName {
-    /// Whether it reads as a number, which other nodes have: no node should come with such a name. Clusters of before
-    /// may have some.
+    /// Whether the name is all digits, and so could be mistaken for a node ID. New nodes should not use such a name,
+    /// but older clusters may have some.
     pub fn is_number(&self) -> bool {
         self.0.bytes().all(|byte| byte.is_ascii_digit())
     }
 }
 
 name!(
-    /// A volume within its vm.
+    /// The name of a volume within its VM.
     VolumeName,
     "volume name"
 );
 
-/// The tenant of a vm that names none.
+/// The tenant of a VM that specifies none.
 pub const DEFAULT_TENANT: &str = "default";
 
 impl Default for TenantName {
@@ -159,7 +159,7 @@ impl Default for TenantName {
     }
 }
 
-/// A vm of the cluster: `tenant/name`, or `name` in the default tenant.
+/// The ID of a VM: `tenant/name`, or `name` in the default tenant.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VmId {
     tenant: TenantName,
@@ -170,7 +170,7 @@ impl VmId {
     /// Joins a tenant and a name.
     ///
     /// # Errors
-    /// When the unit names made of them would be longer than systemd allows.
+    /// Fails if the VM's unit names would be longer than systemd allows.
     pub fn new(tenant: TenantName, name: VmName) -> Result<Self, NameError> {
         let id = Self { tenant, name };
         if RunUnitName::of(&id).as_str().len() > UNIT_NAME_MAX {
@@ -224,12 +224,12 @@ impl<'de> Deserialize<'de> for VmId {
     }
 }
 
-/// A volume of a vm: `vm:volume`, with the vm as in [`VmId`].
+/// The ID of a volume: `vm:volume`, with the VM as in [`VmId`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VolumeId {
-    /// The vm.
+    /// The VM.
     pub vm: VmId,
-    /// The volume's name in it.
+    /// The volume's name within the VM.
     pub name: VolumeName,
 }
 

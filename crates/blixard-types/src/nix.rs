@@ -1,7 +1,7 @@
-//! Texts of Nix: how a text is written in its language, and what people call a derivation.
+//! Nix string literals and derivation names.
 
-/// A text as a string literal of the Nix language. Every `$` is escaped, which is more than needed and never wrong; a
-/// bare carriage return would be read as a newline.
+/// Quotes text as a Nix string literal. Every `$` is escaped, which is more than necessary but always correct. A
+/// carriage return is escaped because Nix would read it as a newline.
 pub fn nix_string(text: &str) -> String {
     let mut literal = String::with_capacity(text.len() + 2);
     literal.push('"');
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_strings_of_nix_and_never_code() {
+    fn string_literals_cannot_inject_code() {
         assert_eq!(nix_string("web"), r#""web""#);
         assert_eq!(nix_string(r#"a"; builtins.abort ""#), r#""a\"; builtins.abort \"""#);
         assert_eq!(nix_string("${evil}"), r#""\${evil}""#);
@@ -39,7 +39,7 @@ mod tests {
     }
 
     #[test]
-    fn a_derivation_is_called_as_it_is_without_its_hash() {
+    fn derivation_name_strips_hash_and_suffix() {
         let drv = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-run.drv";
         assert_eq!(derivation_name(drv), "microvm-run");
         assert_eq!(derivation_name("plain"), "plain");

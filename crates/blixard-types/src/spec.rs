@@ -1,8 +1,8 @@
-//! The spec of a vm: what its flake output says of it besides its closure (schema 1).
+//! The VM spec (schema 1): everything that a flake output declares about a VM, apart from its closure.
 //!
-//! Owns: the fields, their defaults, their limits, and the JSON schema. Keys are camelCase; sizes are
-//! whole MiB, durations whole milliseconds, and the key says which. An unknown key is refused, so that
-//! a typing mistake is never a silent default.
+//! This module defines the fields, their defaults and limits, and the JSON schema. Keys are camelCase. Sizes are whole
+//! MiB and durations whole milliseconds, as the key's suffix shows. Unknown keys are rejected, so that a typo never
+//! silently selects a default.
 
 mod account;
 mod claim;
@@ -27,77 +27,77 @@ pub use share::{Share, ShareProtocol, is_plain_directory};
 
 use crate::{Sha256Hash, TenantName, VolumeName};
 
-/// The schema number this program reads and writes.
+/// The schema version that this program reads and writes.
 pub const SPEC_SCHEMA: u32 = 1;
 
-/// What a flake says of a vm.
+/// The specification of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Spec {
-    /// The schema number: 1.
+    /// The schema version. Must be 1.
     #[schemars(range(min = 1, max = 1))]
     pub schema: u32,
-    /// The namespace the vm is in.
+    /// The namespace that the VM belongs to.
     #[serde(default)]
     pub tenant: TenantName,
-    /// Whether it runs for ever or to completion.
+    /// Whether the VM is a long-running service or a task that runs to completion.
     #[serde(default)]
     pub kind: VmKind,
-    /// What it needs of a host.
+    /// The CPUs and memory that the VM needs.
     pub resources: Resources,
-    /// The program its runner starts. Blixard cannot run guests under `crosvm` yet.
+    /// The hypervisor that the runner starts. `crosvm` is not supported yet.
     #[serde(default)]
     pub hypervisor: Hypervisor,
-    /// Whether it needs hardware virtualisation.
+    /// Whether the VM needs hardware virtualisation (KVM).
     #[serde(default)]
     pub kvm: KvmUse,
-    /// The runner tells systemd READY=1 when the guest is up.
+    /// Whether the runner sends READY=1 to systemd when the guest is up.
     #[serde(default)]
     pub notify: bool,
-    /// The runner has `bin/microvm-shutdown`.
+    /// Whether the runner has `bin/microvm-shutdown`, which shuts the guest down gracefully.
     #[serde(default)]
     pub can_shutdown: bool,
-    /// How long a graceful stop may take.
+    /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
     #[serde(default = "default_stop_timeout")]
     #[schemars(range(max = 3_600_000))]
     pub stop_timeout_ms: u64,
-    /// When it counts as healthy.
+    /// When the VM counts as healthy.
     #[serde(default)]
     pub health: Health,
-    /// How it is started again after an exit.
+    /// How the VM is restarted after it exits.
     #[serde(default)]
     pub restart: Restart,
-    /// Where it may run.
+    /// Which hosts the VM may run on.
     #[serde(default)]
     pub placement: Placement,
     /// How a new generation replaces the old one.
     #[serde(default)]
     pub update: Update,
-    /// The account its hypervisor runs under; one of its own if absent.
+    /// The account that runs the hypervisor. By default the VM gets a dedicated account.
     #[serde(default)]
     pub account: Option<Account>,
-    /// Its network interfaces.
+    /// The VM's network interfaces.
     #[serde(default)]
     pub interfaces: Vec<Interface>,
-    /// Its disks.
+    /// The VM's disks.
     #[serde(default)]
     pub volumes: Vec<Volume>,
-    /// Directories of the host that it sees.
+    /// Host directories to share with the guest.
     #[serde(default)]
     pub shares: Vec<Share>,
-    /// Its vsock context id, if it has one (0 to 2 are reserved).
+    /// The VM's vsock context ID, if it uses vsock. IDs 0 to 2 are reserved.
     #[serde(default)]
     #[schemars(range(min = 3))]
     pub vsock_cid: Option<u32>,
-    /// PCI devices of the host that it is handed, by their addresses there (`0000:01:00.0`). The host's configuration has to
-    /// name them (`devices`).
+    /// Host PCI devices to pass through, by address (`0000:01:00.0`). The host must list them in its `devices` setting.
     #[serde(default)]
     pub devices: Vec<String>,
-    /// Secrets by name. Each is a file on the host, below its directory of the tenant's credentials, and is handed over as
-    /// a systemd credential: `web/key`. Neither the spec nor anything else of the cluster has its content.
+    /// Secrets to pass to the VM as systemd credentials, by name. Each value is a path relative to the tenant's
+    /// credentials directory on the host, such as `web/key`. The content is never stored in the spec or the cluster
+    /// state.
     #[serde(default)]
     pub credentials: BTreeMap<String, String>,
-    /// What constraints and affinities of other vms match on.
+    /// Labels of the VM. The affinity and anti-affinity rules of VMs match on them.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
 }
@@ -106,28 +106,29 @@ const fn default_stop_timeout() -> u64 {
     30_000
 }
 
-/// Whether a vm runs for ever or to completion.
+/// Whether a VM runs indefinitely or to completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum VmKind {
-    /// Restarted on any exit.
+    /// Runs indefinitely, and is restarted whenever it exits.
     #[default]
     Service,
-    /// Runs to completion: it has succeeded once its runner has ended with status 0, and does not run again then.
+    /// Runs to completion. It succeeds when its runner exits with status 0, and is not run again.
     Task,
 }
 
-/// What a vm needs of a host.
+/// The resources that a VM needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Resources {
-    /// Virtual processors.
+    /// Number of virtual CPUs.
     #[schemars(range(min = 1, max = 1024))]
     pub vcpus: u32,
-    /// Memory of the guest in MiB.
+    /// Guest memory in MiB.
     #[schemars(range(min = 16, max = 16_777_216))]
     pub memory_mib: u64,
-    /// Memory of the hypervisor beside the guest's, in MiB. NixOS guests that are emulated or have more than 16 GiB get more than that by default.
+    /// Memory for the hypervisor in addition to the guest's, in MiB. NixOS guests that are emulated or have more than
+    /// 16 GiB get a higher default.
     #[serde(default = "default_overhead")]
     #[schemars(range(max = 65_536))]
     pub overhead_mib: u64,
@@ -152,31 +153,32 @@ pub enum Hypervisor {
     Alioth,
 }
 
-/// Whether a vm needs hardware virtualisation.
+/// Whether a VM needs hardware virtualisation (KVM).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum KvmUse {
-    /// Only a host where it works will do.
+    /// The VM only runs on hosts with KVM.
     Required,
-    /// Used where it works.
+    /// The VM uses KVM where it is available.
     #[default]
     Preferred,
-    /// Never used: the guest is emulated.
+    /// The VM never uses KVM. The guest is emulated.
     Unused,
 }
 
-/// How a vm is started again after an exit. A guest's reboot is an exit too.
+/// How a VM is restarted after it exits. A guest reboot counts as an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Restart {
-    /// Pause before each start; at least a second. That of a task is doubled with each failure in a row, up to five minutes.
+    /// Delay before each restart in milliseconds, at least 1000. For a task, it doubles with each consecutive failure,
+    /// up to five minutes.
     #[schemars(range(min = 1000, max = 3_600_000))]
     pub delay_ms: u64,
-    /// This many starts within `withinMs` are made; after that the vm has failed. A task is run this often until it has
-    /// failed for good, whenever that was; what was stopped or lost its host does not count.
+    /// Maximum number of starts within `withinMs`, after which the VM counts as failed. For a task, the maximum number
+    /// of failed attempts, with no time window. Runs that were stopped or lost their host do not count.
     #[schemars(range(min = 1, max = 1000))]
     pub burst: u32,
-    /// The window in which starts are counted.
+    /// The window in which starts are counted, in milliseconds.
     #[schemars(range(min = 1000, max = 86_400_000))]
     pub within_ms: u64,
 }
@@ -191,8 +193,8 @@ impl Default for Restart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Update {
-    /// Return to the newest generation before that was healthy when the new one does not become so in time, unless the two
-    /// have different volumes. Services only.
+    /// Roll back to the last healthy generation if the new one does not become healthy in time. This applies only to
+    /// services, and only if both generations have the same volumes.
     pub rollback: bool,
 }
 
@@ -214,7 +216,7 @@ impl Hypervisor {
         Self::Alioth,
     ];
 
-    /// Its name, as in a spec.
+    /// The name used in a spec.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -230,7 +232,7 @@ impl Hypervisor {
 }
 
 impl Spec {
-    /// A spec with nothing but its resources set.
+    /// A spec with these resources and defaults for everything else.
     #[must_use]
     pub fn minimal(vcpus: u32, memory_mib: u64) -> Self {
         Self {
@@ -258,30 +260,30 @@ impl Spec {
         }
     }
 
-    /// The one JSON text of this spec: every field of the first schema 1 written, later ones where they say
-    /// something, in the order of the schema.
+    /// The canonical JSON of this spec, in schema order. It has every field of the original schema 1, and later fields
+    /// only if they are set.
     ///
     /// # Errors
-    /// Never: a spec holds nothing that JSON cannot; the result is a `Result` because serde's is.
+    /// Never fails in practice, because JSON can represent every spec.
     pub fn to_canonical_json(&self) -> Result<String, serde_json::Error> {
         serde_json::to_string(self)
     }
 
-    /// Whether a host that is cut off goes on running it.
+    /// Whether the VM keeps running on a partitioned host.
     pub fn keeps_in_partition(&self) -> bool {
         self.placement.on_partition == OnPartition::Keep
     }
 
-    /// Its volumes of a kind, by name.
+    /// The volumes of one kind, with their names.
     pub fn volumes_of(&self, kind: VolumeKind) -> impl Iterator<Item = (VolumeName, &Volume)> {
         let of_kind = self.volumes.iter().filter(move |volume| volume.kind == kind);
         of_kind.filter_map(|volume| Some((volume.volume_name()?, volume)))
     }
 
-    /// What identifies this spec by content: the hash of its canonical JSON.
+    /// The hash of the canonical JSON, which identifies the spec by content.
     ///
     /// # Errors
-    /// As [`Spec::to_canonical_json`].
+    /// See [`Spec::to_canonical_json`].
     pub fn digest(&self) -> Result<Sha256Hash, serde_json::Error> {
         Ok(Sha256Hash::of(self.to_canonical_json()?.as_bytes()))
     }

@@ -1,11 +1,11 @@
-//! Names of garbage collector roots: what keeps which path.
+//! Names of Nix GC roots.
 //!
 //! ```text
 //! builds/<deployment>/<tenant>/<name>    by the builder, before the deployment is proposed
 //! vms/<tenant>/<name>/<generation>       by the host, before the generation is started
-//! uploads/<upload>/<path>                by the builder, for as long as the upload's call lasts
+//! uploads/<upload>/<path>                by the builder, for the duration of the upload call
 //! ```
-//! Owns: the folders and their forms. Refuses to know: when a root is made or removed.
+//! Out of scope: when a root is created or removed.
 
 use blixard_types::{DeploymentId, GenerationNumber, StorePath, UploadId, VmId};
 
@@ -15,39 +15,39 @@ const BUILDS: &str = "builds";
 const VMS: &str = "vms";
 const UPLOADS: &str = "uploads";
 
-/// The builder's root of what a deployment built for a vm.
+/// The builder's root for what a deployment built for a VM.
 #[must_use]
 pub fn build_root(deployment: DeploymentId, vm: &VmId) -> RootName {
     RootName(format!("{BUILDS}/{deployment}/{}/{}", vm.tenant(), vm.name()))
 }
 
-/// The deployment and vm of a builder's root.
+/// Parses the deployment and VM from a builder's root.
 #[must_use]
 pub fn build_of(root: &RootName) -> Option<(DeploymentId, VmId)> {
     let (deployment, vm) = root.0.strip_prefix(BUILDS)?.strip_prefix('/')?.split_once('/')?;
     Some((deployment.parse().ok()?, vm.parse().ok()?))
 }
 
-/// The host's root of a generation.
+/// The host's root for a generation.
 #[must_use]
 pub fn generation_root(vm: &VmId, generation: GenerationNumber) -> RootName {
     RootName(format!("{VMS}/{}/{}/{generation}", vm.tenant(), vm.name()))
 }
 
-/// The vm and generation of a host's root.
+/// Parses the VM and generation from a host's root.
 #[must_use]
 pub fn generation_of(root: &RootName) -> Option<(VmId, GenerationNumber)> {
     let (vm, generation) = root.0.strip_prefix(VMS)?.strip_prefix('/')?.rsplit_once('/')?;
     Some((vm.parse().ok()?, GenerationNumber(generation.parse().ok()?)))
 }
 
-/// The root of a source that a caller needs.
+/// The root for an uploaded source.
 #[must_use]
 pub fn upload_root(upload: UploadId, path: &StorePath) -> RootName {
     RootName(format!("{UPLOADS}/{upload}/{}", path.basename()))
 }
 
-/// The upload of such a root.
+/// Parses the upload from an upload root.
 #[must_use]
 pub fn upload_of(root: &RootName) -> Option<UploadId> {
     let (upload, _) = root.0.strip_prefix(UPLOADS)?.strip_prefix('/')?.split_once('/')?;
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hosts_root_leads_back_to_its_vm_and_generation() {
+    fn generation_root_round_trips() {
         let vm: VmId = "tenant/web".parse().unwrap();
         let root = generation_root(&vm, GenerationNumber(12));
         assert_eq!(root.0, "vms/tenant/web/12");
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_builders_root_leads_back_to_its_deployment_and_vm() {
+    fn build_root_round_trips() {
         let (vm, deployment) = ("tenant/web".parse::<VmId>().unwrap(), DeploymentId([7; 16]));
         let root = build_root(deployment, &vm);
         assert_eq!(root.0, format!("builds/{deployment}/tenant/web"));
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_root_of_a_source_leads_back_to_its_upload() {
+    fn upload_root_round_trips() {
         let path = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source".parse().unwrap();
         let root = upload_root(UploadId([7; 16]), &path);
         assert_eq!(root.0, format!("uploads/{}/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source", "07".repeat(16)));

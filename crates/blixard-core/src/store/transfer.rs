@@ -1,14 +1,14 @@
-//! A closure on its way: which path is asked of which peer next.
+//! Schedules a closure transfer: which path to request from which peer next.
 //!
 //! ```text
-//!        ask                    landed
-//! open ──────▶ asked of a peer ────────▶ landed
+//!        ask                        landed
+//! open ──────▶ requested of a peer ────────▶ received
 //!   ▲               │
-//!   └── its peer has parted: broken, or caught with other bytes than the manifest says
+//!   └── the peer failed, or sent data that does not match the manifest
 //! ```
-//! Owns: the queue that all peers share (largest first, so that no large path is left for the end), how
-//! much is asked of a peer ahead of what it has sent, when a peer is tried again and when it is dropped.
-//! Refuses to know: how anything is sent, checked or stored.
+//! All peers share one queue, largest path first, so that no large path is left for the end. This module also sets each
+//! peer's request window, and decides when a peer is retried or dropped. Out of scope: sending, verifying and storing
+//! data.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,57 +20,56 @@ use crate::ports::BootMillis;
 use crate::ports::nix::RootName;
 use crate::store::disk_reserve::Space;
 
-/// Bytes that a peer is asked for ahead of what it has sent: enough for 1 Gbit/s at 60 ms.
+/// Maximum outstanding bytes per peer: enough for 1 Gbit/s at 60 ms.
 pub const WINDOW_BYTES: u64 = 8 << 20;
-/// Paths that a peer is asked for ahead: enough for small ones to fill a connection at 20 ms.
+/// Maximum outstanding paths per peer: enough for small paths to fill a connection at 20 ms.
 pub const WINDOW_PATHS: usize = 512;
-/// How often in a row a peer may break without having delivered a path.
+/// Number of consecutive failures, without a delivered path, after which a peer is dropped.
 const TRIES: u32 = 4;
-/// Pause before a peer is tried again, times the tries so far.
+/// Delay before a peer is retried, multiplied by its number of failures.
 const PAUSE_MS: u64 = 500;
-/// What a path takes beside its NAR's bytes, about: blocks that are not full, folders.
+/// Estimated disk overhead per path, for partial blocks and directories.
 const PATH_BYTES: u64 = 8 << 10;
 
-/// A path, by its place in the manifest.
+/// The index of a path in the manifest.
 pub type PathIndex = u32;
 
-/// A peer, by its place in the list of those that may have the closure.
+/// The index of a peer in the list of sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PeerIndex(pub usize);
 
-/// Why a peer serves no longer.
+/// Why a peer stopped serving.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerFault {
     /// The connection failed, or the peer cannot serve the closure now.
     #[error("{0}")]
     Broken(String),
-    /// It has sent something else than the closure's reference pins. It is not asked again.
-    #[error("sent something else than was asked for: {0}")]
+    /// It sent data that does not match the closure reference. It is not retried.
+    #[error("sent invalid data: {0}")]
     Lied(String),
 }
 
-/// What becomes of a peer that has parted.
+/// What happens to a peer after a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerRetry {
-    /// It is tried again after this pause.
+    /// It is retried after this delay.
     Again {
-        /// In milliseconds.
         after_ms: u64,
     },
-    /// It is not asked again in this transfer.
+    /// It is not used again in this transfer.
     Dropped,
 }
 
-/// What to do about a peer that could be asked for more.
+/// The next request for a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ask {
-    /// Ask it for this path.
+    /// Request this path.
     Path(PathIndex),
-    /// Enough has been asked of it: wait for what it sends.
+    /// The peer's window is full. Wait for its data.
     Full,
-    /// Others have been asked for all that is left; if one of them fails there may be more.
+    /// All remaining paths are requested from other peers. If one of them fails, there may be more.
     Nothing,
-    /// Everything has landed.
+    /// All paths have been received.
     Done,
 }
 
@@ -84,12 +83,12 @@ pub struct Transfer {
     progress: Progress,
 }
 
-/// How far a transfer has come.
+/// The progress of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Paths that have landed, and of how many.
+    /// Paths received, and in total.
     pub paths: (u64, u64),
-    /// Bytes of their NARs, and of how many.
+    /// NAR bytes received, and in total.
     pub bytes: (u64, u64),
 }
 
@@ -110,7 +109,7 @@ struct Peer {
 }
 
 impl Transfer {
-    /// A transfer of these paths (with the sizes of their NARs) from this many peers.
+    /// A transfer of these paths, with their NAR sizes, from `peers` peers.
     #[must_use]
     pub fn new(missing: impl IntoIterator<Item = (PathIndex, u64)>, peers: usize) -> Self {
         let sizes: BTreeMap<PathIndex, u64> = missing.into_iter().collect();
@@ -119,22 +118,21 @@ impl Transfer {
         Self { sizes, open, landed: BTreeSet::new(), peers: vec![Peer::default(); peers], progress }
     }
 
-    /// How far it has come.
     pub fn progress(&self) -> Progress {
         self.progress
     }
 
-    /// Whether everything has landed.
+    /// Whether all paths have been received.
     pub fn is_done(&self) -> bool {
         self.progress.paths.0 == self.progress.paths.1
     }
 
-    /// Whether a peer that asks now gets something else than [`Ask::Nothing`].
+    /// Whether there are open paths, or the transfer is done.
     pub fn has_work(&self) -> bool {
         self.is_done() || !self.open.is_empty()
     }
 
-    /// What to ask of a peer next; what it gives counts as asked.
+    /// Picks the next path for a peer, and marks it as requested.
     pub fn ask(&mut self, peer: PeerIndex) -> Ask {
         if self.is_done() {
             return Ask::Done;
@@ -146,7 +144,7 @@ impl Transfer {
         let Some(&(Reverse(size), path)) = self.open.first() else {
             return Ask::Nothing;
         };
-        // One path may be larger than the window; it is asked for when nothing else is.
+        // A path may be larger than the window. It is requested when nothing else is outstanding.
         let fits = state.asked.len() < window_paths && state.asked_bytes + size <= window_bytes;
         if !fits && !state.asked.is_empty() {
             return Ask::Full;
@@ -157,8 +155,8 @@ impl Transfer {
         Ask::Path(path)
     }
 
-    /// How many paths and bytes a peer is asked for ahead: what fills its connection, but never more than
-    /// its share of the whole, or the first to connect would be asked for all of a small closure.
+    /// A peer's window in paths and bytes. It fills the connection, but is capped at the peer's share of the total.
+    /// Otherwise the first peer to connect would get all of a small closure.
     fn window(&self) -> (usize, u64) {
         let peers = self.peers.iter().filter(|peer| peer.dropped.is_none()).count().max(1);
         let paths = self.sizes.len().div_ceil(peers).min(WINDOW_PATHS);
@@ -166,8 +164,8 @@ impl Transfer {
         (paths, bytes)
     }
 
-    /// A path has landed; that speaks for the peer that has delivered it. Should it have been asked of
-    /// another peer meanwhile, or be open again, it is not needed there any more.
+    /// Records a received path, and resets the peer's failure count. If the path was reopened or requested from another
+    /// peer meanwhile, that is withdrawn.
     pub fn landed(&mut self, peer: PeerIndex, path: PathIndex) {
         let Some(&size) = self.sizes.get(&path) else { return };
         if !self.landed.insert(path) {
@@ -186,7 +184,7 @@ impl Transfer {
         self.progress.bytes.0 += size;
     }
 
-    /// A peer has parted: what it was asked for is open again.
+    /// Records a peer's fault, and reopens the paths that were requested from it.
     pub fn parted(&mut self, peer: PeerIndex, fault: PeerFault) -> PeerRetry {
         let Some(state) = self.peers.get_mut(peer.0) else { return PeerRetry::Dropped };
         for path in std::mem::take(&mut state.asked) {
@@ -202,7 +200,7 @@ impl Transfer {
         PeerRetry::Again { after_ms: PAUSE_MS * u64::from(state.broken) }
     }
 
-    /// If no peer is left: why each was dropped.
+    /// If every peer was dropped before the transfer finished, returns their faults.
     pub fn all_peers_failed(&self) -> Option<Vec<(PeerIndex, PeerFault)>> {
         let faults = self.peers.iter().enumerate();
         let faults = faults.map(|(index, peer)| Some((PeerIndex(index), peer.dropped.clone()?)));
@@ -213,18 +211,18 @@ impl Transfer {
 /// A closure does not fit into the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "it does not fit: {paths} paths with {} MiB are missing, which takes {} MiB with a reserve, and {} MiB are \
-     free in the store; `blixard gc` makes room",
+    "not enough space in the Nix store: {} with {} MiB must be fetched, which needs {} MiB including the \
+     reserve, but {} MiB are free; run `blixard gc` to free space",
     mib(*.missing), mib(*.needed), mib(*.free)
 )]
 pub struct InsufficientCapacity {
-    /// Paths that are missing.
+    /// Number of missing paths.
     pub paths: u64,
-    /// Bytes of their NARs.
+    /// Total size of their NARs in bytes.
     pub missing: u64,
-    /// What that takes.
+    /// Bytes needed, including overhead and the reserve.
     pub needed: u64,
-    /// What is free.
+    /// Free bytes.
     pub free: u64,
 }
 
@@ -232,10 +230,10 @@ fn mib(bytes: u64) -> u64 {
     bytes.div_ceil(1 << 20)
 }
 
-/// Whether so much fits into the store.
+/// Checks that the missing paths fit into the store.
 ///
 /// # Errors
-/// With the numbers.
+/// Returns the needed and the free space.
 pub fn check_capacity(paths: u64, missing: u64, store: Space) -> Result<(), InsufficientCapacity> {
     if paths == 0 {
         return Ok(());
@@ -252,29 +250,28 @@ pub fn check_capacity(paths: u64, missing: u64, store: Space) -> Result<(), Insu
     })
 }
 
-/// Whether a closure may be served to a peer: only one that a root of ours keeps, so that it is a
-/// generation's, and cannot be collected before it is sent.
+/// Whether a closure may be served to a peer. It must have a Blixard GC root, so that it belongs to a generation and
+/// cannot be garbage collected while it is sent.
 #[must_use]
 pub fn may_serve(roots: &[(RootName, StorePath)], closure: &StorePath) -> bool {
     roots.iter().any(|(_, path)| path == closure)
 }
 
-/// Keeps to a rate: how long to wait before so many more bytes.
+/// A rate limiter without bursts.
 #[derive(Debug, Clone)]
 pub struct Pace {
     bytes_per_s: u64,
-    /// When all that was allowed so far is through, in microseconds of the boot clock.
+    /// When the bytes allowed so far will have been sent, in microseconds of the boot clock.
     through_us: u64,
 }
 
 impl Pace {
-    /// A pace of so many bytes a second.
     #[must_use]
     pub fn new(bytes_per_s: u64) -> Self {
         Self { bytes_per_s: bytes_per_s.max(1), through_us: 0 }
     }
 
-    /// Takes so many bytes, and gives how many milliseconds to wait for that.
+    /// Accounts for `bytes`, and returns how many milliseconds to wait before sending them.
     pub fn take(&mut self, bytes: u64, now: BootMillis) -> u64 {
         let now_us = now.0.saturating_mul(1000);
         let cost_us = u128::from(bytes) * 1_000_000 / u128::from(self.bytes_per_s);

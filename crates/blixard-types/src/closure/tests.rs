@@ -22,7 +22,7 @@ fn golden() -> (StorePath, Vec<PathRecord>) {
 }
 
 #[test]
-fn the_digest_of_the_golden_closure_never_changes() {
+fn golden_closure_digest_is_stable() {
     let (root, records) = golden();
     let reference = Manifest::new(root, records).unwrap().closure_ref().unwrap();
     insta::assert_snapshot!(serde_json::to_string_pretty(&reference).unwrap(), @r#"
@@ -37,8 +37,8 @@ fn the_digest_of_the_golden_closure_never_changes() {
 }
 
 #[test]
-fn the_digest_is_the_hash_of_the_written_format() {
-    // The same bytes put together by hand, so that the format is pinned and not only the code.
+fn digest_matches_documented_format() {
+    // The bytes are assembled independently, so that the test pins the format and not just the code.
     let (root, records) = golden();
     let mut bytes = b"blixard-closure-v1\0".to_vec();
     let number = |bytes: &mut Vec<u8>, n: u64| bytes.extend(n.to_le_bytes());
@@ -64,7 +64,7 @@ fn the_digest_is_the_hash_of_the_written_format() {
 }
 
 #[test]
-fn the_order_of_the_records_does_not_matter_and_every_field_does() {
+fn digest_covers_every_field_but_not_order() {
     let (root, records) = golden();
     let digest = |records: Vec<PathRecord>| Manifest::new(root.clone(), records).unwrap().digest();
     let original = digest(records.clone());
@@ -82,7 +82,7 @@ fn the_order_of_the_records_does_not_matter_and_every_field_does() {
 }
 
 #[test]
-fn records_that_are_not_exactly_the_closure_are_refused() {
+fn records_must_be_exactly_the_closure() {
     let (root, records) = golden();
     let refuse = |records: Vec<PathRecord>| Manifest::new(root.clone(), records).unwrap_err();
 
@@ -102,7 +102,7 @@ fn records_that_are_not_exactly_the_closure_are_refused() {
 }
 
 #[test]
-fn a_reference_stays_small_with_the_longest_store_path() {
+fn reference_stays_small_with_longest_path() {
     let root = path('a', &"n".repeat(211));
     let reference = Manifest::new(root.clone(), vec![record(&root, &[])]).unwrap().closure_ref().unwrap();
     assert!(serde_json::to_vec(&reference).unwrap().len() < 600);

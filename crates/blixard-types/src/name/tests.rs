@@ -1,14 +1,14 @@
 use super::*;
 
 #[test]
-fn a_vm_without_a_tenant_is_in_the_default_one() {
+fn vm_without_tenant_uses_default_tenant() {
     let id: VmId = "web".parse().unwrap();
     assert_eq!(id.to_string(), "default/web");
     assert_eq!("default/web".parse::<VmId>().unwrap(), id);
 }
 
 #[test]
-fn names_that_a_shell_a_path_or_systemd_would_read_are_refused() {
+fn names_with_special_characters_are_rejected() {
     let long = "a".repeat(64);
     let huge = "a".repeat(300);
     let bad = [
@@ -44,17 +44,17 @@ fn names_that_a_shell_a_path_or_systemd_would_read_are_refused() {
 }
 
 #[test]
-fn a_refusal_says_what_and_why() {
-    let say = |text: &str| text.parse::<VmId>().unwrap_err().to_string();
-    insta::assert_snapshot!(say("Web"), @r#"the vm name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
-    insta::assert_snapshot!(say(""), @"the vm name is empty");
-    insta::assert_snapshot!(say("/web"), @"the tenant name is empty");
-    insta::assert_snapshot!(say("a/b/c"), @r#""a/b/c" is not a vm: expected `name` or `tenant/name`"#);
-    insta::assert_snapshot!(say(&"a".repeat(64)), @"the vm name has 64 bytes, at most 63 are allowed");
+fn name_errors_state_kind_and_problem() {
+    let error_of = |text: &str| text.parse::<VmId>().unwrap_err().to_string();
+    insta::assert_snapshot!(error_of("Web"), @r#"the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
+    insta::assert_snapshot!(error_of(""), @"the VM name is empty");
+    insta::assert_snapshot!(error_of("/web"), @"the tenant name is empty");
+    insta::assert_snapshot!(error_of("a/b/c"), @r#""a/b/c" is not a valid VM name: expected `name` or `tenant/name`"#);
+    insta::assert_snapshot!(error_of(&"a".repeat(64)), @"the VM name has 64 bytes, at most 63 are allowed");
 }
 
 #[test]
-fn a_vm_whose_unit_name_would_be_too_long_is_refused() {
+fn overlong_unit_name_is_rejected() {
     let dashes = format!("a{}b", "-".repeat(60));
     let error = format!("{dashes}/web").parse::<VmId>().unwrap_err();
     assert!(matches!(error, NameError::UnitTooLong { .. }), "{error}");
@@ -63,7 +63,7 @@ fn a_vm_whose_unit_name_would_be_too_long_is_refused() {
 }
 
 #[test]
-fn a_volume_is_named_in_its_vm() {
+fn volume_id_round_trips() {
     let id: VolumeId = "db:data".parse().unwrap();
     assert_eq!(id.to_string(), "default/db:data");
     assert_eq!("default/db:data".parse::<VolumeId>().unwrap(), id);

@@ -1,31 +1,31 @@
-//! The account that a hypervisor runs under: one that its spec names, or one of its own.
+//! The account that runs a hypervisor: one named in the spec, or a dedicated one.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A user and a group of the host, by name. Both must be there: a vm whose account is missing fails to start.
+/// A user and a group on the host. The VM fails to start if either does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Account {
-    /// The user.
+    /// The user name.
     #[schemars(regex(pattern = r"^[a-z_][a-z0-9_-]{0,30}$"))]
     pub user: String,
-    /// Its group.
+    /// The group name.
     #[schemars(regex(pattern = r"^[a-z_][a-z0-9_-]{0,30}$"))]
     pub group: String,
 }
 
-/// A user or a group that a host does not have.
+/// A user or group that does not exist on a host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no {what} {name} on this host")]
 pub struct NoAccount {
-    /// User or group.
+    /// "user" or "group".
     pub what: &'static str,
     /// Its name.
     pub name: String,
 }
 
-/// The number that a name has in `/etc/passwd` or `/etc/group`: `name:x:number:…`.
+/// Looks up the ID of a name in `/etc/passwd` or `/etc/group` (`name:x:id:…`).
 fn number_in(text: &str, name: &str) -> Option<u32> {
     text.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -35,7 +35,7 @@ fn number_in(text: &str, name: &str) -> Option<u32> {
 }
 
 impl Account {
-    /// Whether a text is the name of an account: what useradd makes, and no number, specifier or option.
+    /// Whether `text` is a name that useradd accepts, and so not a number, systemd specifier or option.
     pub(super) fn is_name(text: &str) -> bool {
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"_-".contains(&byte);
         text.len() <= 31
@@ -43,16 +43,16 @@ impl Account {
             && text.bytes().all(plain)
     }
 
-    /// Whether a name is kept for accounts that vms have of their own.
+    /// Whether a name is reserved for dedicated VM accounts.
     pub(super) fn is_reserved(name: &str) -> bool {
         name.starts_with(OwnNumber::PREFIX)
     }
 
-    /// The numbers of the user and of the group, by what is in `/etc/passwd` and `/etc/group`. An account of a vm's
-    /// own is in neither, and has its numbers all the same.
+    /// The UID and GID, given the content of `/etc/passwd` and `/etc/group`. A dedicated VM account is in neither file,
+    /// and gets its IDs from its name.
     ///
     /// # Errors
-    /// When one of them is not there.
+    /// Fails if the user or the group does not exist.
     pub fn numbers(&self, users: &str, groups: &str) -> Result<(u32, u32), NoAccount> {
         if let Some(own) = OwnNumber::of(self) {
             return Ok((own.uid(), own.uid()));
@@ -64,44 +64,44 @@ impl Account {
     }
 }
 
-/// Which account of a host is one vm's own.
+/// The index of a dedicated VM account on a host.
 ///
-/// They are the last 65536 numbers of those that systemd leaves to containers (systemd's `UIDS-GIDS.md`), which nobody
-/// else takes once the first is known to the host as somebody's, and whose words journald keeps in the system's
-/// journal. Other free numbers get a journal each.
+/// These accounts use the last 65536 UIDs of the range that systemd reserves for containers (systemd's `UIDS-GIDS.md`).
+/// Other allocators skip the block once its first UID is registered. journald stores the logs of this range in the
+/// system journal, whereas other free UIDs would each get their own journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OwnNumber(u16);
 
 impl OwnNumber {
-    /// The first number of the block, which says that it is taken, and is no vm's.
+    /// The first UID of the block. It marks the block as taken, and belongs to no VM.
     pub const BLOCK: u32 = 0x6FFF_0000;
-    /// How many there are for vms. The last of the block are left: they mean "nobody".
+    /// Number of accounts. The last UIDs of the block are skipped, because they are the overflow IDs.
     pub const COUNT: u16 = 65_533;
-    /// What the names of all of them begin with.
+    /// The prefix of all these account names.
     pub const PREFIX: &str = "blixard-vm";
-    /// Where a host is told of each, in `<uid>.user`: the file is there for as long as the vm may run.
+    /// The directory of their user records, `<uid>.user`. A record exists while its VM may run.
     pub const RECORDS: &str = "/run/userdb";
 
-    /// The one after so many others; after the last comes the first.
+    /// The account at the zero-based position `others`, wrapping around.
     #[must_use]
     pub const fn after(others: u16) -> Self {
         Self(others % Self::COUNT + 1)
     }
 
-    /// The one after this.
+    /// The next account, wrapping around.
     #[must_use]
     pub const fn next(self) -> Self {
         Self::after(self.0)
     }
 
-    /// The one whose user has this number.
+    /// The account with this UID.
     #[must_use]
     pub fn of_uid(uid: u32) -> Option<Self> {
         let number = u16::try_from(uid.checked_sub(Self::BLOCK)?).ok()?;
         (1..=Self::COUNT).contains(&number).then_some(Self(number))
     }
 
-    /// The one of an account, if that is a vm's own.
+    /// The index of an account, if it is a dedicated VM account.
     #[must_use]
     pub fn of(account: &Account) -> Option<Self> {
         let number = account.user.strip_prefix(Self::PREFIX)?.strip_prefix('-')?.parse().ok()?;
@@ -109,13 +109,13 @@ impl OwnNumber {
         (own.account() == *account).then_some(own)
     }
 
-    /// The number of its user and of its group.
+    /// Its UID, which is also its GID.
     #[must_use]
     pub fn uid(self) -> u32 {
         Self::BLOCK + u32::from(self.0)
     }
 
-    /// Its user and its group, which have the same name.
+    /// Its user and group, which have the same name.
     #[must_use]
     pub fn account(self) -> Account {
         let name = format!("{}-{}", Self::PREFIX, self.0);
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_account_of_a_vms_own_tells_its_number_and_no_other_does() {
+    fn dedicated_account_round_trips_through_name_and_uid() {
         for own in [OwnNumber::after(0), OwnNumber::after(OwnNumber::COUNT - 1)] {
             assert_eq!(OwnNumber::of(&own.account()), Some(own));
             assert_eq!(OwnNumber::of_uid(own.uid()), Some(own));
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_found_by_the_whole_name_and_what_is_missing_is_named() {
+    fn lookup_matches_whole_name_and_reports_missing() {
         let users =
             "root:x:0:0:root:/root:/bin/sh\nmicrovm-x:x:7:7::/:/bin/sh\nmicrovm:x:995:107::/:/bin/sh\n";
         let numbers = |user: &str, group: &str| {

@@ -228,13 +228,22 @@ impl Capacity {
 
 /// A resource of which a host has too little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("needs {}, {free} free")]
+#[error("needs {}, {free} free", self.amount())]
 pub struct Shortage {
     pub resource: Resource,
     /// How much the VM needs.
     pub needed: u64,
     /// How much is free.
     pub free: u64,
+}
+
+impl Shortage {
+    fn amount(&self) -> String {
+        match self.resource {
+            Resource::Vcpus => blixard_types::text::count(self.needed, "vCPU"),
+            Resource::MemoryMib | Resource::DiskMib => format!("{} {}", self.needed, self.resource),
+        }
+    }
 }
 
 /// A host resource that VMs use.
@@ -249,7 +258,7 @@ impl std::fmt::Display for Resource {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(match self {
             Self::MemoryMib => "MiB of memory",
-            Self::Vcpus => "vcpus",
+            Self::Vcpus => "vCPUs",
             Self::DiskMib => "MiB of disk",
         })
     }

@@ -10,7 +10,7 @@ fn broken() -> PeerFault {
 }
 
 #[test]
-fn the_largest_path_is_asked_for_first_and_each_of_one_peer_only() {
+fn largest_path_is_requested_first_from_one_peer() {
     let mut transfer = Transfer::new([(0, 10), (1, 30), (2, 20)], 2);
     assert_eq!(transfer.ask(A), Ask::Path(1));
     assert_eq!(transfer.ask(B), Ask::Path(2));
@@ -19,7 +19,7 @@ fn the_largest_path_is_asked_for_first_and_each_of_one_peer_only() {
 }
 
 #[test]
-fn no_more_is_asked_ahead_than_the_window_but_one_path_always_is() {
+fn window_limits_requests_but_allows_one_path() {
     let mut transfer = Transfer::new([(0, WINDOW_BYTES * 3), (1, WINDOW_BYTES), (2, 1)], 1);
     assert_eq!(transfer.ask(A), Ask::Path(0));
     assert_eq!(transfer.ask(A), Ask::Full);
@@ -35,7 +35,7 @@ fn no_more_is_asked_ahead_than_the_window_but_one_path_always_is() {
 }
 
 #[test]
-fn a_closure_that_one_could_bring_is_shared_by_all_peers_until_one_is_dropped() {
+fn small_closure_is_shared_between_remaining_peers() {
     let mut transfer = Transfer::new((0..12).map(|path| (path, 1 << 18)), 2);
     let ask_all = |transfer: &mut Transfer, peer| {
         std::iter::from_fn(|| matches!(transfer.ask(peer), Ask::Path(_)).then_some(())).count()
@@ -47,7 +47,7 @@ fn a_closure_that_one_could_bring_is_shared_by_all_peers_until_one_is_dropped() 
 }
 
 #[test]
-fn what_was_asked_of_a_peer_that_parts_is_asked_of_another() {
+fn paths_of_failed_peer_go_to_another() {
     let mut transfer = Transfer::new([(0, 10), (1, 30)], 2);
     assert_eq!((transfer.ask(A), transfer.ask(B)), (Ask::Path(1), Ask::Path(0)));
     assert_eq!(transfer.ask(B), Ask::Nothing);
@@ -60,7 +60,7 @@ fn what_was_asked_of_a_peer_that_parts_is_asked_of_another() {
 }
 
 #[test]
-fn a_peer_that_lies_is_never_asked_again() {
+fn peer_with_invalid_data_is_dropped() {
     let mut transfer = Transfer::new([(0, 10)], 2);
     transfer.ask(A);
     let lie = PeerFault::Lied("another hash".to_owned());
@@ -73,7 +73,7 @@ fn a_peer_that_lies_is_never_asked_again() {
 }
 
 #[test]
-fn a_peer_that_breaks_without_delivering_is_dropped_and_one_that_delivers_is_not() {
+fn peer_is_dropped_only_after_consecutive_failures() {
     let mut transfer = Transfer::new((0..20).map(|path| (path, 1)), 1);
     for _ in 0..10 {
         let Ask::Path(path) = transfer.ask(A) else { panic!("nothing to ask for") };
@@ -89,12 +89,12 @@ fn a_peer_that_breaks_without_delivering_is_dropped_and_one_that_delivers_is_not
 }
 
 #[test]
-fn a_path_lands_once_and_is_then_asked_of_nobody_whoever_brought_it() {
+fn received_path_counts_once() {
     let mut transfer = Transfer::new([(0, 10), (1, 5)], 2);
     transfer.ask(A);
     transfer.parted(A, broken());
     assert_eq!(transfer.ask(B), Ask::Path(0));
-    // The first peer's bytes were on their way when it broke.
+    // The first peer's data was in flight when it failed.
     transfer.landed(A, 0);
     transfer.landed(B, 0);
     transfer.landed(B, 7);
@@ -104,7 +104,7 @@ fn a_path_lands_once_and_is_then_asked_of_nobody_whoever_brought_it() {
 }
 
 #[test]
-fn nothing_missing_is_done_and_fits_anywhere() {
+fn empty_transfer_is_done_and_needs_no_space() {
     let mut transfer = Transfer::new([], 0);
     assert_eq!(transfer.ask(A), Ask::Done);
     assert_eq!(transfer.all_peers_failed(), None);
@@ -112,24 +112,24 @@ fn nothing_missing_is_done_and_fits_anywhere() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_with_the_numbers() {
+fn capacity_error_reports_sizes() {
     let free = |mib: u64| Space { whole: 100 << 30, free: mib << 20 };
     assert_eq!(check_capacity(2, 100 << 20, free(2149)), Ok(()));
     let refused = check_capacity(2, 100 << 20, free(2148)).unwrap_err();
     assert_eq!((refused.paths, refused.missing, refused.free), (2, 100 << 20, 2148 << 20));
-    assert!(refused.to_string().contains("100 MiB are missing, which takes 2149 MiB"), "{refused}");
+    assert!(refused.to_string().contains("100 MiB must be fetched, which needs 2149 MiB"), "{refused}");
     assert!(check_capacity(u64::MAX, u64::MAX, Space { whole: u64::MAX, free: u64::MAX - 1 }).is_err());
 }
 
 #[test]
-fn only_what_a_root_keeps_is_served() {
+fn only_rooted_closures_are_served() {
     let path = |name: &str| crate::fixture::store_path(name);
     let roots = [(RootName("vms/default/web/1".to_owned()), path("a"))];
     assert!(may_serve(&roots, &path("a")) && !may_serve(&roots, &path("b")));
 }
 
 #[test]
-fn a_pace_lets_as_much_through_as_it_says_and_saves_nothing_up() {
+fn rate_limiter_keeps_rate_without_bursts() {
     let mut pace = Pace::new(1_000_000);
     let mut now = 5_000;
     for _ in 0..100 {
@@ -137,14 +137,14 @@ fn a_pace_lets_as_much_through_as_it_says_and_saves_nothing_up() {
     }
     assert!((5_000 + 4_900..=5_000 + 5_100).contains(&now), "{now}");
     assert_eq!(pace.take(1_000_000, BootMillis(now + 60_000)), 0, "the pause is over");
-    assert_eq!(pace.take(1, BootMillis(now + 60_000)), 1000, "a long silence allows no burst");
+    assert_eq!(pace.take(1, BootMillis(now + 60_000)), 1000, "idle time allows no burst");
 }
 
 proptest! {
-    /// Whatever peers do, a path is asked of one peer at a time, and as long as one peer neither lies
-    /// nor breaks for ever everything lands.
+    /// Whatever the other peers do, each path is requested from one peer at a time, and one good peer completes the
+    /// transfer.
     #[test]
-    fn everything_lands_if_one_peer_is_good(
+    fn transfer_completes_with_one_good_peer(
         sizes in proptest::collection::vec(0..3 * WINDOW_BYTES, 1..40),
         script in proptest::collection::vec((0..3_usize, 0..4_u8), 0..200),
     ) {
