@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Of the run, not of the compilation: a target directory may be moved with its programs.
+    // Read at run time, not at compile time, because a target directory may be moved with its programs.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     let dir = root.join("blixard/v1");
     println!("cargo::rerun-if-changed={}", dir.display());

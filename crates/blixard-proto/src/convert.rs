@@ -1,4 +1,4 @@
-//! Conversions: words that several messages share.
+//! Conversions of the values that several messages share.
 
 pub(crate) mod closure;
 pub(crate) mod cluster;
@@ -22,7 +22,7 @@ use blixard_types::{VolumeId, VolumeName};
 use crate::v1;
 pub(crate) use facts::{facts_from, facts_to};
 
-/// A message that does not say what it should.
+/// A message with a missing or invalid field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct ConvertError {
@@ -48,42 +48,27 @@ impl From<ConvertError> for tonic::Status {
     }
 }
 
-/// The 16 bytes of an id.
-///
-/// # Errors
-/// When there are not 16.
+/// Parses a 16-byte ID.
 pub fn random_id(field: &'static str, bytes: &[u8]) -> Result<[u8; 16], ConvertError> {
     bytes.try_into().map_err(|_| ConvertError::of(field, &format!("expected 16 bytes, got {}", bytes.len())))
 }
 
-/// A node's name.
-///
-/// # Errors
-/// When the text is no name.
+/// Parses a node name.
 pub fn node_name(text: &str) -> Result<NodeName, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("name", &error))
 }
 
-/// Where a node is reached.
-///
-/// # Errors
-/// When the text is no address.
+/// Parses a node address.
 pub fn node_address(text: &str) -> Result<NodeAddress, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("address", &error))
 }
 
-/// A vm by name.
-///
-/// # Errors
-/// When the text is no name.
+/// Parses a VM ID.
 pub fn vm_id(text: &str) -> Result<VmId, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("vm", &error))
 }
 
-/// A volume of a vm by name.
-///
-/// # Errors
-/// When the text is no name.
+/// Parses a volume ID.
 pub fn volume_id(text: &str) -> Result<VolumeId, ConvertError> {
     text.parse().map_err(|error| ConvertError::of("volume", &error))
 }
@@ -143,10 +128,7 @@ pub(crate) fn role_to(role: Role) -> v1::Role {
     }
 }
 
-/// Roles by their numbers.
-///
-/// # Errors
-/// When one is unknown.
+/// Converts proto role numbers. An unknown role is an error.
 pub fn roles_from(roles: &[i32]) -> Result<Roles, ConvertError> {
     let role = |&number: &i32| match v1::Role::try_from(number) {
         Ok(v1::Role::Server) => Ok(Role::Server),

@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::Sha256Hash;
 
-/// What Nix calls every source tree.
+/// The name that Nix gives to every source tree.
 const SOURCE: &str = "source";
 
 /// The store directory. Stores elsewhere are not supported: the hash in a path depends on it.
 pub const STORE_DIR: &str = nix_derivation::store_path::STORE_DIR;
 
-/// A valid store path, `/nix/store/<32 base-32 digits>-<name>`; nothing is said of its existence.
+/// A well-formed store path, `/nix/store/<32 base-32 digits>-<name>`. It may not exist.
 ///
 /// Ordered by its text, which is how Nix sorts references.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct StorePath(String);
 
-/// A text that is not a store path.
+/// A string that is not a store path.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a store path")]
 pub struct StorePathError {
@@ -33,8 +33,8 @@ pub struct StorePathError {
 }
 
 impl StorePath {
-    /// The path that a source tree with this NAR hash has in the store: it is added by content, and called
-    /// `source` whatever it was called before (`Input::computeStorePath` in Nix's `src/libfetchers`).
+    /// The store path of a source tree with this NAR hash. Sources are content-addressed and always named `source`
+    /// (`Input::computeStorePath` in Nix's `src/libfetchers`).
     pub fn of_source(nar_hash: Sha256Hash) -> Result<Self, StorePathError> {
         let content = CAHash::Nar(NixHash::Sha256(nar_hash.0));
         match build_ca_path(SOURCE, &content, [], false) {
@@ -98,14 +98,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_store_path_has_a_basename() {
+    fn store_path_has_basename() {
         let path: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-hello-2.12".parse().unwrap();
         assert_eq!(path.basename(), "7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-hello-2.12");
         assert!(!path.is_derivation());
     }
 
     #[test]
-    fn a_source_is_where_nix_puts_it() {
+    fn source_path_matches_nix() {
         // `nix flake metadata --json` of Nix 2.26.3.
         for (hash, path) in [
             ("sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=", "f6jk96ama4nm1qmqckjx98kq8k38j8ag"),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_leads_out_of_the_store_is_refused() {
+    fn paths_outside_store_are_rejected() {
         let hash = "7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm";
         for text in [
             String::new(),

@@ -1,8 +1,7 @@
-//! Names of the systemd units and slices of a vm.
+//! Names of a VM's systemd units and slices.
 //!
-//! Each component is escaped as `systemd-escape` does (`-` becomes `\x2d`), so that the vms `a/b-c`
-//! and `a-b/c` have different units, and a tenant's slice does not nest in another's by accident
-//! (systemd reads `-` in a slice name as a level).
+//! Each component is escaped as by `systemd-escape` (`-` becomes `\x2d`). So the VMs `a/b-c` and `a-b/c` have different
+//! units, and one tenant's slice never nests in another's (systemd reads `-` in a slice name as a level).
 
 use std::fmt;
 
@@ -11,16 +10,16 @@ use crate::name::{TenantName, VmId};
 /// Longest unit name that systemd accepts (`UNIT_NAME_MAX` is 256 with the final zero byte).
 pub const UNIT_NAME_MAX: usize = 255;
 
-/// What the name of every unit of a vm begins with.
+/// The prefix of all unit names of VMs.
 pub const VM_UNIT_PREFIX: &str = "blixard-vm-";
 
-/// The unit of the holder of the host's lease: when it goes, everything goes that is bound to it.
+/// The unit of the lease watchdog. When it stops, all units that are bound to it stop.
 pub const LEASE_UNIT: &str = "blixard-lease.service";
 
-/// The unit that shuts guests down in good order when the machine goes down, before their units are stopped.
+/// The unit that shuts guests down gracefully at host shutdown, before their units are stopped.
 pub const DRAIN_UNIT: &str = "blixard-drain.service";
 
-/// There while guests are shut down with their machine: their ends are no failures, and none is started.
+/// A marker file that exists during host shutdown. While it exists, VM exits are not failures, and no VM is started.
 pub const GOING_DOWN: &str = "/run/blixard-drain/down";
 
 const RUN_SUFFIX: &str = "-run.service";
@@ -28,19 +27,19 @@ const STOP_SUFFIX: &str = "-stop.service";
 const NET_SUFFIX: &str = "-net.service";
 const FILES_SUFFIX: &str = "-fs.service";
 
-/// The unit that runs a vm's hypervisor: `blixard-vm-<tenant>-<name>-run.service`.
+/// The unit that runs a VM's hypervisor: `blixard-vm-<tenant>-<name>-run.service`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RunUnitName(String);
 
 impl RunUnitName {
-    /// The unit of this vm.
+    /// The unit of this VM.
     #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{RUN_SUFFIX}"))
     }
 
-    /// The vm that a unit of this name runs; `None` if it is not the run unit of any vm.
+    /// Parses the VM from a unit name. Returns `None` if it is not a run unit.
     pub fn vm(unit: &str) -> Option<VmId> {
         let (tenant, name) = unit.strip_prefix(VM_UNIT_PREFIX)?.strip_suffix(RUN_SUFFIX)?.split_once('-')?;
         let vm = VmId::new(unescape(tenant)?.parse().ok()?, unescape(name)?.parse().ok()?).ok()?;
@@ -52,14 +51,14 @@ impl RunUnitName {
         &self.0
     }
 
-    /// The unit beside this one that has the vm's taps: `blixard-vm-<tenant>-<name>-net.service`.
+    /// The companion unit that owns the VM's taps: `blixard-vm-<tenant>-<name>-net.service`.
     #[must_use]
     pub fn net_unit(&self) -> String {
         format!("{}{NET_SUFFIX}", self.0.trim_end_matches(RUN_SUFFIX))
     }
 
-    /// Where the cgroups of the vm's units may be, below the root of the hierarchy: of this one and of the one that serves
-    /// it files, also when systemd has forgotten them.
+    /// The possible cgroup paths of the VM's run unit and virtiofs unit, relative to the cgroup root. They can be
+    /// checked even after systemd has unloaded the units.
     #[must_use]
     pub fn control_groups(&self) -> Vec<String> {
         let Some(vm) = Self::vm(&self.0) else { return Vec::new() };
@@ -71,19 +70,19 @@ impl RunUnitName {
     }
 }
 
-/// The unit that serves a vm directories of its host: `blixard-vm-<tenant>-<name>-fs.service`.
+/// The unit that serves a VM's virtiofs shares: `blixard-vm-<tenant>-<name>-fs.service`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FilesUnitName(String);
 
 impl FilesUnitName {
-    /// The unit of this vm.
+    /// The unit of this VM.
     #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{FILES_SUFFIX}"))
     }
 
-    /// The unit beside this run unit; `None` if that is no vm's.
+    /// The companion of a run unit, or `None` if that does not belong to a VM.
     #[must_use]
     pub fn beside(run: &RunUnitName) -> Option<Self> {
         RunUnitName::vm(run.as_str()).map(|vm| Self::of(&vm))
@@ -101,12 +100,12 @@ impl fmt::Display for FilesUnitName {
     }
 }
 
-/// The unit that asks a vm's guest to shut down: `blixard-vm-<tenant>-<name>-stop.service`.
+/// The unit that asks a VM's guest to shut down: `blixard-vm-<tenant>-<name>-stop.service`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StopUnitName(String);
 
 impl StopUnitName {
-    /// The unit of this vm.
+    /// The unit of this VM.
     #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
@@ -131,13 +130,13 @@ impl fmt::Display for RunUnitName {
     }
 }
 
-/// The slice of a tenant's vms, below `blixard.slice`: what a fence kills.
+/// The slice of a tenant's fenced VMs. It is under `blixard.slice`, which the fence kills.
 #[must_use]
 pub fn tenant_slice(tenant: &TenantName) -> String {
     format!("blixard-{}.slice", escape(tenant.as_str()))
 }
 
-/// The slice of a tenant's vms with `onPartition = "keep"`, outside `blixard.slice`.
+/// The slice of a tenant's VMs with `onPartition = "keep"`, outside `blixard.slice`.
 #[must_use]
 pub fn tenant_keep_slice(tenant: &TenantName) -> String {
     format!("blixardkeep-{}.slice", escape(tenant.as_str()))
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dash_in_a_name_is_not_a_separator() {
+    fn dashes_in_names_are_escaped() {
         assert_eq!(unit("web"), "blixard-vm-default-web-run.service");
         assert_eq!(unit("a/b-c"), r"blixard-vm-a-b\x2dc-run.service");
         assert_eq!(unit("a-b/c"), r"blixard-vm-a\x2db-c-run.service");
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cgroups_of_a_vm_are_in_its_tenants_slice() {
+    fn vm_cgroups_are_in_tenant_slice() {
         let name = RunUnitName::of(&"a-b/web".parse().unwrap());
         assert_eq!(
             name.control_groups(),
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn units_of_others_are_no_vms() {
+    fn foreign_units_do_not_parse_as_vms() {
         for name in [
             "",
             "ssh.service",
@@ -204,7 +203,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_unit_name_leads_back_to_its_vm_and_to_no_other(
+        fn unit_name_round_trips_to_vm(
             tenant in "[a-z0-9]([a-z0-9-]{0,14}[a-z0-9])?", name in "[a-z0-9]([a-z0-9-]{0,14}[a-z0-9])?",
         ) {
             let vm: VmId = format!("{tenant}/{name}").parse().unwrap();

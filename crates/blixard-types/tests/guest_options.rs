@@ -1,6 +1,6 @@
-//! The options of `modules/guest` against the JSON schema of the Rust types, both ways, and the specs that the
-//! module makes against the parser. The snapshots are the module's own words; `cargo xtask nix` says whether they
-//! still are.
+//! Checks the options of `modules/guest` against the JSON schema of the Rust types, in both directions, and parses the
+//! specs that the module generates. The snapshots are the module's output. `cargo xtask nix` checks that they are
+//! current.
 
 #[cfg(test)]
 mod guest_options {
@@ -10,11 +10,11 @@ mod guest_options {
     use blixard_types::Spec;
     use serde_json::{Map, Value, json};
 
-    /// What is known only when the runner is, and so is no option.
+    /// Spec keys that are derived from the runner, and so are not options.
     const DERIVED: [&str; 5] =
         ["schema", "notify", "canShutdown", "interfaces[].multiQueue", "shares[].socket"];
 
-    /// Options that say no more than others, or more than a spec.
+    /// Options that are shorthands for others, or that have no spec key.
     const OF_THE_MODULE: [&str; 8] = [
         "memory",
         "vcpus",
@@ -37,11 +37,11 @@ mod guest_options {
         serde_json::from_str(&text).unwrap()
     }
 
-    /// Each value of a spec by its path, with its type, limits, words and default. In a path `[]` is an element of
-    /// a list, `*` a value of a map, and `/1` the second of several kinds.
+    /// Each value of a spec by its path, with its type, limits, enum values and default. In a path, `[]` is a list
+    /// element, `*` a map value, and `/1` the second of several variants.
     type Shapes = BTreeMap<String, Value>;
 
-    /// What a schema refers to, with what is said beside it.
+    /// Resolves a `$ref`, and merges in the keys next to it.
     fn resolve(root: &Value, schema: &Value) -> Value {
         let Some(reference) = schema["$ref"].as_str() else { return schema.clone() };
         let name = reference.trim_start_matches("#/$defs/");
@@ -51,7 +51,7 @@ mod guest_options {
         Value::Object(resolved)
     }
 
-    /// A schema in the words of `checks/offline/describe.nix`.
+    /// Converts a schema to the format of `checks/offline/describe.nix`.
     fn described(root: &Value, schema: &Value) -> Value {
         let schema = resolve(root, schema);
         let choices = ["oneOf", "anyOf"].into_iter().filter_map(|key| schema[key].as_array());
@@ -59,26 +59,26 @@ mod guest_options {
         if let [real, null] = choices[..]
             && null["type"] == "null"
         {
-            let mut told = described(root, real);
-            told["nullable"] = json!(true);
-            return told;
+            let mut description = described(root, real);
+            description["nullable"] = json!(true);
+            return description;
         }
-        let mut told = Value::Object(facts(&schema, &choices));
-        if told["type"] == "either" {
-            told["choices"] = Value::Array(choices.iter().map(|choice| described(root, choice)).collect());
+        let mut description = Value::Object(facts(&schema, &choices));
+        if description["type"] == "either" {
+            description["choices"] = Value::Array(choices.iter().map(|choice| described(root, choice)).collect());
         }
         for (key, inner) in [("items", &schema["items"]), ("values", &schema["additionalProperties"])] {
             if inner.is_object() {
-                told[key] = described(root, inner);
+                description[key] = described(root, inner);
             }
         }
         if schema.get("properties").is_some() {
-            told["properties"] = Value::Object(properties(root, &schema));
+            description["properties"] = Value::Object(properties(root, &schema));
         }
-        told
+        description
     }
 
-    /// What a schema says of the value itself.
+    /// The type and limits of the value itself, without its children.
     fn facts(schema: &Value, choices: &[&Value]) -> Map<String, Value> {
         let constants = choices.iter().copied().chain([schema]).filter_map(|one| one.get("const"));
         let constants: Vec<&Value> = constants.collect();
@@ -104,57 +104,57 @@ mod guest_options {
         facts.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect()
     }
 
-    /// The properties of an object, with their defaults. A section has none of its own: those in it count.
+    /// The properties of an object, with their defaults. A section has no default, only its members do.
     fn properties(root: &Value, schema: &Value) -> Map<String, Value> {
         let required =
             |name: &String| schema["required"].as_array().is_some_and(|all| all.contains(&json!(name)));
         let mut properties = Map::new();
         for (name, property) in schema["properties"].as_object().into_iter().flatten() {
             let property = resolve(root, property);
-            let mut told = described(root, &property);
-            let is_section = told.get("properties").is_some() && told.get("nullable").is_none();
+            let mut description = described(root, &property);
+            let is_section = description.get("properties").is_some() && description.get("nullable").is_none();
             if let Some(default) = property.get("default")
                 && !is_section
                 && !required(name)
             {
-                told["default"] = default.clone();
+                description["default"] = default.clone();
             }
-            properties.insert(name.clone(), told);
+            properties.insert(name.clone(), description);
         }
         properties
     }
 
-    /// Lays out what is said of a value and of all that is in it.
-    fn lay_out(path: &str, told: &Value, shapes: &mut Shapes) {
-        let mut shape = told.as_object().unwrap().clone();
+    /// Flattens the description of a value and its children into `shapes`.
+    fn flatten_into(path: &str, description: &Value, shapes: &mut Shapes) {
+        let mut shape = description.as_object().unwrap().clone();
         shape.retain(|key, _| !["properties", "items", "values", "choices"].contains(&key.as_str()));
         shapes.insert(path.to_owned(), Value::Object(shape));
-        for (name, property) in told["properties"].as_object().into_iter().flatten() {
+        for (name, property) in description["properties"].as_object().into_iter().flatten() {
             let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-            lay_out(&path, property, shapes);
+            flatten_into(&path, property, shapes);
         }
         for (key, element) in [("items", "[]"), ("values", ".*")] {
-            if let Some(inner) = told.get(key) {
-                lay_out(&format!("{path}{element}"), inner, shapes);
+            if let Some(inner) = description.get(key) {
+                flatten_into(&format!("{path}{element}"), inner, shapes);
             }
         }
-        for (index, choice) in told["choices"].as_array().into_iter().flatten().enumerate() {
-            lay_out(&format!("{path}/{index}"), choice, shapes);
+        for (index, choice) in description["choices"].as_array().into_iter().flatten().enumerate() {
+            flatten_into(&format!("{path}/{index}"), choice, shapes);
         }
     }
 
-    /// Where these options are not the keys of a spec.
+    /// The differences between these options and the keys of a spec.
     fn differences(described_options: &Value) -> Vec<String> {
         let (mut schema, mut options) = (Shapes::new(), Shapes::new());
         let root = blixard_types::spec::json_schema();
-        lay_out("", &described(&root, &root), &mut schema);
-        lay_out("", described_options, &mut options);
+        flatten_into("", &described(&root, &root), &mut schema);
+        flatten_into("", described_options, &mut options);
         assert!(schema.len() > 60, "{schema:#?}");
         let mut wrong = Vec::new();
         for (path, shape) in &schema {
             match options.get(path) {
                 None if DERIVED.contains(&path.as_str()) => {}
-                None => wrong.push(format!("{path} is no option")),
+                None => wrong.push(format!("{path} is not an option")),
                 Some(option) if option != shape => {
                     wrong.push(format!("{path} is {option} as an option and {shape} in a spec"));
                 }
@@ -163,34 +163,34 @@ mod guest_options {
         }
         for path in options.keys().filter(|path| !schema.contains_key(*path)) {
             if !OF_THE_MODULE.contains(&path.as_str()) {
-                wrong.push(format!("{path} is an option and nothing in a spec"));
+                wrong.push(format!("{path} is an option but not a spec key"));
             }
         }
         wrong
     }
 
     #[test]
-    fn the_options_of_a_guest_are_the_keys_of_a_spec() {
+    fn guest_options_match_spec_keys() {
         let wrong = differences(&read("guest-options.json"));
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
     }
 
     #[test]
-    fn a_key_of_a_spec_that_is_no_option_is_found() {
+    fn spec_key_without_option_is_detected() {
         let mut options = read("guest-options.json");
         options["properties"]["update"]["properties"].as_object_mut().unwrap().remove("rollback");
-        assert_eq!(differences(&options), ["update.rollback is no option"]);
+        assert_eq!(differences(&options), ["update.rollback is not an option"]);
     }
 
     #[test]
-    fn an_option_that_no_spec_has_is_found() {
+    fn option_without_spec_key_is_detected() {
         let mut options = read("guest-options.json");
         options["properties"]["health"]["properties"]["retries"] = json!({ "type": "integer" });
-        assert_eq!(differences(&options), ["health.retries is an option and nothing in a spec"]);
+        assert_eq!(differences(&options), ["health.retries is an option but not a spec key"]);
     }
 
     #[test]
-    fn an_option_that_takes_other_values_than_a_spec_is_found_however_deep_it_is() {
+    fn nested_type_mismatch_is_detected() {
         let path_of_a_check = "/properties/health/properties/checks/items/choices/1/properties/path/type";
         for (pointer, other, path) in [
             ("/properties/stopTimeoutMs/type", json!("string"), "stopTimeoutMs"),
@@ -210,7 +210,7 @@ mod guest_options {
     }
 
     #[test]
-    fn every_spec_that_the_module_makes_is_read() {
+    fn every_generated_spec_parses() {
         let mut specs = 0;
         for entry in std::fs::read_dir(snapshots()).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
@@ -223,15 +223,15 @@ mod guest_options {
     }
 
     #[test]
-    fn what_a_guest_says_is_what_its_spec_says() {
+    fn guest_options_reach_the_spec() {
         let spec = Spec::from_json(&read("whole.spec.json")).unwrap();
         assert_eq!(
             (spec.tenant.as_str(), spec.resources.vcpus, spec.resources.memory_mib),
             ("shop", 2, 1024)
         );
         assert_eq!(spec.volumes[0].image, "data.img");
-        assert!(spec.interfaces[0].multi_queue, "several processors, several queues");
-        assert_eq!(spec.account, None, "it gets one of its own");
+        assert!(spec.interfaces[0].multi_queue, "several vCPUs need multiple queues");
+        assert_eq!(spec.account, None, "it gets a dedicated account");
         let worker = Spec::from_json(&read("worker.spec.json")).unwrap();
         assert_eq!(worker.kind, blixard_types::spec::VmKind::Task);
     }

@@ -213,7 +213,7 @@ impl Transfer {
 #[error(
     "not enough space in the Nix store: {} with {} MiB must be fetched, which needs {} MiB including the \
      reserve, but {} MiB are free; run `blixard gc` to free space",
-    mib(*.missing), mib(*.needed), mib(*.free)
+    blixard_types::text::count(.paths, "path"), mib(*.missing), mib(*.needed), mib(*.free)
 )]
 pub struct InsufficientCapacity {
     /// Number of missing paths.

@@ -1,18 +1,18 @@
-//! What a runner fixes at evaluation and only one vm can have.
+//! Resources that are fixed in a runner at evaluation, and that only one VM may have.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{InterfaceKind, Spec};
 
-/// A thing that only one vm can have at a time.
+/// A resource that only one VM may have at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Claim {
-    /// An interface of the host.
+    /// The name of a host interface.
     Interface(String),
-    /// A hardware address, in lower case.
+    /// A MAC address, in lower case.
     Mac(String),
-    /// A vsock context id.
+    /// A vsock context ID.
     VsockCid(u32),
 }
 
@@ -20,15 +20,14 @@ impl fmt::Display for Claim {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Interface(id) => write!(out, "the interface {id}"),
-            Self::Mac(mac) => write!(out, "the hardware address {mac}"),
+            Self::Mac(mac) => write!(out, "the MAC address {mac}"),
             Self::VsockCid(cid) => write!(out, "the vsock context id {cid}"),
         }
     }
 }
 
 impl Spec {
-    /// What this vm claims. An interface within the hypervisor has neither a name nor an address that
-    /// another vm could meet.
+    /// The claims of this VM. A user-mode interface claims nothing, because no other VM can see its name or address.
     #[must_use]
     pub fn claims(&self) -> BTreeSet<Claim> {
         let outside = self.interfaces.iter().filter(|interface| interface.kind != InterfaceKind::User);

@@ -1,4 +1,4 @@
-//! What a vm is attached to: interfaces, volumes, and devices of its host.
+//! A VM's network interfaces, volumes and PCI devices.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,63 +7,63 @@ use super::SpecError;
 use super::parse::{duplicate, rule_broken};
 use crate::VolumeName;
 
-/// A network interface, fixed by the runner at evaluation.
+/// A network interface. Its settings are built into the runner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Interface {
-    /// How it is attached.
+    /// How the interface is attached to the host.
     pub kind: InterfaceKind,
-    /// Its name on the host; at most 15 bytes (`IFNAMSIZ` less the final zero).
+    /// The interface name on the host, at most 15 bytes.
     #[schemars(length(min = 1, max = 15))]
     pub id: String,
-    /// Its hardware address in the guest, `02:00:00:00:00:01`.
+    /// The MAC address in the guest, such as `02:00:00:00:00:01`.
     #[schemars(regex(pattern = r"^([0-9a-f]{2}:){5}[0-9a-f]{2}$"))]
     pub mac: String,
-    /// The bridge it is put on; the host's configured one if absent.
+    /// The bridge to attach it to. By default, the bridge in the host's configuration.
     #[serde(default)]
     pub bridge: Option<String>,
-    /// A tap with a queue for each vcpu, which a hypervisor that opens several needs.
+    /// Whether to create the tap with multiple queues. This is required if the hypervisor opens one queue per vCPU.
     #[serde(default)]
     pub multi_queue: bool,
 }
 
-/// How an interface is attached.
+/// How an interface is attached to the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum InterfaceKind {
-    /// A tap made on the host.
+    /// A tap interface that the host creates.
     Tap,
-    /// A macvtap on an interface of the host.
+    /// A macvtap on a host interface. Not supported yet.
     Macvtap,
-    /// Inside the hypervisor's process; needs nothing of the host.
+    /// User-mode networking inside the hypervisor. It needs no setup on the host.
     User,
 }
 
-/// A disk of a vm.
+/// A disk of a VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Volume {
-    /// Its name, unique in the vm.
+    /// The volume's name, unique within the VM.
     #[schemars(length(min = 1, max = 63))]
     pub name: String,
-    /// The image file, relative to the vm's state directory.
+    /// The image file, relative to the VM's state directory.
     pub image: String,
-    /// Its size in MiB.
+    /// The size in MiB.
     #[schemars(range(min = 1, max = 1_073_741_824))]
     pub size_mib: u64,
-    /// What becomes of it when the vm is placed elsewhere.
+    /// Where the data lives, and whether it outlasts a placement.
     #[serde(default)]
     pub kind: VolumeKind,
-    /// The file system that is made on it when it is made; none if absent.
+    /// The file system to create on a new volume. By default the volume is left unformatted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fs_type: Option<FileSystem>,
-    /// The label of that file system.
+    /// The file system label.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 16))]
     pub label: Option<String>,
 }
 
-/// A file system that a host makes on a new volume.
+/// A file system that a host can create on a new volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "each is the name of a file system")]
@@ -77,7 +77,7 @@ pub enum FileSystem {
 }
 
 impl FileSystem {
-    /// Its name, as in a spec and in that of the program that makes it.
+    /// The name used in a spec and in `mkfs.<name>`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -92,7 +92,7 @@ impl FileSystem {
 }
 
 impl FileSystem {
-    /// Most bytes of a label (mkfs.fat(8), mkfs.xfs(8), mke2fs(8); btrfs takes more).
+    /// Maximum length of a label in bytes (mkfs.fat(8), mkfs.xfs(8), mke2fs(8); btrfs allows more).
     #[must_use]
     pub const fn label_max(self) -> usize {
         match self {
@@ -104,27 +104,27 @@ impl FileSystem {
 }
 
 impl Volume {
-    /// Its name; none if it is not one, which no checked spec has.
+    /// The parsed name. It is never `None` in a validated spec.
     #[must_use]
     pub fn volume_name(&self) -> Option<VolumeName> {
         self.name.parse().ok()
     }
 }
 
-/// What becomes of a volume when its vm is placed elsewhere.
+/// Where a volume's data lives, and whether it outlasts a placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeKind {
-    /// It stays on its host, and the vm with it.
+    /// Persistent, on one host. The VM can then only run on that host.
     #[default]
     Local,
-    /// It is made anew for each placement.
+    /// Created empty for each placement.
     Ephemeral,
-    /// Every host sees it.
+    /// On shared storage that several hosts can access.
     Shared,
 }
 
-/// Whether a text is the address of a PCI device as the kernel writes it: domain, bus, device and function, `0000:01:00.0`.
+/// Whether `text` is a PCI address in the kernel's format (domain, bus, device and function), such as `0000:01:00.0`.
 #[must_use]
 pub fn is_pci_address(text: &str) -> bool {
     let shape = |letter| if matches!(letter, '0'..='9' | 'a'..='f') { '0' } else { letter };
@@ -135,7 +135,8 @@ pub fn is_pci_address(text: &str) -> bool {
 pub(super) fn check(devices: &[String]) -> Result<(), SpecError> {
     for (at, device) in devices.iter().enumerate() {
         if !is_pci_address(device) {
-            let rule = "expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)";
+            let rule = "expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its \
+                 controller)";
             return rule_broken(format!("devices[{at}]"), device, rule);
         }
         if devices.iter().take(at).any(|other| other == device) {

@@ -1,20 +1,20 @@
-//! When a vm counts as healthy.
+//! When a VM counts as healthy.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A vm is healthy once it is READY (if its runner notifies) or has been active for `activeForMs`,
-/// and all checks have passed, within `deadlineMs` of its start.
+/// When a VM counts as healthy. Within `deadlineMs` of its start, it must send READY (if its runner notifies) or stay
+/// up for `activeForMs`, and pass all checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Health {
-    /// How long a runner that does not notify must have been active.
+    /// How long the VM must stay up if its runner does not notify, in milliseconds.
     #[schemars(range(max = 3_600_000))]
     pub active_for_ms: u64,
-    /// By when a vm must be healthy after its start.
+    /// How long after its start the VM must be healthy, in milliseconds.
     #[schemars(range(min = 1000, max = 86_400_000))]
     pub deadline_ms: u64,
-    /// What must answer besides.
+    /// Additional checks that must pass.
     pub checks: Vec<Check>,
 }
 
@@ -24,20 +24,20 @@ impl Default for Health {
     }
 }
 
-/// Something that must answer, asked from the vm's host.
+/// A health check, which runs on the VM's host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", rename_all_fields = "camelCase", deny_unknown_fields, tag = "kind")]
 pub enum Check {
-    /// A TCP connection is accepted.
+    /// Passes if a TCP connection is accepted.
     Tcp {
-        /// The guest's address, `10.0.0.2:80` or `[fd00::2]:80`.
+        /// The guest's IP address and port, such as `10.0.0.2:80` or `[fd00::2]:80`.
         address: String,
     },
-    /// A plain HTTP GET is answered with a status from 200 to 399.
+    /// Passes if a plain HTTP GET returns a status from 200 to 399.
     Http {
-        /// The guest's address, as for `tcp`.
+        /// The guest's IP address and port, as for `tcp`.
         address: String,
-        /// What is asked for, from `/` on.
+        /// The request path, starting with `/`.
         path: String,
     },
 }

@@ -1,4 +1,4 @@
-//! From JSON to a checked spec: one error that names the key, the value and the rule.
+//! Parses and validates a spec. An error names the key, the value and the rule.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -11,11 +11,11 @@ use super::{
     VolumeKind,
 };
 
-/// Why a spec is refused: the key and what is wrong there.
+/// Why a spec is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {problem}")]
 pub struct SpecError {
-    /// Dotted path of the key, `health.checks[0].address`; `spec` for the whole.
+    /// The dotted path of the key, such as `health.checks[0].address`, or `spec` for the whole spec.
     pub key: String,
     /// What is wrong.
     pub problem: SpecProblem,
@@ -24,17 +24,17 @@ pub struct SpecError {
 /// What is wrong with a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecProblem {
-    /// The schema number is another.
+    /// The schema version is not supported.
     #[error("schema {found} is not supported, this version reads schema {SPEC_SCHEMA}")]
     Schema {
-        /// The number, or what stands in its place.
+        /// The value of `schema`.
         found: String,
     },
-    /// Wrong type, missing or unknown key; in serde's words.
+    /// A wrong type, or a missing or unknown key, as serde reports it.
     #[error("{0}")]
     Shape(String),
     /// A number outside its limits.
-    #[error("{value} is out of range, allowed is {low} to {high}")]
+    #[error("{value} is out of range, expected {low} to {high}")]
     Range {
         /// The number.
         value: u64,
@@ -48,11 +48,11 @@ pub enum SpecProblem {
     Rule {
         /// The value.
         value: String,
-        /// What it should be.
+        /// The rule that it breaks.
         rule: &'static str,
     },
-    /// The same thing twice.
-    #[error("{value:?} is there twice")]
+    /// A value that must be unique is repeated.
+    #[error("{value:?} is used twice")]
     Duplicate {
         /// The value.
         value: String,
@@ -60,11 +60,11 @@ pub enum SpecProblem {
 }
 
 impl Spec {
-    /// Reads a spec and checks every limit.
+    /// Parses and validates a spec.
     ///
     /// # Errors
-    /// The first problem, with the key it is at. The schema number is looked at first, so that a spec
-    /// of a later schema is called that and not a spec with unknown keys.
+    /// Returns the first problem and its key. The schema version is checked first, so that a spec with a later schema
+    /// is not reported as having unknown keys.
     pub fn from_json(json: &Value) -> Result<Self, SpecError> {
         check_schema(json)?;
         let spec: Self = serde_path_to_error::deserialize(json).map_err(|error| {
@@ -76,10 +76,10 @@ impl Spec {
         Ok(spec)
     }
 
-    /// Checks every limit that the types do not express.
+    /// Checks the limits that the types do not express.
     ///
     /// # Errors
-    /// The first problem, with the key it is at.
+    /// Returns the first problem and its key.
     pub fn validate(&self) -> Result<(), SpecError> {
         self.check_numbers()?;
         self.check_health()?;
@@ -109,7 +109,7 @@ impl Spec {
 
     fn check_health(&self) -> Result<(), SpecError> {
         if self.kind == VmKind::Task && !self.health.checks.is_empty() {
-            let rule = "a task ends when it is done, so nothing can be asked of it";
+            let rule = "a task cannot have health checks";
             return rule_broken("health.checks".to_owned(), &"task", rule);
         }
         for (at, check) in self.health.checks.iter().enumerate() {
@@ -132,11 +132,11 @@ impl Spec {
         let Some(Account { user, group }) = &self.account else { return Ok(()) };
         for (key, name) in [("account.user", user), ("account.group", group)] {
             if !Account::is_name(name) {
-                let rule = "an account's name has lower-case letters, digits, `_` or `-`, at most 31";
+                let rule = "an account name has at most 31 lower-case letters, digits, `_` or `-`";
                 return rule_broken(key.to_owned(), name, rule);
             }
             if Account::is_reserved(name) {
-                let rule = "it is kept for vms whose specs name no account; leave `account` out to get one";
+                let rule = "this name is reserved for dedicated VM accounts; omit `account` to get one";
                 return rule_broken(key.to_owned(), name, rule);
             }
         }
@@ -192,7 +192,8 @@ impl Spec {
                     || !label.bytes().all(plain)
                     || label.starts_with('-')
                 {
-                    let rule = "a label is one of a `fsType`: 1 to 16 letters, digits, `-` or `_` (vfat 11, xfs 12), and no `-` first";
+                    let rule = "a label needs `fsType`, has 1 to 16 letters, digits, `-` or `_` (vfat 11, xfs \
+                         12), and must not start with `-`";
                     return rule_broken(format!("volumes[{at}].label"), label, rule);
                 }
             }
@@ -226,11 +227,11 @@ impl Spec {
                 let rule = "a credential's name has letters, digits, `-`, `_` or `.`";
                 return rule_broken("credentials".to_owned(), name, rule);
             }
-            // What a sealed one is called on its host.
+            // The suffix of an encrypted credential on the host.
             let sealed = source.to_ascii_lowercase().ends_with(".cred");
             if sealed || source.len() > 1024 || !source.split('/').all(is_file_name) {
-                let rule = "expected a file below the host's directory of the tenant's credentials, as in `web/key`: \
-                            no absolute path, no `..`, and no `.cred` at its end";
+                let rule = "expected a path relative to the tenant's credentials directory, such as `web/key`, \
+                     without `..` or the suffix `.cred`";
                 return rule_broken(format!("credentials.{name}"), source, rule);
             }
         }
@@ -243,12 +244,12 @@ pub(super) fn is_file_name(text: &str) -> bool {
     (1..=255).contains(&text.len()) && text.bytes().all(plain) && !text.starts_with('.')
 }
 
-/// A shared volume may be anywhere on the hosts that have it; the others are the vm's own.
+/// A shared volume's image may be anywhere on the host. Other images must be in the VM's state directory.
 fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
     let inside = |image: &str| {
         !image.is_empty()
             && !image.split('/').any(|part| {
-                // `.name.new` is how an image is called while it is made.
+                // `.name.new` is the temporary name of an image during its creation.
                 let half_made =
                     part.strip_prefix('.').is_some_and(|rest| rest.strip_suffix(".new").is_some());
                 matches!(part, "" | "." | "..")
@@ -263,14 +264,14 @@ fn check_image(at: usize, volume: &Volume) -> Result<(), SpecError> {
         return Ok(());
     }
     let rule = if anywhere {
-        "expected an absolute path, or one below the vm's state directory"
+        "expected an absolute path, or one inside the VM's state directory"
     } else {
-        "expected a path below the vm's state directory"
+        "expected a path inside the VM's state directory"
     };
     rule_broken(format!("volumes[{at}].image"), &volume.image, rule)
 }
 
-/// Whether two paths are one, or one is a folder of the other.
+/// Whether two paths are equal, or one contains the other.
 fn below(one: &str, other: &str) -> bool {
     let within = |dir: &str, path: &str| {
         path.strip_prefix(dir).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

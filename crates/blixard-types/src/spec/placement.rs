@@ -1,80 +1,81 @@
-//! Where a vm may run.
+//! Where a VM may run.
 
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Where a vm may run, and what happens when its host is cut off.
+/// Where a VM may run, and what happens to it in a network partition.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Placement {
-    /// What a cut-off host does with the vm.
+    /// What a host does with the VM when it loses contact with the cluster.
     pub on_partition: OnPartition,
-    /// What must be true of the host.
+    /// Conditions that the host's labels must meet.
     pub constraints: Vec<Constraint>,
-    /// What is better true of the host; a host of which it is not will do, too.
+    /// Conditions that the host's labels should meet. Hosts that meet more of them are preferred.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("default" = []))]
     pub preferences: Vec<Constraint>,
-    /// Labels of vms it is better placed beside.
+    /// Prefer hosts that run VMs with these labels.
     pub affinity: BTreeMap<String, String>,
-    /// Labels of vms it is better placed away from.
+    /// Avoid hosts that run VMs with these labels.
     pub anti_affinity: BTreeMap<String, String>,
-    /// Who goes first when there is no room for all; higher goes first.
+    /// VMs with a higher priority are placed first when capacity is short.
     pub priority: i32,
-    /// Whether vms are spread over hosts or packed.
+    /// Whether to spread VMs over hosts or pack them onto few.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("default" = "spread"))]
     pub strategy: Strategy,
-    /// Whether vms of lower priority make room for it when no host has any.
+    /// Whether to stop VMs of lower priority when no host has capacity for this one. Preemption must also be enabled
+    /// for the cluster.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("default" = false))]
     pub preempts: bool,
 }
 
-/// What came to the schema after its first specs is written only where it says something: the digest of a
-/// spec that does not use it is what it was.
+/// Fields that were added to the schema later are only serialised when set, so that the digests of older specs do not
+/// change.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Which of the hosts that will do a vm is better placed on.
+/// How to choose among the eligible hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Strategy {
-    /// The one with the most free memory.
+    /// The host with the most free memory.
     #[default]
     Spread,
-    /// The one with the least that suffices.
+    /// The host with the least free memory that is sufficient.
     Binpack,
 }
 
-/// The label that every vm has for the affinities of others: `tenant/name`.
+/// The implicit label of every VM, for use in affinities. Its value is `tenant/name`.
 pub const LABEL_VM: &str = "blixard/vm";
-/// The label that every host has for constraints: its name.
+/// The implicit label of every host, for use in constraints. Its value is the node name.
 pub const LABEL_NODE: &str = "blixard/node";
 
-/// What a cut-off host does with a vm.
+/// What a host does with a VM when it loses contact with the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnPartition {
-    /// Stops it, so that it can be started elsewhere; it never runs twice.
+    /// Stop the VM, so that it can start on another host. It never runs twice.
     #[default]
     Stop,
-    /// Keeps it running; it is not moved.
+    /// Keep the VM running. It does not fail over to another host.
     Keep,
 }
 
-/// One condition on the labels of a host.
+/// A condition on a host's labels.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Constraint {
     /// The label's key.
     pub label: String,
-    /// How its value is compared.
+    /// How the label's value is compared.
     pub operator: ConstraintOperator,
-    /// What with; empty for `exists` and `absent`.
+    /// The values to compare with. Must be empty for `exists` and `absent`.
     #[serde(default)]
     pub values: Vec<String>,
 }
@@ -83,18 +84,18 @@ pub struct Constraint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ConstraintOperator {
-    /// It is one of the values.
+    /// The label has one of the values.
     In,
-    /// It is none of the values, or the label is not there.
+    /// The label has none of the values, or is not set.
     NotIn,
-    /// The label is there.
+    /// The label is set.
     Exists,
-    /// The label is not there.
+    /// The label is not set.
     Absent,
 }
 
 impl Constraint {
-    /// Whether it holds for the value that a host has for the label, if it has one.
+    /// Whether the constraint holds for a host's value of the label.
     pub fn holds(&self, value: Option<&str>) -> bool {
         let listed = value.is_some_and(|value| self.values.iter().any(|one| one == value));
         match self.operator {

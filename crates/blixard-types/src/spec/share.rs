@@ -1,4 +1,4 @@
-//! Directories of the host that a vm sees, and what may be said of them.
+//! Host directories that are shared with a guest.
 
 use std::collections::BTreeSet;
 
@@ -9,34 +9,33 @@ use super::SpecError;
 use super::parse::{duplicate, is_file_name, rule_broken};
 use crate::STORE_DIR;
 
-/// Longest name of a virtiofs device, in bytes (virtio 1.2, 5.11.4).
+/// Maximum length of a virtiofs tag in bytes (virtio 1.2, 5.11.4).
 const TAG_MAX: usize = 36;
 
-/// Longest name of a socket, which is opened from within its directory (unix(7) has 107 bytes for a path).
+/// Maximum length of a socket name. It is opened relative to its directory, and unix(7) allows 107 bytes for a path.
 const SOCKET_MAX: usize = 100;
 
-/// A directory of the host that a vm sees.
+/// A host directory that is shared with the guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Share {
-    /// The name the guest mounts it by.
+    /// The tag that the guest uses to mount it.
     pub tag: String,
-    /// The directory on the host. `/nix/store` is there on every host; another one has to be named by the host's
-    /// configuration (`shared_directories`).
+    /// The directory on the host. Every host shares `/nix/store`. Any other directory must be in the host's
+    /// `shared_directories` setting.
     pub source: String,
-    /// How it is carried.
+    /// The protocol of the share.
     pub protocol: ShareProtocol,
-    /// Whether the guest only reads it. Nobody writes to `/nix/store`, whatever stands here.
+    /// Whether the share is read-only. `/nix/store` is always read-only.
     #[serde(default, skip_serializing_if = "is_writable")]
     #[schemars(extend("default" = false))]
     pub read_only: bool,
-    /// For virtiofs: the socket at which the hypervisor expects the server of the directory, a name in the vm's own
-    /// directory.
+    /// For virtiofs, the socket that the hypervisor connects to: a file name in the VM's directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub socket: Option<String>,
 }
 
-/// How a share is carried to a guest.
+/// The protocol of a share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "each is the name of a protocol")]
@@ -47,20 +46,19 @@ pub enum ShareProtocol {
 }
 
 impl Share {
-    /// Whether it is the store, which every host has, everybody may read, and nobody writes to.
+    /// Whether this is the Nix store, which every host shares read-only.
     #[must_use]
     pub fn is_store(&self) -> bool {
         self.source == STORE_DIR
     }
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
 const fn is_writable(read_only: &bool) -> bool {
     !*read_only
 }
 
-/// Whether a path is absolute and has one spelling: no `.`, no `..`, no slash too many, nothing that a unit or a
-/// command line could misread.
+/// Whether a path is absolute and normalised: no `.`, `..`, redundant slashes or control characters.
 #[must_use]
 pub fn is_plain_directory(path: &str) -> bool {
     let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(char::is_control);
@@ -72,14 +70,14 @@ pub(super) fn check(shares: &[Share]) -> Result<(), SpecError> {
     let (mut tags, mut sockets) = (BTreeSet::new(), BTreeSet::new());
     for (at, Share { tag, source, protocol, socket, .. }) in shares.iter().enumerate() {
         if !is_file_name(tag) || tag.len() > TAG_MAX {
-            let rule = "a tag has 1 to 36 letters, digits, `-`, `_` or `.`, and no `.` first";
+            let rule = "a tag has 1 to 36 letters, digits, `-`, `_` or `.`, and must not start with `.`";
             return rule_broken(format!("shares[{at}].tag"), tag, rule);
         }
         if !tags.insert(tag) {
             return duplicate(format!("shares[{at}].tag"), tag);
         }
         if !is_plain_directory(source) {
-            let rule = "expected an absolute path without `.`, `..` or a slash at its end";
+            let rule = "expected an absolute path without `.`, `..` or a trailing slash";
             return rule_broken(format!("shares[{at}].source"), source, rule);
         }
         if *protocol == ShareProtocol::NineP {
@@ -87,7 +85,7 @@ pub(super) fn check(shares: &[Share]) -> Result<(), SpecError> {
         }
         let socket = socket.as_deref().unwrap_or_default();
         if !is_file_name(socket) || socket.len() > SOCKET_MAX {
-            let rule = "virtiofs needs the name of a socket in the vm's own directory, as in `store.sock`";
+            let rule = "virtiofs needs the name of a socket in the VM's directory, such as `store.sock`";
             return rule_broken(format!("shares[{at}].socket"), &socket, rule);
         }
         if !sockets.insert(socket) {

@@ -6,7 +6,7 @@ fn base() -> Value {
     json!({ "schema": 1, "resources": { "vcpus": 1, "memoryMib": 128 } })
 }
 
-/// The base spec with one value set at a JSON pointer.
+/// The base spec with one value set at a dotted path.
 fn with(pointer: &str, value: Value) -> Value {
     let mut json = base();
     let mut at = &mut json;
@@ -22,14 +22,14 @@ fn refused(json: &Value) -> String {
 }
 
 #[test]
-fn what_a_spec_leaves_out_has_a_default() {
+fn omitted_fields_have_defaults() {
     let spec = Spec::from_json(&base()).unwrap();
     assert_eq!(spec, Spec::minimal(1, 128));
     insta::assert_snapshot!(spec.to_canonical_json().unwrap(), @r#"{"schema":1,"tenant":"default","kind":"service","resources":{"vcpus":1,"memoryMib":128,"overheadMib":256},"hypervisor":"qemu","kvm":"preferred","notify":false,"canShutdown":false,"stopTimeoutMs":30000,"health":{"activeForMs":3000,"deadlineMs":120000,"checks":[]},"restart":{"delayMs":1000,"burst":5,"withinMs":120000},"placement":{"onPartition":"stop","constraints":[],"affinity":{},"antiAffinity":{},"priority":0},"update":{"rollback":true},"account":null,"interfaces":[],"volumes":[],"shares":[],"vsockCid":null,"devices":[],"credentials":{},"labels":{}}"#);
 }
 
 #[test]
-fn the_canonical_text_reads_back_as_the_same_spec() {
+fn canonical_json_round_trips() {
     let mut spec = Spec::minimal(2, 256);
     spec.health.checks = vec![
         Check::Tcp { address: "10.0.0.2:80".into() },
@@ -42,7 +42,7 @@ fn the_canonical_text_reads_back_as_the_same_spec() {
 }
 
 #[test]
-fn a_bad_value_is_refused_with_its_key_and_the_rule() {
+fn invalid_value_is_reported_with_key_and_rule() {
     let mut table = String::new();
     let interface = json!([{ "kind": "tap", "id": "vm-a", "mac": "02:00:00:00:00:01" }]);
     for (pointer, value) in [
@@ -138,7 +138,7 @@ fn a_bad_value_is_refused_with_its_key_and_the_rule() {
 }
 
 #[test]
-fn a_secret_is_a_file_of_its_tenant() {
+fn credential_path_stays_in_tenant_directory() {
     let mut table = String::new();
     for secret in [
         json!({ "a/b": "secret" }),
@@ -164,7 +164,7 @@ fn a_secret_is_a_file_of_its_tenant() {
 }
 
 #[test]
-fn nothing_is_asked_of_a_task() {
+fn task_cannot_have_health_checks() {
     let mut task = with("kind", json!("task"));
     assert_eq!(Spec::from_json(&task).unwrap().kind, VmKind::Task);
     task["health"] = json!({ "checks": [{ "kind": "tcp", "address": "10.0.0.2:80" }] });
@@ -172,7 +172,7 @@ fn nothing_is_asked_of_a_task() {
 }
 
 #[test]
-fn a_volume_is_where_it_may_be_and_has_its_image_alone() {
+fn invalid_volumes_are_rejected() {
     let mut table = String::new();
     for (pointer, value) in [
         ("volumes", json!([{ "name": "data", "image": "/dev/sda", "sizeMib": 1 }])),
@@ -210,7 +210,7 @@ fn a_volume_is_where_it_may_be_and_has_its_image_alone() {
 }
 
 #[test]
-fn an_address_twice_a_bad_bridge_and_a_bad_account_are_refused() {
+fn duplicate_mac_bad_bridge_and_account_are_rejected() {
     let mut table = String::new();
     let tap = |id| json!({ "kind": "tap", "id": id, "mac": "02:00:00:00:00:01" });
     for (pointer, value) in [
@@ -240,7 +240,7 @@ fn an_address_twice_a_bad_bridge_and_a_bad_account_are_refused() {
 }
 
 #[test]
-fn a_share_has_its_own_tag_and_socket_and_a_directory_with_one_spelling() {
+fn share_needs_unique_tag_socket_and_normal_path() {
     let share = |tag: &str, source: &str, socket: &str| json!({ "tag": tag, "source": source, "protocol": "virtiofs", "socket": socket });
     let sound = json!([share("store", "/nix/store", "store.sock"), { "tag": "srv", "source": "/srv", "protocol": "9p", "readOnly": true }]);
     let spec = Spec::from_json(&with("shares", sound.clone())).unwrap();
@@ -272,7 +272,7 @@ fn a_share_has_its_own_tag_and_socket_and_a_directory_with_one_spelling() {
 }
 
 #[test]
-fn a_device_is_named_once_and_by_its_address_alone() {
+fn devices_must_be_unique_pci_addresses() {
     let sound = json!(["0000:01:00.0", "0000:01:00.1"]);
     assert_eq!(Spec::from_json(&with("devices", sound)).unwrap().devices.len(), 2);
     let mut table = String::new();
@@ -299,14 +299,14 @@ fn a_device_is_named_once_and_by_its_address_alone() {
 }
 
 #[test]
-fn what_is_no_spec_at_all_is_called_that() {
+fn non_object_or_empty_spec_is_rejected() {
     insta::assert_snapshot!(refused(&Value::Null), @"spec: expected an attribute set, got nothing");
     insta::assert_snapshot!(refused(&json!([])), @"spec: expected an attribute set, got a list");
     insta::assert_snapshot!(refused(&json!({})), @"spec: missing field `schema`");
 }
 
 #[test]
-fn the_committed_json_schema_is_the_one_of_the_types() {
+fn committed_json_schema_matches_types() {
     let schema = serde_json::to_string_pretty(&json_schema()).unwrap() + "\n";
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/spec-v1.schema.json");
     if std::env::var_os("BLIXARD_UPDATE_SCHEMA").is_some() {
