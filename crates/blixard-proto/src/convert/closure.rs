@@ -1,4 +1,4 @@
-//! Manifests of closures, in parts; references are places among the sorted paths.
+//! Encodes closure manifests as a sequence of messages. A reference is an index into the sorted paths.
 
 use std::collections::BTreeSet;
 
@@ -7,36 +7,36 @@ use blixard_types::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
 use super::{ConvertError, closure_from as reference_from, closure_to, hash, hash_bytes};
 use crate::v1;
 
-/// Records in one message: far below what a message may have.
+/// Records per message, chosen to stay far below the message size limit.
 const RECORDS_PER_PART: usize = 1000;
-/// References of all records together, at most: 64 MiB here.
+/// Limit on the references of all records together. They take 64 MiB in memory.
 const REFERENCES_MAX: usize = 4 << 20;
-/// A file's name has no more bytes.
+/// The longest possible file name, in bytes.
 const BASENAME_MAX: usize = 255;
 const STORE: &str = "/nix/store/";
 
-/// A closure's reference.
+/// Decodes a closure reference.
 ///
 /// # Errors
-/// When a field is missing or wrong.
+/// Fails if a field is missing or invalid.
 pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, ConvertError> {
     reference_from(closure)
 }
 
-/// The message that asks for a manifest.
+/// Builds the request for a closure's manifest.
 #[must_use]
 pub fn manifest_request(closure: &ClosureRef) -> v1::ManifestRequest {
     v1::ManifestRequest { closure: Some(closure_to(closure)) }
 }
 
-/// The message that opens a stream of NARs.
+/// Builds the request that opens a NAR stream.
 #[must_use]
 pub fn fetch_closure(closure: &ClosureRef) -> v1::FetchRequest {
     let request = v1::fetch_request::Request::Closure(closure_to(closure));
     v1::FetchRequest { request: Some(request) }
 }
 
-/// A manifest as messages.
+/// Splits a manifest into messages.
 #[must_use]
 pub fn manifest_parts(manifest: &Manifest) -> Vec<v1::ManifestPart> {
     let records = manifest.records();
@@ -54,7 +54,7 @@ pub fn manifest_parts(manifest: &Manifest) -> Vec<v1::ManifestPart> {
     records.chunks(RECORDS_PER_PART).map(part).collect()
 }
 
-/// Puts the parts of a manifest together. No more is kept than the closure's reference allows.
+/// Reassembles a manifest from its parts. The closure reference bounds how much is buffered.
 #[derive(Debug)]
 pub struct ManifestReader<'a> {
     closure: &'a ClosureRef,
@@ -63,36 +63,36 @@ pub struct ManifestReader<'a> {
 }
 
 impl<'a> ManifestReader<'a> {
-    /// Of this closure.
+    /// Creates a reader for the manifest of `closure`.
     #[must_use]
     pub fn new(closure: &'a ClosureRef) -> Self {
         Self { closure, records: Vec::new(), references: 0 }
     }
 
-    /// Takes the next part.
+    /// Adds the next part.
     ///
     /// # Errors
-    /// When there is more than can be.
+    /// Fails if a record is too large, or if there are too many records or references.
     pub fn push(&mut self, part: v1::ManifestPart) -> Result<(), ConvertError> {
         let is_small = |record: &v1::PathRecord| {
             record.basename.len() <= BASENAME_MAX && record.nar_hash.len() <= size_of::<Sha256Hash>()
         };
         if !part.records.iter().all(is_small) {
-            return Err(ConvertError::of("records", "one is larger than any can be"));
+            return Err(ConvertError::of("records", "a record is too large"));
         }
         self.references += part.records.iter().map(|record| record.references.len()).sum::<usize>();
         self.records.extend(part.records);
         let expected = self.closure.path_count;
         if self.records.len() as u64 > expected || self.references > REFERENCES_MAX {
-            return Err(ConvertError::of("records", &format!("more than the {expected} paths there are")));
+            return Err(ConvertError::of("records", &format!("the manifest is too large for a closure with a path count of {expected}")));
         }
         Ok(())
     }
 
-    /// The manifest, if it is the one that the reference pins.
+    /// Returns the complete manifest.
     ///
     /// # Errors
-    /// When it is another.
+    /// Fails if the manifest is invalid or does not match the closure reference.
     pub fn finish(self) -> Result<Manifest, ConvertError> {
         let paths: Vec<StorePath> = self.records.iter().map(path).collect::<Result<_, _>>()?;
         let records = self.records.iter().zip(&paths).map(|(record, path)| convert(record, path, &paths));
@@ -102,7 +102,7 @@ impl<'a> ManifestReader<'a> {
         let found = manifest.closure_ref().map_err(|error| ConvertError::of("records", &error))?;
         if found != *self.closure {
             let problem =
-                format!("their digest is {}, not {}", found.closure_digest, self.closure.closure_digest);
+                format!("the closure digest is {}, expected {}", found.closure_digest, self.closure.closure_digest);
             return Err(ConvertError::of("records", &problem));
         }
         Ok(manifest)
@@ -120,7 +120,7 @@ fn convert(
 ) -> Result<PathRecord, ConvertError> {
     let reference = |place: &u32| {
         let place = usize::try_from(*place).unwrap_or(usize::MAX);
-        paths.get(place).cloned().ok_or_else(|| ConvertError::of("references", "no such place"))
+        paths.get(place).cloned().ok_or_else(|| ConvertError::of("references", "index out of range"))
     };
     let references = record.references.iter().map(reference).collect::<Result<BTreeSet<_>, _>>()?;
     let nar_hash = hash("nar_hash", &record.nar_hash)?;
@@ -154,14 +154,14 @@ mod tests {
     }
 
     #[test]
-    fn a_manifest_comes_back_from_its_parts() {
+    fn manifest_round_trips_through_parts() {
         let manifest = manifest();
         let closure = manifest.closure_ref().unwrap();
         assert_eq!(read(&closure, manifest_parts(&manifest)), Ok(manifest));
     }
 
     #[test]
-    fn a_record_that_is_longer_than_any_can_be_is_not_kept_until_the_end() {
+    fn oversized_record_is_rejected_immediately() {
         let manifest = manifest();
         let closure = manifest.closure_ref().unwrap();
         let changes: [fn(&mut v1::PathRecord); 2] = [
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn any_other_manifest_is_refused() {
+    fn modified_manifest_is_rejected() {
         let manifest = manifest();
         let closure = manifest.closure_ref().unwrap();
         let changes: [fn(&mut Vec<v1::PathRecord>); 8] = [

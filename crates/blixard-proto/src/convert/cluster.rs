@@ -1,4 +1,4 @@
-//! Nodes as clients see them.
+//! Converts nodes to their client API form.
 
 use blixard_core::state_machine::state::{ClusterState, Departure, Eligibility, Node, Presence};
 use blixard_types::NodeId;
@@ -6,7 +6,7 @@ use blixard_types::NodeId;
 use super::{facts_to, role_to};
 use crate::v1;
 
-/// A node as clients see it.
+/// Converts a node to its client API form.
 #[must_use]
 pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
     let used = state.usage(id);
@@ -21,13 +21,13 @@ pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
         used_vcpus: used.vcpus,
         used_disk_mib: used.disk_mib,
         address: node.address.as_ref().map(ToString::to_string).unwrap_or_default(),
-        // Not part of the state: the consensus group knows.
+        // Raft membership is not part of the cluster state, so the caller fills it in.
         member: None,
         leads: false,
     }
 }
 
-/// Where a node is in its life.
+/// Returns the lifecycle state of a node.
 #[must_use]
 pub fn node_state(node: &Node) -> v1::NodeState {
     match (node.departure, node.presence, node.eligibility) {
@@ -40,7 +40,7 @@ pub fn node_state(node: &Node) -> v1::NodeState {
     }
 }
 
-/// A role's name, as in the configuration.
+/// Returns the name that a role has in the configuration file.
 #[must_use]
 pub fn role_name(role: v1::Role) -> &'static str {
     match role {

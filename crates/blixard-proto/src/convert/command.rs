@@ -1,4 +1,4 @@
-//! The encoding of what is in the log.
+//! Encodes and decodes Raft log entries.
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{
@@ -23,11 +23,11 @@ use super::{
 use super::{role_to, roles_from, spec_from, spec_to, store_path, vm_id};
 use crate::v1::{self, envelope};
 
-/// The newest version of the encoding that this program reads. It writes this one where an entry says who asks for it,
-/// which older programs do not know.
+/// The newest envelope version that this build can read. It is written only for entries with a principal, because older
+/// builds do not know that field.
 pub const ENVELOPE_VERSION: u32 = 2;
-/// The version of entries that do not say it, and of all before.
-const NAMELESS_VERSION: u32 = 1;
+/// The envelope version of entries without a principal, which includes all entries from older builds.
+const VERSION_WITHOUT_PRINCIPAL: u32 = 1;
 
 fn id(bytes: [u8; 16]) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&bytes)
@@ -36,10 +36,10 @@ fn id(bytes: [u8; 16]) -> bytes::Bytes {
 /// Encodes a log entry.
 ///
 /// # Errors
-/// When a spec cannot be written as JSON, which does not happen for one that was parsed.
+/// Fails if a spec cannot be serialized as JSON, which cannot happen for a parsed spec.
 pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
     let message = v1::Envelope {
-        version: if envelope.by.is_some() { ENVELOPE_VERSION } else { NAMELESS_VERSION },
+        version: if envelope.by.is_some() { ENVELOPE_VERSION } else { VERSION_WITHOUT_PRINCIPAL },
         request_id: id(envelope.request.0),
         at_ms: envelope.at.0,
         by: envelope.by.map(principal_to),
@@ -51,16 +51,15 @@ pub fn encode_envelope(envelope: &Envelope) -> Result<Vec<u8>, ConvertError> {
 /// Decodes a log entry.
 ///
 /// # Errors
-/// When it is of another version, holds an unknown command, or is no entry at all: the server that
-/// meets it has to stop.
+/// Fails if the version or the command is unknown, or if the bytes are malformed. The server must then stop.
 pub fn decode_envelope(bytes: &[u8]) -> Result<Envelope, ConvertError> {
     let message = v1::Envelope::decode(bytes).map_err(|error| ConvertError::of("envelope", &error))?;
-    if !(NAMELESS_VERSION..=ENVELOPE_VERSION).contains(&message.version) {
-        let read = format!("{NAMELESS_VERSION} to {ENVELOPE_VERSION}");
-        let problem = format!("version {} is unknown, this server reads {read}", message.version);
+    if !(VERSION_WITHOUT_PRINCIPAL..=ENVELOPE_VERSION).contains(&message.version) {
+        let read = format!("{VERSION_WITHOUT_PRINCIPAL} to {ENVELOPE_VERSION}");
+        let problem = format!("unsupported version {}; this server reads versions {read}", message.version);
         return Err(ConvertError { field: "envelope", problem });
     }
-    let unknown = || ConvertError::of("command", "is unknown to this server");
+    let unknown = || ConvertError::of("command", "unknown to this server");
     Ok(Envelope {
         request: RequestId(random_id("request_id", &message.request_id)?),
         at: UnixMillis(message.at_ms),
@@ -85,7 +84,7 @@ fn principal_from(principal: envelope::Principal) -> Result<Principal, ConvertEr
         Some(Who::User(user)) => Ok(Principal::User { node: NodeId(user.node), uid: user.uid }),
         Some(Who::Node(node)) => Ok(Principal::Node { node: NodeId(node) }),
         Some(Who::TokenHolder(_)) => Ok(Principal::TokenHolder),
-        None => Err(ConvertError::of("by", "is unknown to this server")),
+        None => Err(ConvertError::of("by", "unknown to this server")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Deployments as clients see them.
+//! Converts deployments to and from their client API form.
 
 use std::collections::BTreeSet;
 
@@ -13,14 +13,14 @@ use blixard_types::{DeploymentId, NodeId, VmId};
 use super::{ConvertError, store_path};
 use crate::v1::{self, deploy_event};
 
-/// The flake that a client has locked.
+/// Decodes the flake source that a client has locked.
 ///
 /// # Errors
-/// When a field is missing or malformed.
+/// Fails if a field is missing or malformed.
 pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertError> {
     let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.chars().any(char::is_control);
     if !source.subdir.is_empty() && !source.subdir.split('/').all(plain) {
-        return Err(ConvertError::of("source.subdir", "must be a folder within the source"));
+        return Err(ConvertError::of("source.subdir", "must be a directory inside the source"));
     }
     let hex = |rev: &str| (40..=64).contains(&rev.len()) && rev.bytes().all(|byte| byte.is_ascii_hexdigit());
     if source.rev.as_ref().is_some_and(|rev| !hex(rev)) {
@@ -43,17 +43,17 @@ pub fn locked_source(source: &v1::FlakeSource) -> Result<LockedSource, ConvertEr
     })
 }
 
-/// A source that a client offers.
+/// Decodes a source that a client offers to upload.
 ///
 /// # Errors
-/// When its path is not the one that its hash gives.
+/// Fails if a field is malformed, or if the store path does not match the NAR hash.
 pub fn offered_source(source: &v1::OfferedSource) -> Result<ContentSource, ConvertError> {
     let path = store_path("offer.path", &source.path)?;
     let hash = source.nar_hash.parse().map_err(|error| ConvertError::of("offer.nar_hash", &error))?;
     ContentSource::new(path, hash).map_err(|error| ConvertError::of("offer.path", &error))
 }
 
-/// Says what a deployment would do. `builds` says which vms' runners the store lacks.
+/// Builds the event that previews a deployment. `builds` lists the VMs whose runners are not in the store.
 #[must_use]
 pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>) -> v1::DeployEvent {
     let name = |id: &NodeId| state.nodes.get(id).map(|node| node.name.to_string()).unwrap_or_default();
@@ -93,7 +93,7 @@ fn change(change: VmChange) -> v1::VmChange {
     }
 }
 
-/// Says that a deployment is in the state.
+/// Builds the event for a deployment that has been committed.
 #[must_use]
 pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent {
     let vm = |vm: &DeployedVm| v1::DeployedVm {
@@ -106,7 +106,7 @@ pub fn accepted(deployment: DeploymentId, vms: &[DeployedVm]) -> v1::DeployEvent
     v1::DeployEvent { event: Some(deploy_event::Event::Accepted(accepted)) }
 }
 
-/// Says where a vm of a deployment is.
+/// Builds the event for a VM that has reached a deployment stage.
 #[must_use]
 pub fn stage_reached(state: &ClusterState, vm: &VmId, stage: &Stage) -> v1::DeployEvent {
     let name = |id: &NodeId| state.nodes.get(id).map(|node| node.name.to_string()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The list of nodes, for those that hold no copy of the state.
+//! Encodes the node directory for nodes that have no copy of the cluster state.
 
 use blixard_core::cluster::directory::{Directory, Listed};
 use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
@@ -8,7 +8,7 @@ use super::membership::roles_to;
 use super::{ConvertError, node_address, node_name, roles_from};
 use crate::v1::{ListedNode, NodeDirectory};
 
-/// A list for the wire, and its digest: two lists with the same one are the same.
+/// Encodes the node directory. Also returns its digest, which changes whenever the directory does.
 #[must_use]
 pub fn directory_to(directory: &Directory) -> (NodeDirectory, Sha256Hash) {
     let listed = |(id, node): (&NodeId, &Listed)| ListedNode {
@@ -27,10 +27,10 @@ pub fn directory_to(directory: &Directory) -> (NodeDirectory, Sha256Hash) {
     (message, digest)
 }
 
-/// A list from the wire.
+/// Decodes the node directory.
 ///
 /// # Errors
-/// When a field is not what it should be.
+/// Fails if a field is malformed.
 pub fn directory_from(message: NodeDirectory) -> Result<Directory, ConvertError> {
     let listed = |node: ListedNode| {
         let listed = Listed {
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_arrives_as_it_was_sent_and_its_digest_tells_it_from_another() {
+    fn directory_round_trips_and_digest_detects_changes() {
         let server = Listed {
             name: "alpha".parse().unwrap(),
             roles: [Role::Server, Role::Host].into(),

@@ -1,24 +1,24 @@
-//! What happened, as watchers see it.
+//! Converts cluster events to their client API form.
 
 use blixard_core::state_machine::state::{ClusterState, Eligibility, Event, EventKind, HealthStatus, Phase};
 use blixard_types::{Epoch, GenerationNumber, NodeId, VmId, VolumeName};
 
 use crate::v1;
 
-/// An event as watchers see it.
+/// Converts an event to its client API form.
 #[must_use]
 pub fn event_view(state: &ClusterState, event: &Event) -> v1::Event {
     let by = event.by.map(|by| by.named(state)).unwrap_or_default();
-    let told = what_happened(event);
-    let node = told.node.and_then(|node| state.nodes.get(&NodeId(node)));
+    let view = base_view(event);
+    let node = view.node.and_then(|node| state.nodes.get(&NodeId(node)));
     let node_name = match (&event.kind, node) {
         (EventKind::NodeRemoved { name, .. }, None) => name.to_string(),
         (_, node) => node.map(|node| node.name.to_string()).unwrap_or_default(),
     };
-    v1::Event { by, node_name, ..told }
+    v1::Event { by, node_name, ..view }
 }
 
-fn what_happened(event: &Event) -> v1::Event {
+fn base_view(event: &Event) -> v1::Event {
     let of = |kind: &str| v1::Event {
         revision: event.revision.0,
         at_ms: event.at.0,
@@ -45,7 +45,7 @@ fn what_happened(event: &Event) -> v1::Event {
         }
         EventKind::Rollback { vm: id, from, to, reason } => v1::Event {
             generation: Some(to.0),
-            detail: format!("from {from}: {reason}"),
+            detail: format!("from generation {from}: {reason}"),
             ..vm("returned", id)
         },
         EventKind::DesiredSet { vm: id, desired } => {
@@ -70,7 +70,7 @@ fn what_happened(event: &Event) -> v1::Event {
             v1::Event { node: node.map(|node| node.0), ..vm("standby-set", id) }
         }
         EventKind::Prefetched { vm: id, node, generation, last_error } => {
-            of_copy(vm("copied", id), (*node, *generation), last_error.as_deref())
+            prefetch_view(vm("copied", id), (*node, *generation), last_error.as_deref())
         }
         EventKind::PhaseReached { vm: id, epoch, phase } => {
             let (generation, detail) = phase_view(phase);
@@ -109,22 +109,22 @@ fn what_happened(event: &Event) -> v1::Event {
         EventKind::DeletionRequested { vm: id } => vm("deletion-requested", id),
         EventKind::Deleted { vm: id } => vm("deleted", id),
         EventKind::VolumeDeletionRequested { vm: id, volume, node } => {
-            of_volume(vm("volume-deletion-requested", id), volume, *node)
+            volume_event_view(vm("volume-deletion-requested", id), volume, *node)
         }
         EventKind::VolumeDeleted { vm: id, volume, node } => {
-            of_volume(vm("volume-deleted", id), volume, *node)
+            volume_event_view(vm("volume-deleted", id), volume, *node)
         }
         EventKind::VolumeForgotten { vm: id, volume, node } => {
-            of_volume(vm("volume-forgotten", id), volume, *node)
+            volume_event_view(vm("volume-forgotten", id), volume, *node)
         }
     }
 }
 
-fn of_volume(event: v1::Event, volume: &VolumeName, node: NodeId) -> v1::Event {
+fn volume_event_view(event: v1::Event, volume: &VolumeName, node: NodeId) -> v1::Event {
     v1::Event { node: Some(node.0), detail: volume.to_string(), ..event }
 }
 
-fn of_copy(
+fn prefetch_view(
     event: v1::Event,
     (node, kept): (NodeId, GenerationNumber),
     last_error: Option<&str>,

@@ -1,4 +1,4 @@
-//! What a machine is, and on which terms it takes vms.
+//! Converts node facts and host policies.
 
 use std::collections::BTreeSet;
 
@@ -97,7 +97,7 @@ fn policy_from(policy: v1::HostTerms) -> Result<HostPolicy, ConvertError> {
 fn hypervisors(field: &'static str, names: &[String]) -> Result<BTreeSet<Hypervisor>, ConvertError> {
     let known = |name: &String| {
         let known = Hypervisor::ALL.into_iter().find(|hypervisor| hypervisor.name() == name);
-        known.ok_or_else(|| ConvertError::of(field, &format!("{name} is no known hypervisor")))
+        known.ok_or_else(|| ConvertError::of(field, &format!("unknown hypervisor {name}")))
     };
     names.iter().map(known).collect()
 }

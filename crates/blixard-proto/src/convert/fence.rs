@@ -1,4 +1,4 @@
-//! Commands about hosts and their leases.
+//! Converts the commands that concern hosts and their leases.
 
 use blixard_core::fencing::LeaseTimings;
 use blixard_core::ports::UnixMillis;
@@ -53,7 +53,7 @@ pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
 
 pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, ConvertError> {
     use message::Command as From;
-    let unknown = || ConvertError::of("fence", "is unknown to this server");
+    let unknown = || ConvertError::of("fence", "unknown to this server");
     Ok(match command.command.ok_or_else(unknown)? {
         From::NodeLost(lost) => {
             FenceCommand::NodeLost { node: NodeId(lost.node), stamp: stamp_from(lost.authority.as_ref())? }
@@ -98,7 +98,6 @@ fn stamp_from(stamp: Option<&message::Authority>) -> Result<LeaderStamp, Convert
     Ok(LeaderStamp { incarnation: Incarnation(stamp.incarnation), term: stamp.term })
 }
 
-/// The times of leases.
 pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
     let LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms } =
         timings;
@@ -112,7 +111,7 @@ pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
     }
 }
 
-/// The times of leases; `apply` says whether they are safe.
+/// Does not validate the timings. `apply` checks that they are safe.
 pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
     let &v1::LeaseTimes {
         heartbeat_ms,
@@ -125,7 +124,7 @@ pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
     LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms }
 }
 
-/// Whether vms are placed on a host, how many are moved away at a time, and until when.
+/// Returns the eligibility, and for a drain its parallelism and deadline.
 pub(crate) fn eligibility_to(eligibility: Eligibility) -> (v1::Admission, u32, Option<UnixMillis>) {
     match eligibility {
         Eligibility::Open => (v1::Admission::Open, 0, None),
@@ -134,10 +133,10 @@ pub(crate) fn eligibility_to(eligibility: Eligibility) -> (v1::Admission, u32, O
     }
 }
 
-/// Whether vms are placed on a host.
+/// Decodes a host's eligibility for new VMs.
 ///
 /// # Errors
-/// When the number has no meaning to this program.
+/// Fails if the enum value is unspecified or unknown.
 pub fn eligibility_from(
     eligibility: i32,
     max_parallel: u32,
@@ -148,7 +147,7 @@ pub fn eligibility_from(
         Ok(v1::Admission::Cordoned) => Ok(Eligibility::Cordoned),
         Ok(v1::Admission::Draining) => Ok(Eligibility::Draining { max_parallel, deadline }),
         Ok(v1::Admission::Unspecified) | Err(_) => {
-            Err(ConvertError::of("admission", &format!("{eligibility} is unknown")))
+            Err(ConvertError::of("admission", &format!("unknown value {eligibility}")))
         }
     }
 }
@@ -158,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_reads_back_as_it_was() {
+    fn every_command_round_trips() {
         let stamp = LeaderStamp { incarnation: Incarnation(2), term: 7 };
         let (node, timings) = (NodeId(3), LeaseTimings::default());
         let admissions = [
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_refused() {
+    fn unknown_or_incomplete_command_is_rejected() {
         assert!(fence_from(v1::FenceCommand { command: None }).is_err());
         assert!(eligibility_from(9, 0, None).is_err() && eligibility_from(0, 0, None).is_err());
         let lost = message::Command::NodeLost(message::NodeLost { node: 1, authority: None });

@@ -1,4 +1,4 @@
-//! Heartbeats, grants and reports.
+//! Converts the messages of the host stream: heartbeats, grants and reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,32 +16,32 @@ use super::{
 use super::{spec_from, spec_to, vm_id, volume_name};
 use crate::v1::{self, assignment, grant};
 
-/// How a server refuses the hello of a daemon whose place another one has taken, for good.
+/// The status with which a server permanently rejects a daemon whose session another daemon has replaced.
 pub const SESSION_TAKEN: tonic::Code = tonic::Code::AlreadyExists;
 
 /// The first message of a host's stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
-    /// The host.
+    /// The host's node ID.
     pub node: NodeId,
-    /// Its daemon.
+    /// Identifies this run of the host's daemon.
     pub daemon: DaemonId,
-    /// The kernel's boot id.
+    /// The kernel's boot ID.
     pub boot: String,
-    /// What the machine is.
+    /// The host's hardware, software and policy.
     pub facts: NodeFacts,
 }
 
-/// A host's word on one vm.
+/// A host's report about one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostReport {
-    /// Counts the daemon's reports, over all its streams.
+    /// Numbers the daemon's reports, across all its streams.
     pub sequence: u64,
-    /// The vm.
+    /// The VM that the report is about.
     pub vm: VmId,
-    /// The placement.
+    /// The epoch of the VM's placement.
     pub epoch: Epoch,
-    /// What.
+    /// The reported state.
     pub report: VmReport,
 }
 
@@ -59,7 +59,7 @@ pub fn encode_hello(hello: &Hello) -> v1::Hello {
 /// Decodes a hello.
 ///
 /// # Errors
-/// When a field is missing or malformed.
+/// Fails if a field is missing or malformed.
 pub fn decode_hello(hello: v1::Hello) -> Result<Hello, ConvertError> {
     Ok(Hello {
         node: NodeId(hello.node),
@@ -69,7 +69,7 @@ pub fn decode_hello(hello: v1::Hello) -> Result<Hello, ConvertError> {
     })
 }
 
-/// Encodes a heartbeat; who sends it is known from the hello.
+/// Encodes a heartbeat. The sender is omitted, because the stream's hello identifies it.
 #[must_use]
 pub fn encode_heartbeat(heartbeat: &Heartbeat) -> v1::Heartbeat {
     let running = |vm: &RunningVm| v1::RunningVm {
@@ -89,10 +89,10 @@ pub fn encode_heartbeat(heartbeat: &Heartbeat) -> v1::Heartbeat {
     }
 }
 
-/// Decodes a heartbeat of the host that said this hello.
+/// Decodes a heartbeat from the host that sent `hello`.
 ///
 /// # Errors
-/// When a field is malformed.
+/// Fails if a field is malformed.
 pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heartbeat, ConvertError> {
     let running = |vm: v1::RunningVm| {
         let (epoch, generation) = (Epoch(vm.epoch), GenerationNumber(vm.generation));
@@ -112,7 +112,7 @@ pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heart
 /// Encodes a grant.
 ///
 /// # Errors
-/// When a spec cannot be written as JSON, which does not happen for one that was parsed.
+/// Fails if a spec cannot be serialized as JSON, which cannot happen for a parsed spec.
 pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
     let content = match &grant.content {
         GrantContent::Whole(set) => grant::Content::Whole(set_to(set)?),
@@ -133,7 +133,7 @@ pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
 /// Decodes a grant.
 ///
 /// # Errors
-/// When a field is missing or malformed.
+/// Fails if a field is missing or malformed.
 pub fn decode_grant(grant: v1::Grant) -> Result<Grant, ConvertError> {
     let content = match grant.content.ok_or_else(|| ConvertError::missing("content"))? {
         grant::Content::Whole(set) => GrantContent::Whole(set_from(set)?),
@@ -215,7 +215,7 @@ fn copy_from(copy: v1::KeptCopy) -> Result<(VmId, StandbyCopy), ConvertError> {
         Ok::<_, ConvertError>(Box::new(WantedClosure { generation, closure, sources }))
     };
     let retained = copy.generations.into_iter().map(GenerationNumber).collect();
-    // What cannot be read is not fetched; the vm runs elsewhere all the same.
+    // An undecodable closure is not prefetched. The VM runs on another host and is not affected.
     let lacks = copy.lacks.and_then(|lacks| wanted(lacks).ok());
     Ok((vm_id(&copy.vm)?, StandbyCopy { epoch: Epoch(copy.epoch), retained, lacks }))
 }
@@ -256,8 +256,9 @@ fn set_from(set: v1::AssignmentSet) -> Result<AssignmentSet, ConvertError> {
     })
 }
 
-/// What a newer server says of a vm may be unreadable here. That concerns this vm alone: a host that refused the whole grant
-/// would lose its lease, and with it all of its vms. Whose it is has to be known, or it would be an orphan.
+/// Decodes an assignment. An intent from a newer server may be unreadable, and that must affect only this VM: a host
+/// that rejected the whole grant would lose its lease and all its VMs. The VM name must be readable, or the host would
+/// treat the VM as an orphan.
 fn assignment_from(assignment: v1::Assignment) -> Result<(VmId, Assignment), ConvertError> {
     let vm = vm_id(&assignment.vm)?;
     let unreadable = |generation, error: &ConvertError| {
@@ -272,7 +273,7 @@ fn assignment_from(assignment: v1::Assignment) -> Result<(VmId, Assignment), Con
             }
         }
         Some(assignment::Intent::Stop(_)) => Intent::Stop,
-        // One of a new kind is seen as none.
+        // Protobuf decodes an unknown variant as `None`.
         None => unreadable(None, &ConvertError::missing("intent")),
     };
     Ok((vm, Assignment { epoch: Epoch(assignment.epoch), intent }))
@@ -302,7 +303,7 @@ pub fn encode_host_report(report: &HostReport) -> v1::Report {
 /// Decodes a report.
 ///
 /// # Errors
-/// When a field is missing or malformed.
+/// Fails if a field is missing or malformed.
 pub fn decode_host_report(report: v1::Report) -> Result<HostReport, ConvertError> {
     Ok(HostReport {
         sequence: report.sequence,

@@ -26,6 +26,18 @@ impl fmt::Display for Claim {
     }
 }
 
+impl Claim {
+    /// The text that a rejected deployment stores in the replicated state. It is hashed and must not change, which also
+    /// applies to the variants for which it is the `Display` text.
+    #[must_use]
+    pub fn stored_text(&self) -> String {
+        match self {
+            Self::Mac(mac) => format!("the hardware address {mac}"),
+            Self::Interface(_) | Self::VsockCid(_) => self.to_string(),
+        }
+    }
+}
+
 impl Spec {
     /// The claims of this VM. A user-mode interface claims nothing, because no other VM can see its name or address.
     #[must_use]

@@ -107,6 +107,7 @@ impl Constraint {
     }
 }
 
+// A rejected placement stores this text in the replicated state, so it must not change.
 impl std::fmt::Display for Constraint {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let (label, values) = (&self.label, self.values.join(", "));

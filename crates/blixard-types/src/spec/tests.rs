@@ -87,15 +87,15 @@ fn invalid_value_is_reported_with_key_and_rule() {
     resources = {"vcpus":1}
         resources: missing field `memoryMib`
     resources.vcpus = 0
-        resources.vcpus: 0 is out of range, allowed is 1 to 1024
+        resources.vcpus: 0 is out of range, expected 1 to 1024
     resources.vcpus = -1
         resources.vcpus: invalid value: integer `-1`, expected u32
     resources.vcpus = 1.5
         resources.vcpus: invalid type: floating point `1.5`, expected u32
     resources.vcpus = 99999
-        resources.vcpus: 99999 is out of range, allowed is 1 to 1024
+        resources.vcpus: 99999 is out of range, expected 1 to 1024
     resources.memoryMib = 18446744073709551615
-        resources.memoryMib: 18446744073709551615 is out of range, allowed is 16 to 16777216
+        resources.memoryMib: 18446744073709551615 is out of range, expected 16 to 16777216
     resources.memoryMib = "128"
         resources.memoryMib: invalid type: string "128", expected u64
     resources.memoryMb = 128
@@ -103,11 +103,11 @@ fn invalid_value_is_reported_with_key_and_rule() {
     tenant = "../etc"
         tenant: the tenant name "../etc" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     stopTimeoutMs = 3600001
-        stopTimeoutMs: 3600001 is out of range, allowed is 0 to 3600000
+        stopTimeoutMs: 3600001 is out of range, expected 0 to 3600000
     restart = {"delayMs":1}
-        restart.delayMs: 1 is out of range, allowed is 1000 to 3600000
+        restart.delayMs: 1 is out of range, expected 1000 to 3600000
     health = {"deadlineMs":0}
-        health.deadlineMs: 0 is out of range, allowed is 1000 to 86400000
+        health.deadlineMs: 0 is out of range, expected 1000 to 86400000
     health = {"checks":[{"address":"guest","kind":"tcp"}]}
         health.checks[0].address: "guest" is not allowed: expected address:port, as in 10.0.0.2:80 or [fd00::2]:80
     health = {"checks":[{"address":"10.0.0.1:80","kind":"http","path":"/a b"}]}
@@ -119,17 +119,17 @@ fn invalid_value_is_reported_with_key_and_rule() {
     kind = "once"
         kind: unknown variant `once`, expected `service` or `task`
     vsockCid = 2
-        vsockCid: 2 is out of range, allowed is 3 to 4294967294
+        vsockCid: 2 is out of range, expected 3 to 4294967294
     interfaces = [{"id":"sixteen-bytes-id","kind":"tap","mac":"02:00:00:00:00:01"}]
         interfaces[0].id: "sixteen-bytes-id" is not allowed: an interface name has 1 to 15 letters, digits, `-`, `_` or `.`
     interfaces = [{"id":"vm-a","kind":"tap","mac":"01:00:00:00:00:01"}]
         interfaces[0].mac: "01:00:00:00:00:01" is not allowed: expected a unicast address as in 02:00:00:00:00:01
     interfaces = [{"id":"vm-a","kind":"tap","mac":"02:00:00:00:00:01"},{"id":"vm-a","kind":"tap","mac":"02:00:00:00:00:01"}]
-        interfaces[1].id: "vm-a" is there twice
+        interfaces[1].id: "vm-a" is used twice
     volumes = [{"image":"../data.img","name":"data","sizeMib":1}]
-        volumes[0].image: "../data.img" is not allowed: expected a path below the vm's state directory
+        volumes[0].image: "../data.img" is not allowed: expected a path inside the VM's state directory
     volumes = [{"image":"data.img","name":"data","sizeMib":0}]
-        volumes[0].sizeMib: 0 is out of range, allowed is 1 to 1073741824
+        volumes[0].sizeMib: 0 is out of range, expected 1 to 1073741824
     placement = {"constraints":[{"label":"zone","operator":"in"}]}
         placement.constraints[0].values: "" is not allowed: `in` and `not-in` take at least one value, `exists` and `absent` none
     placement = {"preferences":[{"label":"zone","operator":"in"}]}
@@ -153,13 +153,13 @@ fn credential_path_stays_in_tenant_directory() {
     credentials = {"a/b":"secret"}
         credentials: "a/b" is not allowed: a credential's name has letters, digits, `-`, `_` or `.`
     credentials = {"key":"/etc/shadow"}
-        credentials.key: "/etc/shadow" is not allowed: expected a file below the host's directory of the tenant's credentials, as in `web/key`: no absolute path, no `..`, and no `.cred` at its end
+        credentials.key: "/etc/shadow" is not allowed: expected a path relative to the tenant's credentials directory, such as `web/key`, without `..` or the suffix `.cred`
     credentials = {"key":"../other/key"}
-        credentials.key: "../other/key" is not allowed: expected a file below the host's directory of the tenant's credentials, as in `web/key`: no absolute path, no `..`, and no `.cred` at its end
+        credentials.key: "../other/key" is not allowed: expected a path relative to the tenant's credentials directory, such as `web/key`, without `..` or the suffix `.cred`
     credentials = {"key":"web/.hidden"}
-        credentials.key: "web/.hidden" is not allowed: expected a file below the host's directory of the tenant's credentials, as in `web/key`: no absolute path, no `..`, and no `.cred` at its end
+        credentials.key: "web/.hidden" is not allowed: expected a path relative to the tenant's credentials directory, such as `web/key`, without `..` or the suffix `.cred`
     credentials = {"key":"web/key.cred"}
-        credentials.key: "web/key.cred" is not allowed: expected a file below the host's directory of the tenant's credentials, as in `web/key`: no absolute path, no `..`, and no `.cred` at its end
+        credentials.key: "web/key.cred" is not allowed: expected a path relative to the tenant's credentials directory, such as `web/key`, without `..` or the suffix `.cred`
     "#);
 }
 
@@ -168,7 +168,7 @@ fn task_cannot_have_health_checks() {
     let mut task = with("kind", json!("task"));
     assert_eq!(Spec::from_json(&task).unwrap().kind, VmKind::Task);
     task["health"] = json!({ "checks": [{ "kind": "tcp", "address": "10.0.0.2:80" }] });
-    insta::assert_snapshot!(refused(&task), @r#"health.checks: "task" is not allowed: a task ends when it is done, so nothing can be asked of it"#);
+    insta::assert_snapshot!(refused(&task), @r#"health.checks: "task" is not allowed: a task cannot have health checks"#);
 }
 
 #[test]
@@ -195,17 +195,17 @@ fn invalid_volumes_are_rejected() {
     }
     insta::assert_snapshot!(table, @r#"
     volumes = [{"image":"/dev/sda","name":"data","sizeMib":1}]
-        volumes[0].image: "/dev/sda" is not allowed: expected a path below the vm's state directory
+        volumes[0].image: "/dev/sda" is not allowed: expected a path inside the VM's state directory
     volumes = [{"image":"/dev/../etc","kind":"shared","name":"data","sizeMib":1}]
-        volumes[0].image: "/dev/../etc" is not allowed: expected an absolute path, or one below the vm's state directory
+        volumes[0].image: "/dev/../etc" is not allowed: expected an absolute path, or one inside the VM's state directory
     volumes = [{"image":"disks","name":"a","sizeMib":1},{"image":"disks/b.img","name":"b","sizeMib":1}]
-        volumes[1].image: "disks" is there twice
+        volumes[1].image: "disks" is used twice
     volumes = [{"fsType":"zfs","image":"d","name":"data","sizeMib":1}]
         volumes[0].fsType: unknown variant `zfs`, expected one of `ext2`, `ext3`, `ext4`, `xfs`, `btrfs`, `vfat`
     volumes = [{"image":"d","label":"data","name":"data","sizeMib":1}]
-        volumes[0].label: "data" is not allowed: a label is one of a `fsType`: 1 to 16 letters, digits, `-` or `_` (vfat 11, xfs 12), and no `-` first
+        volumes[0].label: "data" is not allowed: a label needs `fsType`, has 1 to 16 letters, digits, `-` or `_` (vfat 11, xfs 12), and must not start with `-`
     volumes = [{"fsType":"ext4","image":"d","label":"-d/etc","name":"data","sizeMib":1}]
-        volumes[0].label: "-d/etc" is not allowed: a label is one of a `fsType`: 1 to 16 letters, digits, `-` or `_` (vfat 11, xfs 12), and no `-` first
+        volumes[0].label: "-d/etc" is not allowed: a label needs `fsType`, has 1 to 16 letters, digits, `-` or `_` (vfat 11, xfs 12), and must not start with `-`
     "#);
 }
 
@@ -225,17 +225,17 @@ fn duplicate_mac_bad_bridge_and_account_are_rejected() {
     }
     insta::assert_snapshot!(table, @r#"
     interfaces = [{"id":"vm-a","kind":"tap","mac":"02:00:00:00:00:01"},{"id":"vm-b","kind":"tap","mac":"02:00:00:00:00:01"}]
-        interfaces[1].mac: "02:00:00:00:00:01" is there twice
+        interfaces[1].mac: "02:00:00:00:00:01" is used twice
     interfaces = [{"bridge":"a b","id":"a","kind":"tap","mac":"02:00:00:00:00:01"}]
         interfaces[0].bridge: "a b" is not allowed: an interface name has 1 to 15 letters, digits, `-`, `_` or `.`
     account = {"user":"microvm"}
         account: missing field `group`
     account = {"group":"kvm","user":"0"}
-        account.user: "0" is not allowed: an account's name has lower-case letters, digits, `_` or `-`, at most 31
+        account.user: "0" is not allowed: an account name has at most 31 lower-case letters, digits, `_` or `-`
     account = {"group":"%i","user":"microvm"}
-        account.group: "%i" is not allowed: an account's name has lower-case letters, digits, `_` or `-`, at most 31
+        account.group: "%i" is not allowed: an account name has at most 31 lower-case letters, digits, `_` or `-`
     account = {"group":"blixard-vm-7","user":"blixard-vm-7"}
-        account.user: "blixard-vm-7" is not allowed: it is kept for vms whose specs name no account; leave `account` out to get one
+        account.user: "blixard-vm-7" is not allowed: this name is reserved for dedicated VM accounts; omit `account` to get one
     "#);
 }
 
@@ -260,14 +260,14 @@ fn share_needs_unique_tag_socket_and_normal_path() {
         table += &format!("{}\n", refused(&with("shares", value)));
     }
     insta::assert_snapshot!(table, @r#"
-    shares[0].tag: "a b" is not allowed: a tag has 1 to 36 letters, digits, `-`, `_` or `.`, and no `.` first
-    shares[0].source: "/srv/../etc" is not allowed: expected an absolute path without `.`, `..` or a slash at its end
-    shares[0].source: "/srv/" is not allowed: expected an absolute path without `.`, `..` or a slash at its end
-    shares[0].source: "srv" is not allowed: expected an absolute path without `.`, `..` or a slash at its end
-    shares[0].socket: "../other/a.sock" is not allowed: virtiofs needs the name of a socket in the vm's own directory, as in `store.sock`
-    shares[0].socket: "" is not allowed: virtiofs needs the name of a socket in the vm's own directory, as in `store.sock`
-    shares[1].tag: "a" is there twice
-    shares[1].socket: "a.sock" is there twice
+    shares[0].tag: "a b" is not allowed: a tag has 1 to 36 letters, digits, `-`, `_` or `.`, and must not start with `.`
+    shares[0].source: "/srv/../etc" is not allowed: expected an absolute path without `.`, `..` or a trailing slash
+    shares[0].source: "/srv/" is not allowed: expected an absolute path without `.`, `..` or a trailing slash
+    shares[0].source: "srv" is not allowed: expected an absolute path without `.`, `..` or a trailing slash
+    shares[0].socket: "../other/a.sock" is not allowed: virtiofs needs the name of a socket in the VM's directory, such as `store.sock`
+    shares[0].socket: "" is not allowed: virtiofs needs the name of a socket in the VM's directory, such as `store.sock`
+    shares[1].tag: "a" is used twice
+    shares[1].socket: "a.sock" is used twice
     "#);
 }
 
@@ -288,13 +288,13 @@ fn devices_must_be_unique_pci_addresses() {
     }
     table += &refused(&with("devices", json!(["0000:01:00.0", "0000:01:00.0"])));
     insta::assert_snapshot!(table, @r#"
-    devices[0]: "01:00.0" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
-    devices[0]: "0000:0A:00.0" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
-    devices[0]: "0000:0x:00.0" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
-    devices[0]: "0000:01:00.0,x-igd-opregion=on" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
-    devices[0]: "../0000:01:00.0" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
-    devices[0]: "0000:01:00.00" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
-    devices[1]: "0000:01:00.0" is there twice
+    devices[0]: "01:00.0" is not allowed: expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its controller)
+    devices[0]: "0000:0A:00.0" is not allowed: expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its controller)
+    devices[0]: "0000:0x:00.0" is not allowed: expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its controller)
+    devices[0]: "0000:01:00.0,x-igd-opregion=on" is not allowed: expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its controller)
+    devices[0]: "../0000:01:00.0" is not allowed: expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its controller)
+    devices[0]: "0000:01:00.00" is not allowed: expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its controller)
+    devices[1]: "0000:01:00.0" is used twice
     "#);
 }
 

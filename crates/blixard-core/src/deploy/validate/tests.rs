@@ -110,11 +110,11 @@ fn each_problem_names_attribute_and_key() {
         problems(vec![evaluated("web", json!("text"))]),
     ];
     insta::assert_snapshot!(words.join("\n"), @r#"
-    microvms.Web: the vm name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    microvms.Web: the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     microvms.web: blixard.memory: unknown field `memory`, expected one of `schema`, `tenant`, `kind`, `resources`, `hypervisor`, `kvm`, `notify`, `canShutdown`, `stopTimeoutMs`, `health`, `restart`, `placement`, `update`, `account`, `interfaces`, `volumes`, `shares`, `vsockCid`, `devices`, `credentials`, `labels`
-    microvms.web: blixard.resources.vcpus: 0 is out of range, allowed is 1 to 1024
+    microvms.web: blixard.resources.vcpus: 0 is out of range, expected 1 to 1024
     microvms.web: blixard.tenant: the tenant name "../etc" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    microvms.web: the derivation has no `blixard` attribute: it is not a microVM for Blixard
+    microvms.web: the derivation has no `blixard` attribute, so it is not a Blixard VM
     microvms.web: blixard.schema: schema 2 is not supported, this version reads schema 1
     microvms.web: blixard: expected an attribute set, got a string
     "#);
@@ -137,7 +137,7 @@ fn unsupported_features_are_rejected_by_name() {
     insta::assert_snapshot!(words.join("\n"), @"
     microvms.web: blixard.interfaces: macvtap interfaces are not supported by this version
     microvms.web: blixard.hypervisor: guests under crosvm are not supported by this version
-    microvms.web: blixard.shares: shares by 9p below /home, /root, /run/user, /tmp or /var/tmp (virtiofs serves them) are not supported by this version
+    microvms.web: blixard.shares: 9p shares under /home, /root, /run/user, /tmp or /var/tmp (virtiofs can share these) are not supported by this version
     ");
     let near = json!({ "placement": { "affinity": { "app": "db" }, "antiAffinity": { "app": "web" } } });
     let packed = json!({ "placement": { "strategy": "binpack", "priority": 2 } });
@@ -187,12 +187,12 @@ fn all_problems_are_reported_together() {
         evaluated("Big", spec(&json!({ "hypervisor": "crosvm" }))),
     ]);
     insta::assert_snapshot!(said, @r#"
-    microvms.Bad: the vm name "Bad" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    microvms.Bad: the derivation has no `blixard` attribute: it is not a microVM for Blixard
+    microvms.Bad: the VM name "Bad" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    microvms.Bad: the derivation has no `blixard` attribute, so it is not a Blixard VM
     microvms.worse: blixard.hypervisor: guests under crosvm are not supported by this version
-    microvms."A B": the vm name "A B" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    microvms."A B": the VM name "A B" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     microvms."A B": blixard.kvm: unknown variant `maybe`, expected one of `required`, `preferred`, `unused`
-    microvms.Big: the vm name "Big" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    microvms.Big: the VM name "Big" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     microvms.Big: blixard.hypervisor: guests under crosvm are not supported by this version
     "#);
 }
@@ -247,18 +247,18 @@ fn converted_guest_is_refused_by_its_microvm_option() {
     ];
     let text: Vec<_> = cases.iter().map(|keys| problems(vec![converted("web", keys)])).collect();
     insta::assert_snapshot!(text.join("\n"), @r#"
-    nixosConfigurations.web: microvm.vcpu: 0 is out of range, allowed is 1 to 1024
-    nixosConfigurations.web: microvm.mem: 8 is out of range, allowed is 16 to 16777216
+    nixosConfigurations.web: microvm.vcpu: 0 is out of range, expected 1 to 1024
+    nixosConfigurations.web: microvm.mem: 8 is out of range, expected 16 to 16777216
     nixosConfigurations.web: microvm.hypervisor: guests under crosvm are not supported by this version; use another one, such as "qemu" or "cloud-hypervisor"
-    nixosConfigurations.web: microvm.vsock.cid: 2 is out of range, allowed is 3 to 4294967294
+    nixosConfigurations.web: microvm.vsock.cid: 2 is out of range, expected 3 to 4294967294
     nixosConfigurations.web: microvm.interfaces: macvtap interfaces are not supported by this version; use the type "tap" or "user"
     nixosConfigurations.web: microvm.interfaces[0].mac: "01:00:00:00:00:01" is not allowed: expected a unicast address as in 02:00:00:00:00:01
     nixosConfigurations.web: microvm.volumes[0].image: "a+b" is not allowed: expected lower-case letters, digits and `-`; the volume is named after the file, so rename the file
-    nixosConfigurations.web: microvm.volumes[0].size: 0 is out of range, allowed is 1 to 1073741824
-    nixosConfigurations.web: microvm.shares: shares by 9p below /home, /root, /run/user, /tmp or /var/tmp (virtiofs serves them) are not supported by this version; set `proto = "virtiofs"`
-    nixosConfigurations.web: microvm.shares[0].socket: "/run/s.sock" is not allowed: virtiofs needs the name of a socket in the vm's own directory, as in `store.sock`
-    nixosConfigurations.web: microvm.devices[0].path: "01:00.0" is not allowed: expected the address of a PCI device, as in 0000:01:00.0 (a USB device comes with its controller)
-    nixosConfigurations.web: microvm.credentialFiles: "/run/secrets/key" is not allowed: expected a file below the host's directory of the tenant's credentials, as in `web/key`: no absolute path, no `..`, and no `.cred` at its end; import blixard.nixosModules.guest and use its `credentials` option
+    nixosConfigurations.web: microvm.volumes[0].size: 0 is out of range, expected 1 to 1073741824
+    nixosConfigurations.web: microvm.shares: 9p shares under /home, /root, /run/user, /tmp or /var/tmp (virtiofs can share these) are not supported by this version; set `proto = "virtiofs"`
+    nixosConfigurations.web: microvm.shares[0].socket: "/run/s.sock" is not allowed: virtiofs needs the name of a socket in the VM's directory, such as `store.sock`
+    nixosConfigurations.web: microvm.devices[0].path: "01:00.0" is not allowed: expected a PCI address such as 0000:01:00.0 (for a USB device, pass through its controller)
+    nixosConfigurations.web: microvm.credentialFiles: "/run/secrets/key" is not allowed: expected a path relative to the tenant's credentials directory, such as `web/key`, without `..` or the suffix `.cred`; import blixard.nixosModules.guest and use its `credentials` option
     nixosConfigurations.web: microvm.socket: first
     nixosConfigurations.web: microvm.shares[0].source: second
     "#);
@@ -269,8 +269,8 @@ fn guest_of_a_host_is_named_once_by_its_place_in_microvm_vms() {
     let keys = json!({ "labels": { "blixard/declared-in": "server" }, "vsockCid": 3 });
     let guests = ["db", "wiki", "My_VM"].map(|name| converted(name, &keys));
     insta::assert_snapshot!(problems(guests.to_vec()), @r#"
-    nixosConfigurations.server: microvm.vms.wiki: microvm.vsock.cid: the vsock context id 3 is claimed by nixosConfigurations.server: microvm.vms.db already
-    nixosConfigurations.server: microvm.vms: the vm name "My_VM" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    nixosConfigurations.server: microvm.vms.wiki: microvm.vsock.cid: the vsock context id 3 is already used by nixosConfigurations.server: microvm.vms.db
+    nixosConfigurations.server: microvm.vms: the VM name "My_VM" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     "#);
 }
 

@@ -26,7 +26,7 @@ impl ClusterState {
                 let owner = *owners.get(claim).filter(|owner| **owner != id)?;
                 Some((claim, owner))
             }) {
-                let (vm, claim, owner) = (id.clone(), claim.to_string(), owner.clone());
+                let (vm, claim, owner) = (id.clone(), claim.stored_text(), owner.clone());
                 return Err(Rejection::Claimed { vm, claim, owner });
             }
             owners.extend(claims.into_iter().map(|claim| (claim, id)));

@@ -113,7 +113,7 @@ pub enum Rejection {
     /// A concurrent deployment changed the VM first.
     #[error("VM {vm} received generation {generation}{} while this deployment was in progress", from_suffix(.by.as_ref()))]
     DeployedMeanwhile { vm: VmId, generation: GenerationNumber, by: Option<Principal> },
-    /// Two VMs claim the same exclusive resource. `claim` is stored, so it has the fixed wording of `Claim`.
+    /// Two VMs claim the same exclusive resource. `claim` is stored, so it has the fixed wording of `Claim::stored_text`.
     #[error("VM {vm} cannot use {}: it is already used by VM {owner}", .claim.replace("hardware address", "MAC address"))]
     Claimed { vm: VmId, claim: String, owner: VmId },
     #[error("VM {vm} is being deleted")]

@@ -1,4 +1,4 @@
-//! Every command there and back; what is no command is refused and never a panic.
+//! Tests that every command round-trips, and that invalid input is rejected without a panic.
 
 use blixard_core::state_machine::command::{
     AdmitNode, FenceCommand, MembershipCommand, PlacementCommand, VolumeCommand,
@@ -68,7 +68,7 @@ fn remember(attributes: Vec<&str>) -> Command {
     };
     let key = EvaluationKey(Sha256Hash::of(b"key"));
     let names = || attributes.iter().map(|name| format!("{name}-machine")).collect();
-    // Of some flakes they are not known.
+    // The configuration names of some flakes are unknown.
     let configurations = (!attributes.is_empty()).then(names);
     let vms = attributes.into_iter().map(vm).collect();
     Command::CacheEvaluation(CacheEvaluation { key, vms, configurations })
@@ -159,7 +159,7 @@ fn facts(cpus: u32, kvm: bool) -> NodeFacts {
     }
 }
 
-/// Every command, each with every variant of what is in it, and with zeros, which protobuf leaves out.
+/// Returns every command with every variant of its fields, including zeros, which protobuf omits.
 fn commands() -> Vec<Command> {
     let (node, daemon, vm) = (NodeId(2), DaemonId([5; 16]), vm());
     let register = |roles: &[Role]| Command::RegisterNode {
@@ -241,7 +241,7 @@ fn envelope(command: Command) -> Envelope {
     Envelope { request: RequestId([9; 16]), at: UnixMillis(1_700_000_000_000), by: None, command }
 }
 
-/// The kind of a command. Exhaustive, so that a new one cannot be forgotten in the table above.
+/// Numbers the command kinds. The match is exhaustive, so that a new command is not forgotten in `commands`.
 fn kind(command: &Command) -> usize {
     match command {
         Command::SetNodeKey { .. } => 160,
@@ -275,7 +275,7 @@ fn kind(command: &Command) -> usize {
 }
 
 #[test]
-fn every_command_reads_back_as_it_was() {
+fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
     assert_eq!(kinds.len(), 25);
@@ -283,11 +283,11 @@ fn every_command_reads_back_as_it_was() {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();
         assert_eq!(decode_envelope(&bytes).as_ref(), Ok(&envelope));
-        assert_eq!(encode_envelope(&envelope).unwrap(), bytes, "the encoding is one");
+        assert_eq!(encode_envelope(&envelope).unwrap(), bytes, "the encoding must be deterministic");
     }
 }
 
-/// What the decoder says of a message that was changed after it was made.
+/// Returns the decoder's error for a valid message after `change` is applied to it.
 fn refused(change: impl FnOnce(&mut v1::Envelope)) -> String {
     let place = Command::Place { vm: vm(), node: NodeId(1), epoch: Epoch(1) };
     let bytes = encode_envelope(&envelope(place)).unwrap();
@@ -297,15 +297,15 @@ fn refused(change: impl FnOnce(&mut v1::Envelope)) -> String {
 }
 
 #[test]
-fn a_server_stops_at_what_it_does_not_know_and_says_what_that_is() {
-    let mut said = vec![
+fn decode_error_names_unknown_or_invalid_field() {
+    let mut errors = vec![
         refused(|message| message.version = 0),
         refused(|message| message.version = ENVELOPE_VERSION + 1),
         refused(|message| message.command = None),
         refused(|message| message.request_id = bytes::Bytes::from_static(b"short")),
     ];
     let vms = ["", "Web", "a/b/c", "../etc", "a/..", "web "];
-    said.extend(vms.map(|vm| {
+    errors.extend(vms.map(|vm| {
         refused(|message| {
             message.command = Some(envelope::Command::DeleteVm(envelope::DeleteVm {
                 vm: vm.to_owned(),
@@ -313,14 +313,14 @@ fn a_server_stops_at_what_it_does_not_know_and_says_what_that_is() {
             }));
         })
     }));
-    said.extend([0, 3, -1].map(|desired| {
+    errors.extend([0, 3, -1].map(|desired| {
         let vm = "web".to_owned();
         let set = envelope::SetDesired { vm, desired };
         refused(|message| message.command = Some(envelope::Command::SetDesired(set)))
     }));
     let register = envelope::RegisterNode { node: 1, name: "alpha".to_owned(), roles: vec![1, 9] };
-    said.push(refused(|message| message.command = Some(envelope::Command::RegisterNode(register))));
-    insta::assert_snapshot!(said.join("\n"), @r#"
+    errors.push(refused(|message| message.command = Some(envelope::Command::RegisterNode(register))));
+    insta::assert_snapshot!(errors.join("\n"), @r#"
     envelope: version 0 is unknown, this server reads 1 to 2
     envelope: version 3 is unknown, this server reads 1 to 2
     command: is unknown to this server
@@ -339,10 +339,10 @@ fn a_server_stops_at_what_it_does_not_know_and_says_what_that_is() {
 }
 
 #[test]
-fn who_asks_reads_back_and_an_entry_that_does_not_say_it_is_one_of_before() {
+fn principal_round_trips_and_selects_envelope_version() {
     let command = Command::Place { vm: vm(), node: NodeId(1), epoch: Epoch(1) };
-    let nobody = encode_envelope(&envelope(command.clone())).unwrap();
-    assert_eq!(v1::Envelope::decode(nobody.as_slice()).unwrap().version, 1);
+    let anonymous = encode_envelope(&envelope(command.clone())).unwrap();
+    assert_eq!(v1::Envelope::decode(anonymous.as_slice()).unwrap().version, 1);
     let user = Principal::User { node: NodeId(4), uid: 1000 };
     for by in [user, Principal::Node { node: NodeId(2) }, Principal::TokenHolder] {
         let asked = Envelope { by: Some(by), ..envelope(command.clone()) };
@@ -351,12 +351,12 @@ fn who_asks_reads_back_and_an_entry_that_does_not_say_it_is_one_of_before() {
         assert_eq!(decode_envelope(&bytes).as_ref(), Ok(&asked));
     }
     let unknown = refused(|message| message.by = Some(envelope::Principal::default()));
-    assert_eq!(unknown, "by: is unknown to this server");
+    assert_eq!(unknown, "by: unknown to this server");
 }
 
 #[test]
-fn a_command_of_a_later_version_is_not_skipped() {
-    // Field 24 of the envelope: where the next command will be. Key (24 << 3 | 2), length 0.
+fn command_from_newer_version_is_not_skipped() {
+    // An empty field 24, which the envelope does not define: key (24 << 3 | 2), length 0.
     let mut bytes = v1::Envelope {
         version: ENVELOPE_VERSION,
         request_id: bytes::Bytes::from_static(&[9; 16]),
@@ -367,11 +367,11 @@ fn a_command_of_a_later_version_is_not_skipped() {
     .encode_to_vec();
     bytes.extend([0xc2, 0x01, 0x00]);
     let error = decode_envelope(&bytes).unwrap_err();
-    assert_eq!(error, ConvertError::of("command", "is unknown to this server"));
+    assert_eq!(error, ConvertError::of("command", "unknown to this server"));
 }
 
 #[test]
-fn a_deployment_with_a_missing_or_malformed_part_is_refused() {
+fn deployment_with_missing_or_malformed_field_is_rejected() {
     type Change = fn(&mut envelope::VmDefinition);
     let refused = |change: Change| {
         let vms = vec![definition("web", "runner", Spec::minimal(1, 16))];
@@ -397,7 +397,7 @@ fn a_deployment_with_a_missing_or_malformed_part_is_refused() {
 }
 
 #[test]
-fn a_cut_or_damaged_entry_is_an_error_or_another_command_and_never_a_panic() {
+fn truncated_or_corrupt_entry_never_panics() {
     for command in commands() {
         let whole = envelope(command);
         let bytes = encode_envelope(&whole).unwrap();
@@ -415,8 +415,8 @@ fn a_cut_or_damaged_entry_is_an_error_or_another_command_and_never_a_panic() {
 }
 
 #[test]
-fn random_bytes_are_no_command() {
-    // A linear congruential generator (Knuth's MMIX): no dependency, the same bytes each run.
+fn random_bytes_are_rejected() {
+    // A linear congruential generator (Knuth's MMIX) is reproducible and needs no dependency.
     let mut state = 1_u64;
     let mut next = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -429,9 +429,9 @@ fn random_bytes_are_no_command() {
 }
 
 #[test]
-fn a_deployment_of_one_vm_costs_less_than_a_kibibyte_beyond_its_spec() {
+fn single_vm_deployment_overhead_is_under_1_kib() {
     let long = |length: usize| "n".repeat(length);
-    // The longest store path name that Nix allows, and the longest name of a vm that has no dashes.
+    // The longest store path name that Nix allows, and the longest VM name without dashes.
     let vm = format!("{}/{}", long(63), long(63));
     let one = definition(&vm, &long(211), rich_spec());
     let spec = one.spec.to_canonical_json().unwrap().len();
@@ -440,7 +440,7 @@ fn a_deployment_of_one_vm_costs_less_than_a_kibibyte_beyond_its_spec() {
 }
 
 #[test]
-fn with_its_remembered_evaluation_it_does_so_for_names_of_forty_letters() {
+fn overhead_with_cached_evaluation_is_under_1_kib() {
     let name = "n".repeat(40);
     let one = definition(&format!("{name}/{name}"), &name, rich_spec());
     let spec = one.spec.to_canonical_json().unwrap().len();
@@ -462,7 +462,7 @@ fn with_its_remembered_evaluation_it_does_so_for_names_of_forty_letters() {
 }
 
 #[test]
-fn a_deployment_of_five_hundred_vms_with_long_names_is_a_command() {
+fn deployment_of_500_vms_fits_in_one_command() {
     let name = "n".repeat(40);
     let vms = (0..500).map(|number| {
         let vm = format!("{name}/{name}-{number}");
