@@ -94,7 +94,7 @@ fn base_view(event: &Event) -> v1::Event {
             v1::Event { detail: format!("{} ms", timings.lease_ms), ..of("lease-times-set") }
         }
         EventKind::RebalanceBegun { moves } => {
-            v1::Event { detail: format!("{moves} moves"), ..of("rebalance-begun") }
+            v1::Event { detail: blixard_types::text::count(*moves, "move"), ..of("rebalance-begun") }
         }
         EventKind::RebalanceEnded => of("rebalance-ended"),
         EventKind::PreemptionSet { preemption } => {

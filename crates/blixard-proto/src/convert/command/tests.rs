@@ -321,16 +321,16 @@ fn decode_error_names_unknown_or_invalid_field() {
     let register = envelope::RegisterNode { node: 1, name: "alpha".to_owned(), roles: vec![1, 9] };
     errors.push(refused(|message| message.command = Some(envelope::Command::RegisterNode(register))));
     insta::assert_snapshot!(errors.join("\n"), @r#"
-    envelope: version 0 is unknown, this server reads 1 to 2
-    envelope: version 3 is unknown, this server reads 1 to 2
-    command: is unknown to this server
+    envelope: unsupported version 0; this server reads versions 1 to 2
+    envelope: unsupported version 3; this server reads versions 1 to 2
+    command: unknown to this server
     request_id: expected 16 bytes, got 5
-    vm: the vm name is empty
-    vm: the vm name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    vm: "a/b/c" is not a vm: expected `name` or `tenant/name`
+    vm: the VM name is empty
+    vm: the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    vm: "a/b/c" is not a valid VM name: expected `name` or `tenant/name`
     vm: the tenant name ".." must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    vm: the vm name ".." must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
-    vm: the vm name "web " must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    vm: the VM name ".." must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    vm: the VM name "web " must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
     desired: unknown value 0
     desired: unknown value 3
     desired: unknown value -1
