@@ -1,9 +1,9 @@
-//! Compiles `proto/` with protox: no protoc is needed.
+//! Compiles `proto/` with protox, so that protoc is not needed.
 
 use std::path::PathBuf;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    // Read at run time, not at compile time, because a target directory may be moved with its programs.
+    // Read at run time, because a target directory may be moved after this script is compiled.
     let root = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
     let dir = root.join("blixard/v1");
     println!("cargo::rerun-if-changed={}", dir.display());

@@ -1,9 +1,9 @@
-//! What a person can do about an error, carried beside a gRPC status.
+//! Carries a hint, which tells the user how to resolve an error, in the metadata of a gRPC status.
 
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// The metadata key; `-bin` because a hint may hold any text.
+/// The metadata key. It ends in `-bin` because a hint may contain non-ASCII text.
 const KEY: &str = "blixard-hint-bin";
 
 /// Adds a hint to a status.
@@ -13,7 +13,7 @@ pub fn with_hint(mut status: Status, hint: &str) -> Status {
     status
 }
 
-/// The hint of a status, if it has one.
+/// Returns the hint of a status, if it has one.
 #[must_use]
 pub fn hint_of(status: &Status) -> Option<String> {
     let bytes = status.metadata().get_bin(KEY)?.to_bytes().ok()?;
@@ -25,8 +25,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hint_comes_back_and_is_absent_where_none_was_given() {
-        let status = Status::not_found("no vm");
+    fn hint_round_trips_through_status() {
+        let status = Status::not_found("no such VM");
         assert_eq!(hint_of(&status), None);
         assert_eq!(hint_of(&with_hint(status, "try `vm list` – ü")).as_deref(), Some("try `vm list` – ü"));
     }

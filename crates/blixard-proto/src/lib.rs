@@ -1,9 +1,9 @@
-//! The gRPC contract, and the one place where its messages become the words of `blixard-types` and
-//! `blixard-core`, and back.
+//! The gRPC API, and all conversions between its messages and the types of `blixard-types` and `blixard-core`.
 //!
-//! Owns: generated code, conversions, the encoding of commands and outcomes. Refuses to know: who sends
-//! what to whom, and when. Whatever comes from outside is checked here once; past this crate there are
-//! only valid names, paths and specs.
+//! This crate contains the generated code, the conversions, and the encoding of commands and outcomes. It validates
+//! external input once, so that other crates see only valid names, paths and specs.
+//!
+//! Out of scope: which node sends a message, and when.
 
 #![warn(missing_docs)]
 

@@ -1,10 +1,10 @@
-//! Where in a flake an evaluation failed, carried beside a gRPC status.
+//! Carries the source position of a failed flake evaluation in the metadata of a gRPC status.
 
 use blixard_core::ports::nix::SourcePosition;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// The metadata key; `-bin` because a file may have any name. The value is `line:column:file`.
+/// The metadata key. It ends in `-bin` because a file name may contain non-ASCII text. The value is `line:column:file`.
 const KEY: &str = "blixard-position-bin";
 
 /// Adds a position to a status.
@@ -16,7 +16,7 @@ pub fn with_position(mut status: Status, position: &SourcePosition) -> Status {
     status
 }
 
-/// The position of a status, if it has one.
+/// Returns the position of a status, if it has one.
 #[must_use]
 pub fn position_of(status: &Status) -> Option<SourcePosition> {
     let bytes = status.metadata().get_bin(KEY)?.to_bytes().ok()?;
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_comes_back_and_is_absent_where_none_was_given() {
+    fn position_round_trips_through_status() {
         let status = Status::invalid_argument("no");
         assert_eq!(position_of(&status), None);
         let position = SourcePosition { file: "a:b/ü.nix".to_owned(), line: 3, column: 7 };

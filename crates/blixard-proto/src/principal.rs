@@ -1,4 +1,4 @@
-//! Who asks, as one node tells another of its own users: beside a call, in its metadata.
+//! Carries the principal of a forwarded call in its metadata. A node uses this to name the local user that it acts for.
 
 use blixard_core::state_machine::principal::Principal;
 use blixard_types::NodeId;
@@ -7,17 +7,17 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 /// The metadata key.
 pub const PRINCIPAL: &str = "blixard-principal";
 
-/// The value for a user, `node/uid`; only users are told of.
+/// Returns the metadata value `node/uid` for a user. Other principals are not forwarded and yield `None`.
 #[must_use]
 pub fn principal_value(principal: Principal) -> Option<MetadataValue<Ascii>> {
     let Principal::User { node, uid } = principal else { return None };
     format!("{node}/{uid}").parse().ok()
 }
 
-/// Whom a call says that it is for; none if it says nothing of it.
+/// Returns the principal that a call claims to act for, or `None` if its metadata names none.
 ///
 /// # Errors
-/// When what it says is not of the form `node/uid`.
+/// Fails if the value is not of the form `node/uid`.
 pub fn told_principal(metadata: &MetadataMap) -> Result<Option<Principal>, tonic::Status> {
     let Some(value) = metadata.get(PRINCIPAL) else { return Ok(None) };
     let told = value.to_str().ok().and_then(|text| {
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_arrives_as_it_was_told_and_nobody_else_is_told_of() {
+    fn only_user_principals_round_trip_through_metadata() {
         let mut metadata = MetadataMap::new();
         assert_eq!(told_principal(&metadata).unwrap(), None);
         let user = Principal::User { node: NodeId(12), uid: 1000 };

@@ -112,12 +112,12 @@ mod tests {
     }
 
     #[test]
-    fn a_status_that_fits_is_unchanged() {
+    fn status_that_fits_is_unchanged() {
         assert!(shortened(&with_hint(Status::aborted("x".repeat(MESSAGE_MAX)), "retry")).is_none());
     }
 
     #[test]
-    fn a_long_log_keeps_its_first_and_last_line() {
+    fn long_log_keeps_first_and_last_line() {
         let log = format!("  > {}\n", "cc -I ".repeat(700)).repeat(25);
         let status = Status::aborted(format!("building web failed\n{log}  > the cause"));
         let short = shortened(&with_hint(status, "nix log")).unwrap();

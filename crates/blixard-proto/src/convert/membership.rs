@@ -1,4 +1,4 @@
-//! The encoding of changes of who belongs to the cluster.
+//! Converts the commands that change cluster membership.
 
 use blixard_core::state_machine::command::{AdmitNode, MembershipCommand};
 use blixard_core::state_machine::state::Roles;
@@ -7,7 +7,7 @@ use blixard_types::{CertificateSerial, NodeId};
 use super::{ConvertError, hash, hash_bytes, role_to, roles_from};
 use crate::v1::{MembershipChange, membership_change as change};
 
-/// The numbers of roles.
+/// Converts roles to their proto enum numbers.
 #[must_use]
 pub fn roles_to(roles: &Roles) -> Vec<i32> {
     roles.iter().map(|&role| role_to(role).into()).collect()
@@ -45,7 +45,7 @@ pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
 
 pub(super) fn membership_from(message: MembershipChange) -> Result<MembershipCommand, ConvertError> {
     use change::Change as From;
-    let change = message.change.ok_or_else(|| ConvertError::of("membership", "is unknown to this server"))?;
+    let change = message.change.ok_or_else(|| ConvertError::of("membership", "unknown to this server"))?;
     let address = |text: &str| text.parse().map_err(|error| ConvertError::of("address", &error));
     Ok(match change {
         From::AdoptAuthority(adopt) => {

@@ -1,18 +1,17 @@
-//! The encoding of what applying a command came to. It never is in the log: it goes back to the
-//! proposer only.
+//! Encodes the outcome of applying a command. An outcome is returned to the proposer and is never stored in the log.
 
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::Outcome;
 
-/// An outcome that cannot be read.
+/// An outcome could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
-#[error("the outcome of a command cannot be read")]
+#[error("cannot encode or decode the outcome of a command")]
 pub struct OutcomeError(#[from] serde_json::Error);
 
 /// Encodes an outcome.
 ///
 /// # Errors
-/// Never in practice: outcomes hold nothing that JSON cannot.
+/// Does not fail in practice, because every outcome can be serialized as JSON.
 pub fn encode_outcome(outcome: &Result<Outcome, Rejection>) -> Result<Vec<u8>, OutcomeError> {
     Ok(serde_json::to_vec(outcome)?)
 }
@@ -20,7 +19,7 @@ pub fn encode_outcome(outcome: &Result<Outcome, Rejection>) -> Result<Vec<u8>, O
 /// Decodes an outcome.
 ///
 /// # Errors
-/// When the bytes are none.
+/// Fails if the bytes are not a valid outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Result<Outcome, Rejection>, OutcomeError> {
     Ok(serde_json::from_slice(bytes)?)
 }

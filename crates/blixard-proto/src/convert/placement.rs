@@ -1,4 +1,4 @@
-//! Rebalancing and preemption: the commands, and how clients see plans.
+//! Converts placement commands and rebalance plans.
 
 use blixard_core::scheduler::rebalance::plan::{Move, RebalancePlan, Share};
 use blixard_core::state_machine::command::PlacementCommand;
@@ -36,7 +36,7 @@ pub(crate) fn placement_to(command: &PlacementCommand) -> v1::PlacementCommand {
 
 pub(crate) fn placement_from(command: v1::PlacementCommand) -> Result<PlacementCommand, ConvertError> {
     use message::Command as From;
-    let unknown = || ConvertError::of("placement", "is unknown to this server");
+    let unknown = || ConvertError::of("placement", "unknown to this server");
     Ok(match command.command.ok_or_else(unknown)? {
         From::Rebalance(begin) => {
             let placed = |one: &message::Placed| Ok((vm_id(&one.vm)?, Epoch(one.epoch)));
@@ -58,13 +58,13 @@ pub(crate) fn placement_from(command: v1::PlacementCommand) -> Result<PlacementC
     })
 }
 
-/// The setting.
+/// Converts the wire flag to a preemption setting.
 #[must_use]
 pub fn preemption(on: bool) -> Preemption {
     if on { Preemption::On } else { Preemption::Off }
 }
 
-/// What a rebalancing would do, as clients see it.
+/// Converts a rebalance plan to its client API form.
 #[must_use]
 pub fn rebalance_view(state: &ClusterState, plan: &RebalancePlan) -> v1::RebalanceResponse {
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string()).unwrap_or_default();

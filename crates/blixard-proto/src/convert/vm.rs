@@ -1,4 +1,4 @@
-//! Vms as clients see them.
+//! Converts VMs to their client API form.
 
 use blixard_core::deploy::rollout::runs_on;
 use blixard_core::scheduler::WaitingOn;
@@ -13,10 +13,10 @@ use super::event::event_view;
 use super::{ConvertError, closure_to, spec_to};
 use crate::v1::{self, VmStatus};
 
-/// What is wanted of a vm.
+/// Decodes a VM's desired state.
 ///
 /// # Errors
-/// When the number means nothing.
+/// Fails if the enum value is unspecified or unknown.
 pub fn desired(number: i32) -> Result<Desired, ConvertError> {
     match v1::Desired::try_from(number) {
         Ok(v1::Desired::Running) => Ok(Desired::Running),
@@ -34,10 +34,10 @@ pub(crate) fn desired_to(desired: Desired) -> v1::Desired {
     }
 }
 
-/// A vm as clients see it. `waiting` is the scheduler's last word on it.
+/// Converts a VM to its client API form. `waiting` is the scheduler's latest reason for not placing it.
 ///
 /// # Errors
-/// When its spec cannot be written as JSON, which does not happen for one that was parsed.
+/// Fails if the spec cannot be serialized as JSON, which cannot happen for a parsed spec.
 pub fn vm_view(
     state: &ClusterState,
     id: &VmId,
@@ -68,7 +68,7 @@ pub fn vm_view(
     })
 }
 
-/// Why a vm is where it is, as clients see it.
+/// Converts the explanation of a VM's placement to its client API form.
 #[must_use]
 pub fn explanation_view(
     state: &ClusterState,
@@ -123,11 +123,11 @@ fn generation_view(
     }
 }
 
-/// What a host that lacks all of it has to fetch.
+/// Describes the size of the whole closure, which is the most that a host has to fetch.
 fn closure_size(generation: &Generation) -> String {
     let closure = &generation.closure;
     let mib = closure.nar_size.div_ceil(1 << 20);
-    format!("a closure of {} paths, {mib} MiB", closure.path_count)
+    format!("a closure of {}, {mib} MiB", closure.path_count)
 }
 
 fn running_generation(vm: &Vm) -> Option<GenerationNumber> {
@@ -137,8 +137,8 @@ fn running_generation(vm: &Vm) -> Option<GenerationNumber> {
     }
 }
 
-/// The target is made ready, or takes over.
-fn replaced(vm: &Vm) -> (VmStatus, String) {
+/// Returns the status of a VM that still runs an old generation while its target is fetched or started.
+fn replacement_status(vm: &Vm) -> (VmStatus, String) {
     let Some(next) = vm.preparing.as_ref().filter(|next| next.generation == vm.target) else {
         return (VmStatus::Starting, String::new());
     };
@@ -146,29 +146,30 @@ fn replaced(vm: &Vm) -> (VmStatus, String) {
     (VmStatus::Fetching, runs_on(vm, &next.last_error.clone().unwrap_or_else(size)))
 }
 
-/// What a vm that is deleted with its files waits for.
-fn discarding(state: &ClusterState, id: &VmId, vm: &Vm) -> String {
+/// Describes what a VM that is being deleted with its files is waiting for.
+fn discard_reason(state: &ClusterState, id: &VmId, vm: &Vm) -> String {
     let host = vm.discards().and_then(|node| state.nodes.get(&node));
     let Some(host) = host else { return String::new() };
-    let waits = format!("waits for {} to remove its files", host.name);
+    let waits = format!("waiting for {} to delete the VM's files", host.name);
     if !state.discard_is_futile(vm) {
         return waits;
     }
     format!(
-        "{waits}, which is lost; `blixard vm delete {id}` without `--volumes` leaves them there and waits no longer"
+        "{waits}, but that host is lost; run `blixard vm delete {id}` without `--volumes` to stop waiting \
+         and leave the files there"
     )
 }
 
 fn status(state: &ClusterState, (id, vm): (&VmId, &Vm), waiting: Option<&WaitingOn>) -> (VmStatus, String) {
     let nothing = String::new();
     if vm.deletion == Deletion::Requested {
-        return (VmStatus::Deleting, discarding(state, id, vm));
+        return (VmStatus::Deleting, discard_reason(state, id, vm));
     }
     let wanted = vm.desired == Desired::Running;
     match &vm.run {
         Run::Placed { .. } if !vm.wanted_there() => {
             let by = vm.preempted_by.as_ref();
-            let why = by.map(|by| format!("it makes room for {by}, which has a higher priority"));
+            let why = by.map(|by| format!("preempted by {by}, which has a higher priority"));
             (VmStatus::Stopping, why.unwrap_or_default())
         }
         Run::Placed { phase: Phase::Fetching { generation }, .. } => {
@@ -176,8 +177,8 @@ fn status(state: &ClusterState, (id, vm): (&VmId, &Vm), waiting: Option<&Waiting
         }
         Run::Placed { phase: Phase::Assigned | Phase::Starting { .. }, .. } => (VmStatus::Starting, nothing),
         Run::Placed { phase: Phase::Running { generation, health }, .. } => match health {
-            // The old generation runs still: it is about to be replaced.
-            _ if *generation != vm.target => replaced(vm),
+            // The old generation is still running and is about to be replaced.
+            _ if *generation != vm.target => replacement_status(vm),
             HealthStatus::Pending => (VmStatus::Running, nothing),
             HealthStatus::Healthy if state.is_task(vm) => (VmStatus::Running, nothing),
             HealthStatus::Healthy => {

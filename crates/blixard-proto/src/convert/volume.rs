@@ -1,4 +1,4 @@
-//! Volumes: the commands about them, and how clients see them.
+//! Converts volume commands, and volumes to their client API form.
 
 use blixard_core::state_machine::command::VolumeCommand;
 use blixard_core::state_machine::state::{ClusterState, Creation, Presence, Volume, VolumeDisposition};
@@ -24,7 +24,7 @@ pub(crate) fn volume_to(command: &VolumeCommand) -> v1::VolumeCommand {
 
 pub(crate) fn volume_from(command: v1::VolumeCommand) -> Result<VolumeCommand, ConvertError> {
     use message::Command as From;
-    let unknown = || ConvertError::of("volume", "is unknown to this server");
+    let unknown = || ConvertError::of("volume", "unknown to this server");
     Ok(match command.command.ok_or_else(unknown)? {
         From::Delete(delete) => {
             let instance = delete.life.map(Epoch);
@@ -37,12 +37,12 @@ pub(crate) fn volume_from(command: v1::VolumeCommand) -> Result<VolumeCommand, C
     })
 }
 
-/// A volume as clients see it, or what is left of one that was given up.
+/// Converts a volume, which may be an abandoned instance, to its client API form.
 #[must_use]
 pub fn volume_view(state: &ClusterState, id: &VolumeId, volume: &Volume) -> v1::Volume {
-    let is_its_own =
+    let is_same_instance =
         |(name, own): (&VolumeName, &Volume)| *name == id.name && own.instance == volume.instance;
-    let own = state.volumes_of(&id.vm).any(is_its_own);
+    let own = state.volumes_of(&id.vm).any(is_same_instance);
     let shown = match (volume.disposition, volume.made) {
         (VolumeDisposition::Delete, _) => v1::VolumeState::Deleting,
         (VolumeDisposition::Keep, _) if !own => v1::VolumeState::GivenUp,

@@ -1,4 +1,4 @@
-//! Heartbeats, grants and reports, over the wire and back.
+//! Round-trip tests for heartbeats, grants and reports.
 
 use blixard_core::state_machine::state::{HealthStatus, HostPolicy, SharedStorage};
 use blixard_types::{ClosureRef, Sha256Hash, Spec};
@@ -6,7 +6,7 @@ use prost::Message;
 
 use super::*;
 
-/// What is sent is encoded to bytes and decoded from them.
+/// Encodes a message to bytes and decodes it again.
 fn wire<M: Message + Default>(message: &M) -> M {
     M::decode(message.encode_to_vec().as_slice()).unwrap()
 }
@@ -82,12 +82,12 @@ fn grant(lease_ms: Option<u64>, content: GrantContent) -> Grant {
 }
 
 #[test]
-fn a_hello_reads_back_as_it_was() {
+fn hello_round_trips() {
     assert_eq!(decode_hello(wire(&encode_hello(&hello()))), Ok(hello()));
 }
 
 #[test]
-fn a_heartbeat_reads_back_with_what_is_known_from_the_hello() {
+fn heartbeat_round_trips_with_sender_from_hello() {
     let running = RunningVm { vm: vm("shop/web"), epoch: Epoch(4), generation: GenerationNumber(7) };
     for (running, holds) in [
         (vec![], None),
@@ -102,7 +102,7 @@ fn a_heartbeat_reads_back_with_what_is_known_from_the_hello() {
 }
 
 #[test]
-fn a_grant_reads_back_and_no_deadline_is_not_a_deadline_of_zero() {
+fn grant_round_trips_and_distinguishes_absent_from_zero_lease() {
     for lease_ms in [None, Some(0), Some(6000)] {
         for content in [
             GrantContent::Unchanged,
@@ -116,7 +116,7 @@ fn a_grant_reads_back_and_no_deadline_is_not_a_deadline_of_zero() {
 }
 
 #[test]
-fn a_report_reads_back_as_it_was() {
+fn report_round_trips() {
     let generation = GenerationNumber(7);
     let unhealthy = HealthStatus::Unhealthy { reason: "no answer".to_owned() };
     for report in [
@@ -131,9 +131,9 @@ fn a_report_reads_back_as_it_was() {
         VmReport::Failed { generation, reason: "boom".to_owned() },
         VmReport::HostFailed { generation, reason: "boom".to_owned() },
         VmReport::Prefetched { generation, last_error: None },
-        VmReport::Prefetched { generation, last_error: Some("n2 is away".to_owned()) },
+        VmReport::Prefetched { generation, last_error: Some("n2 is unreachable".to_owned()) },
         VmReport::Preparing { generation, last_error: None },
-        VmReport::Preparing { generation, last_error: Some("n2 is away".to_owned()) },
+        VmReport::Preparing { generation, last_error: Some("n2 is unreachable".to_owned()) },
     ] {
         let report = HostReport { sequence: 3, vm: vm("shop/web"), epoch: Epoch(4), report };
         assert_eq!(decode_host_report(wire(&encode_host_report(&report))), Ok(report));
@@ -141,14 +141,14 @@ fn a_report_reads_back_as_it_was() {
 }
 
 #[test]
-fn an_empty_message_is_no_order() {
-    // Above all: a grant without content is not an empty set, at which a host would stop everything.
+fn empty_messages_are_not_treated_as_instructions() {
+    // A grant without content must not decode as an empty assignment set, which would stop every VM on the host.
     assert_eq!(decode_grant(v1::Grant::default()), Err(ConvertError::missing("content")));
     let without_intent = v1::Assignment { vm: "web".to_owned(), epoch: 1, intent: None };
     let set = v1::AssignmentSet { assignments: vec![without_intent], retained: vec![], ..Default::default() };
     let grant = v1::Grant { content: Some(grant::Content::Whole(set)), ..v1::Grant::default() };
     let GrantContent::Whole(set) = decode_grant(grant).unwrap().content else { panic!() };
-    // Neither to run nor to stop.
+    // A missing intent means neither "run" nor "stop".
     assert_eq!(set.assignments[&vm("web")], unreadable(1, None, "intent: is missing"));
     let report = v1::Report { vm: "web".to_owned(), ..v1::Report::default() };
     assert_eq!(decode_host_report(report), Err(ConvertError::missing("report")));
@@ -156,7 +156,7 @@ fn an_empty_message_is_no_order() {
 }
 
 #[test]
-fn a_health_without_meaning_is_refused() {
+fn unknown_health_value_is_rejected() {
     for health in [0, 4, -1] {
         let running = v1::vm_report::Running { generation: 1, health, reason: String::new() };
         let report = v1::VmReport { report: Some(v1::vm_report::Report::Running(running)) };
@@ -166,7 +166,7 @@ fn a_health_without_meaning_is_refused() {
 }
 
 #[test]
-fn a_grant_that_does_not_say_whose_a_part_is_is_refused_as_a_whole() {
+fn grant_with_invalid_vm_name_is_rejected_entirely() {
     type Change = fn(&mut v1::AssignmentSet);
     let cases: [(Change, &str); 3] = [
         (|set| set.assignments[0].vm = "../etc".to_owned(), "vm"),
@@ -182,7 +182,7 @@ fn a_grant_that_does_not_say_whose_a_part_is_is_refused_as_a_whole() {
 }
 
 #[test]
-fn what_cannot_be_read_of_one_vm_concerns_that_vm_alone() {
+fn unreadable_assignment_affects_only_its_vm() {
     type Change = fn(&mut assignment::Run);
     let cases: [(Change, &str); 3] = [
         (|run| run.spec = "{}".to_owned(), "spec: "),
@@ -207,7 +207,7 @@ fn what_cannot_be_read_of_one_vm_concerns_that_vm_alone() {
 }
 
 #[test]
-fn a_copy_that_cannot_be_read_is_not_fetched_and_what_is_there_of_it_stays() {
+fn unreadable_standby_copy_is_retained_but_not_prefetched() {
     let mut message = encode_grant(&grant(None, GrantContent::Whole(set()))).unwrap();
     let Some(grant::Content::Whole(sent)) = &mut message.content else { panic!() };
     for lacks in sent.copies.iter_mut().filter_map(|copy| copy.lacks.as_mut()) {
