@@ -127,7 +127,7 @@ fn generation_view(
 fn closure_size(generation: &Generation) -> String {
     let closure = &generation.closure;
     let mib = closure.nar_size.div_ceil(1 << 20);
-    format!("a closure of {}, {mib} MiB", closure.path_count)
+    format!("a closure of {}, {mib} MiB", blixard_types::text::count(closure.path_count, "path"))
 }
 
 fn running_generation(vm: &Vm) -> Option<GenerationNumber> {
