@@ -65,7 +65,8 @@ mod guest_options {
         }
         let mut description = Value::Object(facts(&schema, &choices));
         if description["type"] == "either" {
-            description["choices"] = Value::Array(choices.iter().map(|choice| described(root, choice)).collect());
+            description["choices"] =
+                Value::Array(choices.iter().map(|choice| described(root, choice)).collect());
         }
         for (key, inner) in [("items", &schema["items"]), ("values", &schema["additionalProperties"])] {
             if inner.is_object() {

@@ -41,25 +41,15 @@ pub struct Group {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipStep {
     /// Add a learner, or update a member's name or address.
-    Add {
-        node: NodeId,
-        name: NodeName,
-        address: NodeAddress,
-    },
+    Add { node: NodeId, name: NodeName, address: NodeAddress },
     /// Make exactly these members the voters.
     Voters(BTreeSet<NodeId>),
     /// Transfer leadership, because the leader is being removed.
-    HandOver {
-        to: NodeId,
-    },
+    HandOver { to: NodeId },
     /// Remove a member that does not vote.
-    Expel {
-        node: NodeId,
-    },
+    Expel { node: NodeId },
     /// Delete a departing node from the state once it has left the group.
-    Forget {
-        node: NodeId,
-    },
+    Forget { node: NodeId },
 }
 
 /// Returns the next step, or `None` if the group is as desired or no step is possible yet.
@@ -174,7 +164,8 @@ impl View<'_> {
     /// The next voters, if they differ from the current ones and both sets have a healthy majority.
     fn possible_voters(&self) -> Option<BTreeSet<NodeId>> {
         let (voters, next) = (self.voters(), self.next_voters());
-        (next != voters && self.has_healthy_majority(&voters) && self.has_healthy_majority(&next)).then_some(next)
+        (next != voters && self.has_healthy_majority(&voters) && self.has_healthy_majority(&next))
+            .then_some(next)
     }
 
     fn rank(&self, progress: &Progress) -> Option<u8> {

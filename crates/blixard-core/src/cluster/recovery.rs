@@ -156,8 +156,11 @@ mod tests {
         let cluster = cluster();
         let recovery = plan(&cluster.state, NodeId(1), NOW).unwrap();
         let told = recovery.to_string();
-        for words in ["revoked: n2.", "2 VMs will be rescheduled, at the earliest 37 s", "Volume default/db:data is on n2"]
-        {
+        for words in [
+            "revoked: n2.",
+            "2 VMs will be rescheduled, at the earliest 37 s",
+            "Volume default/db:data is on n2",
+        ] {
             assert!(told.contains(words), "no {words:?} in: {told}");
         }
         assert_eq!(recovery.incarnation, Incarnation(3_156_481), "minutes since 2020");

@@ -99,15 +99,12 @@ pub enum GrantRefusal {
         /// The newest heartbeat sent.
         outstanding: u64,
     },
-    #[error("the grant (incarnation {incarnation}, revision {revision}) is older than the current assignments")]
-    Older {
-        incarnation: Incarnation,
-        revision: Revision,
-    },
+    #[error(
+        "the grant (incarnation {incarnation}, revision {revision}) is older than the current assignments"
+    )]
+    Older { incarnation: Incarnation, revision: Revision },
     #[error("the grant arrived {by_ms} ms after its lease expired")]
-    Late {
-        by_ms: u64,
-    },
+    Late { by_ms: u64 },
     #[error("the grant reports no change, but the host has no assignments yet")]
     NothingHeld,
 }

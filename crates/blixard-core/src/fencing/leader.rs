@@ -56,27 +56,19 @@ pub enum GrantDenied {
     },
     /// The node is unknown, or this daemon has no open session on it.
     #[error("the session on node {node} belongs to another daemon")]
-    StaleSession {
-        node: NodeId,
-    },
+    StaleSession { node: NodeId },
     /// The host is lost, and `NodeBack` is not in the log yet.
     #[error("node {node} is lost and has not rejoined yet")]
-    Lost {
-        node: NodeId,
-    },
+    Lost { node: NodeId },
     /// An operator declared the node lost.
     #[error("node {node} was declared lost")]
-    DeclaredLost {
-        node: NodeId,
-    },
+    DeclaredLost { node: NodeId },
     /// The cluster was recovered or restored. No lease is renewed until all earlier leases have expired.
     #[error("waiting for the leases from before the recovery or restore to expire")]
     Quarantine,
     /// The leader has proposed `NodeLost`.
     #[error("node {node} is being declared lost")]
-    DeclaringLost {
-        node: NodeId,
-    },
+    DeclaringLost { node: NodeId },
 }
 
 /// A command that the leader must propose.

@@ -149,11 +149,13 @@ impl TimingsError {
             Self::OutOfRange { name, ms, least_ms } => {
                 format!("{name} is {ms} ms, it must be between {least_ms} and {LONGEST_MS}")
             }
-            Self::Unsafe { heartbeat_timeout_ms, lease_ms, grace_ms, lasts_ms, tick_ms, least_ms } => format!(
-                "a host is given up after {heartbeat_timeout_ms} ms of silence, but a lease of {lease_ms} ms and a \
+            Self::Unsafe { heartbeat_timeout_ms, lease_ms, grace_ms, lasts_ms, tick_ms, least_ms } => {
+                format!(
+                    "a host is given up after {heartbeat_timeout_ms} ms of silence, but a lease of {lease_ms} ms and a \
                  grace of {grace_ms} ms, on clocks that are off by 1 % each, may last {lasts_ms} ms, and the leader \
                  looks every {tick_ms} ms: it must be at least {least_ms} ms"
-            ),
+                )
+            }
             Self::TooShort { .. } => self.to_string(),
         }
     }

@@ -164,20 +164,14 @@ pub enum Checks {
     /// All passed.
     Passed,
     /// At least one failed.
-    Failed {
-        reason: String,
-        at: BootMillis,
-    },
+    Failed { reason: String, at: BootMillis },
 }
 
 /// The next action for one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
     /// Fetch the closure from other nodes, and add a GC root.
-    Fetch {
-        epoch: Epoch,
-        run: Box<RunIntent>,
-    },
+    Fetch { epoch: Epoch, run: Box<RunIntent> },
     /// Cancel the fetch.
     CancelFetch,
     /// Prefetch and root a closure while the VM keeps running, on its previous generation or on another host.
@@ -189,19 +183,13 @@ pub enum Action {
         fetch: bool,
     },
     /// Verify and root the closure, and start the unit.
-    Start {
-        epoch: Epoch,
-        run: Box<RunIntent>,
-    },
+    Start { epoch: Epoch, run: Box<RunIntent> },
     /// Cancel the start, and stop anything that it has launched.
     CancelStart,
     /// Stop the unit, and wait until no process is left.
     Stop(StopCause),
     /// Ask the guest to shut down, wait up to its stop timeout, then stop the unit.
-    Shutdown {
-        ask: Box<GracefulStop>,
-        cause: StopCause,
-    },
+    Shutdown { ask: Box<GracefulStop>, cause: StopCause },
     /// Run the health checks.
     Probe(Box<RunIntent>),
     /// Delete the files of a VM that is being deleted.
@@ -216,10 +204,7 @@ pub enum Action {
         instance: Epoch,
     },
     /// Send a report to the servers.
-    Report {
-        epoch: Epoch,
-        report: VmReport,
-    },
+    Report { epoch: Epoch, report: VmReport },
 }
 
 /// Why a unit is stopped.

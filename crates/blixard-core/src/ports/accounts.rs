@@ -13,14 +13,10 @@ pub enum AccountError {
         "this host cannot resolve VM accounts ({reason}): install libnss-systemd, and add `systemd` to \
          `passwd:` and `group:` in /etc/nsswitch.conf"
     )]
-    NotFound {
-        reason: String,
-    },
+    NotFound { reason: String },
     /// Every UID of the range is in use.
     #[error("no free VM account: each one owns a directory under {vms_dir}")]
-    AllTaken {
-        vms_dir: String,
-    },
+    AllTaken { vms_dir: String },
     /// A file system operation failed.
     #[error("cannot {action} {path}")]
     Disk {

@@ -34,9 +34,7 @@ pub enum FetchError {
     InsufficientCapacity(#[from] InsufficientCapacity),
     /// The import into the store failed.
     #[error("cannot import it into the Nix store: {reason}")]
-    Import {
-        reason: String,
-    },
+    Import { reason: String },
 }
 
 fn list(faults: &[(NodeId, PeerFault)]) -> String {

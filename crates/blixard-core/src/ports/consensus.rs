@@ -122,27 +122,22 @@ pub enum ProposeError {
     },
     /// The command exceeds the size limit. Nothing was appended.
     #[error("the change is too large for the Raft log: {size} bytes, the limit is {limit}")]
-    TooLarge {
-        size: usize,
-        limit: usize,
-    },
+    TooLarge { size: usize, limit: usize },
     /// The entry may still be committed. Retry with the same request ID.
     #[error("the outcome is unknown: the leader changed before the entry was committed")]
     OutcomeUnknown,
     /// No leader with a quorum was found in time. As with [`Self::OutcomeUnknown`], the entry may still be committed.
-    #[error("no quorum: a majority of the servers is unreachable; the change may still be applied when they \
-         return")]
+    #[error(
+        "no quorum: a majority of the servers is unreachable; the change may still be applied when they \
+         return"
+    )]
     NoQuorum,
     /// The leader rejected the command.
     #[error("the leader rejected the command: {reason}")]
-    Refused {
-        reason: String,
-    },
+    Refused { reason: String },
     /// The node has stopped. As with [`Self::OutcomeUnknown`], the entry may be applied after a restart.
     #[error("the consensus node has stopped: {reason}")]
-    Stopped {
-        reason: String,
-    },
+    Stopped { reason: String },
 }
 
 /// Why a linearizable read cannot be served here now.
@@ -159,9 +154,7 @@ pub enum LinearizeError {
     NoQuorum,
     /// The node has stopped.
     #[error("the consensus node has stopped: {reason}")]
-    Stopped {
-        reason: String,
-    },
+    Stopped { reason: String },
 }
 
 pub(super) fn leader_suffix(leader: Option<&NodeId>) -> String {

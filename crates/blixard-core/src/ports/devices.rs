@@ -10,23 +10,16 @@ use super::BoxFuture;
 pub enum DeviceError {
     /// There is no device at that address.
     #[error("this host has no PCI device {device}")]
-    NotThere {
-        device: String,
-    },
+    NotThere { device: String },
     /// Without an IOMMU, the device could access the host's memory.
     #[error(
         "{device} is not in an IOMMU group: enable the IOMMU in the firmware and, on Intel, add the kernel \
          parameter `intel_iommu=on`"
     )]
-    NoIommu {
-        device: String,
-    },
+    NoIommu { device: String },
     /// Another VM has this device, or another one in its IOMMU group.
     #[error("{device} and its IOMMU group are in use by VM {vm}")]
-    Taken {
-        device: String,
-        vm: VmId,
-    },
+    Taken { device: String, vm: VmId },
     /// The host uses another device in the same IOMMU group.
     #[error(
         "{device} shares its IOMMU group with {other}, which the host uses with the driver {driver}: add \
@@ -41,9 +34,7 @@ pub enum DeviceError {
     },
     /// vfio-pci is not loaded, or did not bind to the device.
     #[error("cannot bind {device} to vfio-pci: run `modprobe vfio-pci` and check `dmesg`")]
-    NotBound {
-        device: String,
-    },
+    NotBound { device: String },
     /// The VM's account does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),

@@ -9,15 +9,10 @@ use super::BoxFuture;
 pub enum WatchdogError {
     /// Its unit is not installed.
     #[error("{unit} is not installed on this host")]
-    NotInstalled {
-        unit: &'static str,
-    },
+    NotInstalled { unit: &'static str },
     /// Its unit failed to start.
     #[error("cannot start {unit}: {reason}")]
-    Start {
-        unit: &'static str,
-        reason: String,
-    },
+    Start { unit: &'static str, reason: String },
     /// The deadline could not be sent.
     #[error("cannot send the deadline to the lease watchdog")]
     Tell {

@@ -112,34 +112,23 @@ pub enum MembershipError {
     InProgress,
     /// The node must be added first.
     #[error("node {node} is not a member")]
-    NotAMember {
-        node: NodeId,
-    },
+    NotAMember { node: NodeId },
     /// Only a voter can lead.
     #[error("node {node} is not a voter")]
-    NotAVoter {
-        node: NodeId,
-    },
+    NotAVoter { node: NodeId },
     /// A cluster needs at least one voter.
     #[error("no voter would be left")]
     NoVoters,
     /// The leader cannot be removed or demoted.
     #[error("node {node} is the leader: transfer the leadership first")]
-    Leads {
-        node: NodeId,
-    },
+    Leads { node: NodeId },
     /// The leadership transfer timed out.
     #[error("node {node} did not take over: {reason}")]
-    NotTakenOver {
-        node: NodeId,
-        reason: String,
-    },
+    NotTakenOver { node: NodeId, reason: String },
     /// The change may still be applied. Check the members, then retry.
     #[error("the outcome is unknown: the leader changed before the membership change was committed")]
     OutcomeUnknown,
     /// The node has stopped. As with [`Self::OutcomeUnknown`], the change may be made after a restart.
     #[error("the consensus node has stopped: {reason}")]
-    Stopped {
-        reason: String,
-    },
+    Stopped { reason: String },
 }

@@ -25,32 +25,19 @@ pub struct Tap {
 pub enum NetworkError {
     /// An interface with that name exists, and Blixard did not create it.
     #[error("interface {id} already exists and was not created by Blixard")]
-    Foreign {
-        id: String,
-    },
+    Foreign { id: String },
     /// The interface belongs to another VM.
     #[error("interface {id} belongs to VM {vm}")]
-    Taken {
-        id: String,
-        vm: VmId,
-    },
+    Taken { id: String, vm: VmId },
     /// There is no such bridge.
     #[error("bridge {bridge} does not exist on this host")]
-    NoBridge {
-        bridge: String,
-    },
+    NoBridge { bridge: String },
     /// An operation on the interface failed.
     #[error("cannot {action} the interface {id}: {reason}")]
-    Refused {
-        action: &'static str,
-        id: String,
-        reason: String,
-    },
+    Refused { action: &'static str, id: String, reason: String },
     /// The host's interfaces could not be listed.
     #[error("cannot list the host's interfaces: {reason}")]
-    List {
-        reason: String,
-    },
+    List { reason: String },
 }
 
 /// Creates and removes the interfaces of VMs. Each interface carries a marker, so that a restarted daemon recognises

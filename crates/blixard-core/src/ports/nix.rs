@@ -101,9 +101,7 @@ pub enum NixProgress {
         expected: u64,
     },
     /// A build has begun.
-    BuildStarted {
-        drv: String,
-    },
+    BuildStarted { drv: String },
     /// A line of a build's log.
     BuildLog {
         /// The derivation's name, as far as known.
@@ -112,9 +110,7 @@ pub enum NixProgress {
         line: String,
     },
     /// Inputs that are locked but not in the store are being fetched.
-    Fetching {
-        inputs: u64,
-    },
+    Fetching { inputs: u64 },
     /// A warning or trace of the evaluation.
     Message {
         /// The text, without colours.
@@ -176,9 +172,7 @@ pub enum EvaluateError {
     Build(BuildError),
     /// The evaluation timed out.
     #[error("the evaluation was stopped: it took longer than {seconds} s")]
-    TimeLimit {
-        seconds: u64,
-    },
+    TimeLimit { seconds: u64 },
     /// The evaluation exceeded its memory limit.
     #[error("the evaluation{} was stopped: it needed more than {mib} MiB of memory", of(.vm.as_deref()))]
     MemoryLimit {
@@ -188,9 +182,7 @@ pub enum EvaluateError {
     },
     /// The result or the messages exceeded the output limit.
     #[error("the evaluation was stopped: it printed more than {mib} MiB")]
-    OutputLimit {
-        mib: u64,
-    },
+    OutputLimit { mib: u64 },
     /// The flake's inputs could not be fetched.
     #[error("the flake's inputs could not be fetched: {message}")]
     Fetch {
@@ -199,14 +191,10 @@ pub enum EvaluateError {
     },
     /// Fetching the inputs timed out.
     #[error("fetching the flake's inputs was stopped: it took longer than {seconds} s")]
-    FetchTimeLimit {
-        seconds: u64,
-    },
+    FetchTimeLimit { seconds: u64 },
     /// The result has an unexpected structure.
     #[error("cannot parse the evaluation result: {reason}")]
-    Malformed {
-        reason: String,
-    },
+    Malformed { reason: String },
     /// The command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),
@@ -315,9 +303,7 @@ pub enum BuildError {
     },
     /// The build logs exceeded the output limit.
     #[error("the build was stopped: its logs exceed {mib} MiB")]
-    OutputLimit {
-        mib: u64,
-    },
+    OutputLimit { mib: u64 },
     /// The build reached the free space reserve of the store.
     #[error("the build was stopped: only {mib} MiB is left on the disk of the Nix store")]
     DiskFull {
@@ -341,9 +327,7 @@ pub enum BuildError {
 pub enum ClosureError {
     /// The store does not have the root.
     #[error("{path} is not in the store")]
-    NotValid {
-        path: StorePath,
-    },
+    NotValid { path: StorePath },
     /// The store's records do not form a closure.
     #[error("the store's records of {root} do not form a closure")]
     Manifest {

@@ -100,22 +100,13 @@ pub type SharedPeerEndpoint = Arc<dyn PeerEndpoint>;
 pub enum PeerError {
     /// There is no connection, and nothing was sent.
     #[error("node {node} is unreachable: {reason}")]
-    Unreachable {
-        node: NodeId,
-        reason: String,
-    },
+    Unreachable { node: NodeId, reason: String },
     /// The connection broke; what was sent may have arrived.
     #[error("the connection to node {node} broke: {reason}")]
-    Broken {
-        node: NodeId,
-        reason: String,
-    },
+    Broken { node: NodeId, reason: String },
     /// The peer rejected the request.
     #[error("node {node} rejected the request: {reason}")]
-    Refused {
-        node: NodeId,
-        reason: String,
-    },
+    Refused { node: NodeId, reason: String },
 }
 
 /// The sender disconnected before the end of its stream.
@@ -138,20 +129,14 @@ pub enum PeerRefusal {
     },
     /// This version cannot decode the message.
     #[error("cannot decode the message: {reason}")]
-    BadMessage {
-        reason: String,
-    },
+    BadMessage { reason: String },
     /// A snapshot was incomplete or corrupt, or could not be written.
     #[error("cannot install the snapshot: {reason}")]
-    Snapshot {
-        reason: String,
-    },
+    Snapshot { reason: String },
     /// The sender disconnected mid-stream.
     #[error(transparent)]
     SenderGone(#[from] SenderGone),
     /// The node has stopped.
     #[error("the consensus node has stopped: {reason}")]
-    Stopped {
-        reason: String,
-    },
+    Stopped { reason: String },
 }

@@ -98,14 +98,10 @@ pub enum SandboxError {
     Limit(LimitReached),
     /// It could not be started in the sandbox.
     #[error("{reason}")]
-    Start {
-        reason: String,
-    },
+    Start { reason: String },
     /// Its exit status or output is unknown.
     #[error("{reason}")]
-    Lost {
-        reason: String,
-    },
+    Lost { reason: String },
 }
 
 /// Receives standard error as it arrives, in chunks of any size.

@@ -53,10 +53,7 @@ impl ContentSource {
 pub enum TakeError {
     /// The source exceeds the size limit.
     #[error("the source {path} is larger than the limit of {mib} MiB")]
-    TooLarge {
-        path: StorePath,
-        mib: u64,
-    },
+    TooLarge { path: StorePath, mib: u64 },
     /// The source would use the reserved free space.
     #[error(
         "not enough space for the source {path}: it is written to {dir} and to the Nix store, and {mib} \

@@ -200,16 +200,10 @@ pub const SEALED: &str = ".cred";
 pub enum UnitError {
     /// The service manager cannot be reached.
     #[error("cannot reach systemd over D-Bus: {reason}")]
-    Unreachable {
-        reason: String,
-    },
+    Unreachable { reason: String },
     /// The service manager rejected the request.
     #[error("systemd refused to {action} {unit}: {reason}")]
-    Refused {
-        action: &'static str,
-        unit: String,
-        reason: String,
-    },
+    Refused { action: &'static str, unit: String, reason: String },
     /// The job did not succeed.
     #[error("the job to {action} {unit} ended with `{result}`")]
     Job {
@@ -233,11 +227,7 @@ pub enum UnitError {
     },
     /// A credential file exists but is unusable.
     #[error("cannot load credential {name}: {file} {problem}")]
-    Credential {
-        name: String,
-        file: String,
-        problem: String,
-    },
+    Credential { name: String, file: String, problem: String },
     /// A directory of the unit could not be created.
     #[error("cannot create the directory {path}")]
     Directory {

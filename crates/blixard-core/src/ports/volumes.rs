@@ -55,13 +55,9 @@ pub enum ImageOrigin {
         made: Creation,
     },
     /// An image for this epoch only. One from another epoch is deleted.
-    Ephemeral {
-        instance: Epoch,
-    },
+    Ephemeral { instance: Epoch },
     /// An existing file or device that Blixard does not manage.
-    Shared {
-        path: String,
-    },
+    Shared { path: String },
 }
 
 /// Why a volume operation failed.
@@ -73,16 +69,10 @@ pub enum VolumeError {
          the state directory, if that is missing too), or run `blixard volume forget` to start the VM with \
          an empty volume"
     )]
-    Missing {
-        volume: VolumeName,
-        image: String,
-    },
+    Missing { volume: VolumeName, image: String },
     /// A file that Blixard did not create is in the image's place.
     #[error("{image} exists, but Blixard did not create it for volume {volume}; move it away")]
-    Foreign {
-        volume: VolumeName,
-        image: String,
-    },
+    Foreign { volume: VolumeName, image: String },
     /// An unknown file is in the place of a local volume. It may be the disk that the VM should use.
     #[error(
         "the image of volume {} exists, but Blixard did not create it; adopt it with \
@@ -124,24 +114,16 @@ pub enum VolumeError {
     },
     /// The path escapes the VM's directory, or is not a regular file.
     #[error("{image} is not a regular file inside the VM's directory")]
-    NotPlain {
-        image: String,
-    },
+    NotPlain { image: String },
     /// A shared volume is not at its configured path.
     #[error("shared volume {volume} does not exist at {path}")]
-    NotThere {
-        volume: VolumeName,
-        path: String,
-    },
+    NotThere { volume: VolumeName, path: String },
     /// The user or group does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
     /// The file system could not be created.
     #[error("cannot create a file system on volume {volume}: {reason}")]
-    Format {
-        volume: VolumeName,
-        reason: String,
-    },
+    Format { volume: VolumeName, reason: String },
     /// A file system operation failed.
     #[error("cannot {action} {path}")]
     Disk {

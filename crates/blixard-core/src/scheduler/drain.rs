@@ -51,9 +51,7 @@ pub enum Stays {
     #[error("stopping")]
     Stopping,
     /// A task is not moved, because it would start from the beginning.
-    #[error(
-        "tasks are not moved; it runs here until it finishes or the drain's deadline passes"
-    )]
+    #[error("tasks are not moved; it runs here until it finishes or the drain's deadline passes")]
     Task,
 }
 

@@ -187,8 +187,9 @@ impl Planner {
         let beside = points.iter().filter(|(_, points)| plain.is_none() || points.total() >= 0);
         let beside = beside.filter_map(|(&node, _)| place(node));
         let Some(best) = beside.chain(plain).max() else {
-            let previous_host =
-                tie.previous_host.filter(|&node| self.verdict(state, gate, node, &requirements, &tie).is_ok());
+            let previous_host = tie
+                .previous_host
+                .filter(|&node| self.verdict(state, gate, node, &requirements, &tie).is_ok());
             return previous_host.map(|node| (node, tie.new));
         };
         if vm.balances && vm.moves_from.is_some() {
@@ -252,7 +253,11 @@ impl Planner {
 
     /// Why hosts are not eligible for a VM, up to the display limit.
     pub(crate) fn refusals(&self, state: &ClusterState, id: &VmId) -> Option<WaitingOn> {
-        self.refusals_given(state, id, preemption_victims(state).get(id).map(Vec::as_slice).unwrap_or_default())
+        self.refusals_given(
+            state,
+            id,
+            preemption_victims(state).get(id).map(Vec::as_slice).unwrap_or_default(),
+        )
     }
 
     /// Like `refusals`, given the VMs that are being preempted for this one.
@@ -267,7 +272,9 @@ impl Planner {
 
     fn host_refusals(&self, state: &ClusterState, id: &VmId, victims: &[Victim<'_>]) -> Option<WaitingOn> {
         if !victims.is_empty() {
-            return Some(WaitingOn::FreeCapacity { vms: victims.iter().map(|&(vm, _)| vm.clone()).collect() });
+            return Some(WaitingOn::FreeCapacity {
+                vms: victims.iter().map(|&(vm, _)| vm.clone()).collect(),
+            });
         }
         let (gate, requirements) = (Gate::of(state), &self.vms.get(id)?.requirements);
         let tie = Tie::of(state, id, state.vms.get(id)?);

@@ -118,14 +118,10 @@ pub enum RefusalReason {
     Kvm,
     /// The host's configuration does not allow the hypervisor.
     #[error("does not allow {hypervisor}")]
-    Hypervisor {
-        hypervisor: String,
-    },
+    Hypervisor { hypervisor: String },
     /// The host's configuration does not allow the tenant.
     #[error("does not accept VMs of tenant {tenant}")]
-    Tenant {
-        tenant: String,
-    },
+    Tenant { tenant: String },
     /// A placement constraint does not match.
     #[error("does not match the constraint: {constraint}")]
     Constraint {
@@ -145,9 +141,7 @@ pub enum RefusalReason {
     },
     /// The host's configuration does not list the shared volume.
     #[error("does not have the shared volume {volume}")]
-    NotShared {
-        volume: VolumeName,
-    },
+    NotShared { volume: VolumeName },
     /// The host policy forbids one of the VM's shares.
     #[error("{0}")]
     Share(NoShare),
@@ -163,9 +157,7 @@ pub enum RefusalReason {
     },
     /// The VM's volume is being deleted.
     #[error("is waiting for volume {volume} to be deleted")]
-    VolumeGoing {
-        volume: VolumeName,
-    },
+    VolumeGoing { volume: VolumeName },
 }
 
 impl WaitingOn {

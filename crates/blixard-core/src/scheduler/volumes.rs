@@ -6,7 +6,7 @@ use blixard_types::{NodeId, Spec, VmId};
 
 use super::filter;
 use super::reason::RefusalReason;
-use crate::state_machine::state::{ClusterState, PinReason, Pin, Usage, Vm};
+use crate::state_machine::state::{ClusterState, Pin, PinReason, Usage, Vm};
 
 /// The constraints that a VM's volumes and previous host put on its next host.
 #[derive(Debug, Default)]

@@ -69,10 +69,7 @@ pub enum Command {
         facts: NodeFacts,
     },
     /// Publishes a node's signing key.
-    SetNodeKey {
-        node: NodeId,
-        key: NodeKey,
-    },
+    SetNodeKey { node: NodeId, key: NodeKey },
     /// Adds generations.
     Deploy(Deploy),
     /// Places a VM that has no host.
@@ -94,14 +91,9 @@ pub enum Command {
         report: VmReport,
     },
     /// Starts or stops a VM.
-    SetDesired {
-        vm: VmId,
-        desired: Desired,
-    },
+    SetDesired { vm: VmId, desired: Desired },
     /// Stops a VM that should run, and places it again.
-    RestartVm {
-        vm: VmId,
-    },
+    RestartVm { vm: VmId },
     /// Stops a VM so that it is placed on another host.
     MoveVm {
         vm: VmId,
@@ -244,9 +236,7 @@ pub struct CacheEvaluation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The state has changed.
-    Changed {
-        revision: Revision,
-    },
+    Changed { revision: Revision },
     /// The state was already as requested.
     Unchanged,
     /// A certificate may be issued.

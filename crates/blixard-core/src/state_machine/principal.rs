@@ -12,14 +12,9 @@ use crate::state_machine::state::ClusterState;
 #[serde(rename_all = "kebab-case")]
 pub enum Principal {
     /// A user on a node, as identified by that node's kernel. A node is trusted about its own users.
-    User {
-        node: NodeId,
-        uid: u32,
-    },
+    User { node: NodeId, uid: u32 },
     /// A node, as identified by its certificate.
-    Node {
-        node: NodeId,
-    },
+    Node { node: NodeId },
     /// A machine with a join token that is not a node yet.
     TokenHolder,
 }

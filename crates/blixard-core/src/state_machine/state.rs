@@ -49,7 +49,7 @@ pub use vm::{
     Preparing, Restart, Rollback, Run,
 };
 pub use vm::{Files, REASON_MAX_BYTES, Unplaced, Vm, VmReport, cut_reason};
-pub use volume::{Creation, PinReason, Pin, SharedStorage, Volume, VolumeDisposition, Volumes};
+pub use volume::{Creation, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes};
 
 /// Everything that is replicated.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -39,19 +39,13 @@ pub enum UnsupportedVersion {
         "the cluster uses state machine version {active}, but this program supports at most {newest}: \
          upgrade this server to the release that the others run"
     )]
-    Newer {
-        active: StateMachineVersion,
-        newest: StateMachineVersion,
-    },
+    Newer { active: StateMachineVersion, newest: StateMachineVersion },
     /// The cluster has skipped a release.
     #[error(
         "the cluster uses state machine version {active}, but this program needs at least {oldest}: first \
          run an intermediate release on every server"
     )]
-    Forgotten {
-        active: StateMachineVersion,
-        oldest: StateMachineVersion,
-    },
+    Forgotten { active: StateMachineVersion, oldest: StateMachineVersion },
 }
 
 impl StateMachineVersion {

@@ -53,9 +53,7 @@ pub enum PeerFault {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerRetry {
     /// It is retried after this delay.
-    Again {
-        after_ms: u64,
-    },
+    Again { after_ms: u64 },
     /// It is not used again in this transfer.
     Dropped,
 }

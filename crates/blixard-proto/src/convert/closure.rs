@@ -84,7 +84,10 @@ impl<'a> ManifestReader<'a> {
         self.records.extend(part.records);
         let expected = self.closure.path_count;
         if self.records.len() as u64 > expected || self.references > REFERENCES_MAX {
-            return Err(ConvertError::of("records", &format!("the manifest is too large for a closure with a path count of {expected}")));
+            return Err(ConvertError::of(
+                "records",
+                &format!("the manifest is too large for a closure with a path count of {expected}"),
+            ));
         }
         Ok(())
     }
@@ -101,8 +104,10 @@ impl<'a> ManifestReader<'a> {
             .map_err(|error| ConvertError::of("records", &error))?;
         let found = manifest.closure_ref().map_err(|error| ConvertError::of("records", &error))?;
         if found != *self.closure {
-            let problem =
-                format!("the closure digest is {}, expected {}", found.closure_digest, self.closure.closure_digest);
+            let problem = format!(
+                "the closure digest is {}, expected {}",
+                found.closure_digest, self.closure.closure_digest
+            );
             return Err(ConvertError::of("records", &problem));
         }
         Ok(manifest)

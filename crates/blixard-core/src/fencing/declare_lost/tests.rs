@@ -28,10 +28,8 @@ fn reachable_host_is_blocking_objection() {
     let against = said(&cluster, 1, Answers::Yes);
     assert_eq!(
         against,
-        [
-            "! it is still reachable, so its VMs would be killed when its lease expires instead of being \
-             shut down"
-        ]
+        ["! it is still reachable, so its VMs would be killed when its lease expires instead of being \
+             shut down"]
     );
     let mut cluster = cluster;
     cluster.ok(lost(1));

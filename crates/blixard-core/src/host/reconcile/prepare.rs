@@ -32,10 +32,7 @@ pub enum Prepared {
     /// The closure is not in the store, and no fetch was attempted.
     Lacking,
     /// The fetch failed.
-    Failed {
-        reason: String,
-        at: BootMillis,
-    },
+    Failed { reason: String, at: BootMillis },
 }
 
 impl Preparation {
@@ -62,7 +59,8 @@ pub(super) fn replace(
 ) -> Step {
     let generation = run.generation;
     let prepare = |fetch| Step::Do(Action::Prepare { epoch, wanted: Box::new(run.wanted()), fetch });
-    let send_report = |last_error| report(memory, epoch, VmReport::Preparing { generation, last_error }, None);
+    let send_report =
+        |last_error| report(memory, epoch, VmReport::Preparing { generation, last_error }, None);
     let Some(preparation) = &memory.preparation else {
         return prepare(false);
     };

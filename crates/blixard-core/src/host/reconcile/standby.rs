@@ -100,7 +100,8 @@ fn fetches(action: &Action) -> bool {
 fn step(copy: &StandbyCopy, wanted: &WantedClosure, memory: &VmMemory, now: BootMillis) -> Step {
     let (epoch, generation) = (copy.epoch, wanted.generation);
     let fetch = || Step::Do(Action::Prepare { epoch, wanted: Box::new(wanted.clone()), fetch: true });
-    let send_report = |last_error| report(memory, epoch, VmReport::Prefetched { generation, last_error }, None);
+    let send_report =
+        |last_error| report(memory, epoch, VmReport::Prefetched { generation, last_error }, None);
     let ours = memory.preparation.as_ref().filter(|one| (one.epoch, one.generation) == (epoch, generation));
     match ours.and_then(|one| one.outcome.as_ref()) {
         None | Some(Prepared::Lacking) => fetch(),

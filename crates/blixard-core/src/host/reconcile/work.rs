@@ -16,15 +16,9 @@ pub enum Work {
     /// An operation that cannot be cancelled.
     Busy,
     /// The closure of this generation is being fetched. This does not affect the VM.
-    Fetching {
-        epoch: Epoch,
-        generation: GenerationNumber,
-    },
+    Fetching { epoch: Epoch, generation: GenerationNumber },
     /// This generation is being started.
-    Starting {
-        epoch: Epoch,
-        generation: GenerationNumber,
-    },
+    Starting { epoch: Epoch, generation: GenerationNumber },
 }
 
 impl Work {

@@ -77,7 +77,9 @@ pub enum MoveReason {
         there: i32,
     },
     /// Its host is fuller than the destination.
-    #[error("memory use goes from {from} to {from_then} on its host, and from {to} to {to_then} on the other")]
+    #[error(
+        "memory use goes from {from} to {from_then} on its host, and from {to} to {to_then} on the other"
+    )]
     FreeCapacity {
         /// The source before the move.
         from: Share,

@@ -24,10 +24,7 @@ pub enum NoStandbyReason {
     Fetching(String),
     /// The standby host failed to prefetch it.
     #[error("{host} cannot fetch a copy: {last_error}")]
-    FetchFailed {
-        host: String,
-        last_error: String,
-    },
+    FetchFailed { host: String, last_error: String },
     /// Its volumes pin it to one host.
     #[error("its volumes pin it to one host")]
     Volumes,

@@ -143,7 +143,11 @@ fn failover_prefers_standby_unless_much_worse() {
     };
     assert_eq!(goes(&lost_with_a_copy(600, 1000, |_| {})), 2);
     assert_eq!(goes(&lost_with_a_copy(400, 1000, |_| {})), 3, "host 2 has less than half the free memory");
-    assert_eq!(goes(&lost_with_a_copy(50, 80, |spec| spec.resources.memory_mib = 60)), 3, "the VM does not fit on host 2");
+    assert_eq!(
+        goes(&lost_with_a_copy(50, 80, |spec| spec.resources.memory_mib = 60)),
+        3,
+        "the VM does not fit on host 2"
+    );
     let avoids = |spec: &mut Spec| {
         spec.placement.anti_affinity = [("app".to_owned(), "db".to_owned())].into();
     };

@@ -180,11 +180,7 @@ impl ClusterState {
                 let (at, generation) = (context.at, *generation);
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
                 let outcome = self.end(id, epoch, why, context);
-                Ok(if exhausted {
-                    self.roll_back(id, cut_reason(reason), outcome, context)
-                } else {
-                    outcome
-                })
+                Ok(if exhausted { self.roll_back(id, cut_reason(reason), outcome, context) } else { outcome })
             }
         }
     }
@@ -358,7 +354,8 @@ impl ClusterState {
         files: Files,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let leaves_files = files == Files::Keep && self.vms.get(id).is_some_and(|vm| self.discard_is_futile(vm));
+        let leaves_files =
+            files == Files::Keep && self.vms.get(id).is_some_and(|vm| self.discard_is_futile(vm));
         let vm = self.known_vm(id)?;
         let asked =
             vm.deletion == Deletion::Requested && (vm.files == Files::Discard || files == Files::Keep);

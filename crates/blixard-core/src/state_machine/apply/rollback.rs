@@ -20,7 +20,9 @@ impl ClusterState {
         without: Outcome,
         context: ApplyContext,
     ) -> Outcome {
-        let Some((to, keeps)) = self.vms.get(id).and_then(|vm| self.rollback_target(id, vm)) else { return without };
+        let Some((to, keeps)) = self.vms.get(id).and_then(|vm| self.rollback_target(id, vm)) else {
+            return without;
+        };
         let Some(vm) = self.vms.get_mut(id) else { return without };
         runs_next(vm, keeps);
         let from = std::mem::replace(&mut vm.target, to);

@@ -10,7 +10,7 @@ use super::lifecycle::try_again;
 use super::{ApplyContext, Rejection, VolumeRejection as Refused};
 use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand};
 use crate::state_machine::state::{
-    ClusterState, Creation, EventKind, PinReason, Phase, Run, Unplaced, Vm, Volume, VolumeDisposition,
+    ClusterState, Creation, EventKind, Phase, PinReason, Run, Unplaced, Vm, Volume, VolumeDisposition,
 };
 
 /// A volume that is larger than its flake specifies, for example after a reverted commit.

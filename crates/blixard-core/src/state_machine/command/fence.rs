@@ -21,9 +21,7 @@ pub enum FenceCommand {
         stamp: LeaderStamp,
     },
     /// An operator confirms that a host is powered off.
-    DeclareLost {
-        node: NodeId,
-    },
+    DeclareLost { node: NodeId },
     /// A host confirms that its fenced VMs stop when its lease expires.
     FenceArmed {
         node: NodeId,
@@ -32,9 +30,7 @@ pub enum FenceCommand {
         held: Revision,
     },
     /// Changes the lease timings.
-    SetLeaseTimings {
-        timings: LeaseTimings,
-    },
+    SetLeaseTimings { timings: LeaseTimings },
     /// All leases from before the last timing change have expired.
     CommitLeaseTimings {
         /// The leadership that made the decision.
@@ -63,8 +59,5 @@ pub enum FenceCommand {
         within_ms: Option<u64>,
     },
     /// Sets whether a host accepts placements.
-    SetEligibility {
-        node: NodeId,
-        eligibility: Eligibility,
-    },
+    SetEligibility { node: NodeId, eligibility: Eligibility },
 }

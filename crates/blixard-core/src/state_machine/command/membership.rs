@@ -13,10 +13,7 @@ pub enum MembershipCommand {
         fingerprint: Sha256Hash,
     },
     /// Changes a node's address.
-    SetAddress {
-        node: NodeId,
-        address: NodeAddress,
-    },
+    SetAddress { node: NodeId, address: NodeAddress },
     /// Allows one machine to join.
     CreateToken {
         /// The hash of the token's secret.
@@ -35,13 +32,9 @@ pub enum MembershipCommand {
         shown: Option<CertificateSerial>,
     },
     /// Starts the removal of a node.
-    RemoveNode {
-        node: NodeId,
-    },
+    RemoveNode { node: NodeId },
     /// Completes the removal of a node that has left the Raft group, and revokes its certificates.
-    ForgetNode {
-        node: NodeId,
-    },
+    ForgetNode { node: NodeId },
 }
 
 /// A machine that joins.

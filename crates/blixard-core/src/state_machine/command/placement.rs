@@ -17,9 +17,7 @@ pub enum PlacementCommand {
     /// Ends a rebalance. Moves in progress finish.
     EndRebalance,
     /// Enables or disables preemption.
-    SetPreemption {
-        preemption: Preemption,
-    },
+    SetPreemption { preemption: Preemption },
     /// Sets or clears a VM's standby host.
     SetStandby {
         vm: VmId,

@@ -46,9 +46,7 @@ pub enum NoShare {
     #[error("does not allow sharing {directory}: add it to the host's `shared_directories`")]
     NotNamed { directory: String },
     /// The share is writable, but the host only allows reading.
-    #[error(
-        "shares {directory} read-only: set `readOnly` on the share, or `writable` on the host"
-    )]
+    #[error("shares {directory} read-only: set `readOnly` on the share, or `writable` on the host")]
     NotWritable { directory: String },
     /// The share uses virtiofs, and the host has no virtiofsd.
     #[error("has no virtiofsd, which the VM's shares require")]

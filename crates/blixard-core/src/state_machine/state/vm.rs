@@ -305,15 +305,9 @@ impl HealthHistory {
 #[serde(rename_all = "kebab-case")]
 pub enum Run {
     /// It has no host, and may be placed.
-    Unplaced {
-        why: Unplaced,
-    },
+    Unplaced { why: Unplaced },
     /// It is on a host, which is the only one that may run it.
-    Placed {
-        node: NodeId,
-        epoch: Epoch,
-        phase: Phase,
-    },
+    Placed { node: NodeId, epoch: Epoch, phase: Phase },
 }
 
 impl Run {
@@ -345,14 +339,9 @@ pub enum Unplaced {
     /// Its host has stopped it.
     Stopped,
     /// Its host was lost, and can no longer run it.
-    Lost {
-        node: NodeId,
-    },
+    Lost { node: NodeId },
     /// A task has finished successfully.
-    Succeeded {
-        at: UnixMillis,
-        generation: GenerationNumber,
-    },
+    Succeeded { at: UnixMillis, generation: GenerationNumber },
     /// It exited, or could not be started.
     Failed {
         /// As reported by the host.
@@ -373,18 +362,11 @@ pub enum Phase {
     /// The host has not reported yet.
     Assigned,
     /// The host is fetching the closure from other nodes.
-    Fetching {
-        generation: GenerationNumber,
-    },
+    Fetching { generation: GenerationNumber },
     /// The host is starting the VM.
-    Starting {
-        generation: GenerationNumber,
-    },
+    Starting { generation: GenerationNumber },
     /// The hypervisor is running.
-    Running {
-        generation: GenerationNumber,
-        health: HealthStatus,
-    },
+    Running { generation: GenerationNumber, health: HealthStatus },
 }
 
 /// The health of a running VM.
@@ -396,9 +378,7 @@ pub enum HealthStatus {
     /// It sent READY or stayed active long enough, and all checks passed.
     Healthy,
     /// It was not healthy by its deadline.
-    Unhealthy {
-        reason: String,
-    },
+    Unhealthy { reason: String },
 }
 
 /// Maximum length of a reason from a host. The rest is truncated. This is far below the command size limit.
@@ -414,9 +394,7 @@ pub fn cut_reason(reason: &str) -> &str {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VmReport {
     /// It is fetching this generation's closure from other nodes.
-    Fetching {
-        generation: GenerationNumber,
-    },
+    Fetching { generation: GenerationNumber },
     /// It is prefetching this generation's closure while the previous generation runs.
     Preparing {
         generation: GenerationNumber,
@@ -430,35 +408,20 @@ pub enum VmReport {
         last_error: Option<String>,
     },
     /// It is starting this generation.
-    Starting {
-        generation: GenerationNumber,
-    },
+    Starting { generation: GenerationNumber },
     /// The hypervisor is running.
-    Running {
-        generation: GenerationNumber,
-        health: HealthStatus,
-    },
+    Running { generation: GenerationNumber, health: HealthStatus },
     /// The VM was stopped on request, and no process is left.
     Stopped,
     /// The files of a deleted VM are gone. The report carries the VM's last epoch.
     FilesGone,
     /// A volume was deleted on request. The report's epoch is the volume instance.
-    VolumeGone {
-        volume: VolumeName,
-    },
+    VolumeGone { volume: VolumeName },
     /// A task has finished successfully, and no process is left.
-    Succeeded {
-        generation: GenerationNumber,
-    },
+    Succeeded { generation: GenerationNumber },
     /// The VM exited or could not be started, and no process is left.
-    Failed {
-        generation: GenerationNumber,
-        reason: String,
-    },
+    Failed { generation: GenerationNumber, reason: String },
     /// The host could not run the VM, for example because of a missing closure, a D-Bus failure or a full disk. No
     /// process is left.
-    HostFailed {
-        generation: GenerationNumber,
-        reason: String,
-    },
+    HostFailed { generation: GenerationNumber, reason: String },
 }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use blixard_types::{DaemonId, Epoch, GenerationNumber, VmId};
 
 use super::Flaw;
-use super::cluster::{MACHINES, Model, SECOND, FaultLevel, node_id};
+use super::cluster::{FaultLevel, MACHINES, Model, SECOND, node_id};
 use super::event::{Event, Message, Order, Outcome, Step};
 use super::machine::{Process, Watchdog};
 use crate::fencing::assignment::{AssignmentSet, Intent};
@@ -104,7 +104,8 @@ impl Model {
 
     pub(super) fn send_heartbeat(&mut self, node: usize, heartbeat: Rc<Heartbeat>) {
         // The chosen machine may not be a server.
-        let other = self.rng.pick(if self.fault_level == FaultLevel::Budget { MACHINES - 1 } else { MACHINES });
+        let other =
+            self.rng.pick(if self.fault_level == FaultLevel::Budget { MACHINES - 1 } else { MACHINES });
         let agent = self.agent(node);
         agent.unanswered += 1;
         if agent.unanswered > 1 {
@@ -284,10 +285,9 @@ impl Model {
     fn report(&mut self, node: usize, vm: VmId, epoch: Epoch, report: VmReport) {
         let now = self.now;
         let agent = self.agent(node);
-        let known = agent
-            .reported
-            .get(&vm)
-            .is_some_and(|(at, reported, when)| (*at, reported) == (epoch, &report) && now < when + REPORT_AGAIN_AFTER);
+        let known = agent.reported.get(&vm).is_some_and(|(at, reported, when)| {
+            (*at, reported) == (epoch, &report) && now < when + REPORT_AGAIN_AFTER
+        });
         if known {
             return;
         }

@@ -14,23 +14,53 @@ use crate::state_machine::state::LeaderStamp;
 #[derive(Debug, Clone)]
 pub(super) enum Event {
     /// A message arrives at a machine.
-    Deliver { to: usize, message: Message },
+    Deliver {
+        to: usize,
+        message: Message,
+    },
     /// The next step of the daemon with this serial.
-    Daemon { node: usize, daemon: u64, step: Step },
+    Daemon {
+        node: usize,
+        daemon: u64,
+        step: Step,
+    },
     /// The service manager executes an order.
-    Systemd { node: usize, boot: u64, order: Order },
+    Systemd {
+        node: usize,
+        boot: u64,
+        order: Order,
+    },
     /// The lease watchdog's deadline may have passed.
-    Lapse { node: usize, boot: u64, era: u64 },
+    Lapse {
+        node: usize,
+        boot: u64,
+        era: u64,
+    },
     /// A process exits.
-    Death { node: usize, boot: u64, vm: VmId, serial: u64 },
+    Death {
+        node: usize,
+        boot: u64,
+        vm: VmId,
+        serial: u64,
+    },
     /// A machine resumes after a suspend.
     Resume,
     /// A machine is suspended briefly.
-    Suspend { node: usize },
-    Boot { node: usize },
-    StartDaemon { node: usize, boot: u64 },
+    Suspend {
+        node: usize,
+    },
+    Boot {
+        node: usize,
+    },
+    StartDaemon {
+        node: usize,
+        boot: u64,
+    },
     /// A partition ends.
-    Reconnect { from: usize, to: usize },
+    Reconnect {
+        from: usize,
+        to: usize,
+    },
     /// A fault or an operator command is injected.
     Fault,
 }

@@ -3,7 +3,7 @@
 use blixard_types::{Incarnation, NodeId};
 
 use super::Flaw;
-use super::cluster::{MACHINES, Model, SECOND, VMS, FaultLevel, next_position, node_id};
+use super::cluster::{FaultLevel, MACHINES, Model, SECOND, VMS, next_position, node_id};
 use super::event::Event;
 use super::machine::MachineClock;
 use super::raft::{Base, Disk, Payload, Raft};

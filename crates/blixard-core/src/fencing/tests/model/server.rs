@@ -6,7 +6,7 @@ use std::rc::Rc;
 use blixard_types::{Incarnation, NodeId, Revision};
 
 use super::Flaw;
-use super::cluster::{MACHINES, Model, SECOND, FaultLevel, hello, node_id, node_index, shown};
+use super::cluster::{FaultLevel, MACHINES, Model, SECOND, hello, node_id, node_index, shown};
 use super::event::{Event, Message, Step};
 use super::raft::{Output, Payload, Raft, RaftMessage};
 use crate::fencing::assignment::{AssignmentSet, assignments_of};

@@ -1,7 +1,7 @@
 //! Model runs: faults never break the invariant, each injected flaw does, and tolerated delays kill no VM.
 
 use super::Flaw;
-use super::cluster::{Model, SECOND, VMS, FaultLevel, node_index};
+use super::cluster::{FaultLevel, Model, SECOND, VMS, node_index};
 
 /// When fault injection ends, and when the cluster must have converged.
 const FAULTS_END: u64 = 100 * SECOND;

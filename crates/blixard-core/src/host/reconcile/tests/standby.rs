@@ -95,7 +95,11 @@ fn retry_of_own_prefetch_keeps_standby_running() {
     let failed = Prepared::Failed { reason: "away".to_owned(), at: BootMillis(0) };
     let fetch = "fetch 2 at 1 beside what runs";
     assert_eq!(next(failed, Some("away")), fetch);
-    assert_eq!(next(Prepared::Lacking, None), format!("prepare no more, {fetch}"), "a first attempt takes priority");
+    assert_eq!(
+        next(Prepared::Lacking, None),
+        format!("prepare no more, {fetch}"),
+        "a first attempt takes priority"
+    );
 }
 
 #[test]

@@ -60,7 +60,10 @@ fn unplaceable_generation_is_rejected_while_vm_runs() {
     let shared = with_volume(1, VolumeKind::Shared);
     let too_large = with_volume(1001, VolumeKind::Local);
     for (wants, lacks) in [
-        (in_zone("c"), "n1: does not match the constraint: label zone in [c]; n2: does not match the constraint: label zone in [c]"),
+        (
+            in_zone("c"),
+            "n1: does not match the constraint: label zone in [c]; n2: does not match the constraint: label zone in [c]",
+        ),
         (shared, "n1: does not have the shared volume data; n2: does not have the shared volume data"),
         (too_large, "n1: needs 1001 MiB of disk, 1000 free; n2: needs 1001 MiB of disk, 1000 free"),
         (spec(1001), "n1: needs 1001 MiB of memory, 900 free; n2: needs 1001 MiB of memory, 1000 free"),

@@ -80,7 +80,11 @@ fn generation_rolls_back_after_five_failed_starts() {
         cluster.ok(place("web", 1, epoch));
         cluster.ok(report(1, "web", epoch, failed(2, "boom")));
     }
-    assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0), "the old generation starts without backoff");
+    assert_eq!(
+        (target(&cluster), cluster.vm("web").failures),
+        (1, 0),
+        "the old generation starts without backoff"
+    );
 }
 
 #[test]
@@ -93,7 +97,11 @@ fn generation_rolls_back_after_five_host_failures() {
         let (generation, reason) = (GenerationNumber(2), "there is no bridge br1".to_owned());
         cluster.ok(report(1, "web", epoch, VmReport::HostFailed { generation, reason }));
     }
-    assert_eq!((target(&cluster), cluster.vm("web").tries()), (1, 0), "the old generation starts without backoff");
+    assert_eq!(
+        (target(&cluster), cluster.vm("web").tries()),
+        (1, 0),
+        "the old generation starts without backoff"
+    );
 }
 
 #[test]

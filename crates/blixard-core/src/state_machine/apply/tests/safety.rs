@@ -243,7 +243,10 @@ impl Oracle {
     fn joined(&mut self, command: &MembershipCommand, outcome: &Outcome) {
         if let Outcome::Certified { node, serial, .. } = outcome {
             assert!(!self.gone.contains(node), "node {node} was removed");
-            assert!(self.serials.last_key_value().is_none_or(|(last, _)| last < serial), "a serial was reused");
+            assert!(
+                self.serials.last_key_value().is_none_or(|(last, _)| last < serial),
+                "a serial was reused"
+            );
             self.serials.insert(*serial, *node);
             if let MembershipCommand::AdmitNode(admit) = command {
                 self.members.insert(*node);
@@ -276,7 +279,11 @@ impl Oracle {
             if one.change == VmChange::Unchanged {
                 let rollback = after.vms[&one.vm].rollback.as_ref();
                 let newest = rollback.map_or(one.generation, |rollback| rollback.from);
-                assert_eq!(seen.last(), Some(&newest), "the target is the newest generation, unless it was rolled back");
+                assert_eq!(
+                    seen.last(),
+                    Some(&newest),
+                    "the target is the newest generation, unless it was rolled back"
+                );
                 assert!(seen.contains(&one.generation));
             } else {
                 assert!(seen.last().is_none_or(|last| *last < one.generation));
@@ -396,7 +403,8 @@ fn run(ops: &[Op]) {
         assert_eq!(outcome, twin.apply(command.clone()));
         match &outcome {
             Ok(said) => {
-                let same = unchanged_but_for_the_log(&without_counters(&state), &without_counters(&cluster.state));
+                let same =
+                    unchanged_but_for_the_log(&without_counters(&state), &without_counters(&cluster.state));
                 // A deployment may leave every VM unchanged.
                 let deployed = matches!(said, Outcome::Deployed { .. });
                 assert!(deployed || same == (*said == Outcome::Unchanged), "{command:?}");

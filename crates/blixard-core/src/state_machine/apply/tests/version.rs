@@ -30,7 +30,11 @@ fn version_activates_once_all_servers_support_it() {
     let mut cluster = servers();
     for (node, newest, active) in [(1, 3, 1), (2, 2, 1), (3, 4, 2), (2, 3, 3), (2, 4, 3)] {
         cluster.ok(announce(node, newest));
-        assert_eq!(cluster.state.machine_version, StateMachineVersion(active), "node {node} supports {newest}");
+        assert_eq!(
+            cluster.state.machine_version,
+            StateMachineVersion(active),
+            "node {node} supports {newest}"
+        );
     }
     assert_eq!(cluster.ok(announce(2, 4)), Outcome::Unchanged);
 }
@@ -48,11 +52,7 @@ fn active_version_never_decreases() {
     cluster.ok(announce(1, 3));
     cluster.ok(announce(2, 3));
     cluster.ok(announce(3, 3));
-    assert_eq!(
-        cluster.state.machine_version,
-        StateMachineVersion(2),
-        "the new server may not support it"
-    );
+    assert_eq!(cluster.state.machine_version, StateMachineVersion(2), "the new server may not support it");
     cluster.ok(announce(5, 3));
     assert_eq!(cluster.state.machine_version, StateMachineVersion(3));
 }
@@ -96,7 +96,10 @@ fn unnumbered_log_upgrades_on_first_announcement() {
     });
     cluster.ok(register(1, &[Role::Server]));
     assert_eq!(cluster.state.machine_version, StateMachineVersion::UNNUMBERED);
-    assert!(!serde_json::to_string(&cluster.state).unwrap().contains("\"rules\""), "the stored form has no version key");
+    assert!(
+        !serde_json::to_string(&cluster.state).unwrap().contains("\"rules\""),
+        "the stored form has no version key"
+    );
     cluster.ok(announce(1, SUPPORTED_VERSIONS.newest.0));
     assert_eq!(cluster.state.machine_version, SUPPORTED_VERSIONS.newest);
 }

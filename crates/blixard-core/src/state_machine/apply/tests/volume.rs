@@ -300,8 +300,7 @@ fn deletion_needs_stopped_vm_and_host_confirmation() {
     let waiting = plan(&cluster.state, cluster.at).waiting.remove(&vm("db")).unwrap();
     let reason = RefusalReason::VolumeGoing { volume: "data".parse().unwrap() };
     assert!(matches!(&waiting, WaitingOn::Volume { reason: found, .. } if *found == reason), "{waiting}");
-    let hint =
-        "if that host does not return, run `blixard volume forget default/db:data` to stop waiting";
+    let hint = "if that host does not return, run `blixard volume forget default/db:data` to stop waiting";
     assert!(waiting.to_string().ends_with(hint), "{waiting}");
     for (node, instance) in [(2, 1), (1, 2)] {
         assert!(cluster.apply(volume_gone(node, "db", "data", instance)).is_err());

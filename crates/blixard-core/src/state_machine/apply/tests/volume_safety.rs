@@ -302,7 +302,11 @@ fn check(state: &ClusterState) {
             let Intent::Run(run) = assignment.intent else { continue };
             for (name, _) in run.spec.volumes_of(VolumeKind::Local) {
                 let record = state.volumes.get(&vm).and_then(|of| of.get(&name));
-                assert_eq!(record.map(|record| record.node), Some(node), "{vm} is assigned to a host without {name}");
+                assert_eq!(
+                    record.map(|record| record.node),
+                    Some(node),
+                    "{vm} is assigned to a host without {name}"
+                );
                 assert_eq!(
                     record.map(|record| record.disposition),
                     Some(VolumeDisposition::Keep),
