@@ -24,14 +24,26 @@ use crate::nar::parse::Piece;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
     /// The paths that the store lacks, and the store's disk space.
-    Missing { store: Space, paths: Vec<u32> },
+    Missing {
+        store: Space,
+        paths: Vec<u32>,
+    },
     /// A path was unpacked and matches its record.
-    Landed { lane: u8, path: u32 },
+    Landed {
+        lane: u8,
+        path: u32,
+    },
     /// The data does not match the path's record.
-    Refused { lane: u8, path: u32, reason: String },
+    Refused {
+        lane: u8,
+        path: u32,
+        reason: String,
+    },
     /// All paths are registered in the Nix database.
     Registered,
-    Failed { reason: String },
+    Failed {
+        reason: String,
+    },
 }
 
 impl fmt::Display for Answer {

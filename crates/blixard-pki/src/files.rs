@@ -72,7 +72,7 @@ impl KeyFiles {
 
     /// Whether a CA key or node certificate file exists, valid or not.
     #[must_use]
-    pub fn are_there(&self) -> bool {
+    pub fn exist(&self) -> bool {
         [AUTHORITY_KEY, NODE].iter().any(|name| self.path(name).exists())
     }
 
@@ -112,23 +112,23 @@ impl KeyFiles {
     }
 
     /// Stores the CA certificate.
-    pub fn keep_root(&self, root: &Root) -> Result<(), FileError> {
+    pub fn save_root(&self, root: &Root) -> Result<(), FileError> {
         self.write(ROOT, &pem("CERTIFICATE", root.der()))
     }
 
     /// Stores the CA. The key is written first, because the CA counts as present once both files exist.
-    pub fn keep_authority(&self, authority: &Authority) -> Result<(), FileError> {
+    pub fn save_authority(&self, authority: &Authority) -> Result<(), FileError> {
         self.write(AUTHORITY_KEY, &authority.key_pem())?;
-        self.keep_root(authority.root())
+        self.save_root(authority.root())
     }
 
     /// Stores this node's key and certificate (DER).
-    pub fn keep_credentials(&self, key: &NodeKey, certificate: &[u8]) -> Result<(), FileError> {
+    pub fn save_credentials(&self, key: &NodeKey, certificate: &[u8]) -> Result<(), FileError> {
         self.write(NODE, &(key.0.serialize_pem() + &pem("CERTIFICATE", certificate)))
     }
 
     /// Removes `next.key`. Call this after its certificate is stored.
-    pub fn forget_next_key(&self) -> Result<(), FileError> {
+    pub fn remove_next_key(&self) -> Result<(), FileError> {
         match fs::remove_file(self.path(NEXT_KEY)) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
                 Err(FileError::Step { step: "remove", path: self.path(NEXT_KEY), cause })

@@ -221,7 +221,7 @@ fn key_files_are_private_and_round_trip() {
     assert!(files.root().unwrap().is_none() && files.authority().unwrap().is_none());
     assert!(files.credentials().unwrap().is_none());
     let authority = Authority::create(CLUSTER, now()).unwrap();
-    files.keep_authority(&authority).unwrap();
+    files.save_authority(&authority).unwrap();
     let again = files.authority().unwrap().unwrap();
     assert_eq!(again.root(), authority.root());
 
@@ -230,9 +230,9 @@ fn key_files_are_private_and_round_trip() {
     // An interrupted join reuses its key.
     assert_eq!(files.next_key().unwrap().0.serialize_der(), key.0.serialize_der());
     let certificate = again.issue(&request, subject(3, CLUSTER), now()).unwrap();
-    files.keep_credentials(&key, &certificate).unwrap();
+    files.save_credentials(&key, &certificate).unwrap();
     assert_eq!(files.next_key().unwrap().0.serialize_der(), key.0.serialize_der());
-    files.forget_next_key().unwrap();
+    files.remove_next_key().unwrap();
     let PeerIdentity { node, server, .. } = files.credentials().unwrap().unwrap().identity();
     assert_eq!((node, server), (NodeId(3), false));
     assert!(credentials(&authority, subject(1, CLUSTER), now()).identity().server);

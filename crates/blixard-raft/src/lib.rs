@@ -48,7 +48,7 @@ pub use disk::DiskFile;
 pub use executor::Place;
 pub use files::{Files, NewFile, RealFiles, SharedFiles};
 pub use log::{EngineError, ExtendError, LogOpenError, inspect};
-pub use node::{AloneError, NodeStopped, OpenError, RaftNode};
+pub use node::{ForceSingleVoterError, NodeStopped, OpenError, RaftNode};
 pub use offload::{Offload, Pace};
 pub use options::{ElectionTiming, MAX_COMMAND_BYTES, RaftOptions};
 pub use record::BadRecord;

@@ -218,8 +218,8 @@ impl RaftNode {
     async fn taken_over(&self, to: NodeId) -> Result<(), MembershipError> {
         use futures_util::StreamExt as _;
         let term = self.raft_status().term;
-        let mut standings = self.standings();
-        while let Some(raft_status) = standings.next().await {
+        let mut raft_statuses = self.raft_statuses();
+        while let Some(raft_status) = raft_statuses.next().await {
             if let Some(reason) = raft_status.stopped {
                 return Err(MembershipError::Stopped { reason });
             }

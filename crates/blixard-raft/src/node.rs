@@ -39,7 +39,7 @@ mod open;
 mod recover;
 
 pub use open::OpenError;
-pub use recover::AloneError;
+pub use recover::ForceSingleVoterError;
 
 /// Timeout of a read's quorum round. openraft's default is the leader lease of a few heartbeats. Busy servers exceed
 /// that, and then all hosts lose their streams and reconnect at once.
@@ -60,7 +60,7 @@ struct Inner {
     proposals: Proposals,
     raft: Raft<TypeConfig, Machine>,
     peer: Peer,
-    standings: StatusSource,
+    raft_statuses: StatusSource,
     checkpoints: Arc<CheckpointStore>,
     log_file: PathBuf,
     files: SharedFiles,
@@ -119,12 +119,12 @@ impl RaftNode {
     ///
     /// # Errors
     /// Fails if there is no log, this node is not a member, or the log cannot be read or written.
-    pub fn stand_alone(
+    pub fn force_single_voter(
         options: &RaftOptions,
         machine: &dyn ReplicatedMachine,
         decide: impl FnOnce() -> Option<Vec<u8>>,
-    ) -> Result<(), AloneError> {
-        recover::stand_alone(options, machine, decide)
+    ) -> Result<(), ForceSingleVoterError> {
+        recover::force_single_voter(options, machine, decide)
     }
 
     /// Bootstraps a single-node cluster. Does nothing if the node already belongs to a cluster.
@@ -140,7 +140,7 @@ impl RaftNode {
     pub async fn recovered(&self) -> Result<(), NodeStopped> {
         match self.0.raft.wait_for_recovery(None).await {
             Ok(_) => Ok(()),
-            Err(error) => Err(NodeStopped { reason: self.0.standings.stop.or(&error) }),
+            Err(error) => Err(NodeStopped { reason: self.0.raft_statuses.stop.or(&error) }),
         }
     }
 
@@ -172,7 +172,7 @@ impl RaftNode {
     }
 
     pub(crate) fn status_source(&self) -> StatusSource {
-        self.0.standings.clone()
+        self.0.raft_statuses.clone()
     }
 
     pub(crate) fn offload(&self) -> &Offload {
@@ -185,7 +185,7 @@ impl RaftNode {
 
     /// Measures this node's disk usage. Blocks.
     pub(crate) fn files(&self) -> std::io::Result<StorageUse> {
-        let ends = self.0.standings.tail.ends();
+        let ends = self.0.raft_statuses.tail.ends();
         let entries = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
         Ok(StorageUse {
             log_bytes: match self.0.files.size(&self.0.log_file) {
@@ -196,12 +196,12 @@ impl RaftNode {
             },
             checkpoint_bytes: self.0.checkpoints.size()?,
             log_entries: entries(ends.last).saturating_sub(entries(ends.purged)),
-            durable_commits: self.0.standings.tail.durable_commits(),
+            durable_commits: self.0.raft_statuses.tail.durable_commits(),
         })
     }
 
     pub(crate) fn stopped(&self, fatal: &Fatal<TypeConfig>) -> NodeStopped {
-        NodeStopped { reason: self.0.standings.stop.or(fatal) }
+        NodeStopped { reason: self.0.raft_statuses.stop.or(fatal) }
     }
 
     async fn write(&self, command: Vec<u8>) -> Result<Applied, ProposeError> {
@@ -274,11 +274,11 @@ impl Consensus for RaftNode {
     }
 
     fn raft_status(&self) -> RaftStatus {
-        self.0.standings.now()
+        self.0.raft_statuses.now()
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
-        self.0.standings.clone().stream()
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
+        self.0.raft_statuses.clone().stream()
     }
 }
 

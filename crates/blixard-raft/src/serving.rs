@@ -83,7 +83,9 @@ impl PeerEndpoint for RaftNode {
                 Some(Ok(head)) => head,
                 Some(Err(gone)) => return Err(gone.into()),
                 None => {
-                    return Err(PeerRefusal::BadMessage { reason: "the snapshot stream is empty".to_owned() });
+                    return Err(PeerRefusal::BadMessage {
+                        reason: "the snapshot stream is empty".to_owned(),
+                    });
                 }
             };
             let vote: Vote = wire::read_request(node.number(), head)?;

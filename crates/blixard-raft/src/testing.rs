@@ -18,8 +18,8 @@ pub(crate) use machine::Recorder;
 
 /// Waits until the node's status satisfies `wanted`.
 pub(crate) async fn until(node: &RaftNode, wanted: impl Fn(&RaftStatus) -> bool) -> RaftStatus {
-    let mut standings = node.standings();
-    while let Some(raft_status) = standings.next().await {
+    let mut raft_statuses = node.raft_statuses();
+    while let Some(raft_status) = raft_statuses.next().await {
         if wanted(&raft_status) {
             return raft_status;
         }

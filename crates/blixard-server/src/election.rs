@@ -8,9 +8,9 @@ use blixard_types::NodeId;
 use futures_util::StreamExt as _;
 
 /// Waits until the log knows a leader other than `lost`. Never returns once the log has stopped.
-pub async fn leader_but(log: &dyn Consensus, lost: Option<NodeId>) -> NodeId {
-    let mut standings = log.standings();
-    while let Some(raft_status) = standings.next().await {
+pub async fn leader_other_than(log: &dyn Consensus, lost: Option<NodeId>) -> NodeId {
+    let mut raft_statuses = log.raft_statuses();
+    while let Some(raft_status) = raft_statuses.next().await {
         if let Some(leader) = raft_status.leader.filter(|&leader| lost != Some(leader)) {
             return leader;
         }
@@ -24,8 +24,8 @@ pub fn succession(log: &dyn Consensus) -> impl Future<Output = ()> + Send + '_ {
     async move {
         let leader = match now {
             Some(leader) => leader,
-            None => leader_but(log, None).await,
+            None => leader_other_than(log, None).await,
         };
-        leader_but(log, Some(leader)).await;
+        leader_other_than(log, Some(leader)).await;
     }
 }

@@ -17,7 +17,7 @@ use futures_util::future::BoxFuture;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::election::leader_but;
+use crate::election::leader_other_than;
 
 /// Connects to any node of the cluster.
 pub trait PeerChannels: Send + Sync + 'static {
@@ -25,7 +25,7 @@ pub trait PeerChannels: Send + Sync + 'static {
     fn channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>>;
 
     /// Returns a separate channel for client streams, so that a slow client does not block other traffic.
-    fn channel_apart(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+    fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         self.channel(node)
     }
 }
@@ -87,7 +87,7 @@ impl Forwarding {
         tokio::select! {
             biased;
             attempt = attempt => attempt,
-            _ = leader_but(&*self.log, Some(leader)) => Attempt::Retry,
+            _ = leader_other_than(&*self.log, Some(leader)) => Attempt::Retry,
         }
     }
 
@@ -166,8 +166,8 @@ impl Forwarding {
 
     /// Waits until this server has applied `index`. Returns `None` if the log stops first.
     async fn applied(&self, index: u64) -> Option<LogPosition> {
-        let mut standings = self.log.standings();
-        while let Some(raft_status) = standings.next().await {
+        let mut raft_statuses = self.log.raft_statuses();
+        while let Some(raft_status) = raft_statuses.next().await {
             if let Some(applied) = raft_status.applied.filter(|applied| applied.index >= index) {
                 return Some(applied);
             }
@@ -200,8 +200,8 @@ impl Consensus for Forwarding {
         self.log.raft_status()
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
-        self.log.standings()
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
+        self.log.raft_statuses()
     }
 }
 

@@ -60,8 +60,8 @@ impl Keyring {
     }
 
     /// Stores a CA that was just created or fetched from another server.
-    pub fn keep_authority(&self, authority: Authority) -> Result<Arc<Authority>, FileError> {
-        self.files.keep_authority(&authority)?;
+    pub fn save_authority(&self, authority: Authority) -> Result<Arc<Authority>, FileError> {
+        self.files.save_authority(&authority)?;
         let authority = Arc::new(authority);
         *self.authority.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&authority));
         Ok(authority)
@@ -108,7 +108,7 @@ pub(crate) async fn found(server: &Server, address: &NodeAddress) -> Result<Sha2
                 identity.ok_or_else(|| Status::unavailable("the cluster has no identity yet"))?.cluster;
             let authority =
                 Authority::create(cluster, server.clock.wall()).map_err(|error| internal(&error))?;
-            server.keyring.keep_authority(authority).map_err(|error| internal(&error))?
+            server.keyring.save_authority(authority).map_err(|error| internal(&error))?
         }
     };
     let fingerprint = authority.root().fingerprint();
@@ -149,21 +149,21 @@ where
     let key = files.next_key().map_err(|error| internal(&error))?;
     let request = key.signing_request().map_err(|error| internal(&error))?;
     let certificate = certify(request).await?;
-    files.keep_credentials(&key, &certificate).map_err(|error| internal(&error))?;
-    files.forget_next_key().map_err(|error| internal(&error))?;
+    files.save_credentials(&key, &certificate).map_err(|error| internal(&error))?;
+    files.remove_next_key().map_err(|error| internal(&error))?;
     keyring.reload().map_err(|error| internal(&error))
 }
 
 /// Renews this server's certificate before it expires. Runs until dropped.
-pub async fn keep_fresh(server: Server) {
+pub async fn run_certificate_renewal(server: Server) {
     let server = &server;
     let is_revoked = |serial| is_revoked(server, serial);
     let certify = |request| issue_own(server, request);
     renewal_loop(&server.keyring, server.clock.as_ref(), is_revoked, certify).await;
 }
 
-/// Like `keep_fresh`, for a node that requests its certificates from a server through `certify`.
-pub async fn keep_fresh_by<F>(
+/// Like `run_certificate_renewal`, for a node that requests its certificates from a server through `certify`.
+pub async fn run_certificate_renewal_with<F>(
     keyring: &Keyring,
     clock: &dyn Clock,
     certify: impl Fn(SigningRequest) -> F + Send,
@@ -249,7 +249,7 @@ async fn fetch_from(server: &Server, other: NodeId) -> Result<(), Status> {
     let late = |_| Status::deadline_exceeded("the request timed out");
     let answer = tokio::time::timeout(FETCH_TIMEOUT, asked).await.map_err(late)??.into_inner();
     let authority = Authority::load(root, &answer.key).map_err(|error| internal(&error))?;
-    server.keyring.keep_authority(authority).map_err(|error| internal(&error))?;
+    server.keyring.save_authority(authority).map_err(|error| internal(&error))?;
     Ok(())
 }
 
@@ -275,13 +275,13 @@ mod tests {
     fn certified(dir: &tempfile::TempDir, day: u64) -> Keyring {
         let (cluster, issued) = (ClusterId([7; 16]), UnixMillis(day * DAY_MS));
         let files = KeyFiles::below(dir.path());
-        files.keep_authority(&Authority::create(cluster, issued).unwrap()).unwrap();
+        files.save_authority(&Authority::create(cluster, issued).unwrap()).unwrap();
         let keyring = Keyring::open(files).unwrap();
         let files = keyring.files();
         let key = files.next_key().unwrap();
         let certificate = issue(&keyring, &key.signing_request().unwrap(), issued);
-        files.keep_credentials(&key, &certificate).unwrap();
-        files.forget_next_key().unwrap();
+        files.save_credentials(&key, &certificate).unwrap();
+        files.remove_next_key().unwrap();
         keyring.reload().unwrap();
         keyring
     }
@@ -333,7 +333,9 @@ mod tests {
         let (keyring, clock) = (certified(&dir, 3000), CorrectedClock(Instant::now()));
         let certify =
             |request: SigningRequest| std::future::ready(Ok(issue(&keyring, &request, clock.wall())));
-        timeout(Duration::from_secs(90), keep_fresh_by(&keyring, &clock, certify)).await.unwrap_err();
+        timeout(Duration::from_secs(90), run_certificate_renewal_with(&keyring, &clock, certify))
+            .await
+            .unwrap_err();
         assert!(!keyring.is_stale(UnixMillis(3000 * DAY_MS)));
     }
 
@@ -346,7 +348,9 @@ mod tests {
             asked.fetch_add(1, Ordering::Relaxed);
             std::future::ready(Ok(issue(&keyring, &request, UnixMillis(3000 * DAY_MS))))
         };
-        timeout(Duration::from_mins(50), keep_fresh_by(&keyring, &clock, certify)).await.unwrap_err();
+        timeout(Duration::from_mins(50), run_certificate_renewal_with(&keyring, &clock, certify))
+            .await
+            .unwrap_err();
         assert_eq!(asked.into_inner(), 1);
     }
 

@@ -28,7 +28,7 @@ const PLACEMENTS_PER_ROUND: usize = 64;
 
 /// Runs until the Raft node stops.
 pub async fn run(server: Server) {
-    let mut standings = server.consensus.standings();
+    let mut raft_statuses = server.consensus.raft_statuses();
     let mut changes = server.replica.changes();
     let (mut planner, mut standby_scan) = (Planner::default(), standbys::StandbyScan::default());
     loop {
@@ -46,7 +46,7 @@ pub async fn run(server: Server) {
             }
         };
         futures_util::select_biased! {
-            raft_status = standings.next().fuse() => if raft_status.is_none() { return },
+            raft_status = raft_statuses.next().fuse() => if raft_status.is_none() { return },
             changed = changes.changed().fuse() => if changed.is_err() { return },
             () = again.fuse() => {}
         }

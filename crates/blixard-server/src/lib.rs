@@ -29,16 +29,16 @@ use blixard_core::ports::sources::UploadSpool;
 use blixard_core::ports::{Clock, Entropy};
 use blixard_types::{NodeAddress, NodeId};
 
-pub use election::{leader_but, succession};
+pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
-pub use keyring::{Keyring, fetch_authority, keep_fresh, keep_fresh_by};
+pub use keyring::{Keyring, fetch_authority, run_certificate_renewal, run_certificate_renewal_with};
 pub use leader::leases::LeaseManagerHandle;
 pub use principal::LocalUser;
 pub use proposer::{ProposeFailure, Proposer};
 pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
-pub use service::{Bounded, CallingNode, Services, ShownCertificate, StoreOfHost, StoreService};
-pub use service::{services, store_of_host, store_service};
+pub use service::{Bounded, CallingNode, HostStoreApi, PeerCertificate, Services, StoreService};
+pub use service::{host_store_service, services, store_service};
 
 /// The components of a server.
 #[derive(Clone)]

@@ -78,14 +78,14 @@ struct StateHead {
 
 impl Default for Replica {
     fn default() -> Self {
-        Self::auditing_every(DIGEST_CHECK_INTERVAL)
+        Self::with_digest_interval(DIGEST_CHECK_INTERVAL)
     }
 }
 
 impl Replica {
     /// Creates a replica that computes a state digest every `entries` entries.
     #[must_use]
-    pub fn auditing_every(entries: u64) -> Self {
+    pub fn with_digest_interval(entries: u64) -> Self {
         Self::supporting(SUPPORTED_VERSIONS, entries)
     }
 

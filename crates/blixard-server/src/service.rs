@@ -38,9 +38,9 @@ use crate::service::console::ConsoleAccess;
 use crate::status;
 
 pub use bounded::Bounded;
-pub use peer::{CallingNode, ShownCertificate};
+pub use peer::{CallingNode, PeerCertificate};
 pub(crate) use peer::{certify, no_key};
-pub use store::{StoreOfHost, store_of_host};
+pub use store::{HostStoreApi, host_store_service};
 
 /// A response stream.
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

@@ -225,11 +225,11 @@ mod tests {
         check_certificate(FIRST_NODE, dir.path()).unwrap();
         let files = KeyFiles::below(dir.path());
         let authority = Authority::create(cluster, now).unwrap();
-        files.keep_authority(&authority).unwrap();
+        files.save_authority(&authority).unwrap();
         let key = files.next_key().unwrap();
         let subject = Subject { node: NodeId(3), cluster, serial: CertificateSerial(1), server: true };
         let certificate = authority.issue(&key.signing_request().unwrap(), subject, now).unwrap();
-        files.keep_credentials(&key, &certificate).unwrap();
+        files.save_credentials(&key, &certificate).unwrap();
         check_certificate(NodeId(3), dir.path()).unwrap();
         let refused = check_certificate(FIRST_NODE, dir.path()).unwrap_err();
         assert!(refused.is_final());

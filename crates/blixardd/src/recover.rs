@@ -10,7 +10,7 @@ use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
 use blixard_core::ports::{Clock as _, Entropy as _};
 use blixard_core::state_machine::command::Envelope;
 use blixard_proto::{ConvertError, encode_envelope};
-use blixard_raft::{AloneError, RaftNode, RaftOptions};
+use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::Replica;
 use blixard_types::RequestId;
 use clap::Args;
@@ -35,7 +35,7 @@ enum RecoverError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error("cannot recover this server; stop blixardd first if it is running")]
-    Log(#[from] AloneError),
+    Log(#[from] ForceSingleVoterError),
     #[error(transparent)]
     State(#[from] CannotRecover),
     #[error("cannot encode the recovery command")]
@@ -67,7 +67,7 @@ fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, Re
     let replica = Replica::default();
     let now = SystemClock.wall();
     let mut planned = None;
-    RaftNode::stand_alone(&RaftOptions::new(node, data_dir), &replica, || {
+    RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &replica, || {
         let decided = replica.read(|state| recovery::plan(state, node, now)).map_err(RecoverError::from);
         let decided = decided.and_then(|recovery| {
             let (request, command) = (RequestId(KernelEntropy.id()), recovery.command());

@@ -79,8 +79,8 @@ fn keep(
         "its answer is of another authority than the token"
     );
     anyhow::ensure!(identity.node == id && response.node == id.0, "it was let in as node {}", identity.node);
-    files.keep_root(&root)?;
-    files.keep_credentials(key, &response.certificate)?;
-    files.forget_next_key()?;
+    files.save_root(&root)?;
+    files.save_credentials(key, &response.certificate)?;
+    files.remove_next_key()?;
     Ok(())
 }

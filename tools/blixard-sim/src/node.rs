@@ -47,7 +47,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
             (Machine::Registers(Arc::clone(&registers)), registers)
         }
         Program::Servers | Program::Cluster => {
-            let replica = Arc::new(Replica::auditing_every(NEVER));
+            let replica = Arc::new(Replica::with_digest_interval(NEVER));
             (Machine::Server(Arc::clone(&replica)), replica)
         }
     };
@@ -154,8 +154,8 @@ fn failed(shared: &Shared, id: NodeId, reason: &str) {
 
 /// Looks at every standing.
 async fn watch(shared: Shared, id: NodeId, node: RaftNode) {
-    let mut standings = node.standings();
-    while let Some(raft_status) = standings.next().await {
+    let mut raft_statuses = node.raft_statuses();
+    while let Some(raft_status) = raft_statuses.next().await {
         if shared.invariants.raft_status(&raft_status)
             && let Some(leader) = raft_status.leader
         {

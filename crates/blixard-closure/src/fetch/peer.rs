@@ -64,7 +64,8 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     // Request no path before the peer has responded. A requested path is reserved for this peer, and the peer responds
     // only when it has a free slot. Two hosts could otherwise deadlock, each holding the slot that the other waits for.
     let answer = tokio::time::timeout(ANSWER_MAX, client.fetch(ReceiverStream::new(requests))).await;
-    let late = |_| PeerFault::Broken(format!("the peer did not start serving within {} s", ANSWER_MAX.as_secs()));
+    let late =
+        |_| PeerFault::Broken(format!("the peer did not start serving within {} s", ANSWER_MAX.as_secs()));
     let parts = answer.map_err(late)?.map_err(|status| broken(&status))?.into_inner();
 
     let (chunks, lane) = mpsc::channel(session.limits.chunks());

@@ -87,8 +87,9 @@ fn start(command: &ImporterCommand) -> io::Result<(ChildStdin, ChildStdout, Chil
 fn read(stdout: ChildStdout, mut child: Child, answers: &mpsc::Sender<Answer>) {
     for line in BufReader::new(stdout).lines() {
         let Ok(line) = line else { break };
-        let answer = Answer::parse(&line)
-            .unwrap_or_else(|| Answer::Failed { reason: format!("invalid response from the importer: {line:?}") });
+        let answer = Answer::parse(&line).unwrap_or_else(|| Answer::Failed {
+            reason: format!("invalid response from the importer: {line:?}"),
+        });
         // If the receiver is gone, the importer is about to exit too.
         let _ = answers.blocking_send(answer);
     }

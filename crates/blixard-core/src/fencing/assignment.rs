@@ -12,7 +12,7 @@ use blixard_types::{ClosureRef, Epoch, GenerationNumber, NodeId, Spec, VmId, Vol
 
 use crate::state_machine::state::{ClusterState, Creation, Presence, Run, Vm, Volume, VolumeDisposition};
 
-pub use index::{Index, Touched};
+pub use index::{AffectedHosts, Index};
 pub use standby::{StandbyCopy, WantedClosure};
 
 /// Everything that a host may run or must stop, at one revision. A VM that is not in the set must not run there.

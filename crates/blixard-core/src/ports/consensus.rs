@@ -73,7 +73,7 @@ pub trait Consensus: Send + Sync + 'static {
     fn raft_status(&self) -> RaftStatus;
 
     /// The current status, followed by each change. The stream ends when the node stops.
-    fn standings(&self) -> BoxStream<'static, RaftStatus>;
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus>;
 }
 
 /// A shared handle to the log.

@@ -22,18 +22,18 @@ pub struct ContentSource {
 /// A store path that does not match the source's hash.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{path} is not the path of a source with the hash {nar_hash}")]
-pub struct NotItsPath {
+pub struct SourcePathMismatch {
     pub path: StorePath,
     pub nar_hash: Sha256Hash,
 }
 
 impl ContentSource {
     /// Checks that the hash determines this path.
-    pub fn new(path: StorePath, nar_hash: Sha256Hash) -> Result<Self, NotItsPath> {
+    pub fn new(path: StorePath, nar_hash: Sha256Hash) -> Result<Self, SourcePathMismatch> {
         if StorePath::of_source(nar_hash).as_ref() == Ok(&path) {
             Ok(Self { path, nar_hash })
         } else {
-            Err(NotItsPath { path, nar_hash })
+            Err(SourcePathMismatch { path, nar_hash })
         }
     }
 

@@ -76,8 +76,8 @@ async fn start(number: u64, address: &str, directory: Arc<TempDir>) -> Running {
 }
 
 async fn until(node: &RaftNode, wanted: impl Fn(&RaftStatus) -> bool) {
-    let mut standings = node.standings();
-    while let Some(raft_status) = standings.next().await {
+    let mut raft_statuses = node.raft_statuses();
+    while let Some(raft_status) = raft_statuses.next().await {
         if wanted(&raft_status) {
             return;
         }

@@ -188,13 +188,13 @@ pub(super) async fn open(
             return Err(OpenError::Recover { reason: stop.or(&fatal) });
         }
     };
-    let standings = StatusSource { metrics: raft.metrics(), tail, stop, members: Arc::default() };
+    let raft_statuses = StatusSource { metrics: raft.metrics(), tail, stop, members: Arc::default() };
     let teardown = Mutex::new(Some(Teardown { gone, writer, executor }));
     let inner = Inner {
         proposals,
         raft,
         peer,
-        standings,
+        raft_statuses,
         checkpoints,
         log_file,
         files,

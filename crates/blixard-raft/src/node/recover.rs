@@ -23,7 +23,7 @@ use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id, position};
 
 /// Why a server cannot become the only voter.
 #[derive(Debug, thiserror::Error)]
-pub enum AloneError {
+pub enum ForceSingleVoterError {
     #[error("there is no log at {}", .0.display())]
     NoLog(PathBuf),
     #[error(transparent)]
@@ -40,26 +40,26 @@ pub enum AloneError {
     Write(#[from] ExtendError),
 }
 
-pub(super) fn stand_alone(
+pub(super) fn force_single_voter(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
     decide: impl FnOnce() -> Option<Vec<u8>>,
-) -> Result<(), AloneError> {
+) -> Result<(), ForceSingleVoterError> {
     let path = options.data_dir.join(LOG_FILE);
     // Opening would initialise an empty file as a log, which would hide that the real log is missing.
     if !std::fs::metadata(&path).is_ok_and(|log| log.len() > 0) {
-        return Err(AloneError::NoLog(path));
+        return Err(ForceSingleVoterError::NoLog(path));
     }
     stand_alone_on(options, machine, decide, disk_at)
 }
 
-/// Like `stand_alone`, with the log file that `disk` returns.
+/// Like `force_single_voter`, with the log file that `disk` returns.
 pub(super) fn stand_alone_on(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
     decide: impl FnOnce() -> Option<Vec<u8>>,
     disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
-) -> Result<(), AloneError> {
+) -> Result<(), ForceSingleVoterError> {
     let OnDisk { found, meta, .. } = OnDisk::read(options, machine, disk)?;
     let mut members = meta.last_membership.membership().clone();
     for entry in found.entries_after(meta.last_log_id)? {
@@ -70,9 +70,9 @@ pub(super) fn stand_alone_on(
         }
     }
     let node = options.node.0;
-    let me = members.get_node(&node).cloned().ok_or(AloneError::NoMember)?;
+    let me = members.get_node(&node).cloned().ok_or(ForceSingleVoterError::NoMember)?;
     let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, me)]));
-    let alone = alone.map_err(|_| AloneError::NoMember)?;
+    let alone = alone.map_err(|_| ForceSingleVoterError::NoMember)?;
     let Some(command) = decide() else { return Ok(()) };
     let last = newest(found.last(), meta.last_log_id);
     let cast = found.vote().map_or(0, |vote| vote.leader_id.term());

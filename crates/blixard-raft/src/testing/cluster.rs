@@ -166,7 +166,7 @@ impl Cluster {
             let term = self.node(leader).raft_status().term;
             numbers.iter().map(raft_status).all(|s| s.leader == Some(NodeId(leader)) && s.term == term)
         };
-        let mut changes = select_all(numbers.iter().map(|number| self.node(*number).standings()));
+        let mut changes = select_all(numbers.iter().map(|number| self.node(*number).raft_statuses()));
         loop {
             if let Some(leader) = numbers.iter().copied().find(leads)
                 && agreed(leader)

@@ -50,7 +50,7 @@ impl Consensus for Log {
         raft_status(*self.leader.borrow())
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(WatchStream::new(self.leader.subscribe()).map(raft_status))
     }
 }

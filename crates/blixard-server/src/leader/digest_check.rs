@@ -51,7 +51,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_leader_proposes_digest_checks() {
         let bench = Bench::elected(None);
-        let replica = Arc::new(Replica::auditing_every(4));
+        let replica = Arc::new(Replica::with_digest_interval(4));
         let mut auditing = JoinSet::new();
         auditing.spawn(run(Server { replica: Arc::clone(&replica), ..bench.server.clone() }));
         for (leader, term, index) in [(7, 2, 4), (HERE.0, 3, 7), (HERE.0, 3, 8)] {

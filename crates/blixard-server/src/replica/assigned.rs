@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use blixard_core::fencing::assignment::{AssignmentSet, Index, Touched};
+use blixard_core::fencing::assignment::{AffectedHosts, AssignmentSet, Index};
 use blixard_core::state_machine::command::Command;
 use blixard_core::state_machine::state::ClusterState;
 use blixard_types::{NodeId, Revision};
@@ -54,7 +54,7 @@ impl Assigned {
             // This command emits no events, so the affected hosts are unknown.
             Command::ForgetGenerations { .. } => {
                 known.index.follow(state);
-                Touched::All
+                AffectedHosts::All
             }
             _ => known.index.follow(state),
         };
@@ -65,7 +65,7 @@ impl Assigned {
     pub(super) fn rebuild(&self, state: &ClusterState) {
         let mut known = self.known();
         (known.index, known.sets) = (Index::of(state), BTreeMap::new());
-        known.notify(state.applied.revision(), &Touched::All);
+        known.notify(state.applied.revision(), &AffectedHosts::All);
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -75,10 +75,10 @@ impl Assigned {
 }
 
 impl Known {
-    fn notify(&self, revision: Revision, touched: &Touched) {
+    fn notify(&self, revision: Revision, touched: &AffectedHosts) {
         let concerned = |host: &NodeId| match touched {
-            Touched::All => true,
-            Touched::Hosts(hosts) => hosts.contains(host),
+            AffectedHosts::All => true,
+            AffectedHosts::Hosts(hosts) => hosts.contains(host),
         };
         for (_, listeners) in self.listeners.iter().filter(|(host, _)| concerned(host)) {
             listeners.send_replace(revision);

@@ -119,7 +119,7 @@ fn check_digests(said: StateDigest) -> Vec<u8> {
 #[test]
 fn diverged_server_halts_at_digest_check() {
     let [leader, same, other] = ["web", "web", "db"].map(|fourth| {
-        let replica = Replica::auditing_every(4);
+        let replica = Replica::with_digest_interval(4);
         apply_sample_log(&replica, fourth);
         replica
     });

@@ -58,7 +58,7 @@ impl Consensus for CutOffUntil {
         RaftStatus::default()
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(stream::pending())
     }
 }

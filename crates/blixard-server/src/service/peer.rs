@@ -26,7 +26,7 @@ pub struct CallingNode(pub NodeId);
 
 /// The serial number of the caller's certificate. Present together with [`CallingNode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ShownCertificate(pub CertificateSerial);
+pub struct PeerCertificate(pub CertificateSerial);
 
 #[derive(Clone)]
 pub struct PeerApi {
@@ -94,7 +94,7 @@ impl PeerService for PeerApi {
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewResponse>, Status> {
         let node = caller(&request)?;
-        let shown = request.extensions().get().map(|&ShownCertificate(serial)| serial);
+        let shown = request.extensions().get().map(|&PeerCertificate(serial)| serial);
         let signing = SigningRequest(request.into_inner().signing_request.to_vec());
         let certificate = certify(&self.server, node, shown, &signing).await?;
         tracing::info!(%node, "renewed a node's certificate");

@@ -26,7 +26,7 @@ use super::peer::CallingNode;
 use crate::Server;
 
 pub(super) use local::OwnStore;
-pub use local::{StoreOfHost, store_of_host};
+pub use local::{HostStoreApi, host_store_service};
 
 #[derive(Clone)]
 pub struct StoreApi {

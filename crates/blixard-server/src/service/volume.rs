@@ -105,7 +105,7 @@ impl VolumeService for VolumeApi {
         let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.server.linearize().await?;
         let found = self.server.replica.read(|state| {
-            let found = state.to_declare_lost(&vm, name.as_ref())?;
+            let found = state.volumes_to_abandon(&vm, name.as_ref())?;
             Ok::<_, Rejection>(found.into_iter().map(|one| forgotten(state, &vm, one)).collect::<Vec<_>>())
         });
         let volumes = found.map_err(|refused| status::rejection(&refused))?;

@@ -13,7 +13,7 @@ use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
 use blixard_proto::v1::volume_service_server::VolumeServiceServer;
-use blixard_server::{Keyring, StoreOfHost, store_of_host};
+use blixard_server::{HostStoreApi, Keyring, host_store_service};
 use blixard_systemd::{Journalctl, Systemd};
 use blixard_types::NodeAddress;
 use futures_util::StreamExt as _;
@@ -118,7 +118,7 @@ async fn local(
 /// The services that this node offers to other nodes.
 struct PeerServices {
     closures: ClosureServer,
-    store: StoreServiceServer<StoreOfHost>,
+    store: StoreServiceServer<HostStoreApi>,
 }
 
 impl PeerServices {
@@ -131,7 +131,7 @@ impl PeerServices {
         let (limits, clock) = (config.transfer.serve(), Arc::clone(clock));
         let closures = ClosureServer::new(nix.clone(), clock, limits, cluster::caller);
         let node_directory = node_directory.clone();
-        Self { closures, store: store_of_host(nix.clone(), move |node| node_directory.is_server(node)) }
+        Self { closures, store: host_store_service(nix.clone(), move |node| node_directory.is_server(node)) }
     }
 }
 

@@ -63,7 +63,7 @@ fn no_volumes(state_dir: &Path, data_dir: &Path) -> Result<(), IdentityError> {
 /// A bootstrap node creates its keys after its log. With older keys, it would impersonate another cluster.
 pub(super) fn no_keys(data_dir: &Path) -> Result<(), IdentityError> {
     let keys = KeyFiles::below(data_dir);
-    if !keys.are_there() {
+    if !keys.exist() {
         return Ok(());
     }
     Err(IdentityError::Keys { keys: keys.dir().to_owned(), data_dir: data_dir.to_owned() })

@@ -117,8 +117,8 @@ fn explain(cause: OpenError, node: NodeId, data_dir: &Path) -> RunError {
 pub(super) async fn bootstrap_raft(raft: &RaftNode, node: NodeId) -> Result<bool, RunError> {
     raft.initialize_single().await?;
     // The status is published asynchronously, and lists no voters until then.
-    let mut standings = raft.standings();
-    while let Some(raft_status) = standings.next().await {
+    let mut raft_statuses = raft.raft_statuses();
+    while let Some(raft_status) = raft_statuses.next().await {
         if let Some(reason) = raft_status.stopped {
             return Err(NodeStopped { reason }.into());
         }
@@ -136,8 +136,8 @@ pub(super) fn is_alone(raft: &RaftNode, node: NodeId) -> bool {
 
 /// Waits until this node is the leader and has applied its whole log.
 pub(super) async fn lead(raft: &RaftNode) -> Result<(), RunError> {
-    let mut standings = raft.standings();
-    while let Some(raft_status) = standings.next().await {
+    let mut raft_statuses = raft.raft_statuses();
+    while let Some(raft_status) = raft_statuses.next().await {
         if raft_status.leads() {
             return Ok(raft.recovered().await?);
         }

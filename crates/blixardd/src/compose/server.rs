@@ -9,7 +9,9 @@ use blixard_pki::KeyFiles;
 use blixard_raft::{NodeStopped, RaftNode};
 use blixard_server::roots::BuildsInFlight;
 use blixard_server::{Builder, Forwarding, Keyring, LeaseManagerHandle, Replica, Server};
-use blixard_server::{bootstrap, fetch_authority, keep_fresh, leader, roots, services, store_service};
+use blixard_server::{
+    bootstrap, fetch_authority, leader, roots, run_certificate_renewal, services, store_service,
+};
 use blixard_systemd::Systemd;
 use blixard_types::NodeId;
 use tokio::sync::watch;
@@ -105,7 +107,7 @@ async fn serve(
         parts.spawn(run_until_stopped(duty));
     }
     parts.spawn(run_until_stopped(stopped(Arc::clone(&server.log))));
-    parts.spawn(background(keep_fresh(server.clone())));
+    parts.spawn(background(run_certificate_renewal(server.clone())));
     parts.spawn(background(fetch_authority(server.clone())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
     // This returns immediately on a node that is not a builder, which must not stop the daemon.
@@ -157,8 +159,8 @@ async fn run_until_stopped(duties: impl Future<Output = ()>) -> Result<(), RunEr
 /// Returns once the Raft node has stopped.
 async fn stopped(log: blixard_core::ports::consensus::SharedConsensus) {
     use futures_util::StreamExt as _;
-    let mut standings = log.standings();
-    while let Some(raft_status) = standings.next().await {
+    let mut raft_statuses = log.raft_statuses();
+    while let Some(raft_status) = raft_statuses.next().await {
         if let Some(reason) = raft_status.stopped {
             tracing::error!(reason, "the Raft node stopped");
         }

@@ -173,11 +173,11 @@ fn save_membership(
     let servers =
         response.servers.iter().map(|server| Ok((NodeId(server.node), node_address(&server.address)?)));
     let servers = servers.collect::<Result<_, blixard_proto::ConvertError>>().map_err(ResponseError::from)?;
-    files.keep_root(&root)?;
-    files.keep_credentials(key, &response.certificate)?;
+    files.save_root(&root)?;
+    files.save_credentials(key, &response.certificate)?;
     let file = NodeFile { version: NodeFile::VERSION, node, cluster, servers };
     file.write(data_dir)?;
-    files.forget_next_key()?;
+    files.remove_next_key()?;
     Ok(file)
 }
 

@@ -20,7 +20,7 @@ use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{AnnounceRequest, DirectoryRequest, DirectoryResponse, LeaderRequest, RenewRequest};
 use blixard_proto::{ConvertError, directory_from};
-use blixard_server::{Keyring, keep_fresh_by};
+use blixard_server::{Keyring, run_certificate_renewal_with};
 use blixard_types::{NodeAddress, NodeId, NodeName};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -220,7 +220,7 @@ impl Servers {
             let answer = tokio::time::timeout(RENEWAL_TIMEOUT, asked).await.map_err(timed_out)??;
             Ok(answer.into_inner().certificate.to_vec())
         };
-        keep_fresh_by(&keyring, clock.as_ref(), issue).await;
+        run_certificate_renewal_with(&keyring, clock.as_ref(), issue).await;
     }
 }
 

@@ -46,7 +46,7 @@ impl Consensus for Renumbering {
         self.node.raft_status()
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
-        self.node.standings()
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
+        self.node.raft_statuses()
     }
 }

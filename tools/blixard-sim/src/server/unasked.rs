@@ -29,7 +29,7 @@ impl Consensus for Unasked {
         self.0.raft_status()
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
-        self.0.standings()
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
+        self.0.raft_statuses()
     }
 }

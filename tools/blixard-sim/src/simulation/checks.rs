@@ -15,11 +15,11 @@ use crate::shared::{Machine, Shared};
 /// Whether all nodes are up, follow one leader and have applied all that it has.
 pub(super) fn agree(shared: &Shared) -> bool {
     let up = shared.up();
-    let standings: Vec<_> = up.iter().map(|(_, node, _)| node.raft_status()).collect();
-    let Some(leader) = standings.iter().find(|raft_status| raft_status.leads()) else { return false };
+    let raft_statuses: Vec<_> = up.iter().map(|(_, node, _)| node.raft_status()).collect();
+    let Some(leader) = raft_statuses.iter().find(|raft_status| raft_status.leads()) else { return false };
     let last = leader.last_log;
     up.len() == shared.remaining().len()
-        && standings.iter().all(|raft_status| raft_status.applied == last && raft_status.last_log == last)
+        && raft_statuses.iter().all(|raft_status| raft_status.applied == last && raft_status.last_log == last)
 }
 
 /// Looks for what was lost, what differs, and what was read that cannot have been there.

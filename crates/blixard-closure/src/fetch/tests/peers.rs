@@ -99,7 +99,12 @@ impl Peers {
         Self::new(manifest, count, window, behaviour)
     }
 
-    fn new(manifest: &Manifest, count: u64, window: u32, behaviour: impl Fn(NodeId) -> Behaviour) -> Arc<Self> {
+    fn new(
+        manifest: &Manifest,
+        count: u64,
+        window: u32,
+        behaviour: impl Fn(NodeId) -> Behaviour,
+    ) -> Arc<Self> {
         let manifest = Arc::new(manifest.clone());
         let changes = watch::Sender::default();
         let peer = |node| {

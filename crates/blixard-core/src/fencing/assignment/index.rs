@@ -31,7 +31,7 @@ struct Known {
 
 /// The hosts whose assignments may have changed since the last call of `follow`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Touched {
+pub enum AffectedHosts {
     Hosts(BTreeSet<NodeId>),
     All,
 }
@@ -46,12 +46,12 @@ impl Index {
     }
 
     /// Updates the index from the events since the last call.
-    pub fn follow(&mut self, state: &ClusterState) -> Touched {
+    pub fn follow(&mut self, state: &ClusterState) -> AffectedHosts {
         let revision = state.applied.revision();
         let events = state.events_after(self.seen).ok().filter(|_| revision >= self.seen);
         let Some(events) = events else {
             self.rebuild(state);
-            return Touched::All;
+            return AffectedHosts::All;
         };
         let mut touched = BTreeSet::new();
         for event in events {
@@ -60,13 +60,13 @@ impl Index {
                 Subject::Node(node) => drop(touched.insert(node)),
                 Subject::Everything => {
                     self.rebuild(state);
-                    return Touched::All;
+                    return AffectedHosts::All;
                 }
                 Subject::Nothing => {}
             }
         }
         self.seen = revision;
-        Touched::Hosts(touched)
+        AffectedHosts::Hosts(touched)
     }
 
     /// The VMs that may concern a host.

@@ -139,8 +139,8 @@ fn index_reports_affected_hosts() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000), (3, 1000)]);
     let mut index = Index::of(&cluster.state);
     let mut touched = |cluster: &Cluster| match index.follow(&cluster.state) {
-        Touched::Hosts(hosts) => hosts.into_iter().map(|host| host.0).collect::<Vec<_>>(),
-        Touched::All => panic!("all"),
+        AffectedHosts::Hosts(hosts) => hosts.into_iter().map(|host| host.0).collect::<Vec<_>>(),
+        AffectedHosts::All => panic!("all"),
     };
     cluster.deploy("web", "a", spec(100));
     assert_eq!(touched(&cluster), [0; 0]);
@@ -168,7 +168,7 @@ fn index_rebuilds_after_events_expire() {
         cluster.ok(desired("web", Desired::Stopped));
         cluster.ok(desired("web", Desired::Running));
     }
-    assert_eq!(index.follow(&cluster.state), Touched::All);
+    assert_eq!(index.follow(&cluster.state), AffectedHosts::All);
     let set = index.assignments(&cluster.state, NodeId(1));
     assert_eq!(set.assignments.len(), 1);
     assert_eq!(set, assignments_of(&cluster.state, NodeId(1)));

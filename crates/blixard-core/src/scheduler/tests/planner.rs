@@ -6,7 +6,7 @@ use proptest::prelude::*;
 
 use super::super::explain::explain;
 use super::*;
-use crate::fencing::assignment::{Assignment, AssignmentSet, Index, Intent, Touched, assignments_of};
+use crate::fencing::assignment::{AffectedHosts, Assignment, AssignmentSet, Index, Intent, assignments_of};
 use crate::fixture::vm;
 use crate::state_machine::command::{Command, FenceCommand};
 use crate::state_machine::state::{Eligibility, LeaderStamp};
@@ -245,8 +245,8 @@ proptest! {
                     prop_assert_eq!(&index.assignments(&cluster.state, NodeId(node)), &now[at]);
                     // The sources of a closure may change without notification.
                     let told = match &touched {
-                        Touched::All => true,
-                        Touched::Hosts(hosts) => hosts.contains(&NodeId(node)),
+                        AffectedHosts::All => true,
+                        AffectedHosts::Hosts(hosts) => hosts.contains(&NodeId(node)),
                     };
                     prop_assert!(told || epochs(&before[at]) == epochs(&now[at]), "host {} is not notified", node);
                 }

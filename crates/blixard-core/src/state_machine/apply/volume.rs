@@ -333,7 +333,7 @@ impl ClusterState {
         only: Option<&VolumeName>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let abandoned = self.to_declare_lost(id, only)?;
+        let abandoned = self.volumes_to_abandon(id, only)?;
         for (volume, node) in &abandoned {
             let (vm, volume, node) = (id.clone(), volume.clone(), *node);
             self.note(context, EventKind::VolumeForgotten { vm, volume, node });
@@ -358,7 +358,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// Fails if there are none, or if the VM is placed with one of them.
-    pub fn to_declare_lost(
+    pub fn volumes_to_abandon(
         &self,
         id: &VmId,
         only: Option<&VolumeName>,

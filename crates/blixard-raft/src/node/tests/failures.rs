@@ -90,10 +90,10 @@ async fn failed_sync_stops_node_and_further_writes() {
 async fn status_stream_ends_with_stop_reason() {
     let directory = tempfile::tempdir().unwrap();
     let (node, _) = leader(options(directory.path())).await;
-    let standings = node.standings();
+    let raft_statuses = node.raft_statuses();
     node.propose(Recorder::UNKNOWN.to_vec()).await.unwrap_err();
 
-    let seen: Vec<_> = standings.collect().await;
+    let seen: Vec<_> = raft_statuses.collect().await;
 
     assert!(seen.last().unwrap().stopped.as_ref().unwrap().contains("unknown command"), "{seen:?}");
     node.shutdown().await;

@@ -5,7 +5,7 @@ use blixard_types::NodeId;
 
 use super::options;
 use crate::node::open::{LOG_FILE, OpenError};
-use crate::node::recover::{AloneError, stand_alone_on};
+use crate::node::recover::{ForceSingleVoterError, stand_alone_on};
 use crate::testing::{Cluster, Keep, Killed, Recorder, until};
 use crate::{RaftNode, RaftOptions};
 
@@ -26,7 +26,11 @@ fn member(number: u64, left: &Killed) -> RaftOptions {
     RaftOptions::new(NodeId(number), left.directory.path())
 }
 
-fn stand_alone(number: u64, left: &Killed, command: Option<&[u8]>) -> (Result<(), AloneError>, Vec<Vec<u8>>) {
+fn force_single_voter(
+    number: u64,
+    left: &Killed,
+    command: Option<&[u8]>,
+) -> (Result<(), ForceSingleVoterError>, Vec<Vec<u8>>) {
     let machine = Recorder::new();
     let disk = left.disk.clone();
     let decided = command.map(<[u8]>::to_vec);
@@ -50,7 +54,7 @@ async fn open(left: &Killed) -> (RaftNode, std::sync::Arc<Recorder>) {
 async fn survivor_leads_with_full_log_and_recovery_command() {
     for change in [|_: &mut RaftOptions| (), |options: &mut RaftOptions| options.checkpoint_every = 7] {
         let left = left(20, change).await;
-        let (done, seen) = stand_alone(2, &left, Some(NEW));
+        let (done, seen) = force_single_voter(2, &left, Some(NEW));
         done.unwrap();
         assert_eq!(seen.len(), 20, "the whole log is applied before the decision");
 
@@ -70,7 +74,7 @@ async fn survivor_leads_with_full_log_and_recovery_command() {
 #[tokio::test]
 async fn recovery_without_command_changes_nothing() {
     let left = left(3, |_| ()).await;
-    let (done, seen) = stand_alone(2, &left, None);
+    let (done, seen) = force_single_voter(2, &left, None);
     done.unwrap();
     assert_eq!(seen.len(), 3);
     let (node, _) = open(&left).await;
@@ -81,8 +85,8 @@ async fn recovery_without_command_changes_nothing() {
 #[tokio::test]
 async fn recovery_can_be_repeated() {
     let left = left(3, |_| ()).await;
-    stand_alone(2, &left, Some(NEW)).0.unwrap();
-    let (done, seen) = stand_alone(2, &left, Some(b"another"));
+    force_single_voter(2, &left, Some(NEW)).0.unwrap();
+    let (done, seen) = force_single_voter(2, &left, Some(b"another"));
     done.unwrap();
     assert_eq!(seen.last().map(Vec::as_slice), Some(NEW));
     let (node, machine) = open(&left).await;
@@ -95,12 +99,12 @@ async fn recovery_can_be_repeated() {
 #[test]
 fn recovery_without_log_fails() {
     let directory = tempfile::tempdir().unwrap();
-    let refused = RaftNode::stand_alone(&options(directory.path()), Recorder::new().as_ref(), || None);
-    assert!(matches!(refused, Err(AloneError::NoLog(_))), "{refused:?}");
+    let refused = RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), || None);
+    assert!(matches!(refused, Err(ForceSingleVoterError::NoLog(_))), "{refused:?}");
 
     let empty = directory.path().join(LOG_FILE);
     std::fs::write(&empty, "").unwrap();
-    let refused = RaftNode::stand_alone(&options(directory.path()), Recorder::new().as_ref(), || None);
-    assert!(matches!(refused, Err(AloneError::NoLog(_))), "{refused:?}");
+    let refused = RaftNode::force_single_voter(&options(directory.path()), Recorder::new().as_ref(), || None);
+    assert!(matches!(refused, Err(ForceSingleVoterError::NoLog(_))), "{refused:?}");
     assert_eq!(std::fs::metadata(empty).unwrap().len(), 0, "the empty file was initialised as a log");
 }

@@ -41,7 +41,7 @@ impl Consensus for Log {
         RaftStatus::default()
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(stream::pending())
     }
 }

@@ -92,22 +92,22 @@ type IsServer = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
 /// The store service of a host that is not a server. It cannot forget generations.
 #[derive(Clone)]
-pub struct StoreOfHost {
+pub struct HostStoreApi {
     store: OwnStore,
     is_server: IsServer,
 }
 
 /// Creates the store service of a host that is not a server.
 #[must_use]
-pub fn store_of_host<T: NixStore + GarbageCollector>(
+pub fn host_store_service<T: NixStore + GarbageCollector>(
     store: Arc<T>,
     is_server: impl Fn(NodeId) -> bool + Send + Sync + 'static,
-) -> StoreServiceServer<StoreOfHost> {
-    StoreServiceServer::new(StoreOfHost { store: OwnStore::new(store), is_server: Arc::new(is_server) })
+) -> StoreServiceServer<HostStoreApi> {
+    StoreServiceServer::new(HostStoreApi { store: OwnStore::new(store), is_server: Arc::new(is_server) })
 }
 
 #[tonic::async_trait]
-impl StoreService for StoreOfHost {
+impl StoreService for HostStoreApi {
     async fn collect_garbage(
         &self,
         _: Request<CollectGarbageRequest>,

@@ -10,7 +10,7 @@ use blixard_core::ports::consensus::SharedConsensus;
 use blixard_host::{AccessError, ServerAccess};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
 use blixard_proto::v1::host_service_client::HostServiceClient;
-use blixard_server::{ConsoleAccess, leader_but, succession};
+use blixard_server::{ConsoleAccess, leader_other_than, succession};
 use blixard_types::NodeId;
 use tokio::time::timeout;
 use tonic::Status;
@@ -34,7 +34,7 @@ impl ServerAccess for ClusterAccess {
     /// Connects to the current leader. The connection is new and dedicated, because a late grant kills this host's VMs.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
-            match timeout(LEADER_TIMEOUT, leader_but(&*self.log, None)).await {
+            match timeout(LEADER_TIMEOUT, leader_other_than(&*self.log, None)).await {
                 Ok(leader) if leader == self.local.node => self.local.connect().await,
                 Ok(leader) => Ok(HostServiceClient::new(self.mesh.dial(leader, None))),
                 Err(_) => {
@@ -134,7 +134,7 @@ mod tests {
             raft_status(*self.0.borrow())
         }
 
-        fn standings(&self) -> BoxStream<'static, RaftStatus> {
+        fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
             Box::pin(WatchStream::new(self.0.clone()).map(raft_status))
         }
     }

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use blixard_pki::{MutualTls, PeerGate, PeerIdentity};
-use blixard_server::{CallingNode, ShownCertificate};
+use blixard_server::{CallingNode, PeerCertificate};
 use blixard_types::NodeId;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -195,7 +195,7 @@ pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Stat
     let info = request.extensions().get::<PeerInfo>().and_then(|PeerInfo(peer)| *peer);
     let peer = info.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
     request.extensions_mut().insert(CallingNode(peer.node));
-    request.extensions_mut().insert(ShownCertificate(peer.serial));
+    request.extensions_mut().insert(PeerCertificate(peer.serial));
     request.extensions_mut().insert(CertifiedServer(peer.server));
     Ok(request)
 }

@@ -157,7 +157,7 @@ impl PeerChannels for Mesh {
         Box::pin(std::future::ready(Ok(self.channel_to(node))))
     }
 
-    fn channel_apart(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
+    fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(std::future::ready(Ok(self.dial_bulk(node))))
     }
 }

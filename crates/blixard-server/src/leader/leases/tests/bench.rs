@@ -340,7 +340,7 @@ impl Consensus for Log {
         self.inner(|inner| inner.raft_status.clone())
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(futures_util::stream::pending())
     }
 }

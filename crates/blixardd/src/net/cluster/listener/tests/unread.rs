@@ -81,7 +81,7 @@ impl Consensus for Follower {
         RaftStatus { node: NodeId(2), leader: Some(NodeId(1)), ..RaftStatus::default() }
     }
 
-    fn standings(&self) -> BoxStream<'static, RaftStatus> {
+    fn raft_statuses(&self) -> BoxStream<'static, RaftStatus> {
         Box::pin(stream::iter([self.raft_status()]).chain(stream::pending()))
     }
 }
