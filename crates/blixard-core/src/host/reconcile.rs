@@ -394,7 +394,7 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
         Health::Known(health, again) => {
             report(memory, epoch, VmReport::Running { generation, health }, again)
         }
-        Health::AskChecks => Step::Do(Action::Probe(Box::new(run.clone()))),
+        Health::RunChecks => Step::Do(Action::Probe(Box::new(run.clone()))),
     }
 }
 
