@@ -1,4 +1,4 @@
-//! The node's key: in a file that root alone can read, made when it is first needed.
+//! The node's signing key, created on first use in a file that only root can read.
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -10,34 +10,27 @@ use blixard_core::ports::signer::Signer;
 use blixard_core::state_machine::signature::NodeKey;
 use ed25519_dalek::{Signer as _, SigningKey};
 
-/// The file, below the data directory.
+/// File name, relative to the data directory.
 const FILE: &str = "signing-key";
 
-/// Why there is no key.
+/// The signing key could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum SignerError {
-    /// The file cannot be read or written.
-    #[error("cannot use the node's key {}", .file.display())]
+    #[error("cannot access the node's signing key {}", .file.display())]
     File {
-        /// The file.
         file: PathBuf,
-        /// Why.
         #[source]
         cause: io::Error,
     },
-    /// It holds something else.
-    #[error("{} is no key: it must hold 32 bytes", .0.display())]
+    #[error("invalid signing key {}: expected 32 bytes", .0.display())]
     NoKey(PathBuf),
 }
 
-/// Signs by the key in a file.
+/// A `Signer` whose key is stored in a file.
 pub struct FileSigner(SigningKey);
 
 impl FileSigner {
-    /// Reads the key, or makes one.
-    ///
-    /// # Errors
-    /// When the file cannot be read or written, or is no key. A key is never replaced.
+    /// Reads the key, or creates it if the file does not exist. An invalid key is never replaced.
     pub fn open(data_dir: &Path, entropy: &dyn Entropy) -> Result<Self, SignerError> {
         let file = data_dir.join(FILE);
         let failed = |cause| SignerError::File { file: file.clone(), cause };
@@ -52,7 +45,7 @@ impl FileSigner {
     }
 }
 
-/// Durable before it is used: what is signed must be verifiable by the key of tomorrow.
+/// Makes the key durable before its first use, so that signatures remain verifiable after a crash.
 fn make(data_dir: &Path, file: &Path, entropy: &dyn Entropy) -> io::Result<Vec<u8>> {
     let secret = [entropy.id(), entropy.id()].concat();
     let unfinished = data_dir.join(".new-signing-key");
@@ -92,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_made_once_for_root_alone_and_signs() {
+    fn key_is_created_once_with_mode_0600() {
         let dir = tempfile::tempdir().unwrap();
         let first = FileSigner::open(dir.path(), &Same).unwrap();
         let again = FileSigner::open(dir.path(), &Same).unwrap();
@@ -103,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_key_is_refused_and_kept() {
+    fn invalid_key_file_is_rejected_and_kept() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join(FILE), "short").unwrap();
         assert!(matches!(FileSigner::open(dir.path(), &Same), Err(SignerError::NoKey(_))));

@@ -1,8 +1,7 @@
-//! Closures between nodes and into the store: NARs, transfer, import, binary cache.
+//! Closure transfer between nodes: NAR encoding, fetching, store import and the binary cache.
 //!
-//! Owns: the formats in which closures travel and the processes that put them into the store. Refuses
-//! to know: which closure is needed, which peers have it, what may be served and what fits; core decides
-//! that. The paths are Nix's: a path is in the store when Nix has it registered, and not before.
+//! The core crate decides which closure is needed, which peers have it, what may be served and what fits. A path counts
+//! as present only once Nix has registered it.
 
 mod cache;
 mod fetch;

@@ -1,29 +1,29 @@
-//! What transfers may take: speed, memory, and how many there are at once.
+//! Bandwidth, memory and concurrency limits for closure transfers.
 //!
 //! ```text
-//! a peer's share of a fetch's memory:  ½ on its way in HTTP/2's window   ¼ waiting as chunks
-//!                                      ¼ being parsed and written to the importer
+//! each peer's share of a fetch's memory:  ½ in flight in the HTTP/2 window   ¼ queued as chunks
+//!                                         ¼ being parsed and written to the importer
 //! ```
 
 use std::time::Duration;
 
 use crate::nar::CHUNK;
 
-/// A peer that was asked and sends nothing for so long is as good as gone.
+/// A peer that sends nothing for this long is treated as failed.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10);
 
-/// A peer that has not begun to serve after so long is asked anew. It is minutes, because a peer that serves as
-/// many as it may rightly has others wait.
+/// The request is retried if a peer has not started serving after this long. A peer at its upload limit queues callers,
+/// so this is several minutes.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_mins(5);
 
-/// What fetching may take.
+/// Limits for fetching closures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchLimits {
-    /// Bytes a second, from all peers together; as fast as it goes if absent.
+    /// Total rate from all peers. Unlimited if `None`.
     pub bytes_per_s: Option<u64>,
-    /// Peers that one closure is fetched from at once.
+    /// Number of peers that one closure is fetched from concurrently.
     pub peers: usize,
-    /// Bytes that are held of what is on its way, from all peers together.
+    /// Total bytes buffered for all peers.
     pub memory: u64,
 }
 
@@ -34,37 +34,37 @@ impl Default for FetchLimits {
 }
 
 impl FetchLimits {
-    /// The least memory for each peer: a quarter of it is a run of frames, a piece and a chunk.
+    /// Minimum memory per peer. A quarter of it must hold a batch of frames, a piece and a chunk.
     pub const MEMORY_MIN: u64 = 2 << 20;
-    /// The most peers; each has a thread, and a few cannot be outrun by many.
+    /// Maximum number of peers. Each needs a thread, and more would not be faster.
     pub const PEERS_MAX: usize = 16;
-    /// The least speed: a chunk within the time after which a peer counts as gone.
+    /// Minimum rate: one chunk per stall timeout.
     pub const BYTES_PER_S_MIN: u64 = CHUNK as u64 / STALLED_AFTER.as_secs() + 1;
 
     fn share(&self) -> u64 {
         (self.memory / self.peers.max(1) as u64).max(Self::MEMORY_MIN)
     }
 
-    /// What a peer may have sent that has not been read: HTTP/2's window, of a stream and of its connection.
+    /// The HTTP/2 flow control window, for both the stream and its connection.
     #[must_use]
     pub fn window(&self) -> u32 {
         u32::try_from(self.share() / 2).unwrap_or(i32::MAX as u32).min(i32::MAX as u32)
     }
 
-    /// Chunks of a peer on their way from the network to the importer.
+    /// Number of chunks queued per peer between the network and the importer.
     pub(crate) fn chunks(&self) -> usize {
         usize::try_from(self.share() / 4).unwrap_or(usize::MAX) / CHUNK
     }
 }
 
-/// What serving may take.
+/// Limits for serving closures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServeLimits {
-    /// Callers that are sent NARs at once; others wait.
+    /// Maximum number of concurrent uploads. Further callers wait.
     pub uploads: usize,
-    /// Of them, streams to one node; more of it wait.
+    /// Maximum number of concurrent uploads to one node.
     pub uploads_per_node: usize,
-    /// Bytes a second, for all of them together; as fast as it goes if absent.
+    /// Total rate of all uploads. Unlimited if `None`.
     pub bytes_per_s: Option<u64>,
 }
 
@@ -75,11 +75,11 @@ impl Default for ServeLimits {
 }
 
 impl ServeLimits {
-    /// The most uploads: each has a thread and a megabyte.
+    /// Upper bound for `uploads`. Each upload needs a thread and 1 MiB.
     pub const UPLOADS_MAX: usize = 256;
 
-    /// The least speed that so many uploads can share without one looking dead to its caller: each sends
-    /// two chunks within the time after which a peer counts as gone.
+    /// The minimum rate at which each of `uploads` uploads sends two chunks per stall timeout, so that none appears
+    /// stalled.
     #[must_use]
     pub fn bytes_per_s_min(uploads: usize) -> u64 {
         (2 * CHUNK as u64).saturating_mul(uploads as u64).div_ceil(STALLED_AFTER.as_secs())
@@ -91,8 +91,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_on_its_way_from_all_peers_fits_into_the_memory() {
-        // A run of frames that is being written, the piece in it, and the buffer it was read into.
+    fn buffers_of_all_peers_fit_memory_limit() {
+        // The batch of frames being written, its current piece, and the read buffer.
         let parsing = (256 + 128 + 128) << 10;
         for peers in 1..=FetchLimits::PEERS_MAX {
             for memory_mib in [2 * peers as u64, 32, 33, 100, 4096] {
@@ -101,14 +101,14 @@ mod tests {
                     continue;
                 }
                 let held = u64::from(limits.window()) + (limits.chunks() * CHUNK) as u64 + parsing;
-                assert!(held * peers as u64 <= limits.memory, "{limits:?}: {held} for each");
+                assert!(held * peers as u64 <= limits.memory, "{limits:?}: {held} bytes per peer");
                 assert!(limits.chunks() > 0 && u64::from(limits.window()) >= 1 << 20, "{limits:?}");
             }
         }
     }
 
     #[test]
-    fn the_least_speed_gives_every_upload_a_chunk_before_it_looks_dead() {
+    fn minimum_rate_keeps_uploads_from_stalling() {
         for uploads in [1, 2, 16, ServeLimits::UPLOADS_MAX] {
             let speed = ServeLimits::bytes_per_s_min(uploads);
             let for_each = speed * STALLED_AFTER.as_secs() / uploads as u64;

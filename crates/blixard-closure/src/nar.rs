@@ -1,11 +1,9 @@
-//! NARs: a tree of the store as one stream of bytes, and back.
+//! NAR encoding and decoding.
 //!
-//! Owns: packing a path into bounded chunks, reading a stream as simple pieces, and making a tree of such
-//! pieces while its hash is computed. Refuses to know: where a stream comes from and what may be stored.
+//! Packs a path into bounded chunks, parses a stream into pieces, and unpacks pieces into a tree while hashing it.
 //!
-//! The format is `nix-archive`'s, both ways. What it has no form for is a tree that is made while pieces
-//! of several NARs arrive mixed: its encoder lends itself out for as long as a file lasts. So
-//! [`hasher`] writes the tokens of a tree into a hash, and is tested against the crate.
+//! The `nix-archive` crate implements the format. Its encoder stays borrowed for the length of a file, so it cannot
+//! hash trees whose pieces arrive interleaved. `hasher` does that instead, and is tested against the crate.
 
 pub(crate) mod hasher;
 pub(crate) mod parse;
@@ -17,16 +15,13 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use nix_archive::nar::{CaseHack, Error, encode_path};
 
-/// Bytes of a NAR that travel together.
+/// Size of a transfer chunk, in bytes.
 pub(crate) const CHUNK: usize = 256 << 10;
 
-/// Deepest tree that Nix accepts.
+/// Maximum tree depth that Nix accepts.
 pub(crate) const DEPTH_MAX: usize = 64;
 
-/// Packs a path; each full chunk goes to `send`, the last one with `true`.
-///
-/// # Errors
-/// When the path cannot be read, or whatever `send` gives.
+/// Packs a path as a NAR and passes each chunk to `send`, with `true` for the last one.
 pub(crate) fn pack(path: &Path, send: impl FnMut(Bytes, bool) -> io::Result<()>) -> io::Result<()> {
     let mut chunks = Chunks { buffer: BytesMut::with_capacity(CHUNK), send };
     encode_path(&mut chunks, path, CaseHack::Disabled).map_err(|error| match error {

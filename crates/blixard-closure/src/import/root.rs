@@ -1,14 +1,14 @@
-//! The importer: what has to be root to put paths into the store.
+//! The importer: the privileged process that adds paths to the Nix store.
 //!
 //! ```text
-//! records ─▶ digest ─▶ temporary roots ─▶ what is missing ─▶ locks ─▶ leftovers
-//!   ─▶ trees, each renamed into place once its hash is right ─▶ on the disk ─▶ one registration ─▶ held until the pipe closes
+//! records ─▶ digest ─▶ temporary roots ─▶ missing paths ─▶ locks ─▶ leftovers
+//!   ─▶ trees, each renamed into place once its hash matches ─▶ sync ─▶ one registration ─▶ roots held until EOF
 //! ```
-//! Owns: this order, and every check of what is then in the store. Refuses to know: the network, peers,
-//! what the closure is for. Single-threaded; ends with its input.
+//! The importer verifies everything that it adds. It knows nothing about the network or peers. It is single-threaded
+//! and exits when its input closes.
 //!
-//! The order is Nix's: a temporary root protects what is asked for afterwards, and a tree that is being
-//! made has the hash part of its path in its name, or a collection would remove it.
+//! Nix dictates the order: a temporary root only protects paths that are queried after it was added. An unfinished tree
+//! has the hash part of its path in its name, so that garbage collection does not remove it.
 
 mod leftover;
 mod locks;
@@ -25,41 +25,34 @@ use rustix::fs::Mode;
 
 use super::{Answer, Order, frame, record};
 use locks::Locks;
-use place::{Landing, Places, Trouble};
+use place::{Landing, Places, PlaceError};
 use temp_roots::TempRoots;
 
-/// Bytes read from the pipe at once.
+/// Size of the pipe's read buffer, in bytes.
 const READ_AT_ONCE: usize = 1 << 20;
-/// Paths of one closure, at most.
+/// Maximum number of paths in a closure.
 const PATHS_MAX: usize = 1 << 20;
 
-/// What the importer uses.
+/// Paths of the Nix programs that the importer runs.
 #[derive(Debug, Clone)]
 pub struct ImporterOptions {
-    /// The program `nix-store`.
     pub nix_store: PathBuf,
-    /// The program `nix-daemon`.
     pub nix_daemon: PathBuf,
 }
 
-/// Why an import has failed. Nothing is registered then.
+/// An import failed. No path was registered.
 #[derive(Debug, thiserror::Error)]
 pub enum ImporterError {
-    /// The pipe.
     #[error("lost contact with the daemon")]
     Pipe(#[source] std::io::Error),
-    /// The daemon says something that makes no sense.
-    #[error("the daemon has sent something that cannot be: {0}")]
+    #[error("invalid message from the daemon: {0}")]
     Protocol(String),
-    /// The records are not the closure.
-    #[error("the records are not the closure that is to be imported: {0}")]
+    #[error("the path records do not match the requested closure: {0}")]
     Records(String),
-    /// A step on the store.
     #[error("cannot {step}")]
     Store {
-        /// What was tried.
+        /// The operation that failed, as a verb phrase.
         step: &'static str,
-        /// Why.
         #[source]
         cause: std::io::Error,
     },
@@ -71,10 +64,10 @@ impl ImporterError {
     }
 }
 
-/// Imports one closure: orders come in, answers go out, a line each. Returns when the input has ended.
+/// Imports one closure. Reads frames from `input` and writes one answer per line to `output`, until `input` closes.
 ///
 /// # Errors
-/// When the import has failed; the reason was then answered, too.
+/// If the import fails. The reason is also written to `output`.
 pub fn run(options: &ImporterOptions, input: impl Read, mut output: impl Write) -> Result<(), ImporterError> {
     let mut input = BufReader::with_capacity(READ_AT_ONCE, input);
     let result = import(options, &mut input, &mut output);
@@ -91,14 +84,14 @@ fn import(
 ) -> Result<(), ImporterError> {
     let Some(manifest) = read_manifest(input)? else { return Ok(()) };
     let paths: Vec<&StorePath> = manifest.records().iter().map(|record| &record.path).collect();
-    // On a host that has never used Nix this makes the store, too.
-    let mut roots = TempRoots::open(&options.nix_daemon).map_err(ImporterError::store("ask nix-daemon"))?;
+    // On a host that has never used Nix, this also creates the store.
+    let mut roots = TempRoots::open(&options.nix_daemon).map_err(ImporterError::store("connect to nix-daemon"))?;
     let store = place::open_store().map_err(ImporterError::store("make the store writable"))?;
-    roots.add(&paths).map_err(ImporterError::store("protect the paths from a collection"))?;
-    let step = "ask the store what it has";
+    roots.add(&paths).map_err(ImporterError::store("add temporary GC roots"))?;
+    let step = "query the store for valid paths";
     let missing = registry::missing(&options.nix_store, &paths).map_err(ImporterError::store(step))?;
     let mut locks = Locks::take(&missing).map_err(ImporterError::store("lock the paths"))?;
-    // Whoever had a lock may have made its path meanwhile.
+    // The previous lock holder may have created the path in the meantime.
     let missing = registry::missing(&options.nix_store, &missing).map_err(ImporterError::store(step))?;
     let index = |path: &&StorePath| paths.binary_search(path).ok().and_then(|at| u32::try_from(at).ok());
     let missing: BTreeMap<u32, &PathRecord> = missing
@@ -107,15 +100,15 @@ fn import(
         .zip(missing.iter().filter_map(|path| find(&manifest, path)))
         .collect();
     let mut places = Places::new(&store, missing);
-    places.take_leftovers().map_err(ImporterError::store("look at what is left of an earlier import"))?;
-    let space = place::space(&store).map_err(ImporterError::store("ask for the free space"))?;
+    places.take_leftovers().map_err(ImporterError::store("check the leftovers of an earlier import"))?;
+    let space = place::space(&store).map_err(ImporterError::store("query the store's free space"))?;
     answer(output, &Answer::Missing { store: space, paths: places.open().collect() })?;
     let received = receive(input, output, &mut places, (options, &mut locks));
-    // What landed before a disk was full is taken over by the next import; half a tree only takes room.
+    // The next import reuses complete trees, for example after a full disk. Partial trees only waste space.
     places.clean_up();
     drop(locks);
     received?;
-    // Only now: whoever holds the pipe has made a permanent root.
+    // The daemon closes the pipe only after it has created a permanent root.
     drop(roots);
     Ok(())
 }
@@ -125,7 +118,7 @@ fn find<'a>(manifest: &'a Manifest, path: &StorePath) -> Option<&'a PathRecord> 
     records.get(records.binary_search_by(|record| record.path.cmp(path)).ok()?)
 }
 
-/// Takes trees until all is registered and the pipe is closed.
+/// Receives and registers trees until the pipe closes.
 fn receive(
     input: &mut impl Read,
     output: &mut impl Write,
@@ -145,33 +138,33 @@ fn receive(
                 answer(output, &Answer::Registered)?;
                 continue;
             }
-            Order::Closure(_) | Order::Record(_) | Order::Check => Err(Trouble::Order("a second closure")),
+            Order::Closure(_) | Order::Record(_) | Order::Check => Err(PlaceError::Order("more than one closure")),
         };
         match landing {
-            Ok(Landing::GoesOn) => {}
+            Ok(Landing::InProgress) => {}
             Ok(Landing::Landed(path)) => answer(output, &Answer::Landed { lane, path })?,
             Ok(Landing::Refused(path, reason)) => answer(output, &Answer::Refused { lane, path, reason })?,
-            Err(Trouble::Order(what)) => return Err(ImporterError::Protocol(what.to_owned())),
-            Err(Trouble::Write(cause)) => return Err(ImporterError::store("write into the store")(cause)),
+            Err(PlaceError::Order(what)) => return Err(ImporterError::Protocol(what.to_owned())),
+            Err(PlaceError::Write(cause)) => return Err(ImporterError::store("write to the store")(cause)),
         }
     }
     Ok(())
 }
 
-/// All or nothing: a path whose references are not there is never registered.
+/// Registers all paths atomically, so that no valid path has missing references.
 fn register(places: &mut Places<'_>, options: &ImporterOptions) -> Result<(), ImporterError> {
     if places.open().next().is_some() {
-        return Err(ImporterError::Protocol("it wants to register while paths are missing".to_owned()));
+        return Err(ImporterError::Protocol("registration requested while paths are missing".to_owned()));
     }
     let records = places.take_landed();
-    // Nix's database is durable at once, what it speaks of only now: else a power cut leaves paths that are valid and empty.
+    // Nix's database is durable immediately. Without this sync, a power cut could leave valid but empty paths.
     if !records.is_empty() {
-        places.sync().map_err(ImporterError::store("write the paths to the disk"))?;
+        places.sync().map_err(ImporterError::store("sync the paths to disk"))?;
     }
     registry::load(&options.nix_store, &records).map_err(ImporterError::store("register the paths"))
 }
 
-/// The closure and its records, checked; `None` if the daemon has gone before it said all.
+/// Reads and verifies the manifest. Returns `None` if the daemon closed the pipe before sending all of it.
 fn read_manifest(input: &mut impl Read) -> Result<Option<Manifest>, ImporterError> {
     let protocol = |what: &str| ImporterError::Protocol(what.to_owned());
     let (mut closure, mut records, mut buffer) = (None, Vec::new(), Vec::new());
@@ -181,20 +174,20 @@ fn read_manifest(input: &mut impl Read) -> Result<Option<Manifest>, ImporterErro
         };
         match order {
             Order::Closure(text) if closure.is_none() => {
-                closure = Some(read_closure(text).ok_or_else(|| protocol("no closure"))?);
+                closure = Some(read_closure(text).ok_or_else(|| protocol("malformed closure reference"))?);
             }
             Order::Record(text) if records.len() < PATHS_MAX => {
-                let text = std::str::from_utf8(text).map_err(|_| protocol("a record that is no text"))?;
-                records.push(record::from_line(text).ok_or_else(|| protocol("no record"))?);
+                let text = std::str::from_utf8(text).map_err(|_| protocol("a path record is not UTF-8"))?;
+                records.push(record::from_line(text).ok_or_else(|| protocol("malformed path record"))?);
             }
             Order::Check => break,
-            _ => return Err(protocol("something else than records")),
+            _ => return Err(protocol("expected a path record")),
         }
     }
-    let (root, digest) = closure.ok_or_else(|| protocol("records of no closure"))?;
+    let (root, digest) = closure.ok_or_else(|| protocol("path records without a closure reference"))?;
     let manifest = Manifest::new(root, records).map_err(|error| ImporterError::Records(error.to_string()))?;
     if manifest.digest() != digest {
-        return Err(ImporterError::Records("their digest is another".to_owned()));
+        return Err(ImporterError::Records("digest mismatch".to_owned()));
     }
     Ok(Some(manifest))
 }
@@ -204,7 +197,7 @@ fn read_closure(text: &[u8]) -> Option<(StorePath, Sha256Hash)> {
     Some((record::path(root)?, digest.parse().ok()?))
 }
 
-/// How a closure is named in the first frame.
+/// Encodes a closure reference for the first frame.
 pub(crate) fn closure_line(closure: &ClosureRef) -> String {
     format!("{} {}", closure.root.basename(), closure.closure_digest)
 }
@@ -213,14 +206,11 @@ fn answer(output: &mut impl Write, answer: &Answer) -> Result<(), ImporterError>
     writeln!(output, "{answer}").and_then(|()| output.flush()).map_err(ImporterError::Pipe)
 }
 
-/// Leaves the network, and mounts for itself; the process must have one thread.
-///
-/// # Errors
-/// When the kernel refuses.
+/// Moves the process into new network and mount namespaces. The process must be single-threaded.
 pub fn isolate() -> std::io::Result<()> {
     use rustix::thread::UnshareFlags;
     rustix::process::umask(Mode::empty());
-    #[expect(deprecated, reason = "unsafe only with FILES, which is not asked for")]
+    #[expect(deprecated, reason = "only unsafe with FILES, which is not passed")]
     rustix::thread::unshare(UnshareFlags::NEWNS | UnshareFlags::NEWNET)?;
     place::keep_mounts_private()
 }

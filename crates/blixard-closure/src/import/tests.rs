@@ -4,7 +4,7 @@ use super::frame::{put, read};
 use super::*;
 
 #[test]
-fn every_order_reads_back() {
+fn frames_round_trip() {
     let orders = [
         Order::Closure(b"root digest"),
         Order::Record(b"record"),
@@ -31,22 +31,22 @@ fn every_order_reads_back() {
 }
 
 #[test]
-fn what_is_no_frame_is_refused() {
+fn malformed_frames_are_rejected() {
     for bytes in [&b"x\0\0\0\0\0"[..], b"b\0\x01\0\0\0z", b"f\0\x01\0\0\0\x01", b"l\0\x05\0\0\0\xff\0\0\0a"] {
         assert!(read(&mut &bytes[..], &mut Vec::new()).is_err(), "{bytes:?}");
     }
     assert!(read(&mut &b"D\0\xff\xff\xff\xff"[..], &mut Vec::new()).is_err(), "4 GiB");
     assert!(read(&mut &b"D\0\x02\0\0\0a"[..], &mut Vec::new()).is_err(), "cut");
-    assert!(read(&mut &b"D\0"[..], &mut Vec::new()).is_err(), "cut in the header");
+    assert!(read(&mut &b"D\0"[..], &mut Vec::new()).is_err(), "truncated header");
 }
 
 #[test]
-fn every_answer_is_one_line_and_reads_back() {
+fn answers_round_trip_as_single_lines() {
     let answers = [
         Answer::Missing { store: Space { whole: 40, free: 12 }, paths: vec![0, 5, 9] },
         Answer::Missing { store: Space { whole: 40, free: 12 }, paths: vec![] },
         Answer::Landed { lane: 3, path: 9 },
-        Answer::Refused { lane: 3, path: 9, reason: "other bytes than it says".to_owned() },
+        Answer::Refused { lane: 3, path: 9, reason: "hash mismatch".to_owned() },
         Answer::Registered,
         Answer::Failed { reason: "no space".to_owned() },
     ];
@@ -64,7 +64,7 @@ fn every_answer_is_one_line_and_reads_back() {
 
 proptest! {
     #[test]
-    fn reading_noise_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn random_input_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let mut buffer = Vec::new();
         let mut input = &bytes[..];
         while let Ok(Some(_)) = read(&mut input, &mut buffer) {}

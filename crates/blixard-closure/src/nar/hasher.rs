@@ -1,7 +1,6 @@
-//! The hash of a NAR, from the pieces of its tree.
+//! Computes a NAR hash from the pieces of a tree.
 //!
-//! Owns: the order of the format's tokens. Source: `dump` in Nix's `src/libutil/archive.cc`. Refuses to
-//! know: whether names are good and sorted; who makes the tree checks that.
+//! The token order follows `dump` in Nix's `src/libutil/archive.cc`. The caller checks that names are valid and sorted.
 
 use blixard_types::Sha256Hash;
 use sha2::{Digest, Sha256};
@@ -9,12 +8,12 @@ use sha2::{Digest, Sha256};
 const MAGIC: &[u8] = b"nix-archive-1";
 const ZEROS: [u8; 8] = [0; 8];
 
-/// Writes the tokens of one NAR into a hash, and counts their bytes.
+/// Hashes the tokens of one NAR and counts their bytes.
 #[derive(Debug, Clone)]
 pub(crate) struct NarHasher {
     hash: Sha256,
     size: u64,
-    /// For each node that is open, whether it has a name.
+    /// Whether each open node has a name.
     named: Vec<bool>,
 }
 
@@ -41,7 +40,7 @@ impl NarHasher {
         self.bytes(&size.to_le_bytes());
     }
 
-    /// Bytes of the file that was started.
+    /// Adds contents to the current file.
     pub(crate) fn data(&mut self, bytes: &[u8]) {
         self.bytes(bytes);
     }
@@ -60,7 +59,7 @@ impl NarHasher {
         self.end();
     }
 
-    /// Ends a folder.
+    /// Ends a directory.
     pub(crate) fn end(&mut self) {
         self.token(b")");
         if self.named.pop() == Some(true) {
@@ -68,7 +67,7 @@ impl NarHasher {
         }
     }
 
-    /// Bytes so far.
+    /// Returns the number of bytes hashed so far.
     pub(crate) fn size(&self) -> u64 {
         self.size
     }

@@ -1,5 +1,4 @@
-//! Reads a NAR stream as simple pieces. This is where bytes from peers are parsed: in the daemon, never
-//! in the importer.
+//! Parses a NAR stream into pieces. Untrusted bytes from peers are parsed here, in the daemon, never in the importer.
 
 use std::io::{self, BufRead, Read};
 
@@ -7,34 +6,32 @@ use bytes::{Buf as _, Bytes};
 use nix_archive::nar::{Error, Event, decode_events_reader};
 use tokio::sync::mpsc;
 
-/// Most bytes of a file in one piece.
+/// Maximum file data per piece, in bytes.
 const DATA_MAX: usize = 128 << 10;
 
 /// A piece of a tree. The root's name is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
-    /// A folder begins.
+    /// Starts a directory.
     Directory { name: &'a [u8] },
-    /// The folder that was begun last ends.
+    /// Ends the innermost open directory.
     Up,
-    /// A file of this size begins; its data follows.
+    /// Starts a file. Its data follows.
     File { name: &'a [u8], executable: bool, size: u64 },
     /// The next bytes of the file.
     Data(&'a [u8]),
-    /// A link.
     Symlink { name: &'a [u8], target: &'a [u8] },
 }
 
-/// Why a stream gave no tree.
+/// A NAR stream could not be parsed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PiecesError {
-    /// It is not a NAR.
     #[error(transparent)]
     Malformed(Error),
-    /// It ended before its NAR did, because the connection did.
+    /// The connection ended before the NAR did.
     #[error("the stream ended early")]
     Interrupted,
-    /// Whoever takes the pieces takes no more.
+    /// The consumer of the pieces failed.
     #[error(transparent)]
     Sink(io::Error),
 }
@@ -86,7 +83,7 @@ pub(crate) fn read_pieces(
     }
 }
 
-/// What a lane of a transfer brings: the chunks of one NAR after another.
+/// The chunks of consecutive NARs from one peer.
 #[derive(Debug)]
 pub(crate) struct NarStream {
     chunks: mpsc::Receiver<Chunk>,
@@ -96,13 +93,12 @@ pub(crate) struct NarStream {
     path: u32,
 }
 
-/// A chunk of a NAR.
 #[derive(Debug)]
 pub(crate) struct Chunk {
-    /// The place of its path in the manifest.
+    /// Index of the path in the manifest.
     pub(crate) path: u32,
     pub(crate) data: Bytes,
-    /// Whether the NAR ends with it.
+    /// Whether this is the NAR's last chunk.
     pub(crate) last: bool,
 }
 
@@ -111,8 +107,8 @@ impl NarStream {
         Self { chunks, now: Bytes::new(), last: true, interrupted: false, path: 0 }
     }
 
-    /// Waits for the next NAR and says which path it is; `None` when none comes any more. The one before
-    /// must have been read to its end.
+    /// Waits for the next NAR and returns its path index, or `None` at the end of the stream. The previous NAR must
+    /// have been read completely.
     pub(crate) fn next_nar(&mut self) -> Option<u32> {
         self.last = false;
         self.now.clear();
@@ -120,7 +116,7 @@ impl NarStream {
         (!self.interrupted).then_some(self.path)
     }
 
-    /// Whether the next chunk is not there yet.
+    /// Whether no chunk is queued.
     pub(crate) fn is_idle(&self) -> bool {
         self.chunks.is_empty()
     }

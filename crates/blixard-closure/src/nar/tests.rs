@@ -16,7 +16,7 @@ use super::parse::{Chunk, NarStream, Piece, PiecesError, read_pieces};
 use super::unpack::{UnpackError, Unpacker};
 use super::*;
 
-/// A tree as a test thinks of it.
+/// A model of a file tree.
 #[derive(Debug, Clone)]
 enum Tree {
     File { contents: Vec<u8>, executable: bool },
@@ -24,7 +24,7 @@ enum Tree {
     Dir(BTreeMap<Vec<u8>, Tree>),
 }
 
-/// The NAR of a tree, from the format's definition (Dolstra's thesis, figure 5.2) and nothing else.
+/// An independent NAR encoder, written from the format's definition (Dolstra's thesis, figure 5.2).
 fn reference(tree: &Tree) -> Vec<u8> {
     fn text(out: &mut Vec<u8>, bytes: &[u8]) {
         out.extend((bytes.len() as u64).to_le_bytes());
@@ -112,7 +112,7 @@ fn packed(path: &Path) -> Vec<u8> {
     nar
 }
 
-/// A stream that brings these bytes in chunks of this size.
+/// Returns a stream that delivers `nar` in chunks of the given size.
 fn stream(nar: &[u8], chunk: usize, ends: bool) -> NarStream {
     let (sender, receiver) = mpsc::channel(nar.len() / chunk + 2);
     for part in nar.chunks(chunk) {
@@ -166,13 +166,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_tree_has_the_nar_of_the_definition_and_comes_back_with_its_hash(
+    fn trees_match_reference_nar_and_round_trip(
         tree in trees(),
         chunk in 1..5000_usize,
     ) {
         let dir = tempfile::tempdir().unwrap();
         if fs::write(dir.path().join(OsStr::from_bytes(b"\xff")), "").is_err() {
-            // This file system takes only names in UTF-8.
+            // This file system only accepts UTF-8 names.
             return Ok(());
         }
         make(&tree, &dir.path().join("before"));
@@ -187,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn a_nar_with_a_byte_changed_or_cut_never_has_its_hash(
+    fn corrupt_or_truncated_nar_never_matches_hash(
         tree in trees(),
         at in any::<prop::sample::Index>(),
         flip in 1..=255_u8,
@@ -207,7 +207,7 @@ proptest! {
 }
 
 #[test]
-fn a_file_larger_than_a_chunk_streams_through() {
+fn file_larger_than_chunk_is_streamed() {
     let dir = tempfile::tempdir().unwrap();
     let contents: Vec<u8> = (0..251).cycle().take(3 * CHUNK + 5).collect();
     fs::write(dir.path().join("before"), contents).unwrap();
@@ -218,7 +218,7 @@ fn a_file_larger_than_a_chunk_streams_through() {
 }
 
 #[test]
-fn two_nars_follow_each_other_on_one_stream_and_a_lost_connection_is_told_from_a_bad_nar() {
+fn stream_distinguishes_lost_connection_from_malformed_nar() {
     let nar = reference(&Tree::Link(b"x".to_vec()));
     let (sender, receiver) = mpsc::channel(8);
     for _ in 0..2 {
@@ -238,22 +238,22 @@ fn two_nars_follow_each_other_on_one_stream_and_a_lost_connection_is_told_from_a
     assert!(matches!(read_pieces(&mut truncated, |_| Ok(())), Err(PiecesError::Malformed(_))));
 }
 
-/// The pieces a hostile daemon half could send: none may reach outside of the tree.
+/// Pieces that a compromised daemon could send. None may escape the tree.
 #[test]
-fn pieces_that_are_no_tree_are_refused_by_what_makes_it() {
+fn unpacker_rejects_invalid_piece_sequences() {
     let dir = |name| Piece::Directory { name };
     let file = |name, size| Piece::File { name, executable: false, size };
     let link = |name, target| Piece::Symlink { name, target };
     let long = [b'x'; 256];
     let cases: [(&[Piece<'_>], &str); 19] = [
-        (&[dir(b""), file(b"..", 0)], "no name"),
-        (&[dir(b""), file(b".", 0)], "no name"),
-        (&[dir(b""), file(b"", 0)], "no name"),
-        (&[dir(b""), file(b"a/b", 0)], "no name"),
-        (&[dir(b""), file(b"../etc", 0)], "no name"),
-        (&[dir(b""), file(b"/etc/passwd", 0)], "no name"),
-        (&[dir(b""), dir(b"a\0b")], "no name"),
-        (&[dir(b""), link(&long, b"x")], "no name"),
+        (&[dir(b""), file(b"..", 0)], "invalid file name"),
+        (&[dir(b""), file(b".", 0)], "invalid file name"),
+        (&[dir(b""), file(b"", 0)], "invalid file name"),
+        (&[dir(b""), file(b"a/b", 0)], "invalid file name"),
+        (&[dir(b""), file(b"../etc", 0)], "invalid file name"),
+        (&[dir(b""), file(b"/etc/passwd", 0)], "invalid file name"),
+        (&[dir(b""), dir(b"a\0b")], "invalid file name"),
+        (&[dir(b""), link(&long, b"x")], "invalid file name"),
         (&[dir(b""), link(b"b", b"x"), link(b"a", b"x")], "sorted"),
         (&[dir(b""), link(b"a", b"/etc"), dir(b"a")], "sorted"),
         (&[dir(b""), link(b"a", b"/etc"), Piece::Up, file(b"", 0)], "two roots"),
@@ -261,23 +261,23 @@ fn pieces_that_are_no_tree_are_refused_by_what_makes_it() {
         (&[file(b"", 3), Piece::Data(b"four")], "more data"),
         (&[file(b"", 3), Piece::Up], "ends early"),
         (&[Piece::Up], "never began"),
-        (&[Piece::Data(b"x")], "of no file"),
-        (&[file(b"", u64::MAX)], "bytes is in a NAR of"),
-        (&[link(b"", b"a\0b")], "leads to"),
-        (&[link(b"", b"")], "leads to"),
+        (&[Piece::Data(b"x")], "outside a file"),
+        (&[file(b"", u64::MAX)], "exceeds the NAR size"),
+        (&[link(b"", b"a\0b")], "invalid symlink target"),
+        (&[link(b"", b"")], "invalid symlink target"),
     ];
     for (pieces, reason) in cases {
         let dir = tempfile::tempdir().unwrap();
         let store = open(dir.path());
         let mut unpacker = Unpacker::new(&store, "tree", 10_000);
         let taken = pieces.iter().try_for_each(|piece| unpacker.take(*piece));
-        let Err(UnpackError::Bad(said)) = taken else { panic!("{pieces:?}: {taken:?}") };
-        assert!(said.contains(reason), "{pieces:?}: {said}");
+        let Err(UnpackError::Bad(message)) = taken else { panic!("{pieces:?}: {taken:?}") };
+        assert!(message.contains(reason), "{pieces:?}: {message}");
     }
 }
 
 #[test]
-fn a_tree_may_not_be_larger_than_its_record_says_nor_end_in_the_middle_nor_be_bottomless() {
+fn oversized_truncated_and_deep_trees_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let mut large = Unpacker::new(&store, "large", 600);
@@ -299,7 +299,7 @@ fn a_tree_may_not_be_larger_than_its_record_says_nor_end_in_the_middle_nor_be_bo
 }
 
 #[test]
-fn nothing_is_written_through_a_link_or_over_what_is_there() {
+fn unpacker_never_follows_symlinks_or_overwrites() {
     let dir = tempfile::tempdir().unwrap();
     let outside = tempfile::tempdir().unwrap();
     symlink(outside.path(), dir.path().join("tree")).unwrap();

@@ -1,8 +1,8 @@
-//! Makes the tree of a NAR, piece by piece, and computes its hash on the way.
+//! Unpacks a NAR piece by piece and computes its hash.
 //!
-//! Owns: what may be a name, a link and a tree; modes and times as Nix has them in its store. Refuses to
-//! know: what the hash should be, and where pieces come from: nothing in them is trusted. No link is
-//! ever followed: everything is made by name below an open folder.
+//! Pieces are untrusted, so names, symlink targets and the tree structure are validated. Modes and timestamps are those
+//! of the Nix store. Every entry is created relative to an open directory, and symlinks are never followed. The caller
+//! compares the hash.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -15,28 +15,27 @@ use super::DEPTH_MAX;
 use super::hasher::NarHasher;
 use super::parse::Piece;
 
-/// Longest name of a file (NAME_MAX) and longest target of a link (PATH_MAX without its NUL).
+/// Maximum length of a file name, and of a symlink target (`PATH_MAX` without its NUL).
 const NAME_MAX: usize = 255;
 const TARGET_MAX: usize = 4095;
 
-/// Why a tree was not made.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnpackError {
-    /// The pieces are no tree that may be in the store. Whoever sent them is at fault.
+    /// The pieces do not form a valid store tree. The sender is at fault.
     #[error("{0}")]
     Bad(String),
-    /// The tree cannot be written. Who sent it is not at fault.
-    #[error("cannot write")]
+    /// A local write failed. The sender is not at fault.
+    #[error("cannot write the tree")]
     Write(#[source] io::Error),
 }
 
-/// A tree that is being made.
+/// A tree that is being unpacked.
 #[derive(Debug)]
 pub(crate) struct Unpacker<'a> {
     store: &'a OwnedFd,
     root: Vec<u8>,
     hasher: NarHasher,
-    /// NAR bytes that there may be.
+    /// Maximum NAR size, in bytes.
     size_max: u64,
     dirs: Vec<Dir>,
     file: Option<OpenFile>,
@@ -46,7 +45,7 @@ pub(crate) struct Unpacker<'a> {
 #[derive(Debug)]
 struct Dir {
     fd: OwnedFd,
-    /// The name that was made last: the next must come after it.
+    /// The previous entry's name. The next must sort after it.
     last: Vec<u8>,
 }
 
@@ -58,7 +57,7 @@ struct OpenFile {
 }
 
 impl<'a> Unpacker<'a> {
-    /// A tree of this name in this folder. Its NAR may have so many bytes and no more.
+    /// Unpacks into `root` below `store`, and rejects a NAR larger than `size_max` bytes.
     pub(crate) fn new(store: &'a OwnedFd, root: &str, size_max: u64) -> Self {
         Self {
             store,
@@ -71,10 +70,7 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    /// Takes the next piece.
-    ///
-    /// # Errors
-    /// When the piece may not be there, or cannot be written. The tree is of no use then.
+    /// Unpacks the next piece. After an error, the tree must be discarded.
     pub(crate) fn take(&mut self, piece: Piece<'_>) -> Result<(), UnpackError> {
         match piece {
             Piece::Directory { name } => self.directory(name)?,
@@ -84,18 +80,15 @@ impl<'a> Unpacker<'a> {
             Piece::Symlink { name, target } => self.symlink(name, target)?,
         }
         if self.hasher.size() > self.size_max {
-            return Err(bad(&format!("it has more than {} bytes", self.size_max)));
+            return Err(bad(&format!("the NAR has more than {} bytes", self.size_max)));
         }
         Ok(())
     }
 
-    /// Ends the tree: its hash and size as a NAR.
-    ///
-    /// # Errors
-    /// When pieces are missing.
+    /// Returns the NAR hash and size, or an error if the tree is incomplete.
     pub(crate) fn finish(self) -> Result<(Sha256Hash, u64), UnpackError> {
         if !self.complete {
-            return Err(bad("it ends in the middle"));
+            return Err(bad("the NAR is truncated"));
         }
         let size = self.hasher.size();
         Ok((self.hasher.finish(), size))
@@ -104,7 +97,7 @@ impl<'a> Unpacker<'a> {
     fn directory(&mut self, name: &[u8]) -> Result<(), UnpackError> {
         self.admit(name)?;
         if self.dirs.len() + 1 >= DEPTH_MAX {
-            return Err(bad(&format!("it is more than {DEPTH_MAX} folders deep")));
+            return Err(bad(&format!("the NAR is more than {DEPTH_MAX} directories deep")));
         }
         let (parent, own) = self.place(name);
         rustix::fs::mkdirat(parent, own, Mode::RWXU).map_err(write)?;
@@ -117,7 +110,7 @@ impl<'a> Unpacker<'a> {
 
     fn up(&mut self) -> Result<(), UnpackError> {
         self.ensure_no_file()?;
-        let dir = self.dirs.pop().ok_or_else(|| bad("a folder ends that never began"))?;
+        let dir = self.dirs.pop().ok_or_else(|| bad("a directory ended that never began"))?;
         rustix::fs::fchmod(&dir.fd, Mode::from_raw_mode(0o555)).map_err(write)?;
         rustix::fs::futimens(&dir.fd, &stored_times()).map_err(write)?;
         self.hasher.end();
@@ -128,10 +121,10 @@ impl<'a> Unpacker<'a> {
     fn file(&mut self, name: &[u8], executable: bool, size: u64) -> Result<(), UnpackError> {
         self.admit(name)?;
         if size > self.size_max {
-            return Err(bad(&format!("a file of {size} bytes is in a NAR of {}", self.size_max)));
+            return Err(bad(&format!("a file of {size} bytes exceeds the NAR size of {} bytes", self.size_max)));
         }
         let (parent, own) = self.place(name);
-        // The umask is 0: the mode is what Nix gives its files, and it is never another.
+        // The umask is 0, so the file has its final mode from the start.
         let mode = Mode::from_raw_mode(if executable { 0o555 } else { 0o444 });
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let fd = rustix::fs::openat(parent, own, flags, mode).map_err(write)?;
@@ -141,9 +134,9 @@ impl<'a> Unpacker<'a> {
     }
 
     fn data(&mut self, bytes: &[u8]) -> Result<(), UnpackError> {
-        let open = self.file.as_mut().ok_or_else(|| bad("data of no file"))?;
+        let open = self.file.as_mut().ok_or_else(|| bad("data outside a file"))?;
         open.left =
-            open.left.checked_sub(bytes.len() as u64).ok_or_else(|| bad("more data than its file has"))?;
+            open.left.checked_sub(bytes.len() as u64).ok_or_else(|| bad("more data than the file's declared size"))?;
         open.file.write_all(bytes).map_err(UnpackError::Write)?;
         self.hasher.data(bytes);
         self.end_file_if_full()
@@ -160,7 +153,7 @@ impl<'a> Unpacker<'a> {
     fn symlink(&mut self, name: &[u8], target: &[u8]) -> Result<(), UnpackError> {
         self.admit(name)?;
         if target.is_empty() || target.len() > TARGET_MAX || target.contains(&0) {
-            return Err(bad(&format!("a link leads to {:?}", shown(target))));
+            return Err(bad(&format!("invalid symlink target {:?}", shown(target))));
         }
         let (parent, own) = self.place(name);
         rustix::fs::symlinkat(target, parent, own).map_err(write)?;
@@ -170,17 +163,17 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Whether a node of this name may come now.
+    /// Checks that an entry with this name may come next.
     fn admit(&mut self, name: &[u8]) -> Result<(), UnpackError> {
         self.ensure_no_file()?;
         if self.complete {
-            return Err(bad("it has two roots"));
+            return Err(bad("the NAR has two roots"));
         }
         let Some(dir) = self.dirs.last_mut() else {
-            return if name.is_empty() { Ok(()) } else { Err(bad("its root has a name")) };
+            return if name.is_empty() { Ok(()) } else { Err(bad("the NAR's root has a name")) };
         };
         if !is_name(name) {
-            return Err(bad(&format!("{:?} is no name of a file", shown(name))));
+            return Err(bad(&format!("invalid file name {:?}", shown(name))));
         }
         if *name <= *dir.last {
             let before = shown(&dir.last);
@@ -195,7 +188,7 @@ impl<'a> Unpacker<'a> {
         if self.file.is_some() { Err(bad("a file ends early")) } else { Ok(()) }
     }
 
-    /// The folder and the name under which a node is made.
+    /// Returns the parent directory and the name for a new entry.
     fn place<'b>(&'b self, name: &'b [u8]) -> (rustix::fd::BorrowedFd<'b>, &'b [u8]) {
         match self.dirs.last() {
             Some(dir) => (dir.fd.as_fd(), name),
@@ -225,7 +218,7 @@ fn write(error: rustix::io::Errno) -> UnpackError {
     UnpackError::Write(error.into())
 }
 
-/// One second after the epoch, as everything in the store.
+/// Store timestamps: one second after the Unix epoch.
 fn stored_times() -> Timestamps {
     Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },

@@ -1,7 +1,7 @@
-//! Whether a tree that is in the store's folder without being registered is the path it is named after.
+//! Verifies unregistered trees in the store directory.
 //!
-//! A killed import leaves whole trees; so may a build. They are taken over only if every mode, owner and
-//! time is as Nix has them in its store, and the hash is right.
+//! A killed import or a build can leave complete trees behind. One is reused only if its hash matches and every mode,
+//! owner and timestamp is canonical for the Nix store.
 
 use std::fs;
 use std::io;
@@ -13,7 +13,7 @@ use nix_archive::nar::{CaseHack, hash_path};
 
 use crate::nar::DEPTH_MAX;
 
-pub(super) fn is_whole(path: &Path, record: &PathRecord) -> bool {
+pub(super) fn is_reusable(path: &Path, record: &PathRecord) -> bool {
     let same = || {
         let hashed = hash_path(path, CaseHack::Disabled).ok()?;
         Some((hashed.sha256, hashed.size) == (record.nar_hash.0, record.nar_size))
@@ -31,7 +31,7 @@ fn is_stored(path: &Path, depth: usize) -> io::Result<bool> {
         return Ok(true);
     }
     if metadata.is_file() {
-        // A second name could be one that somebody may write to.
+        // Another hard link to the file could be writable.
         return Ok([0o444, 0o555].contains(&mode) && metadata.nlink() == 1);
     }
     if !metadata.is_dir() || mode != 0o555 {
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_very_tree_is_taken_over() {
+    fn only_canonical_matching_tree_is_reused() {
         let dir = tempfile::tempdir().unwrap();
         let tree = dir.path().join("tree");
         fs::create_dir(&tree).unwrap();
@@ -81,7 +81,7 @@ mod tests {
         for (file_mode, mtime, mode, whole) in [
             (0o444, 1, 0o555, true),
             (0o644, 1, 0o555, false),
-            // Not setuid, which Nix refuses to its builders, and this test runs in one.
+            // Sticky instead of setuid: this test runs in a Nix build, where setuid is forbidden.
             (0o1555, 1, 0o555, false),
             (0o444, 2, 0o555, false),
             (0o444, 1, 0o755, false),
@@ -89,11 +89,11 @@ mod tests {
             store(&tree.join("file"), file_mode, mtime);
             store(&tree, mode, 1);
             let expected = whole && is_root();
-            assert_eq!(is_whole(&tree, &record), expected, "{file_mode:o} {mtime} {mode:o}");
+            assert_eq!(is_reusable(&tree, &record), expected, "{file_mode:o} {mtime} {mode:o}");
         }
         store(&tree.join("file"), 0o444, 1);
         store(&tree, 0o555, 1);
         let other = PathRecord { nar_hash: Sha256Hash::of(b"other"), ..record };
-        assert!(!is_whole(&tree, &other));
+        assert!(!is_reusable(&tree, &other));
     }
 }

@@ -1,6 +1,6 @@
-//! Nix's own locks of store paths, so that no build makes a path at the same time.
+//! Takes Nix's own store path locks, so that no build creates a path during its import.
 //!
-//! `<path>.lock`, held by flock(2); a lock file with a byte in it has been removed and is no lock any more
+//! A lock is flock(2) on `<path>.lock`. A non-empty lock file has been unlinked and is stale
 //! (`src/libstore/pathlocks.cc` and `unix/pathlocks.cc`).
 
 use std::fs::{self, File};
@@ -12,20 +12,19 @@ use blixard_types::StorePath;
 use rustix::fs::FlockOperation;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// How long others may keep locks that an import wants, all together. Whoever builds a path has its lock for as long,
-/// which may be hours, and every other fetch of this host waits for this one.
+/// Total time to wait for all locks. A build holds its lock until it finishes, which can take hours, and every other
+/// fetch on this host is queued behind this one.
 const TIMEOUT: Duration = Duration::from_mins(1);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Locks, given back when they are dropped.
+/// Path locks, released on drop.
 #[derive(Debug, Default)]
 pub(super) struct Locks(Vec<(PathBuf, File)>);
 
 impl Locks {
-    /// Takes the locks of these paths, one after another in their order, which is Nix's. Gives all of them back if
-    /// others keep one for too long.
+    /// Locks the paths in the given order, which must be Nix's lock order. Releases all of them on timeout.
     pub(super) fn take(paths: &[&StorePath]) -> io::Result<Self> {
-        make_room();
+        raise_file_limit();
         let mut waited = Duration::ZERO;
         let wait = || {
             std::thread::sleep(PAUSE);
@@ -35,7 +34,7 @@ impl Locks {
         Self::take_all(paths.iter().map(|path| path.as_path()), wait)
     }
 
-    /// `wait` pauses, and says whether to try again.
+    /// `wait` sleeps and returns whether to retry.
     fn take_all<'a>(
         paths: impl IntoIterator<Item = &'a Path>,
         mut wait: impl FnMut() -> bool,
@@ -52,17 +51,17 @@ impl Locks {
 
 fn busy(path: &Path) -> io::Error {
     let (path, wait_limit) = (path.display(), TIMEOUT.as_secs());
-    let words = format!("{path} is locked, by a build of it perhaps, and was not free within {wait_limit} s");
+    let words = format!("{path} is locked, possibly by a build; timed out after {wait_limit}s");
     io::Error::new(io::ErrorKind::TimedOut, words)
 }
 
-/// `None` if somebody else has it and there is no more waiting.
+/// Returns `None` if another process holds the lock and `wait` returns `false`.
 fn lock(name: &Path, wait: &mut impl FnMut() -> bool) -> io::Result<Option<File>> {
     loop {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(name)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) if file.metadata()?.len() == 0 => return Ok(Some(file)),
-            // It was removed meanwhile, and is no lock any more.
+            // A non-empty file is stale, so it is reopened below.
             Err(rustix::io::Errno::WOULDBLOCK) if !wait() => return Ok(None),
             Ok(()) | Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -73,15 +72,15 @@ fn lock(name: &Path, wait: &mut impl FnMut() -> bool) -> io::Result<Option<File>
 impl Drop for Locks {
     fn drop(&mut self) {
         for (name, mut file) in self.0.drain(..) {
-            // In this order: whoever waits for the lock finds the byte, and makes a new one.
+            // Unlink first: a waiter then sees the byte and creates a new lock file.
             let _ = fs::remove_file(name);
             let _ = file.write_all(b"d");
         }
     }
 }
 
-/// A file for each path, and some.
-fn make_room() {
+/// Raises the open file limit, because each path needs a descriptor.
+fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
 }
@@ -91,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_that_is_being_built_is_waited_for_and_then_named_and_the_others_are_free_again() {
+    fn lock_timeout_names_path_and_releases_other_locks() {
         let dir = tempfile::tempdir().unwrap();
         let paths = ["a", "b", "c"].map(|name| dir.path().join(name));
         let paths = || paths.iter().map(PathBuf::as_path);
@@ -104,12 +103,12 @@ mod tests {
         let error = Locks::take_all(paths(), wait).unwrap_err();
         assert!(error.to_string().contains(&format!("{}/b is locked", dir.path().display())), "{error}");
         assert_eq!(tries, 0);
-        assert!(!dir.path().join("a.lock").exists(), "it keeps what it has taken");
+        assert!(!dir.path().join("a.lock").exists(), "a lock was not released");
         let mut built = Some(built);
         let wait = || {
             drop(built.take());
             true
         };
-        assert_eq!(Locks::take_all(paths(), wait).unwrap().0.len(), 3, "one that becomes free is taken");
+        assert_eq!(Locks::take_all(paths(), wait).unwrap().0.len(), 3, "a released lock is acquired");
     }
 }

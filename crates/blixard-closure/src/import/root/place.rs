@@ -1,7 +1,6 @@
-//! The paths that are missing, and the trees that are made for them in the store's folder.
+//! Unpacks missing paths into the store directory.
 //!
-//! Owns: the folder, the names of unfinished trees, and what is in place. Refuses to know: Nix's
-//! database.
+//! Tracks unfinished trees and the paths that are in place. Out of scope: Nix's database.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,30 +17,29 @@ use super::leftover;
 use crate::nar::parse::Piece;
 use crate::nar::unpack::{UnpackError, Unpacker};
 
-/// The store.
 pub(super) const STORE: &str = "/nix/store";
 
-/// What came of an order.
+/// The result of handling one frame.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Landing {
-    /// Nothing to say yet.
-    GoesOn,
+    /// Nothing to report yet.
+    InProgress,
     /// The path is in place.
     Landed(u32),
-    /// What came was something else.
+    /// The received tree was invalid.
     Refused(u32, String),
 }
 
-/// Why no order is taken any more.
+/// An error that aborts the import.
 #[derive(Debug)]
-pub(super) enum Trouble {
-    /// It cannot come now.
+pub(super) enum PlaceError {
+    /// The frame is invalid in the current state.
     Order(&'static str),
-    /// The store's folder cannot be written.
+    /// Writing to the store directory failed.
     Write(io::Error),
 }
 
-/// The missing paths.
+/// The state of the paths that are being imported.
 #[derive(Debug)]
 pub(super) struct Places<'a> {
     store: &'a OwnedFd,
@@ -52,9 +50,9 @@ pub(super) struct Places<'a> {
 
 #[derive(Debug)]
 enum Lane<'a> {
-    /// A tree is being made.
+    /// A tree is being unpacked.
     Making { path: u32, record: &'a PathRecord, unpacker: Box<Unpacker<'a>> },
-    /// What comes is of no use: it has landed, or was refused.
+    /// The data is discarded, because the path is already in place or was rejected.
     Skipping { path: u32, landed: bool },
 }
 
@@ -63,13 +61,13 @@ impl<'a> Places<'a> {
         Self { store, missing, landed: BTreeMap::new(), lanes: BTreeMap::new() }
     }
 
-    /// The places of the paths that have not landed.
+    /// Returns the manifest indices of the paths that are still missing.
     pub(super) fn open(&self) -> impl Iterator<Item = u32> {
         self.missing.keys().copied()
     }
 
-    /// Takes over what an import that was killed, or a crashed build, has left under a path's own name,
-    /// if it is what it should be; everything else in the way is removed.
+    /// Reuses valid trees that a killed import or a crashed build left under a path's final name, and removes invalid
+    /// ones.
     pub(super) fn take_leftovers(&mut self) -> io::Result<()> {
         let records: Vec<_> = self.missing.iter().map(|(&path, &record)| (path, record)).collect();
         for (path, record) in records {
@@ -77,7 +75,7 @@ impl<'a> Places<'a> {
             if fs::symlink_metadata(at).is_err() {
                 continue;
             }
-            if leftover::is_whole(at, record) {
+            if leftover::is_reusable(at, record) {
                 self.missing.remove(&path);
                 self.landed.insert(path, record);
             } else {
@@ -87,43 +85,43 @@ impl<'a> Places<'a> {
         Ok(())
     }
 
-    pub(super) fn begin(&mut self, lane: u8, path: u32) -> Result<Landing, Trouble> {
+    pub(super) fn begin(&mut self, lane: u8, path: u32) -> Result<Landing, PlaceError> {
         if self.lanes.contains_key(&lane) {
-            return Err(Trouble::Order("a path within a path"));
+            return Err(PlaceError::Order("a path began before the previous one ended"));
         }
         let made = match self.missing.get(&path) {
             Some(&record) => {
-                remove(&unfinished(lane, record)).map_err(Trouble::Write)?;
+                remove(&unfinished(lane, record)).map_err(PlaceError::Write)?;
                 let unpacker =
                     Box::new(Unpacker::new(self.store, &unfinished_name(lane, record), record.nar_size));
                 Lane::Making { path, record, unpacker }
             }
-            // It came from another peer meanwhile.
+            // Another peer has delivered it in the meantime.
             None if self.landed.contains_key(&path) => Lane::Skipping { path, landed: true },
-            None => return Err(Trouble::Order("a path that is not missing")),
+            None => return Err(PlaceError::Order("received a path that is not missing")),
         };
         self.lanes.insert(lane, made);
-        Ok(Landing::GoesOn)
+        Ok(Landing::InProgress)
     }
 
-    pub(super) fn piece(&mut self, lane: u8, piece: Piece<'_>) -> Result<Landing, Trouble> {
-        let state = self.lanes.get_mut(&lane).ok_or(Trouble::Order("a piece of no path"))?;
-        let Lane::Making { path, record, unpacker } = state else { return Ok(Landing::GoesOn) };
+    pub(super) fn piece(&mut self, lane: u8, piece: Piece<'_>) -> Result<Landing, PlaceError> {
+        let state = self.lanes.get_mut(&lane).ok_or(PlaceError::Order("received data outside a path"))?;
+        let Lane::Making { path, record, unpacker } = state else { return Ok(Landing::InProgress) };
         match unpacker.take(piece) {
-            Ok(()) => Ok(Landing::GoesOn),
-            Err(UnpackError::Write(cause)) => Err(Trouble::Write(cause)),
+            Ok(()) => Ok(Landing::InProgress),
+            Err(UnpackError::Write(cause)) => Err(PlaceError::Write(cause)),
             Err(UnpackError::Bad(reason)) => {
                 let (path, unfinished) = (*path, unfinished(lane, record));
                 self.lanes.insert(lane, Lane::Skipping { path, landed: false });
-                remove(&unfinished).map_err(Trouble::Write)?;
+                remove(&unfinished).map_err(PlaceError::Write)?;
                 Ok(Landing::Refused(path, reason))
             }
         }
     }
 
-    pub(super) fn end(&mut self, lane: u8) -> Result<Landing, Trouble> {
-        match self.lanes.remove(&lane).ok_or(Trouble::Order("the end of no path"))? {
-            Lane::Skipping { landed: false, .. } => Ok(Landing::GoesOn),
+    pub(super) fn end(&mut self, lane: u8) -> Result<Landing, PlaceError> {
+        match self.lanes.remove(&lane).ok_or(PlaceError::Order("a path ended that never began"))? {
+            Lane::Skipping { landed: false, .. } => Ok(Landing::InProgress),
             Lane::Skipping { path, landed: true } => Ok(Landing::Landed(path)),
             Lane::Making { path, record, unpacker } => self.land(lane, path, record, *unpacker),
         }
@@ -135,52 +133,52 @@ impl<'a> Places<'a> {
         path: u32,
         record: &'a PathRecord,
         unpacker: Unpacker<'a>,
-    ) -> Result<Landing, Trouble> {
+    ) -> Result<Landing, PlaceError> {
         let unfinished = unfinished(lane, record);
         let reason = match unpacker.finish() {
             Ok(made) if made == (record.nar_hash, record.nar_size) => None,
             Ok((hash, size)) => Some(format!(
-                "{} has {size} bytes with the hash {hash}, its record says {} with {}",
+                "{} has {size} bytes and hash {hash}; expected {} bytes and hash {}",
                 record.path, record.nar_size, record.nar_hash
             )),
             Err(UnpackError::Bad(reason)) => Some(reason),
             Err(UnpackError::Write(cause)) => {
                 let _ = remove(&unfinished);
-                return Err(Trouble::Write(cause));
+                return Err(PlaceError::Write(cause));
             }
         };
         if let Some(reason) = reason {
-            remove(&unfinished).map_err(Trouble::Write)?;
+            remove(&unfinished).map_err(PlaceError::Write)?;
             return Ok(Landing::Refused(path, reason));
         }
         if self.landed.contains_key(&path) {
-            remove(&unfinished).map_err(Trouble::Write)?;
+            remove(&unfinished).map_err(PlaceError::Write)?;
         } else {
-            fs::rename(unfinished, record.path.as_path()).map_err(Trouble::Write)?;
+            fs::rename(unfinished, record.path.as_path()).map_err(PlaceError::Write)?;
             self.missing.remove(&path);
             self.landed.insert(path, record);
         }
         Ok(Landing::Landed(path))
     }
 
-    pub(super) fn abort(&mut self, lane: u8) -> Result<Landing, Trouble> {
+    pub(super) fn abort(&mut self, lane: u8) -> Result<Landing, PlaceError> {
         if let Some(Lane::Making { record, .. }) = self.lanes.remove(&lane) {
-            remove(&unfinished(lane, record)).map_err(Trouble::Write)?;
+            remove(&unfinished(lane, record)).map_err(PlaceError::Write)?;
         }
-        Ok(Landing::GoesOn)
+        Ok(Landing::InProgress)
     }
 
-    /// Has all that was written into the store on its disk.
+    /// Syncs the store's file system.
     pub(super) fn sync(&self) -> io::Result<()> {
         Ok(rustix::fs::syncfs(self.store)?)
     }
 
-    /// The records of what has landed and is not registered yet.
+    /// Returns the records of the paths that are in place but not yet registered.
     pub(super) fn take_landed(&mut self) -> Vec<&'a PathRecord> {
         self.landed.values().copied().collect()
     }
 
-    /// Removes unfinished trees. What has landed stays: the next import takes it over.
+    /// Removes unfinished trees. Complete ones stay for the next import to reuse.
     pub(super) fn clean_up(&mut self) {
         for (lane, state) in std::mem::take(&mut self.lanes) {
             if let Lane::Making { record, .. } = state {
@@ -190,7 +188,7 @@ impl<'a> Places<'a> {
     }
 }
 
-/// The hash part is the path's own, so that a collection keeps it for as long as it keeps the path.
+/// The name starts with the path's hash part, so the path's temporary root also protects the unfinished tree.
 fn unfinished_name(lane: u8, record: &PathRecord) -> String {
     format!("{}.tmp-{lane}", record.path.basename())
 }
@@ -199,7 +197,7 @@ fn unfinished(lane: u8, record: &PathRecord) -> PathBuf {
     Path::new(STORE).join(unfinished_name(lane, record))
 }
 
-/// Removes whatever is there; following no link.
+/// Removes `path` if it exists, without following symlinks.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
@@ -212,13 +210,13 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Mounts of this process are nobody else's from here on.
+/// Stops this process's mounts from propagating to other mount namespaces.
 pub(super) fn keep_mounts_private() -> io::Result<()> {
     let flags = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     Ok(rustix::mount::mount_change("/", flags)?)
 }
 
-/// The store's folder, writable for this process whatever it is for others (NixOS mounts it read-only).
+/// Opens the store directory and, if needed, remounts it writable for this process. NixOS mounts it read-only.
 pub(super) fn open_store() -> io::Result<OwnedFd> {
     if rustix::fs::statvfs(STORE)?.f_flag.contains(StatVfsMountFlags::RDONLY) {
         rustix::mount::mount_bind(STORE, STORE)?;

@@ -1,4 +1,4 @@
-//! Nix's database, by `nix-store`: what is valid, and making paths valid.
+//! Queries and updates Nix's database through `nix-store`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 
 use blixard_types::{PathRecord, Sha256Hash, StorePath};
 
-/// Paths on one command line: far below what the kernel takes.
+/// Paths per command line, far below the kernel's limit.
 const BATCH: usize = 1000;
 
-/// A program of Nix, on the local store whatever the environment says.
+/// Returns a Nix command that uses the local store regardless of `NIX_REMOTE`.
 #[allow(clippy::disallowed_methods, reason = "the importer is the adapter around these processes")]
 pub(super) fn nix(program: &Path) -> Command {
     let mut command = Command::new(program);
@@ -19,7 +19,7 @@ pub(super) fn nix(program: &Path) -> Command {
     command
 }
 
-/// Those of the paths that are not valid, in their order.
+/// Returns the paths that are not valid, in input order.
 pub(super) fn missing<'a>(nix_store: &Path, paths: &[&'a StorePath]) -> io::Result<Vec<&'a StorePath>> {
     let mut invalid = BTreeSet::new();
     for batch in paths.chunks(BATCH) {
@@ -49,7 +49,7 @@ pub(super) fn load(nix_store: &Path, records: &[&PathRecord]) -> io::Result<()> 
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("nix-store --load-db: {status}"))) }
 }
 
-/// What `--load-db` reads: the form of `--dump-db`, without derivers.
+/// Formats the input of `--load-db`: the `--dump-db` format, without derivers.
 fn text(records: &[&PathRecord]) -> String {
     let mut text = String::new();
     for PathRecord { path, nar_hash, nar_size, references } in records {
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_are_written_as_load_db_reads_them() {
+    fn records_use_load_db_format() {
         let path: StorePath = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-a".parse().unwrap();
         let record = PathRecord {
             path: path.clone(),

@@ -1,8 +1,7 @@
-//! Temporary roots: paths that no collection removes for as long as a child of ours lives.
+//! Temporary GC roots, held for the lifetime of a `nix-daemon --stdio` child process.
 //!
-//! Owns: `nix-daemon --stdio`, and the little of its protocol that is needed. Source: the worker protocol
-//! (`src/libstore/worker-protocol.hh`, `daemon.cc`). Versions 1.32 to 1.35 are supported: Nix 2.4 has 1.32, and
-//! Lix 2.94 refuses clients below 1.35.
+//! Implements the required subset of the worker protocol (`src/libstore/worker-protocol.hh`, `daemon.cc`). Versions
+//! 1.32 to 1.35 are supported: Nix 2.4 has 1.32, and Lix 2.94 refuses clients below 1.35.
 
 use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
@@ -21,15 +20,15 @@ const SENDS_RELEASE: u64 = 0x121;
 /// From this version on, it also sends whether it trusts the client.
 const SENDS_TRUST: u64 = 0x123;
 const ADD_TEMP_ROOT: u64 = 11;
-/// What an answer consists of: messages, of which this one is the last.
+/// A reply starts with log messages. This marker ends them.
 const LAST: u64 = 0x616c_7473;
 const NEXT: u64 = 0x6f6c_6d67;
-/// Questions that are asked before answers are read: fewer than fill a pipe.
+/// Requests sent before their replies are read. Small enough not to fill a pipe.
 const BATCH: usize = 256;
-/// Longest text that is read from the daemon.
+/// Maximum length of a string from the daemon.
 const TEXT_MAX: u64 = 1 << 20;
 
-/// A child that holds temporary roots; it ends when this is dropped.
+/// A child process that holds temporary roots and exits on drop.
 #[derive(Debug)]
 pub(super) struct TempRoots {
     child: Child,
@@ -47,7 +46,7 @@ impl TempRoots {
         Ok(roots)
     }
 
-    /// From here on no collection removes these paths, whether they are there or not.
+    /// Protects the paths from garbage collection, whether or not they exist yet.
     pub(super) fn add(&mut self, paths: &[&StorePath]) -> io::Result<()> {
         self.connection.as_mut().ok_or(io::ErrorKind::BrokenPipe)?.add_temp_roots(paths)
     }
@@ -64,7 +63,7 @@ impl<R: Read, W: Write> Connection<R, W> {
     fn handshake(&mut self) -> io::Result<()> {
         self.send(&[HELLO])?;
         if self.number()? != HELLO_BACK {
-            return Err(unexpected("it is no nix-daemon"));
+            return Err(unexpected("unexpected handshake from nix-daemon"));
         }
         let theirs = self.number()?;
         let (major, minor) = (theirs >> 8, theirs & 0xff);
@@ -74,7 +73,7 @@ impl<R: Read, W: Write> Connection<R, W> {
             return Err(unexpected(&reason));
         }
         let version = theirs.min(NEWEST_VERSION);
-        // No processor to be pinned to, no space to be kept.
+        // No CPU affinity and no reserved space.
         self.send(&[version, 0, 0])?;
         if version >= SENDS_RELEASE {
             self.text()?;
@@ -99,7 +98,7 @@ impl<R: Read, W: Write> Connection<R, W> {
             for _ in batch {
                 self.messages()?;
                 if self.number()? != 1 {
-                    return Err(unexpected("a path was not protected"));
+                    return Err(unexpected("nix-daemon did not add a temporary root"));
                 }
             }
         }
@@ -111,7 +110,7 @@ impl<R: Read, W: Write> Connection<R, W> {
             match self.number()? {
                 LAST => return Ok(()),
                 NEXT => drop(self.text()?),
-                _ => return Err(unexpected("it reports a failure")),
+                _ => return Err(unexpected("nix-daemon reported an error")),
             }
         }
     }
@@ -135,7 +134,7 @@ impl<R: Read, W: Write> Connection<R, W> {
     fn text(&mut self) -> io::Result<Vec<u8>> {
         let length = self.number()?;
         if length > TEXT_MAX {
-            return Err(unexpected("a text without end"));
+            return Err(unexpected("nix-daemon sent an oversized string"));
         }
         let mut text = vec![0; usize::try_from(length).unwrap_or_default().next_multiple_of(8)];
         self.from.read_exact(&mut text)?;
@@ -183,7 +182,7 @@ mod tests {
 
     /// Source of the replies: `processConnection` in `lix/libstore/daemon.cc`.
     #[test]
-    fn lix_gets_the_only_version_that_it_accepts() {
+    fn lix_gets_its_only_accepted_version() {
         let details = [release("2.95.3"), numbers(&[1])].concat();
         assert_eq!(announced_version(0x123, &details).unwrap(), 0x123);
     }
