@@ -1,7 +1,7 @@
 //! Serves closures to other nodes.
 //!
-//! Owns: manifests and NARs as messages, how many are served at once and how fast. Refuses to know: who
-//! asks (whoever composes the server lets peers in and nobody else) and what may be served; core says so.
+//! Streams manifests and NARs within concurrency and rate limits. The enclosing server authenticates peers, and the
+//! core crate decides what may be served.
 
 mod packer;
 
@@ -26,18 +26,18 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use crate::limits::ServeLimits;
 use packer::{Packer, Work};
 
-/// Manifests kept: a host asks for one and then for its paths.
+/// Number of cached manifests. A host requests a manifest first and its paths afterwards.
 const MANIFESTS_KEPT: usize = 16;
-/// Messages that may wait for the network: with their chunks, 1 MiB for each caller.
+/// Messages queued for the network: 1 MiB of chunks per caller.
 const PARTS_QUEUED: usize = 4;
 
-/// Says which node a request is from, by what whoever let it in has put beside it.
+/// Returns the calling node from the request extensions that authentication has set.
 pub type Caller = fn(&Extensions) -> Option<NodeId>;
 
-/// Manifests by their digests, the newest first.
+/// Manifests by digest, newest first.
 type Manifests = VecDeque<(Sha256Hash, Arc<Manifest>)>;
 
-/// Serves the closures that this node's roots keep.
+/// Serves the closures that have a GC root on this node.
 #[derive(Clone)]
 pub struct ClosureServer {
     store: Arc<dyn NixStore>,
@@ -46,13 +46,12 @@ pub struct ClosureServer {
     caller: Caller,
     limits: ServeLimits,
     uploads: Arc<Semaphore>,
-    /// Those to each node; as many as the cluster has.
+    /// Upload slots per node. Bounded by the size of the cluster.
     of_nodes: Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>,
     pace: Option<Arc<Mutex<Pace>>>,
 }
 
 impl ClosureServer {
-    /// A server of this store.
     #[must_use]
     pub fn new(store: Arc<dyn NixStore>, clock: Arc<dyn Clock>, limits: ServeLimits, caller: Caller) -> Self {
         Self {
@@ -67,26 +66,25 @@ impl ClosureServer {
         }
     }
 
-    /// The gRPC service.
     #[must_use]
     pub fn service(self) -> ClosureServiceServer<Self> {
         ClosureServiceServer::new(self)
     }
 
-    /// The manifest of a closure that may be served.
+    /// Returns the closure's manifest, if the closure may be served.
     async fn manifest_of(&self, closure: &ClosureRef) -> Result<Arc<Manifest>, Status> {
         let roots =
             self.store.roots().await.map_err(|error| Status::unavailable(blixard_types::chain(&error)))?;
         if !may_serve(&roots, &closure.root) {
-            return Err(Status::not_found(format!("no root keeps {} here", closure.root)));
+            return Err(Status::not_found(format!("{} has no GC root on this node", closure.root)));
         }
-        if let Some(manifest) = self.remembered(closure.closure_digest) {
+        if let Some(manifest) = self.cached_manifest(closure.closure_digest) {
             return Ok(manifest);
         }
         let listed = self.store.closure(closure.root.clone()).await;
         let manifest = Arc::new(listed.map_err(|error| Status::unavailable(blixard_types::chain(&error)))?);
         if manifest.digest() != closure.closure_digest {
-            return Err(Status::not_found(format!("the closure of {} is another here", closure.root)));
+            return Err(Status::not_found(format!("the closure of {} has a different digest on this node", closure.root)));
         }
         let mut kept = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
         kept.push_front((closure.closure_digest, Arc::clone(&manifest)));
@@ -94,14 +92,14 @@ impl ClosureServer {
         Ok(manifest)
     }
 
-    fn remembered(&self, digest: Sha256Hash) -> Option<Arc<Manifest>> {
+    fn cached_manifest(&self, digest: Sha256Hash) -> Option<Arc<Manifest>> {
         let kept = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
         kept.iter().find(|(of, _)| *of == digest).map(|(_, manifest)| Arc::clone(manifest))
     }
 
-    /// Waits until this caller may be served; nobody takes the turns of others by calling often.
-    async fn turn(&self, caller: Option<NodeId>) -> Result<Turn, Status> {
-        let over = |_| Status::unavailable("this node serves no longer");
+    /// Waits for an upload slot. The per-node slot is taken first, so that one node cannot starve others.
+    async fn turn(&self, caller: Option<NodeId>) -> Result<UploadSlot, Status> {
+        let over = |_| Status::unavailable("this node is shutting down");
         let own = caller.map(|node| {
             let mut nodes = self.of_nodes.lock().unwrap_or_else(PoisonError::into_inner);
             let room = || Arc::new(Semaphore::new(self.limits.uploads_per_node.max(1)));
@@ -111,28 +109,28 @@ impl ClosureServer {
             Some(own) => Some(own.acquire_owned().await.map_err(over)?),
             None => None,
         };
-        Ok(Turn { _own: own, _all: Arc::clone(&self.uploads).acquire_owned().await.map_err(over)? })
+        Ok(UploadSlot { _own: own, _all: Arc::clone(&self.uploads).acquire_owned().await.map_err(over)? })
     }
 
     async fn opened(&self, requests: &mut Streaming<FetchRequest>) -> Result<Arc<Manifest>, Status> {
         let first =
-            requests.next().await.ok_or_else(|| Status::invalid_argument("nothing is asked for"))??;
+            requests.next().await.ok_or_else(|| Status::invalid_argument("empty request stream"))??;
         match first.request {
             Some(fetch_request::Request::Closure(closure)) => {
                 self.manifest_of(&closure_from(Some(closure))?).await
             }
-            _ => Err(Status::invalid_argument("the first message must say which closure")),
+            _ => Err(Status::invalid_argument("the first message must specify the closure")),
         }
     }
 }
 
-/// The right to be sent NARs now.
-struct Turn {
+/// A held upload slot.
+struct UploadSlot {
     _own: Option<OwnedSemaphorePermit>,
     _all: OwnedSemaphorePermit,
 }
 
-/// NARs on their way to a caller; what makes them ends when this is dropped.
+/// The stream of NARs to one caller. Dropping it stops the packer.
 pub struct Parts {
     parts: mpsc::Receiver<Result<NarPart, Status>>,
     _work: JoinSet<()>,
@@ -177,17 +175,17 @@ impl ClosureService for ClosureServer {
             let _serving = turn;
             packer.run(wanted);
         });
-        work.spawn(pass_on(requests, wants));
+        work.spawn(forward_requests(requests, wants));
         Ok(Response::new(Parts { parts, _work: work }))
     }
 }
 
-/// Wants, in their order; anything else ends the stream with an error.
-async fn pass_on(mut requests: Streaming<FetchRequest>, wants: mpsc::Sender<Work>) {
+/// Forwards path requests in order. Any other message ends the stream with an error.
+async fn forward_requests(mut requests: Streaming<FetchRequest>, wants: mpsc::Sender<Work>) {
     while let Some(request) = requests.next().await {
         let work = match request.map(|request| request.request) {
             Ok(Some(fetch_request::Request::Want(path))) => Work::Pack(path),
-            Ok(_) => Work::Fail(Status::invalid_argument("expected the place of a path")),
+            Ok(_) => Work::Fail(Status::invalid_argument("expected a path index")),
             Err(_) => return,
         };
         if wants.send(work).await.is_err() {

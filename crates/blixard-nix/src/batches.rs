@@ -1,15 +1,13 @@
-//! Splits long argument lists, so that no command line outgrows the kernel's limit.
-//!
-//! Owns: the budget. Refuses to know: what the arguments are.
+//! Splits long argument lists, so that no command line exceeds the kernel's limit.
 
 /// Bytes of arguments for one process. Linux allows 2 MiB for arguments and environment together when
 /// the stack limit is the usual 8 MiB, and 128 KiB for one argument.
 pub(crate) const ARGUMENT_BUDGET: usize = 96 * 1024;
 
-/// What the kernel counts for an argument besides its bytes: the pointer and the NUL.
+/// Bytes that the kernel counts per argument in addition to its text: the pointer and the NUL.
 const ARGUMENT_OVERHEAD: usize = 9;
 
-/// Consecutive runs of `items`, each within the budget, or a single item that is over it by itself.
+/// Splits `items` into consecutive batches within the budget. An oversized item gets its own batch.
 pub(crate) fn batches<T>(items: &[T], text: impl Fn(&T) -> &str) -> Vec<&[T]> {
     let mut runs = Vec::new();
     let mut rest = items;
@@ -38,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_item_is_in_one_batch_and_in_its_place() {
+    fn batches_preserve_items_and_order() {
         let items: Vec<String> = (0..10_000).map(|n| format!("/nix/store/{n:060}")).collect();
         let runs = batches(&items, String::as_str);
         assert!(runs.len() > 1);
@@ -50,14 +48,14 @@ mod tests {
     }
 
     #[test]
-    fn an_item_over_the_budget_goes_alone() {
+    fn oversized_item_gets_its_own_batch() {
         let huge = "x".repeat(ARGUMENT_BUDGET + 1);
         let items = ["a", huge.as_str(), "b"];
         assert_eq!(batches(&items, |item| item), [&["a"][..], &[huge.as_str()], &["b"]]);
     }
 
     #[test]
-    fn of_nothing_there_are_no_batches() {
+    fn empty_input_has_no_batches() {
         assert!(batches::<&str>(&[], |item| item).is_empty());
     }
 }

@@ -1,6 +1,4 @@
-//! Builds derivations.
-//!
-//! Owns: the process that builds, and which of its errors is told. Refuses to know: what is built.
+//! Builds derivations, and selects the error to report when a build fails.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,34 +11,35 @@ use blixard_types::{STORE_DIR, StorePath};
 use crate::batches::batches;
 use crate::caches::Caches;
 use crate::cli::BuildLimits;
-use crate::command::{Cell, NixCommand};
+use crate::command::{SandboxProfile, NixCommand};
 use crate::internal_json::{Fault, Interpreter};
 use crate::query::StoreQueries;
 use crate::upload_spool::SpaceOf;
 
-/// Where the words that tell what failed end, and lists begin that are told otherwise.
+/// Headings that end the summary of a build error. The lists below them are reported separately.
 const LISTS: [&str; 2] = ["Output paths:", "Last "];
 
-/// Pause between two looks at the disk. A fast one takes half a gigabyte in that time, and the reserve is larger.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Interval between free space checks. A fast disk writes about 500 MB in that time, which is less than the reserve.
+const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// `strerror(ENOSPC)`, in glibc and in musl. Nix removes what a failed builder wrote, so a look at the disk comes too late.
+/// `strerror(ENOSPC)` in glibc and musl. Nix removes a failed builder's files, so checking the disk afterwards is too
+/// late.
 const NO_SPACE: &str = "No space left on device";
-/// Lines at the end of a log that tell what a builder died of; `make` adds one for each of its levels.
+/// Number of final log lines searched for the cause of a failure. `make` adds one per recursion level.
 const STDERR_TAIL: usize = 5;
 
-/// The confined client that asks nix-daemon to build, and what it asks for.
+/// The sandboxed Nix client that requests builds from nix-daemon, and its settings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Client<'a> {
     pub(crate) nix: &'a Path,
-    pub(crate) cell: &'a Cell,
+    pub(crate) cell: &'a SandboxProfile,
     pub(crate) limits: &'a BuildLimits,
     pub(crate) caches: &'a Caches,
-    /// How large the file system of a folder is.
+    /// Measures the file system that contains a directory.
     pub(crate) space: SpaceOf,
 }
 
-/// Builds all outputs of these derivations. What one failure does not prevent is built all the same.
+/// Builds all outputs of the derivations. After a failure, independent derivations are still built.
 pub(crate) async fn build(
     client: Client<'_>,
     queries: StoreQueries<'_>,
@@ -77,13 +76,13 @@ async fn build_batch(
         .args(drvs.iter().map(|drv| format!("{drv}^*")));
     let mut said = Interpreter::default();
     let running = command.run_sandboxed(client.cell, |line| {
-        if let Some(told) = said.line(line) {
-            progress(told);
+        if let Some(reported) = said.line(line) {
+            progress(reported);
         }
     });
     let finished = tokio::select! {
         finished = running => finished.map_err(command_error)?,
-        // With its client nix-daemon ends the build, and removes what there is of it.
+        // When the client exits, nix-daemon cancels the build and removes its files.
         left = disk_runs_out(client.space) => return Err(BuildError::DiskFull { mib: left.free >> 20 }),
     };
     if !finished.status.success() {
@@ -94,20 +93,21 @@ async fn build_batch(
     check_outputs(queries, &command, drvs).await
 }
 
-/// Nix holds builders to no size, and servers and guests write to the same disk.
+/// Resolves when the store's disk is almost full. Nix does not limit a build's size, and servers and guests share the
+/// disk.
 pub(crate) async fn disk_runs_out(space: SpaceOf) -> Space {
     loop {
-        // What cannot be measured stops no build.
+        // A failed measurement does not stop the build.
         if let Ok(space) = space(Path::new(STORE_DIR))
             && space.runs_out()
         {
             return space;
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(DISK_CHECK_INTERVAL).await;
     }
 }
 
-/// Those of Nix's settings that a client which nix-daemon does not trust may choose.
+/// Returns the limits as Nix options, using only those that nix-daemon accepts from untrusted clients.
 pub(crate) fn settings(limits: &BuildLimits) -> Vec<String> {
     let mut settings = vec![
         "--timeout".to_owned(),
@@ -121,7 +121,7 @@ pub(crate) fn settings(limits: &BuildLimits) -> Vec<String> {
     settings
 }
 
-/// What the client prints are the builders' logs.
+/// The client's output consists of the build logs, so its output limit is the log limit.
 fn command_error(error: NixCommandError) -> BuildError {
     match error {
         NixCommandError::Limit { limit: LimitReached::Output(limit), .. } => {
@@ -131,7 +131,7 @@ fn command_error(error: NixCommandError) -> BuildError {
     }
 }
 
-/// Success is what the store says it is.
+/// Verifies that the outputs are in the store.
 async fn check_outputs(
     queries: StoreQueries<'_>,
     command: &NixCommand,
@@ -140,18 +140,18 @@ async fn check_outputs(
     let outputs = queries.outputs(drvs).await?;
     match queries.missing(outputs).await?.first() {
         Some(path) => {
-            let reason = format!("it succeeded, but {path} is not in the store");
+            let reason = format!("exit status 0, but {path} is not in the store");
             Err(command.unexpected(reason).into())
         }
         None => Ok(()),
     }
 }
 
-/// The first error that speaks of a derivation: with `--keep-going`, those that need it come later.
+/// Returns the first error that names a derivation. With `--keep-going`, the errors of its dependents follow it.
 fn failure(said: &Interpreter) -> Option<BuildError> {
     said.faults().iter().find_map(|fault| {
-        // "building of '…' timed out after 5 seconds", "… of silence"; in Nix 2.34 only the middle of that. What a builder
-        // has printed comes below, and may have such words, too.
+        // Matches "building of '…' timed out after 5 seconds" and "… of silence"; Nix 2.34 prints only the middle part.
+        // Only the summary is searched, because the builder's log may contain the same words.
         if words(fault).lines().any(|line| line.contains("timed out after ") && line.contains(" seconds")) {
             let drv = fault.drv.as_ref().map(ToString::to_string);
             return Some(BuildError::TimeLimit { drv, message: words(fault) });
@@ -167,8 +167,8 @@ fn failure(said: &Interpreter) -> Option<BuildError> {
 }
 
 fn words(fault: &Fault) -> String {
-    let told = |line: &&str| !LISTS.iter().any(|list| line.starts_with(list));
-    let lines: Vec<&str> = fault.message.lines().take_while(told).collect();
+    let reported = |line: &&str| !LISTS.iter().any(|list| line.starts_with(list));
+    let lines: Vec<&str> = fault.message.lines().take_while(reported).collect();
     lines.join("\n")
 }
 

@@ -1,7 +1,7 @@
 //! The machine's binary cache settings.
 //!
 //! A Nix client that finds no network interface turns substitution off, also for the builds that it requests from
-//! nix-daemon. Confined clients have no network, so they are given the machine's value of `substitute` explicitly.
+//! nix-daemon. Sandboxed clients have no network, so they are given the machine's value of `substitute` explicitly.
 
 use std::path::Path;
 
@@ -51,7 +51,7 @@ impl Caches {
         Some(Self { substitute: substitute.value, substituters: substituters.value })
     }
 
-    /// Arguments for a confined Nix client.
+    /// Arguments for a sandboxed Nix client.
     pub(crate) fn arguments(&self) -> [&'static str; 3] {
         ["--option", "substitute", if self.substitute { "true" } else { "false" }]
     }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_confined_client_gets_the_machines_value() {
+    fn sandboxed_client_inherits_substitute_setting() {
         assert_eq!(caches(true).arguments(), ["--option", "substitute", "true"]);
         assert_eq!(caches(false).arguments(), ["--option", "substitute", "false"]);
     }

@@ -1,7 +1,4 @@
-//! The ports, by the Nix command line.
-//!
-//! Owns: the programs and the folder that are used. Refuses to know: everything else; each method is
-//! one call of the module that does it.
+//! Implements the Nix ports with the Nix command line. Each method delegates to another module of this crate.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -18,7 +15,7 @@ use blixard_types::{Manifest, Sha256Hash, StorePath};
 
 use crate::build::Client;
 use crate::caches::Caches;
-use crate::command::{Cell, STDOUT_MAX};
+use crate::command::{SandboxProfile, STDOUT_MAX};
 use crate::evaluate::{Evaluation, FlakeCall};
 use crate::inputs::Fetcher;
 use crate::query::StoreQueries;
@@ -26,70 +23,64 @@ use crate::roots::RootsDir;
 use crate::upload_spool::{SpoolRoot, space};
 use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
 
-/// Where our roots are unless said otherwise: below the collector's own folder, so that links in it
-/// are roots without being registered.
+/// Default directory for GC roots. Symlinks below `gcroots` are roots without being registered.
 pub const DEFAULT_ROOTS: &str = "/nix/var/nix/gcroots/blixard";
 
-/// Where sources are kept while they are sent, unless said otherwise.
+/// Default directory for uploads in progress.
 const DEFAULT_UPLOADS: &str = "/var/lib/blixard/uploads";
 
-/// What a [`NixCli`] uses.
+/// Options for [`NixCli`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NixCliOptions {
-    /// The program `nix`, looked up in `PATH` if it has no slash.
+    /// Path of `nix`. Looked up in `PATH` if it has no slash.
     pub nix: PathBuf,
-    /// The program `nix-store`, likewise.
+    /// Path of `nix-store`, resolved in the same way.
     pub nix_store: PathBuf,
-    /// The folder of our garbage collector roots, below `gcroots` of Nix's state.
+    /// Directory for GC roots. Must be below Nix's `gcroots`.
     pub roots: PathBuf,
-    /// Where sources that callers send are kept until they are whole. The daemon's alone.
+    /// Directory for uploads in progress, private to the daemon.
     pub uploads: PathBuf,
-    /// Settings of Nix for fetching inputs, where tokens are; its user need not be able to read them.
+    /// Nix configuration for fetching inputs, for example access tokens. The sandbox user does not need read access.
     pub fetch_conf: Option<PathBuf>,
-    /// What sources may take.
     pub sources: SourceLimits,
-    /// What an evaluation may take.
     pub evaluation: EvaluationLimits,
-    /// What builds may take.
     pub builds: BuildLimits,
 }
 
-/// What the sources of a flake may take.
+/// Limits for a flake's sources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceLimits {
-    /// The size of one that a caller sends, in bytes.
+    /// Maximum size of an uploaded source, in bytes.
     pub upload_max: u64,
     /// Time to fetch the inputs of one flake, in seconds.
     pub fetch_s: u64,
 }
 
-/// What one evaluation may take.
+/// Limits for one evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EvaluationLimits {
-    /// Time, in seconds.
+    /// Timeout, in seconds.
     pub time_s: u64,
     /// Memory, in bytes.
     pub memory_max: u64,
-    /// What it prints, in bytes: its result, and its messages.
+    /// Maximum bytes of the result, and of the messages.
     pub output_max: u64,
-    /// Whether it may build a derivation and read the output.
     pub allow_import_from_derivation: bool,
-    /// Whether it has a network.
     pub allow_network: bool,
 }
 
-/// What the builds of one deployment may take. Memory is a matter of nix-daemon's own unit.
+/// Limits for the builds of one deployment. Memory is limited by nix-daemon's own unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuildLimits {
-    /// Time of one derivation, in seconds; 0 for ever.
+    /// Timeout per derivation, in seconds; 0 disables it.
     pub timeout_s: u64,
-    /// Silence of one derivation, in seconds; 0 for ever.
+    /// Maximum time without output per derivation, in seconds; 0 disables it.
     pub max_silent_s: u64,
-    /// The logs of all derivations together, in bytes.
+    /// Maximum total size of the build logs, in bytes.
     pub log_max: u64,
-    /// Derivations at once; as nix-daemon is configured if absent.
+    /// Concurrent builds. Defaults to nix-daemon's setting.
     pub max_jobs: Option<u64>,
-    /// Cores that a derivation is told of; likewise.
+    /// Cores per build. Defaults to nix-daemon's setting.
     pub cores: Option<u64>,
 }
 
@@ -117,10 +108,10 @@ impl Default for BuildLimits {
     }
 }
 
-/// A client that waits for builds holds the graph of their derivations.
+/// A build client holds the whole derivation graph in memory.
 const CLIENT_MEMORY_MAX: u64 = 2 << 30;
 
-/// Threads of a Nix process and of what it may start to fetch (`git`).
+/// Threads of a Nix process and of the fetchers that it starts, such as `git`.
 const CLIENT_TASKS_MAX: u64 = 128;
 
 impl Default for NixCliOptions {
@@ -138,23 +129,22 @@ impl Default for NixCliOptions {
     }
 }
 
-/// Nix, by its command line: evaluates flakes and speaks for the local store. Needs a tokio runtime.
+/// Evaluates flakes and manages the local store through the Nix command line. Needs a tokio runtime.
 #[derive(Debug, Clone)]
 pub struct NixCli {
     nix: PathBuf,
     nix_store: PathBuf,
     roots: RootsDir,
     spool: Arc<SpoolRoot>,
-    fetching: Cell,
-    evaluation: Cell,
+    fetching: SandboxProfile,
+    evaluation: SandboxProfile,
     evaluation_limits: EvaluationLimits,
-    client: Cell,
+    client: SandboxProfile,
     builds: BuildLimits,
 }
 
 impl NixCli {
-    /// Does nothing yet: programs and folder are looked for when they are used. What flakes say is
-    /// evaluated, and builds are asked for, in this confinement.
+    /// Does no I/O: programs and directories are resolved on first use. Evaluations and build clients run in `sandbox`.
     pub fn new(options: NixCliOptions, sandbox: &Arc<dyn Sandbox>) -> Self {
         let evaluation = Limits {
             time_ms: options.evaluation.time_s.saturating_mul(1000),
@@ -164,7 +154,7 @@ impl NixCli {
             stderr_max: options.evaluation.output_max,
         };
         let client = Limits {
-            // Nix keeps the time of each derivation; how many there are is not known.
+            // Nix enforces a timeout per derivation, and the number of derivations is unknown.
             time_ms: u64::MAX,
             memory_max: CLIENT_MEMORY_MAX,
             tasks_max: CLIENT_TASKS_MAX,
@@ -176,7 +166,7 @@ impl NixCli {
             stderr_max: options.evaluation.output_max,
             ..client
         };
-        let cell = |purpose, network, limits| Cell {
+        let cell = |purpose, network, limits| SandboxProfile {
             sandbox: Arc::clone(sandbox),
             purpose,
             network,
@@ -189,7 +179,7 @@ impl NixCli {
             nix: options.nix,
             nix_store: options.nix_store,
             roots: RootsDir::new(options.roots),
-            fetching: Cell { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
+            fetching: SandboxProfile { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
             evaluation: cell("evaluate", network, evaluation),
             evaluation_limits: options.evaluation,
             client: cell("build", Network::None, client),
@@ -197,7 +187,7 @@ impl NixCli {
         }
     }
 
-    /// Removes what a daemon before this one has left of uploads. To be called before any begins.
+    /// Removes uploads that a previous daemon left behind. Call it before the first upload starts.
     pub fn sweep_uploads(&self) {
         self.spool.sweep();
     }
@@ -296,7 +286,7 @@ impl NixStore for NixCli {
     fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {
         Box::pin(async move {
             let paths: Vec<StorePath> = roots.iter().map(|(_, path)| path.clone()).collect();
-            // What fails for all of them is told of the first.
+            // An error that affects all roots is reported for the first.
             let first = roots.first().map(|(name, _)| name.0.clone()).unwrap_or_default();
             let refused = |cause| self.roots.error("add", &first, cause);
             let gone = hold::first_gone(self.queries(), paths.clone()).await.map_err(refused)?;

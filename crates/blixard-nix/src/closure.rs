@@ -1,7 +1,4 @@
-//! Lists closures as the store records them.
-//!
-//! Owns: which questions give a closure, and what a failed one means. Refuses to know: what a
-//! closure's digest is; the manifest does.
+//! Lists closures from the store's database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,25 +8,25 @@ use blixard_types::{Manifest, PathRecord, StorePath};
 use crate::batches::batches;
 use crate::query::StoreQueries;
 
-/// The closures of `roots`, in their order: one listing for all of them, taken apart afterwards.
+/// Returns the closures of `roots` in order. The store is queried once for all of them.
 pub(crate) async fn closures(
     queries: StoreQueries<'_>,
     roots: Vec<StorePath>,
 ) -> Result<Vec<Manifest>, ClosureError> {
     let records = match records(queries, &roots).await {
         Ok(records) => records,
-        Err(error) => return Err(why(queries, roots, error).await),
+        Err(error) => return Err(classify_error(queries, roots, error).await),
     };
     let records = records.into_iter().map(|record| (record.path.clone(), record)).collect();
     roots.into_iter().map(|root| manifest(&records, root)).collect()
 }
 
-/// The part of the records that a root needs.
+/// Builds the manifest of `root` from the records that it references.
 fn manifest(records: &BTreeMap<StorePath, PathRecord>, root: StorePath) -> Result<Manifest, ClosureError> {
     let mut needed = BTreeSet::new();
     let mut open = vec![&root];
     while let Some(path) = open.pop() {
-        // What is referred to and not listed is missed by the manifest itself.
+        // `Manifest::new` reports references that have no record.
         if let Some(record) = records.get(path)
             && needed.insert(&record.path)
         {
@@ -53,8 +50,8 @@ async fn records(queries: StoreQueries<'_>, roots: &[StorePath]) -> Result<Vec<P
     Ok(records)
 }
 
-/// A question fails when the store does not have a root, or no longer: it may be collected meanwhile.
-async fn why(queries: StoreQueries<'_>, roots: Vec<StorePath>, error: NixCommandError) -> ClosureError {
+/// Classifies a failed query. A root may be missing, or may have been garbage-collected in the meantime.
+async fn classify_error(queries: StoreQueries<'_>, roots: Vec<StorePath>, error: NixCommandError) -> ClosureError {
     let missing = queries.missing(roots).await.unwrap_or_default();
     match missing.into_iter().next() {
         Some(path) => ClosureError::NotValid { path },

@@ -1,7 +1,6 @@
-//! The one place that starts a Nix process: as a child, or in confinement.
+//! Runs Nix processes, as a child or in a sandbox, with bounded output. All Nix processes start here.
 //!
-//! Owns: the process, its three streams, and the bounds on what is kept of them. Refuses to know:
-//! what the output means. A process ends with the future that runs it.
+//! Dropping the future kills the process.
 
 mod lines;
 mod sandbox;
@@ -15,15 +14,15 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Child;
 
 pub(crate) use lines::{Line, LineSplitter};
-pub(crate) use sandbox::Cell;
+pub(crate) use sandbox::SandboxProfile;
 
-/// The most that is read from a process's standard output. A closure of 100,000 paths takes 30 MB.
+/// Maximum bytes read from standard output. A closure of 100,000 paths takes 30 MB.
 pub(crate) const STDOUT_MAX: usize = 64 * 1024 * 1024;
 
 /// Where Nix's daemon listens, unless Nix was built for another state directory.
 const DAEMON_SOCKET: &str = "/nix/var/nix/daemon-socket/socket";
 
-/// Bytes asked of a pipe at once: what a pipe holds by default.
+/// Read size in bytes: the default capacity of a pipe.
 const CHUNK: usize = 64 * 1024;
 
 /// One call of `nix` or `nix-store`.
@@ -36,7 +35,7 @@ pub(crate) struct NixCommand {
     by_daemon: bool,
 }
 
-/// How a process ended, and what it printed on standard output.
+/// The exit status and standard output of a process.
 #[derive(Debug)]
 pub(crate) struct Finished {
     pub(crate) status: ExitStatus,
@@ -44,7 +43,7 @@ pub(crate) struct Finished {
 }
 
 impl NixCommand {
-    /// `verb` is what errors call the command: the program's name and this.
+    /// Errors refer to the command by the program's name followed by `verb`.
     pub(crate) fn new(program: &Path, verb: &str) -> Self {
         let name =
             program.file_name().map_or_else(|| program.to_string_lossy(), |name| name.to_string_lossy());
@@ -63,24 +62,24 @@ impl NixCommand {
         self
     }
 
-    /// Has Nix's own daemon do it, if one listens. Who collects sees the roots that lie in this process's view of the
-    /// file system, and removes as stale those that lead out of it; a confined service sees nobody's home.
+    /// Runs the command through nix-daemon, if it is listening. The garbage collector removes roots whose targets it
+    /// cannot see, and a sandboxed service cannot see home directories.
     pub(crate) fn by_daemon(mut self) -> Self {
         self.by_daemon = UnixStream::connect(DAEMON_SOCKET).is_ok();
         self
     }
 
-    /// Reads no more than this from standard output.
+    /// Limits the bytes read from standard output.
     #[cfg(test)]
     pub(crate) fn stdout_max(mut self, bytes: usize) -> Self {
         self.stdout_max = bytes;
         self
     }
 
-    /// Runs the process to its end, handing on each line of standard error as it comes.
+    /// Runs the process to completion and passes each line of standard error to `on_line`.
     ///
     /// # Errors
-    /// When it cannot be started or read, or prints too much; its exit status is not looked at.
+    /// If the process cannot be started or read, or prints too much. The exit status is not checked.
     pub(crate) async fn run(
         &self,
         mut on_line: impl FnMut(Line<'_>) + Send,

@@ -1,8 +1,7 @@
-//! Parses what `nix-store --dump-db` prints.
+//! Strict parser for the output of `nix-store --dump-db`.
 //!
-//! Owns: that format, strictly: for each path, a line each for the path, the NAR hash in base 16, the
-//! NAR size, the deriver (may be empty), the number of references, and each reference. Refuses to know:
-//! what the paths are. Source: `ValidPathInfo` in Nix's `registerValidity`, unchanged since 2006.
+//! A record has one line each for the path, the NAR hash in base 16, the NAR size, the deriver (may be empty), the
+//! number of references, and each reference. Source: `ValidPathInfo` in Nix's `registerValidity`, unchanged since 2006.
 
 use std::collections::BTreeSet;
 use std::str::Lines;
@@ -12,7 +11,6 @@ use blixard_types::{PathRecord, Sha256Hash, StorePath};
 /// Digits of a SHA-256 in base 16.
 const HASH_DIGITS: usize = 64;
 
-/// A text that is not in that format.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("record {record}: {problem}")]
 pub(crate) struct DumpError {
@@ -22,7 +20,7 @@ pub(crate) struct DumpError {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum Problem {
-    #[error("it ends before the {0}")]
+    #[error("truncated before the {0}")]
     Ends(&'static str),
     #[error("{found:?} is not a {wanted}")]
     Wrong { wanted: &'static str, found: String },
@@ -30,7 +28,6 @@ enum Problem {
     Twice(StorePath),
 }
 
-/// The records, in their order.
 pub(crate) fn parse(text: &str) -> Result<Vec<PathRecord>, DumpError> {
     let mut records = Vec::new();
     let mut lines = text.lines();

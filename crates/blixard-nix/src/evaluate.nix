@@ -1,15 +1,14 @@
-# Applied to the outputs of a flake: what Blixard asks of its vms. Gives lists, because an attribute set
-# with an attribute `outPath` would be printed as that string; for the same reason a vm's own path is
-# called `out`. Without their context, the paths are plain strings and nothing is built for them; the
-# derivations are written to the store all the same.
+# Extracts the VMs from the outputs of a flake. Returns lists, because Nix would print an attribute set that has an
+# `outPath` as that string; for the same reason a VM's own path is called `out`. Paths are stripped of their string
+# context, so nothing is built, but the derivations are still written to the store.
 #
-# A vm is `microvms.NAME`, or a guest of microvm.nix, `nixosConfigurations.NAME`, if it is asked for as that or
-# listed in `blixard.microvmNix`. No other configuration is looked at: each costs a second. A configuration
-# that is a microvm.nix host stands for the guests in its `microvm.vms`.
+# A VM is `microvms.NAME`, or a microvm.nix guest `nixosConfigurations.NAME` that is selected explicitly or listed in
+# `blixard.microvmNix`. Other configurations are not evaluated, because each takes about a second. A configuration that
+# is a microvm.nix host expands to the guests in its `microvm.vms`.
 {
-  # null for all, or what to look for: { output = null or "microvms" or "nixosConfigurations"; name = "…"; }
+  # null for all VMs, or a list of { output = null or "microvms" or "nixosConfigurations"; name = "…"; }
   ask,
-  # Whether the vms are described, or only their names are told.
+  # Whether to return full descriptions or only names.
   describe,
 }:
 outputs:
@@ -20,7 +19,7 @@ let
 
   of = output: name: { inherit output name; };
   all = map (of "microvms") (builtins.attrNames microvms) ++ map (of "nixosConfigurations") listed;
-  # By its name alone a vm is found where all of them are.
+  # Resolves a bare name among the VMs that the flake provides.
   settle =
     { output, name }:
     if output != null then
@@ -43,7 +42,7 @@ let
     out = builtins.unsafeDiscardStringContext runner.outPath;
   };
 
-  # The VMs that one attribute stands for. Errors do not name the attribute: the caller adds it.
+  # The VMs that one attribute expands to. Errors do not name the attribute: the caller adds it.
   descriptions =
     vm@{ output, name }:
     let
@@ -110,7 +109,7 @@ let
   isAbsolute = path: builtins.substring 0 1 path == "/";
   isBelow =
     directory: path: builtins.substring 0 (builtins.stringLength directory + 1) path == "${directory}/";
-  # The same path without `.` and without repeated or trailing slashes. `..` stays, and is refused later.
+  # Removes `.` and repeated or trailing slashes. `..` stays, and is rejected later.
   normalize =
     given:
     let
@@ -123,9 +122,9 @@ let
     else
       (if isAbsolute path then "/" else "") + builtins.concatStringsSep "/" parts;
 
-  # Converts the `microvm` options of a guest to a spec. Lists keep their order, so that an error in the spec can
-  # be traced back to its option. Admission removes the key `microvmNix` (blixard-core/src/microvm_nix.rs): it marks
-  # the spec as converted, and lists the refused options that a spec cannot express.
+  # Converts the `microvm` options of a guest to a spec. Lists keep their order, so that an error in the spec can be
+  # traced back to its option. Spec validation removes the key `microvmNix` (blixard-core/src/microvm_nix.rs): it marks
+  # the spec as converted, and lists the rejected options that a spec cannot express.
   convert =
     name: microvm:
     let
@@ -299,7 +298,7 @@ let
         resources = rec {
           vcpus = microvm.vcpu;
           memoryMib = microvm.mem + (microvm.hotplugMem or 0);
-          # As the guest module has it: page tables grow with the memory, and who emulates keeps translated code.
+          # Same formula as the guest module: page tables grow with memory, and emulation caches translated code.
           overheadMib =
             let
               grown = 128 + memoryMib / 128;
@@ -310,8 +309,8 @@ let
         inherit kvm;
         notify = runner.supportsNotifySocket or false;
         canShutdown = runner.canShutdown or false;
-        # What microvm.nix's own host runs guests under, and its scripts expect; one that changes to a user
-        # of its own begins as root.
+        # The account that microvm.nix's host module uses and its scripts expect. A runner that switches to its own user
+        # must start as root.
         account =
           if (microvm.user or null) != null then
             {
@@ -337,8 +336,8 @@ let
 in
 {
   inherit provides missing;
-  # What else a vm of this flake can be of. Names cost nothing. Where they cannot be had all of this fails, which nothing
-  # here can catch; vms that are asked for by their names do without.
+  # Names of the other configurations, for hints. Listing them is cheap, but can fail with an error that cannot be
+  # caught here, so it is skipped when VMs are selected by name.
   configurations =
     if provides && describe && ask == null then builtins.attrNames configurations else null;
   vms =

@@ -21,7 +21,7 @@ use tokio::sync::{Notify, OnceCell};
 
 use crate::batches::batches;
 use crate::build::disk_runs_out;
-use crate::command::Cell;
+use crate::command::SandboxProfile;
 use crate::internal_json::Interpreter;
 use crate::outputs;
 use crate::upload_spool::space;
@@ -41,7 +41,7 @@ const BLAME_MAX: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct Evaluation<'a> {
     nix: &'a Path,
-    cell: &'a Cell,
+    cell: &'a SandboxProfile,
     call: &'a FlakeCall,
     /// The names of all configurations, if the flake can list them. Told by the process that is asked for all vms, or else
     /// by one of its own.
@@ -82,7 +82,7 @@ impl From<EvaluateError> for Stopped {
 }
 
 impl<'a> Evaluation<'a> {
-    pub(crate) fn new(nix: &'a Path, cell: &'a Cell, call: &'a FlakeCall) -> Self {
+    pub(crate) fn new(nix: &'a Path, cell: &'a SandboxProfile, call: &'a FlakeCall) -> Self {
         Self { nix, cell, call, configurations: OnceCell::new() }
     }
 

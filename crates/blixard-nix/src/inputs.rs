@@ -17,7 +17,7 @@ use rustix::fs::{CWD, Mode, OFlags, openat};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout};
 
-use crate::command::{Cell, NixCommand};
+use crate::command::{SandboxProfile, NixCommand};
 use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
 
@@ -144,13 +144,13 @@ fn check_readable(conf: &Path) -> Result<(), EvaluateError> {
 /// Fetches inputs for one evaluation, within one time limit for all of them.
 pub(crate) struct Fetcher<'a> {
     nix: &'a Path,
-    cell: &'a Cell,
+    cell: &'a SandboxProfile,
     queries: StoreQueries<'a>,
     time_left: Duration,
 }
 
 impl<'a> Fetcher<'a> {
-    pub(crate) fn new(nix: &'a Path, cell: &'a Cell, queries: StoreQueries<'a>) -> Self {
+    pub(crate) fn new(nix: &'a Path, cell: &'a SandboxProfile, queries: StoreQueries<'a>) -> Self {
         Self { nix, cell, queries, time_left: Duration::from_millis(cell.limits.time_ms) }
     }
 

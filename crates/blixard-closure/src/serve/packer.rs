@@ -1,4 +1,4 @@
-//! One caller's NARs, packed one after another on a thread that may block.
+//! Packs one caller's NARs sequentially on a blocking thread.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -26,7 +26,7 @@ pub(super) struct Packer {
 }
 
 impl Packer {
-    /// Until nothing is asked for any more, or nobody takes what is sent.
+    /// Runs until the requests end or the caller disconnects.
     pub(super) fn run(&self, mut wanted: mpsc::Receiver<Work>) {
         while let Some(work) = wanted.blocking_recv() {
             let packed = match work {
@@ -46,16 +46,16 @@ impl Packer {
             .manifest
             .records()
             .get(place)
-            .ok_or_else(|| Status::out_of_range(format!("the closure has no path {path}")))?;
+            .ok_or_else(|| Status::out_of_range(format!("path index {path} is out of range")))?;
         nar::pack(record.path.as_path(), |data, last| {
-            self.keep_pace(data.len());
+            self.throttle(data.len());
             let sent = self.sender.blocking_send(Ok(NarPart { path, data, last }));
             sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
         })
         .map_err(|error| Status::unavailable(format!("{}: {}", record.path, blixard_types::chain(&error))))
     }
 
-    fn keep_pace(&self, bytes: usize) {
+    fn throttle(&self, bytes: usize) {
         let Some(pace) = &self.pace else { return };
         let wait = pace.lock().unwrap_or_else(PoisonError::into_inner).take(bytes as u64, self.clock.boot());
         if wait > 0 {

@@ -1,4 +1,4 @@
-//! A server in memory, asked by several nodes at once.
+//! Tests of an in-memory server with concurrent callers.
 
 use blixard_core::ports::nix::NixStore as _;
 use blixard_core::ports::{BootMillis, RawMillis, UnixMillis};
@@ -72,7 +72,7 @@ async fn fixture(limits: ServeLimits) -> Fixture {
 }
 
 impl Fixture {
-    /// A stream of a node's; answered once it may be served.
+    /// Opens a stream as `node`. Resolves once the stream has an upload slot.
     fn open(&self, node: u64) -> impl Future<Output = Open> + Send + use<> {
         let (wants, requests) = mpsc::channel(1);
         let _ = wants.try_send(fetch_closure(&self.closure));
@@ -83,19 +83,19 @@ impl Fixture {
     }
 }
 
-/// A stream that is served; it ends when this is dropped.
+/// An active stream, closed on drop.
 struct Open {
     _wants: mpsc::Sender<FetchRequest>,
     _parts: Streaming<NarPart>,
 }
 
 #[tokio::test]
-async fn a_node_has_no_more_streams_than_one_may_have_and_others_are_served() {
+async fn per_node_limit_does_not_block_other_nodes() {
     let fixture = fixture(ServeLimits { uploads: 4, uploads_per_node: 1, bytes_per_s: None }).await;
     let first = fixture.open(1).await;
     let mut waiting = JoinSet::new();
     waiting.spawn(fixture.open(1));
-    // Answered after the one that waits was asked for.
+    // This reply arrives after the queued request was sent.
     let other = fixture.open(2).await;
     tokio::task::yield_now().await;
     assert!(waiting.try_join_next().is_none(), "a second stream of the same node was served");
@@ -105,7 +105,7 @@ async fn a_node_has_no_more_streams_than_one_may_have_and_others_are_served() {
 }
 
 #[tokio::test]
-async fn no_more_streams_are_served_at_once_than_allowed() {
+async fn total_upload_limit_is_enforced() {
     let fixture = fixture(ServeLimits { uploads: 2, uploads_per_node: 2, bytes_per_s: None }).await;
     let first = fixture.open(1).await;
     let second = fixture.open(2).await;

@@ -1,21 +1,17 @@
-//! Cuts a stream of bytes into lines of bounded length.
-//!
-//! Owns: the bound and the unfinished line. Refuses to know: where the bytes come from.
+//! Splits a byte stream into lines of bounded length.
 
-/// The longest line that is kept whole. An evaluation error of NixOS modules with its full trace has
-/// some hundred kilobytes; what is longer is cut.
+/// Longer lines are truncated. A NixOS module error with its full trace has several hundred kilobytes.
 pub(crate) const LINE_MAX: usize = 1024 * 1024;
 
-/// A line without its end.
+/// A line without its terminator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Line<'a> {
-    /// All of it.
     Whole(&'a [u8]),
     /// The first [`LINE_MAX`] bytes of a longer one.
     Cut(&'a [u8]),
 }
 
-/// Holds the part of a line that has come so far.
+/// Buffers the current incomplete line.
 #[derive(Debug, Default)]
 pub(crate) struct LineSplitter {
     kept: Vec<u8>,
@@ -23,7 +19,7 @@ pub(crate) struct LineSplitter {
 }
 
 impl LineSplitter {
-    /// Takes bytes, and hands on the lines that they end.
+    /// Appends bytes and emits the lines that they complete.
     pub(crate) fn push(&mut self, bytes: &[u8], on_line: &mut impl FnMut(Line<'_>)) {
         let mut parts = bytes.split(|byte| *byte == b'\n').peekable();
         while let Some(part) = parts.next() {
@@ -34,7 +30,7 @@ impl LineSplitter {
         }
     }
 
-    /// Hands on a last line that has no end.
+    /// Emits a final unterminated line.
     pub(crate) fn finish(&mut self, on_line: &mut impl FnMut(Line<'_>)) {
         if !self.kept.is_empty() {
             self.end_line(on_line);

@@ -1,7 +1,7 @@
-//! Runs a Nix command where it can do no harm.
+//! Runs a Nix command in a sandbox.
 //!
-//! Owns: what a Nix client needs to find its way in confinement: the daemon's socket, a home of its own,
-//! a bound for its garbage-collected heap. Refuses to know: how confinement is made.
+//! Gives the client access to the daemon's socket, a private home directory and a heap limit. The `Sandbox` port
+//! provides the isolation.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -20,8 +20,8 @@ use super::{Finished, Line, LineSplitter, NixCommand};
 /// Where nix-daemon listens.
 const DAEMON_SOCKET_DIR: &str = "/nix/var/nix/daemon-socket";
 
-/// Variables of the daemon that say how others are reached: what Nix, and git for it, look at.
-const REACHING: [&str; 11] = [
+/// Proxy and certificate variables that Nix and git inherit from the daemon.
+const PROXY_VARIABLES: [&str; 11] = [
     "http_proxy",
     "https_proxy",
     "ftp_proxy",
@@ -35,43 +35,43 @@ const REACHING: [&str; 11] = [
     "NIX_SSL_CERT_FILE",
 ];
 
-/// A confined Nix client: with what it runs, and how much it may take.
+/// The sandbox settings and limits of a Nix client.
 #[derive(Debug, Clone)]
-pub(crate) struct Cell {
+pub(crate) struct SandboxProfile {
     pub(crate) sandbox: Arc<dyn Sandbox>,
     pub(crate) purpose: &'static str,
     pub(crate) network: Network,
-    /// Settings of Nix beside those of the system.
+    /// A Nix configuration file in addition to the system's.
     pub(crate) conf: Option<PathBuf>,
     pub(crate) limits: Limits,
 }
 
 impl NixCommand {
-    /// As [`NixCommand::run`], in confinement.
+    /// Like [`NixCommand::run`], but in a sandbox.
     ///
     /// # Errors
-    /// When it cannot be started or read, or reaches a limit; its exit status is not looked at.
+    /// If the process cannot be started or read, or reaches a limit. The exit status is not checked.
     pub(crate) async fn run_sandboxed(
         &self,
-        cell: &Cell,
+        cell: &SandboxProfile,
         mut on_line: impl FnMut(Line<'_>) + Send,
     ) -> Result<Finished, NixCommandError> {
         let mut splitter = LineSplitter::default();
         let mut heap_is_full = false;
         let mut watch = |line: Line<'_>| {
-            heap_is_full |= says_heap_is_full(line);
+            heap_is_full |= reports_full_heap(line);
             on_line(line);
         };
-        tracing::debug!(command = self.label, "starting in confinement");
+        tracing::debug!(command = self.label, "starting in a sandbox");
         let mut take = |bytes: &[u8]| splitter.push(bytes, &mut watch);
         let ended = cell.sandbox.run(self.sandboxed_program(cell)?, &mut take).await;
         splitter.finish(&mut watch);
         let output = ended.map_err(|error| self.sandbox_error(error))?;
         let status = match output.end {
             ProgramEnd::Exited(0) => ExitStatus::default(),
-            // Whatever became of it: an allocation had failed before.
+            // A failed allocation is the cause, however the process ended.
             _ if heap_is_full => return Err(self.limit(LimitReached::Memory(cell.limits.memory_max))),
-            // As wait(2) gives it.
+            // Encoded as by wait(2).
             ProgramEnd::Exited(code) => ExitStatus::from_raw(code << 8),
             ProgramEnd::Killed(signal) => ExitStatus::from_raw(signal),
         };
@@ -79,7 +79,7 @@ impl NixCommand {
         Ok(Finished { status, stdout: output.stdout })
     }
 
-    fn sandboxed_program(&self, cell: &Cell) -> Result<SandboxedProgram, NixCommandError> {
+    fn sandboxed_program(&self, cell: &SandboxProfile) -> Result<SandboxedProgram, NixCommandError> {
         let program = absolute(&self.program).ok_or_else(|| NixCommandError::Start {
             program: self.program_name(),
             cause: std::io::ErrorKind::NotFound.into(),
@@ -111,13 +111,14 @@ impl NixCommand {
     }
 }
 
-/// Nix refuses a home that belongs to another, and makes one that is not there. `own` gives the daemon's own variables.
+/// Nix rejects a home directory that another user owns, and creates a missing one. `own` looks up the daemon's
+/// variables.
 fn environment(
     network: Network,
     limits: &Limits,
     own: impl Fn(&str) -> Option<String>,
 ) -> BTreeMap<String, String> {
-    // Below the limit on all memory, so that Nix can say what has happened.
+    // Below the cgroup limit, so that Nix can report the failure before it is killed.
     let heap_max = limits.memory_max / 8 * 7;
     let mut environment = BTreeMap::from(
         [
@@ -130,14 +131,14 @@ fn environment(
     );
     let reaching: &[&str] = match network {
         Network::None => &[],
-        Network::Host => &REACHING,
+        Network::Host => &PROXY_VARIABLES,
     };
     let taken = std::iter::once(&"PATH").chain(reaching);
     environment.extend(taken.filter_map(|&name| Some((name.to_owned(), own(name)?))));
     environment
 }
 
-/// The group that one must be in to reach nix-daemon, where not everybody may (as on Debian).
+/// Returns the group required to reach nix-daemon, on systems that restrict its socket, such as Debian.
 fn daemon_group(dir: &Path) -> Option<u32> {
     let metadata = std::fs::metadata(dir).ok()?;
     let for_others = metadata.mode() & 0o001 != 0;
@@ -145,8 +146,8 @@ fn daemon_group(dir: &Path) -> Option<u32> {
     (!for_others && for_group && metadata.gid() != 0).then_some(metadata.gid())
 }
 
-/// What Nix or the collector of its heap says when an allocation fails.
-fn says_heap_is_full(line: Line<'_>) -> bool {
+/// Matches the messages of Nix and its garbage collector for a failed allocation.
+fn reports_full_heap(line: Line<'_>) -> bool {
     let (Line::Whole(bytes) | Line::Cut(bytes)) = line;
     let text = String::from_utf8_lossy(bytes);
     text.starts_with("GC Warning: Out of Memory!")
@@ -155,7 +156,7 @@ fn says_heap_is_full(line: Line<'_>) -> bool {
         || text.contains("std::bad_alloc")
 }
 
-/// The program's file, looked for in the daemon's PATH if it has no slash.
+/// Resolves the program, using the daemon's `PATH` if it has no slash.
 fn absolute(program: &Path) -> Option<PathBuf> {
     if program.components().count() > 1 {
         return std::path::absolute(program).ok();
@@ -171,17 +172,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_nixs_own_words_for_a_failed_allocation_count() {
-        let full = |text: &str| says_heap_is_full(Line::Whole(text.as_bytes()));
+    fn only_nix_messages_indicate_full_heap() {
+        let full = |text: &str| reports_full_heap(Line::Whole(text.as_bytes()));
         assert!(full("GC Warning: Out of Memory! Heap size: 512 MiB. Returning NULL!"));
         assert!(full(r#"@nix {"action":"msg","level":0,"msg":"\u001b[31;1merror:\u001b[0m out of memory"}"#));
-        // A flake that prints such words is no allocation that fails.
+        // A flake can print the same words.
         assert!(!full(r#"@nix {"action":"msg","level":0,"msg":"trace: GC Warning: Out of Memory!"}"#));
         assert!(!full(r#"@nix {"action":"msg","level":0,"msg":"error: we are out of memory"}"#));
     }
 
     #[test]
-    fn the_group_of_the_daemons_socket_is_needed_only_where_others_may_not_enter() {
+    fn socket_group_is_added_only_when_required() {
         let dir = tempfile::tempdir().unwrap();
         let group = |mode: u32| {
             std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(mode)).unwrap();
@@ -195,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_a_network_is_told_of_the_way_through_its_proxy() {
+    fn proxy_variables_are_passed_only_with_network() {
         let limits = Limits { time_ms: 1, memory_max: 1 << 30, tasks_max: 1, stdout_max: 1, stderr_max: 1 };
         let own = |name: &str| match name {
             "PATH" => Some("/bin".to_owned()),
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_is_looked_for_in_the_path_and_only_there() {
+    fn program_is_resolved_through_path() {
         assert!(absolute(Path::new("sh")).is_some_and(|file| file.is_absolute()));
         assert_eq!(absolute(Path::new("no-such-program-anywhere")), None);
         assert_eq!(absolute(Path::new("/nowhere/nix")), Some("/nowhere/nix".into()));

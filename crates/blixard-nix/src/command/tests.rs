@@ -27,14 +27,14 @@ fn split(chunks: &[&[u8]]) -> Vec<String> {
 }
 
 #[test]
-fn lines_are_found_wherever_the_chunks_end() {
+fn lines_are_split_across_chunks() {
     assert_eq!(split(&[b"a\nb", b"c\n", b"\nd"]), ["a", "bc", "", "d"]);
     assert_eq!(split(&[b"a\n"]), ["a"]);
     assert!(split(&[b""]).is_empty());
 }
 
 #[test]
-fn a_line_over_the_bound_is_cut_and_the_next_one_is_whole() {
+fn long_line_is_truncated_and_next_is_intact() {
     let long = vec![b'x'; LINE_MAX];
     assert_eq!(split(&[&long, b"tail\n", b"next\n"]), [format!("{LINE_MAX}… cut"), "next".to_owned()]);
     assert_eq!(split(&[&long, b"\n"]), ["x".repeat(LINE_MAX)]);
@@ -53,13 +53,13 @@ async fn output_lines_and_status_are_reported() {
 }
 
 #[tokio::test]
-async fn a_program_that_prints_for_ever_is_stopped() {
+async fn endless_output_stops_process() {
     let error = shell("exec yes").stdout_max(100_000).run(|_| ()).await.unwrap_err();
     assert_eq!(error.to_string(), "sh -c printed something unexpected: more than 100000 bytes");
 }
 
 #[tokio::test]
-async fn a_program_that_is_not_there_is_named() {
+async fn start_error_names_missing_program() {
     let error = NixCommand::new(Path::new("/nowhere/nix"), "eval").run(|_| ()).await.unwrap_err();
     assert!(
         matches!(&error, NixCommandError::Start { program, .. } if program == "/nowhere/nix"),
@@ -68,13 +68,13 @@ async fn a_program_that_is_not_there_is_named() {
 }
 
 #[tokio::test]
-async fn nothing_waits_for_input() {
+async fn stdin_is_closed() {
     let finished = shell("cat; echo done").run(|_| ()).await.unwrap();
     assert_eq!(finished.stdout, b"done\n");
 }
 
 #[tokio::test]
-async fn a_process_does_not_outlive_the_future_that_runs_it() {
+async fn dropping_future_kills_process() {
     let (tell, told) = tokio::sync::oneshot::channel();
     let mut tell = Some(tell);
     let command = shell("echo $$ >&2; exec tail -f /dev/null");
@@ -88,7 +88,7 @@ async fn a_process_does_not_outlive_the_future_that_runs_it() {
         pid = told => pid.unwrap(),
     };
     let status = format!("/proc/{pid}/status");
-    // It was sent SIGKILL; between that and its end it is of nobody's interest.
+    // SIGKILL has been sent. Wait until the process has exited.
     while std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("State:\tZ")) {
         tokio::task::yield_now().await;
     }

@@ -20,7 +20,7 @@ fn refused(text: &str) -> String {
 }
 
 #[test]
-fn records_are_read_as_nix_prints_them() {
+fn recorded_output_is_parsed() {
     let records = parse(RECORDED).unwrap();
     assert_eq!(records.len(), 2);
     assert_eq!(records[0].path.basename(), "s50cxk2llpib3wlxn8i5c7y85k9zbr4x-dep");
@@ -31,7 +31,7 @@ fn records_are_read_as_nix_prints_them() {
 }
 
 #[test]
-fn a_source_has_no_deriver() {
+fn empty_deriver_is_accepted() {
     let text = "\
 /nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source
 25c5729647e37d3de138515c1c4576ec6a4361edf2a9a1f9ec2c57843c3d157a
@@ -44,7 +44,7 @@ fn a_source_has_no_deriver() {
 }
 
 #[test]
-fn a_record_that_ends_early_is_refused_wherever_it_ends() {
+fn truncated_record_is_rejected() {
     let lines: Vec<&str> = RECORDED.lines().collect();
     let whole = [0, 5, 11];
     for count in 0..=lines.len() {
@@ -54,10 +54,10 @@ fn a_record_that_ends_early_is_refused_wherever_it_ends() {
 }
 
 #[test]
-fn what_is_not_in_the_format_is_refused_with_its_record() {
+fn parse_error_names_record() {
     insta::assert_snapshot!(refused(&RECORDED.replace("\n504\n", "\n+504\n")), @r#"record 2: "+504" is not a number"#);
     insta::assert_snapshot!(refused(&RECORDED.replace("\n120\n", "\n\n")), @r#"record 1: "" is not a number"#);
-    insta::assert_snapshot!(refused(&RECORDED.replace("\n1\n", "\n2\n")), @"record 2: it ends before the references");
+    insta::assert_snapshot!(refused(&RECORDED.replace("\n1\n", "\n2\n")), @"record 2: truncated before the references");
     insta::assert_snapshot!(refused(&RECORDED.replace("\n0\n", "\n18446744073709551615\n")), @r#"record 1: "71f7baf0964ca9bbadcf2c248de198b9156cb76aa2d363948feb42b2b71654c0" is not a store path"#);
     insta::assert_snapshot!(refused(&RECORDED.replace("7bdbc9", "zbdbc9")), @r#"record 1: "zbdbc9e6407d9d3ed40adc64d746be6366b5f58ee668c6b02866008bbef57202" is not a SHA-256 in base 16"#);
     insta::assert_snapshot!(refused(&format!("{RECORDED}\n")), @r#"record 3: "" is not a store path"#);

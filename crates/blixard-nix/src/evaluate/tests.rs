@@ -9,7 +9,7 @@ use super::expression::{Wanted, describing};
 use super::outcome::{Culprit, Search, failed};
 use super::printed;
 use super::{Evaluation, FlakeCall, Stopped, Trace, command_error, silent};
-use crate::command::{Cell, Line};
+use crate::command::{SandboxProfile, Line};
 use crate::internal_json::Interpreter;
 
 const VM: &str = r#""output":"microvms","name":"web","system":"x86_64-linux","spec":null"#;
@@ -31,7 +31,7 @@ fn source() -> FlakeCall {
     FlakeCall { source, lock_hash: None, inputs: Vec::new(), limits, builds, caches }
 }
 
-fn cell() -> Cell {
+fn cell() -> SandboxProfile {
     let limits = Limits {
         time_ms: 60_000,
         memory_max: 1 << 30,
@@ -40,7 +40,7 @@ fn cell() -> Cell {
         stderr_max: 1 << 20,
     };
     let sandbox = Arc::new(ChildProcesses);
-    Cell { sandbox, purpose: "evaluate", network: Network::None, conf: None, limits }
+    SandboxProfile { sandbox, purpose: "evaluate", network: Network::None, conf: None, limits }
 }
 
 fn wanted(name: &str) -> Wanted {
@@ -209,7 +209,7 @@ fn program(dir: &tempfile::TempDir, script: &str) -> PathBuf {
 const FULL: &str = "echo 'GC Warning: Out of Memory! Heap size: 9 MiB. Returning NULL!' >&2; exit 1";
 
 /// Evaluates with this shell script for Nix.
-async fn with_nix(script: &str, cell: &Cell) -> EvaluateError {
+async fn with_nix(script: &str, cell: &SandboxProfile) -> EvaluateError {
     let dir = tempfile::tempdir().unwrap();
     let (nix, source) = (program(&dir, script), source());
     Evaluation::new(&nix, cell, &source).run(Selection::All, &silent()).await.unwrap_err()
