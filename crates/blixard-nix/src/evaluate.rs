@@ -1,7 +1,6 @@
-//! Evaluates the vms of a flake.
+//! Evaluates the VMs of a flake.
 //!
-//! Owns: how many of them share a process, and who is to blame when one fails. Refuses to know: what a
-//! spec says.
+//! Decides how many VMs share a Nix process, and finds the VMs that cause a failure. Out of scope: validating specs.
 
 mod call;
 mod expression;
@@ -26,58 +25,58 @@ use crate::internal_json::Interpreter;
 use crate::outputs;
 use crate::upload_spool::space;
 use expression::{CONFIGURATIONS, Wanted, describing, naming};
-use outcome::{Culprit, NOTHING_SAID, Search};
+use outcome::{Culprit, NO_MESSAGE, Search};
 
 pub(crate) use call::{FlakeCall, fingerprint};
 pub(crate) use messages::filtered;
 
-/// How many failing vms are told of in one go. What many have in common is seen in a few.
+/// Maximum number of failing VMs to report. A few are enough to show a shared error.
 const CULPRITS_MAX: usize = 5;
 
-/// How long the search for them may take. By then the flake is known to fail.
-const BLAME_MAX: Duration = Duration::from_secs(30);
+/// Timeout for finding the failing VMs. The evaluation has already failed by then.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Evaluates the selected vms of one source.
+/// Evaluates the selected VMs of one source.
 #[derive(Debug)]
 pub(crate) struct Evaluation<'a> {
     nix: &'a Path,
     cell: &'a SandboxProfile,
     call: &'a FlakeCall,
-    /// The names of all configurations, if the flake can list them. Told by the process that is asked for all vms, or else
-    /// by one of its own.
+    /// The names of all configurations, if the flake can list them. Set by the process that evaluates all VMs, or else
+    /// by a separate one.
     configurations: OnceCell<Option<Vec<String>>>,
 }
 
-/// Whether Nix is asked for the frames between an error and its cause, which cost time and memory.
+/// Whether to pass `--show-trace`, which costs time and memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Trace {
     Short,
     Full,
 }
 
-/// Why a process gave no value.
+/// Why a Nix process returned no value.
 #[derive(Debug)]
 enum Failure {
     /// The flake is at fault.
     Flake(Interpreter),
-    /// Something else is.
+    /// The command failed for a reason unrelated to the flake.
     Command(NixCommandError),
     /// The builder lacks an input or disk space.
     Builder(EvaluateError),
 }
 
-/// Why there are no vms.
+/// Why an evaluation returned no VMs.
 #[derive(Debug)]
 enum Stopped {
-    /// Nix refuses one of these vms (of all if `None`), or the flake, and has said this.
+    /// Nix rejected the flake or one of these VMs (any VM if `None`), with this output.
     Refused(Option<Vec<Wanted>>, Interpreter),
-    /// All is said.
-    Because(EvaluateError),
+    /// A final error that needs no further diagnosis.
+    Error(EvaluateError),
 }
 
 impl From<EvaluateError> for Stopped {
     fn from(error: EvaluateError) -> Self {
-        Self::Because(error)
+        Self::Error(error)
     }
 }
 
@@ -86,31 +85,31 @@ impl<'a> Evaluation<'a> {
         Self { nix, cell, call, configurations: OnceCell::new() }
     }
 
-    /// The vms, sorted by attribute.
+    /// Returns the VMs, sorted by attribute.
     pub(crate) async fn run(
         &self,
         selection: Selection,
         progress: &ProgressSink,
     ) -> Result<Evaluated, EvaluateError> {
         let all = selection == Selection::All;
-        let mut vms = self.in_time(selection, progress).await;
+        let mut vms = self.with_timeout(selection, progress).await;
         if matches!(vms, Err(Stopped::Refused(None, _)))
             && let Some(names) = self.without_configurations().await
         {
-            vms = self.in_time(Selection::Named(names), progress).await;
+            vms = self.with_timeout(Selection::Named(names), progress).await;
         }
         match vms {
             Ok(vms) => {
                 let configurations = if all { self.configurations().await } else { None };
                 Ok(Evaluated { vms, configurations })
             }
-            Err(Stopped::Because(error)) => Err(error),
-            Err(Stopped::Refused(wanted, said)) => Err(self.blame(wanted, &said).await),
+            Err(Stopped::Error(error)) => Err(error),
+            Err(Stopped::Refused(wanted, nix_log)) => Err(self.diagnose(wanted, &nix_log).await),
         }
     }
 
-    /// The limit on time is one for all processes that give the vms.
-    async fn in_time(
+    /// Applies one timeout to all processes of the evaluation.
+    async fn with_timeout(
         &self,
         selection: Selection,
         progress: &ProgressSink,
@@ -122,8 +121,8 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// The names of all vms of a flake that fails because it cannot list its configurations: it has vms all the same. `None`
-    /// if that is not what is wrong with it.
+    /// Returns the VM names of a flake that fails only because it cannot list its configurations. Returns `None` if the
+    /// failure has another cause.
     async fn without_configurations(&self) -> Option<Vec<String>> {
         let names = async {
             if self.configurations().await.is_some() {
@@ -132,10 +131,10 @@ impl<'a> Evaluation<'a> {
             let vms = self.list().await.ok()?;
             Some(vms.into_iter().map(|vm| vm.name).collect())
         };
-        tokio::time::timeout(BLAME_MAX, names).await.ok().flatten()
+        tokio::time::timeout(DIAGNOSIS_TIMEOUT, names).await.ok().flatten()
     }
 
-    /// The names of the flake's configurations; `None` if they cannot be had.
+    /// Returns the names of the flake's configurations, or `None` if they cannot be listed.
     async fn configurations(&self) -> Option<Vec<String>> {
         let names = async {
             let json = self.print(CONFIGURATIONS, Trace::Short, &silent()).await.ok()?;
@@ -167,7 +166,7 @@ impl<'a> Evaluation<'a> {
     ) -> Result<Vec<EvaluatedVm>, Stopped> {
         names.sort_unstable();
         names.dedup();
-        // No argument and no Nix string can hold a NUL, so no attribute is called that.
+        // Neither arguments nor Nix strings can contain NUL, so no such attribute exists.
         if let Some(attribute) = names.iter().find(|name| name.contains('\0')).cloned() {
             let output = output.unwrap_or(FlakeOutput::Microvms);
             return Err(EvaluateError::NoSuchVm { output, attribute }.into());
@@ -184,15 +183,15 @@ impl<'a> Evaluation<'a> {
         Ok(vms)
     }
 
-    /// Evaluates all (`None`) or these vms: in one process, which evaluates once what they have in common, or in
-    /// several where one has not enough memory for all.
+    /// Evaluates the given VMs, or all if `None`. Uses one process, which shares common work, unless it runs out of
+    /// memory.
     async fn together(
         &self,
         wanted: Option<&[Wanted]>,
         progress: &ProgressSink,
     ) -> Result<Vec<EvaluatedVm>, Stopped> {
-        let mib = match self.at_once(wanted, progress).await {
-            Err(Stopped::Because(EvaluateError::MemoryLimit { mib, .. })) => mib,
+        let mib = match self.in_one_process(wanted, progress).await {
+            Err(Stopped::Error(EvaluateError::MemoryLimit { mib, .. })) => mib,
             result => return result,
         };
         let wanted = match wanted {
@@ -201,12 +200,12 @@ impl<'a> Evaluation<'a> {
         };
         match wanted.as_slice() {
             [] | [_] => Err(too_large(mib, wanted.first())),
-            several => self.in_parts(several, progress).await,
+            several => self.in_batches(several, progress).await,
         }
     }
 
-    /// Evaluates vms that are too many for one process.
-    async fn in_parts(
+    /// Evaluates VMs in batches, halving the batch size whenever memory runs out.
+    async fn in_batches(
         &self,
         wanted: &[Wanted],
         progress: &ProgressSink,
@@ -216,12 +215,12 @@ impl<'a> Evaluation<'a> {
         let mut most = wanted.len().div_ceil(2);
         while !rest.is_empty() {
             let (part, others) = rest.split_at(most.min(rest.len()));
-            match self.at_once(Some(part), progress).await {
-                Err(Stopped::Because(EvaluateError::MemoryLimit { mib, .. })) if part.len() == 1 => {
+            match self.in_one_process(Some(part), progress).await {
+                Err(Stopped::Error(EvaluateError::MemoryLimit { mib, .. })) if part.len() == 1 => {
                     return Err(too_large(mib, part.first()));
                 }
-                // Guests of one flake are alike: as many of the next ones would be too many, too.
-                Err(Stopped::Because(EvaluateError::MemoryLimit { .. })) => most = part.len().div_ceil(2),
+                // Guests of one flake are similar, so keep the smaller size for later batches.
+                Err(Stopped::Error(EvaluateError::MemoryLimit { .. })) => most = part.len().div_ceil(2),
                 evaluated => {
                     vms.extend(evaluated?);
                     rest = others;
@@ -231,8 +230,8 @@ impl<'a> Evaluation<'a> {
         Ok(vms)
     }
 
-    /// Evaluates all (`None`) or these vms in one process.
-    async fn at_once(
+    /// Evaluates the given VMs, or all if `None`, in one process.
+    async fn in_one_process(
         &self,
         wanted: Option<&[Wanted]>,
         progress: &ProgressSink,
@@ -241,21 +240,21 @@ impl<'a> Evaluation<'a> {
             Ok(json) => {
                 let Evaluated { vms, configurations } = printed::vms(&json)?;
                 if configurations.is_some() {
-                    // What is known already is the same.
+                    // An earlier value is identical.
                     let _ = self.configurations.set(configurations);
                 }
                 Ok(vms)
             }
             Err(Failure::Command(error)) => Err(command_error(error).into()),
             Err(Failure::Builder(error)) => Err(error.into()),
-            Err(Failure::Flake(said)) => Err(Stopped::Refused(wanted.map(<[Wanted]>::to_vec), said)),
+            Err(Failure::Flake(nix_log)) => Err(Stopped::Refused(wanted.map(<[Wanted]>::to_vec), nix_log)),
         }
     }
 
-    /// After a failure of all vms together, tells which ones fail and why. That may take some time of its own; when
-    /// it is over, what is known is told.
-    async fn blame(&self, wanted: Option<Vec<Wanted>>, said: &Interpreter) -> EvaluateError {
-        let limit = BLAME_MAX.min(Duration::from_millis(self.cell.limits.time_ms));
+    /// After a joint evaluation has failed, finds the failing VMs and their errors. On timeout, reports those found so
+    /// far.
+    async fn diagnose(&self, wanted: Option<Vec<Wanted>>, nix_log: &Interpreter) -> EvaluateError {
+        let limit = DIAGNOSIS_TIMEOUT.min(Duration::from_millis(self.cell.limits.time_ms));
         let mut found = Search::default();
         let searched = tokio::time::timeout(limit, self.search(wanted, &mut found)).await;
         if let Ok(Err(error @ EvaluateError::Failed { .. })) = searched {
@@ -263,14 +262,14 @@ impl<'a> Evaluation<'a> {
             return error;
         }
         if found.culprits.is_empty() {
-            // Each succeeds by itself, or takes too long; what Nix said of all of them is all there is to say.
+            // Each VM succeeds alone or timed out, so report the error of the joint evaluation.
             found =
-                Search { culprits: Culprit::new(None, said, self.call).into_iter().collect(), unchecked: 0 };
+                Search { culprits: Culprit::new(None, nix_log, self.call).into_iter().collect(), unchecked: 0 };
         }
-        outcome::failed(found, said)
+        outcome::failed(found, nix_log)
     }
 
-    /// Evaluates each vm by itself, until some have failed.
+    /// Evaluates each VM separately, until `CULPRITS_MAX` have failed.
     async fn search(&self, wanted: Option<Vec<Wanted>>, found: &mut Search) -> Result<(), EvaluateError> {
         let wanted = match wanted {
             Some(wanted) => wanted,
@@ -287,15 +286,15 @@ impl<'a> Evaluation<'a> {
         Ok(())
     }
 
-    /// Why a vm cannot be evaluated; `None` if it can.
+    /// Evaluates one VM and returns its error, if any.
     async fn alone(&self, wanted: &Wanted) -> Result<Option<Culprit>, EvaluateError> {
         let apply = describing(Some(std::slice::from_ref(wanted)));
         match self.print(&apply, Trace::Full, &silent()).await {
             Ok(_) => Ok(None),
             Err(Failure::Command(error)) => Err(command_error(error)),
             Err(Failure::Builder(error)) => Err(error),
-            Err(Failure::Flake(said)) => {
-                let culprit = Culprit::new(Some(wanted.attribute()), &said, self.call);
+            Err(Failure::Flake(nix_log)) => {
+                let culprit = Culprit::new(Some(wanted.attribute()), &nix_log, self.call);
                 match culprit {
                     Some(culprit) => Ok(Some(culprit)),
                     None => self.alone_without_trace(wanted).await.map(Some),
@@ -304,15 +303,14 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// Why a vm cannot be evaluated whose error with all its frames is too long to be read: a stack that
-    /// overflows has ten thousand.
+    /// Retries without a trace when the error is too long to parse. A stack overflow has 10,000 frames.
     async fn alone_without_trace(&self, wanted: &Wanted) -> Result<Culprit, EvaluateError> {
         let apply = describing(Some(std::slice::from_ref(wanted)));
         let attribute = wanted.attribute();
         match self.print(&apply, Trace::Short, &silent()).await {
-            Err(Failure::Flake(said)) => Ok(Culprit::new(Some(attribute.clone()), &said, self.call)
+            Err(Failure::Flake(nix_log)) => Ok(Culprit::new(Some(attribute.clone()), &nix_log, self.call)
                 .unwrap_or_else(|| Culprit::unexplained(attribute))),
-            // What it says without its frames has no word of the flake: its name is all that is known.
+            // The short output has no evaluation error either, so only the VM's name is known.
             Err(Failure::Command(NixCommandError::Failed { .. })) | Ok(_) => {
                 Ok(Culprit::unexplained(attribute))
             }
@@ -321,30 +319,30 @@ impl<'a> Evaluation<'a> {
         }
     }
 
-    /// The flake's vms; that fails when the flake itself cannot be read.
+    /// Lists the flake's VMs. Fails if the flake itself cannot be read.
     async fn list(&self) -> Result<Vec<Wanted>, EvaluateError> {
         match self.print(&naming(), Trace::Full, &silent()).await {
             Ok(json) => printed::names(&json),
             Err(Failure::Command(error)) => Err(command_error(error)),
             Err(Failure::Builder(error)) => Err(error),
-            Err(Failure::Flake(said)) => {
-                let culprit = Culprit::new(None, &said, self.call);
-                Err(outcome::failed(Search { culprits: culprit.into_iter().collect(), unchecked: 0 }, &said))
+            Err(Failure::Flake(nix_log)) => {
+                let culprit = Culprit::new(None, &nix_log, self.call);
+                Err(outcome::failed(Search { culprits: culprit.into_iter().collect(), unchecked: 0 }, &nix_log))
             }
         }
     }
 
-    /// Runs the process; gives its JSON.
+    /// Runs `nix eval` and returns its JSON output.
     async fn print(&self, apply: &str, trace: Trace, progress: &ProgressSink) -> Result<Vec<u8>, Failure> {
         let command = self.call.command(self.nix, apply, trace);
-        let mut said = Interpreter::default();
+        let mut nix_log = Interpreter::default();
         let build_started = Notify::new();
         let running = command.run_sandboxed(self.cell, |line| {
-            if let Some(told) = said.line(line) {
-                if matches!(told, NixProgress::BuildStarted { .. }) {
+            if let Some(reported) = nix_log.line(line) {
+                if matches!(reported, NixProgress::BuildStarted { .. }) {
                     build_started.notify_one();
                 }
-                progress(told);
+                progress(reported);
             }
         });
         // Builds for import-from-derivation must leave the same reserve as other builds.
@@ -359,21 +357,21 @@ impl<'a> Evaluation<'a> {
         if finished.status.success() {
             return Ok(finished.stdout);
         }
-        let message = said.stderr_tail();
+        let message = nix_log.stderr_tail();
         if let Some(input) = self.call.inputs.iter().find(|input| input.is_reported_missing(&message)) {
             return Err(Failure::Builder(input.missing("it is not in the store")));
         }
-        // Code 1 and 102 are Nix's own. Without a word of explanation, or killed, it is not the flake's fault.
-        if finished.status.code().is_none() || (said.faults().is_empty() && trace == Trace::Short) {
-            let words = said.stderr_tail();
-            let words = if words.is_empty() { NOTHING_SAID } else { &words };
+        // Nix exits with 1 or 102. If it was killed or reported no error, the flake is not at fault.
+        if finished.status.code().is_none() || (nix_log.faults().is_empty() && trace == Trace::Short) {
+            let words = nix_log.stderr_tail();
+            let words = if words.is_empty() { NO_MESSAGE } else { &words };
             return Err(Failure::Command(command.failed(format!("{}: {words}", finished.status))));
         }
-        Err(Failure::Flake(said))
+        Err(Failure::Flake(nix_log))
     }
 }
 
-/// A limit that was reached is the flake's fault.
+/// Converts an exceeded limit into an error of the flake.
 fn command_error(error: NixCommandError) -> EvaluateError {
     match error {
         NixCommandError::Limit { limit: LimitReached::Time(limit), .. } => {
@@ -389,7 +387,7 @@ fn command_error(error: NixCommandError) -> EvaluateError {
     }
 }
 
-/// One vm, if it is known, needs too much memory by itself.
+/// The error for a single VM that exceeds the memory limit.
 fn too_large(mib: u64, vm: Option<&Wanted>) -> Stopped {
     EvaluateError::MemoryLimit { mib, vm: vm.map(Wanted::attribute) }.into()
 }

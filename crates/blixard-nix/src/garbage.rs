@@ -1,7 +1,6 @@
-//! What nothing needs in the store, and removing it.
+//! Measures garbage in the Nix store, and deletes partial build outputs.
 //!
-//! Owns: how the collector is asked. Refuses to know: which generations are kept; their roots say so.
-//! Nothing is ever removed from the store but by the collector.
+//! Paths are only ever deleted through Nix's garbage collector. GC roots determine which generations are kept.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -52,7 +51,7 @@ pub(crate) async fn remove_unfinished(
     result
 }
 
-/// What would be dead if these roots of ours were gone.
+/// Measures the paths that would be dead without the given roots.
 pub(crate) async fn dead(
     queries: StoreQueries<'_>,
     dir: &Path,
@@ -79,7 +78,7 @@ async fn requisites(
     let mut paths: Vec<StorePath> = roots.into_iter().map(|(_, path)| path).collect();
     paths.sort();
     paths.dedup();
-    // A root may lead to what is not there.
+    // A root can point to a missing path.
     let missing = queries.missing(paths.clone()).await?;
     paths.retain(|path| !missing.contains(path));
     let mut needed = BTreeSet::new();
@@ -89,9 +88,9 @@ async fn requisites(
     Ok(needed)
 }
 
-/// The bytes of the NARs of these paths. Only of these: the records of a whole store are more than is read of a process.
+/// Sums the NAR sizes of the paths. Dumping the whole database instead would exceed the output limit.
 async fn bytes(queries: StoreQueries<'_>, mut paths: Vec<StorePath>) -> Result<u64, NixCommandError> {
-    // What is only in the way has no record, and asking for one fails.
+    // Unregistered leftovers have no record, and querying one fails.
     let invalid: BTreeSet<StorePath> = queries.missing(paths.clone()).await?.into_iter().collect();
     paths.retain(|path| !invalid.contains(path));
     let mut bytes = 0;

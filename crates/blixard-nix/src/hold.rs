@@ -1,12 +1,9 @@
-//! Makes a garbage collection that is already running respect a new root.
+//! Makes a running garbage collection respect a new root.
 //!
-//! Owns: that race. Refuses to know: where roots are.
-//!
-//! A collector reads the folder of roots once, at its start; a link made after that protects nothing
-//! from it. But whoever registers a path as a temporary root is waited for, and the running collector
-//! then keeps the path to its end; the next one sees the link. So, after the link is there, a process
-//! registers the path and tells whether it is still valid. (`LocalStore::addTempRoot` in Nix's
-//! `src/libstore/gc.cc`; the goal that finds a valid path calls it first.)
+//! The collector reads the roots directory once, at its start, so it misses later symlinks. It does honour new
+//! temporary roots until it finishes, and the next collection sees the symlink. After the symlink is created, a Nix
+//! process therefore adds a temporary root and checks that the path is still valid. See `LocalStore::addTempRoot` in
+//! Nix's `src/libstore/gc.cc`, which a build goal calls before checking validity.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +16,7 @@ use crate::command::NixCommand;
 use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
 
-/// The first of these paths that the store does not have: there is nothing to keep.
+/// Returns the first path that is not in the store.
 pub(crate) async fn first_gone(
     queries: StoreQueries<'_>,
     paths: Vec<StorePath>,
@@ -27,8 +24,7 @@ pub(crate) async fn first_gone(
     Ok(queries.missing(paths).await.map_err(io::Error::other)?.into_iter().next())
 }
 
-/// Registers the paths with a running collector, and checks that they are still there. One process does
-/// for all of them.
+/// Registers the paths with a running collector and checks that they are still valid, using one process per batch.
 pub(crate) async fn hold(nix: &Path, paths: &[StorePath]) -> io::Result<()> {
     for batch in batches(paths, StorePath::as_str) {
         hold_batch(nix, batch).await?;
@@ -42,19 +38,19 @@ async fn hold_batch(nix: &Path, paths: &[StorePath]) -> io::Result<()> {
         .args(paths.iter().map(StorePath::as_str))
         .args(["--extra-experimental-features", "nix-command flakes"])
         .args(["--log-format", "internal-json"])
-        // What is gone is not fetched again.
+        // Do not substitute a path that has been collected.
         .args(["--option", "substitute", "false"]);
-    let mut said = Interpreter::default();
+    let mut nix_log = Interpreter::default();
     let finished = command
         .run(|line| {
-            said.line(line);
+            nix_log.line(line);
         })
         .await
         .map_err(io::Error::other)?;
     if finished.status.success() {
         return Ok(());
     }
-    let failed: NixCommandError = command.failed(format!("{}: {}", finished.status, said.stderr_tail()));
+    let failed: NixCommandError = command.failed(format!("{}: {}", finished.status, nix_log.stderr_tail()));
     Err(io::Error::other(failed))
 }
 

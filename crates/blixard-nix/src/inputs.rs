@@ -21,7 +21,7 @@ use crate::command::{SandboxProfile, NixCommand};
 use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
 
-/// Lock files have some hundred bytes for each input.
+/// Lock files have a few hundred bytes per input.
 const LOCK_MAX: u64 = 16 << 20;
 
 /// `evaluate/outputs.nix` reports a missing input by failing to download a file below this directory, which does not exist.
@@ -30,7 +30,7 @@ pub(crate) const MISSING_INPUT_URL: &str = "/blixard-missing-input/";
 /// Keys of a lock entry that describe the tree without being needed to fetch it. The NAR hash alone verifies the result.
 const DESCRIPTIVE_KEYS: [&str; 5] = ["dir", "lastModified", "revCount", "dirtyRev", "dirtyShortRev"];
 
-/// An entry of a lock file that has a store path of its own.
+/// A lock file entry with its own store path.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct LockedInput {
     /// The key of the entry.
@@ -106,8 +106,7 @@ fn read_within(tree: &Path, file: &Path) -> io::Result<Vec<u8>> {
     read_below(tree, resolved.strip_prefix(tree).map_err(io::Error::other)?)
 }
 
-/// Opens one name after another, because `openat2`, which could do it at once, is refused to a service with
-/// `RestrictSUIDSGID=`.
+/// Opens one component at a time, because `RestrictSUIDSGID=` blocks `openat2`.
 fn read_below(dir: &Path, file: &Path) -> io::Result<Vec<u8>> {
     let reached = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut dir = openat(CWD, dir, reached, Mode::empty())?;
@@ -130,12 +129,12 @@ fn read_below(dir: &Path, file: &Path) -> io::Result<Vec<u8>> {
     Err(io::ErrorKind::InvalidInput.into())
 }
 
-/// Without the file Nix would go on, and a private input would seem not to exist.
+/// Nix ignores an unreadable configuration file, and a private input would then appear not to exist.
 fn check_readable(conf: &Path) -> Result<(), EvaluateError> {
     let is_file = File::open(conf).and_then(|file| Ok(file.metadata()?.is_file()));
     let reason = match is_file {
         Ok(true) => return Ok(()),
-        Ok(false) => "it is no file".to_owned(),
+        Ok(false) => "not a regular file".to_owned(),
         Err(error) => error.to_string(),
     };
     Err(EvaluateError::Fetch { message: format!("the builder cannot read {}: {reason}", conf.display()) })

@@ -1,7 +1,7 @@
-//! Understands what `nix --log-format internal-json` prints on standard error.
+//! Interprets the standard error of `nix --log-format internal-json`.
 //!
-//! Owns: the meaning of its lines, turned into progress, errors and the ends of build logs. Refuses to
-//! know: which command prints them. Lines of a later Nix, and what is no such line, do no harm.
+//! Extracts progress, errors and build log tails. Unknown records from newer Nix versions and plain lines are
+//! tolerated.
 //!
 //! Codes: `ActivityType` and `ResultType` in Nix's `src/libutil/logging.hh`.
 
@@ -19,7 +19,7 @@ use logs::LogTails;
 use record::Record;
 pub(crate) use text::clean;
 
-/// `actBuilds`: stands for all builds together.
+/// `actBuilds`: the aggregate of all builds.
 const ACTIVITY_BUILDS: u64 = 104;
 /// `actBuild`: one build; its first field is the derivation.
 const ACTIVITY_BUILD: u64 = 105;
@@ -27,38 +27,38 @@ const ACTIVITY_BUILD: u64 = 105;
 const RESULT_BUILD_LOG_LINE: u64 = 101;
 /// `resProgress`: done, expected, running, failed.
 const RESULT_PROGRESS: u64 = 105;
-/// `resPostBuildLogLine`: a line of what the post-build hook says.
+/// `resPostBuildLogLine`: a line of the post-build hook's output.
 const RESULT_POST_BUILD_LOG_LINE: u64 = 107;
 /// `lvlError`.
 const LEVEL_ERROR: u64 = 0;
 /// `lvlWarn`.
 const LEVEL_WARN: u64 = 1;
 
-/// Errors kept of one command; with `--keep-going` each failed build gives one.
+/// Maximum errors kept per command. With `--keep-going`, each failed build adds one.
 const FAULTS_MAX: usize = 64;
-/// Other lines kept, the last ones.
+/// Number of most recent non-JSON lines to keep.
 const STRAYS_MAX: usize = 25;
-/// Activities followed at once. A build may print activities of its own.
+/// Maximum number of tracked activities. A build can emit its own.
 const ACTIVITIES_MAX: usize = 10_000;
 
 /// An error that Nix reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// What it said, without colours and trace.
+    /// The message, without colours and trace.
     pub(crate) message: String,
     /// The whole error with its stack frames, without colours.
     pub(crate) trace: String,
-    /// The derivation that it speaks of, if any.
+    /// The derivation that the error names, if any.
     pub(crate) drv: Option<StorePath>,
-    /// The positions in files that it names, the innermost last.
+    /// Source positions in the error, innermost last.
     pub(crate) positions: Vec<SourcePosition>,
 }
 
-/// Reads the lines of one command, in their order.
+/// Interprets the output of one command, line by line.
 #[derive(Debug, Default)]
 pub(crate) struct Interpreter {
     activities: BTreeMap<u64, Activity>,
-    told: Option<(u64, u64)>,
+    reported: Option<(u64, u64)>,
     faults: Vec<Fault>,
     strays: VecDeque<String>,
     logs: LogTails,
@@ -71,7 +71,7 @@ enum Activity {
 }
 
 impl Interpreter {
-    /// Takes a line; gives what it says of the progress.
+    /// Processes a line and returns its progress event, if any.
     pub(crate) fn line(&mut self, line: Line<'_>) -> Option<NixProgress> {
         let (Line::Whole(bytes) | Line::Cut(bytes)) = line;
         let text = String::from_utf8_lossy(bytes);
@@ -83,7 +83,7 @@ impl Interpreter {
         }
     }
 
-    /// What went wrong, in the order in which Nix said it.
+    /// Returns the errors in the order reported.
     pub(crate) fn faults(&self) -> &[Fault] {
         &self.faults
     }
@@ -93,7 +93,7 @@ impl Interpreter {
         self.logs.tail(drv.as_str())
     }
 
-    /// The best words there are for a command that failed.
+    /// Returns the last error message, or else the last non-JSON lines.
     pub(crate) fn stderr_tail(&self) -> String {
         match self.faults.last() {
             Some(fault) => fault.message.clone(),
@@ -150,7 +150,7 @@ impl Interpreter {
             (RESULT_PROGRESS, Some(Activity::Builds)) => {
                 let now = (fields.first()?.as_u64()?, fields.get(1)?.as_u64()?);
                 let (done, expected) = now;
-                (self.told.replace(now) != Some(now)).then_some(NixProgress::Builds { done, expected })
+                (self.reported.replace(now) != Some(now)).then_some(NixProgress::Builds { done, expected })
             }
             (RESULT_BUILD_LOG_LINE | RESULT_POST_BUILD_LOG_LINE, activity) => {
                 let line = clean(fields.first()?.as_str()?);

@@ -1,43 +1,40 @@
-//! Writes the Nix code that is applied to a flake's outputs.
-//!
-//! Owns: how what is wanted becomes code. Refuses to know: how the code is run.
+//! Generates the Nix function that is applied to a flake's outputs.
 
 use blixard_core::ports::nix::FlakeOutput;
 use blixard_types::nix_string;
 
-/// What is asked of a flake.
 const EVALUATE: &str = include_str!("../evaluate.nix");
 
-/// Tells the names of a flake's configurations, and nothing else.
+/// Returns only the names of a flake's configurations.
 pub(super) const CONFIGURATIONS: &str = "outputs: builtins.attrNames (outputs.nixosConfigurations or { })";
 
-/// A vm that is looked for.
+/// A VM to evaluate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Wanted {
-    /// Where; wherever vms are if absent.
+    /// The flake output to search. If `None`, all VMs that the flake provides.
     pub(super) output: Option<FlakeOutput>,
     pub(super) name: String,
 }
 
 impl Wanted {
-    /// As an element of a Nix list.
+    /// Formats the VM as an element of a Nix list.
     pub(super) fn nix(&self) -> String {
         let output = self.output.map_or_else(|| "null".to_owned(), |output| nix_string(output.name()));
         format!("{{ output = {output}; name = {}; }}", nix_string(&self.name))
     }
 
-    /// As a person would write it.
+    /// Returns the attribute path for messages.
     pub(super) fn attribute(&self) -> String {
         nix_attribute(self.output.unwrap_or(FlakeOutput::Microvms), &self.name)
     }
 }
 
-/// The function that describes all (`None`) or these vms.
+/// Returns the function that describes the given VMs, or all if `None`.
 pub(super) fn describing(wanted: Option<&[Wanted]>) -> String {
     applied(wanted, true)
 }
 
-/// The function that tells which vms there are.
+/// Returns the function that lists the VM names.
 pub(super) fn naming() -> String {
     applied(None, false)
 }
@@ -53,7 +50,7 @@ fn applied(wanted: Option<&[Wanted]>, describe: bool) -> String {
     format!("({EVALUATE}) {{ describe = {describe}; ask = {ask}; }}")
 }
 
-/// `microvms.<name>` as a person would write it.
+/// Formats an attribute path such as `microvms.<name>`, quoting the name if needed.
 pub(super) fn nix_attribute(output: FlakeOutput, name: &str) -> String {
     let is_part = |byte: u8| byte.is_ascii_alphanumeric() || b"_-'".contains(&byte);
     let starts = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_';

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_message_is_passed_on_once() {
+    fn repeated_message_is_forwarded_once() {
         let received = Arc::new(Mutex::new(Vec::new()));
         let log = Arc::clone(&received);
         let sink = filtered(Arc::new(move |event| log.lock().unwrap().push(event)), Caches::default());

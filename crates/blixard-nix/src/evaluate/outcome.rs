@@ -1,16 +1,14 @@
-//! Turns what Nix said into why the evaluation failed.
-//!
-//! Owns: which of several errors and positions is told. Refuses to know: processes.
+//! Converts Nix's error output into an evaluation error, selecting the message and position to report.
 
 use blixard_core::ports::nix::{EvaluateError, LockedSource, Restriction, SourcePosition, group_vm_errors};
 
 use super::FlakeCall;
 use crate::internal_json::{Fault, Interpreter};
 
-/// Stands where Nix gave no words.
-pub(super) const NOTHING_SAID: &str = "it gave no reason";
+/// Placeholder for a missing error message.
+pub(super) const NO_MESSAGE: &str = "Nix printed no error message";
 
-/// A vm that cannot be evaluated, or the flake itself, and why.
+/// The evaluation error of one VM, or of the flake itself.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Culprit {
     attribute: Option<String>,
@@ -30,8 +28,8 @@ pub(super) struct Search {
 
 impl Culprit {
     /// `None` if Nix reported no error.
-    pub(super) fn new(attribute: Option<String>, said: &Interpreter, call: &FlakeCall) -> Option<Self> {
-        let fault = said.faults().last()?;
+    pub(super) fn new(attribute: Option<String>, nix_log: &Interpreter, call: &FlakeCall) -> Option<Self> {
+        let fault = nix_log.faults().last()?;
         Some(Self {
             attribute,
             message: fault.message.clone(),
@@ -42,17 +40,17 @@ impl Culprit {
     }
 
     pub(super) fn unexplained(attribute: String) -> Self {
-        Self { attribute: Some(attribute), message: NOTHING_SAID.to_owned(), ..Self::default() }
+        Self { attribute: Some(attribute), message: NO_MESSAGE.to_owned(), ..Self::default() }
     }
 }
 
 /// The error for all culprits, with the position and the trace of the first.
-pub(super) fn failed(Search { culprits, unchecked }: Search, said: &Interpreter) -> EvaluateError {
+pub(super) fn failed(Search { culprits, unchecked }: Search, nix_log: &Interpreter) -> EvaluateError {
     let of_vms = culprits.iter().filter_map(|one| Some((one.attribute.clone()?, one.message.clone())));
     let grouped = group_vm_errors(of_vms);
     let first = culprits.into_iter().next().unwrap_or_default();
-    let message = [grouped, first.message, said.stderr_tail()].into_iter().find(|text| !text.is_empty());
-    let message = message.unwrap_or_else(|| NOTHING_SAID.to_owned());
+    let message = [grouped, first.message, nix_log.stderr_tail()].into_iter().find(|text| !text.is_empty());
+    let message = message.unwrap_or_else(|| NO_MESSAGE.to_owned());
     let message = match unchecked {
         0 => message,
         1 => format!("{message}\n1 more VM was not checked"),
@@ -70,22 +68,22 @@ pub(super) fn failed(Search { culprits, unchecked }: Search, said: &Interpreter)
 fn restriction(fault: &Fault) -> Option<Restriction> {
     const FETCH_FRAMES: [&str; 3] =
         ["while fetching ", "while calling the 'fetch", "while calling the 'getFlake'"];
-    let says = |text| fault.message.contains(text);
+    let mentions = |text| fault.message.contains(text);
     let innermost_frame = fault.trace.lines().rfind(|line| line.trim_start().starts_with("… "));
-    if says("'allow-import-from-derivation' is disabled") {
+    if mentions("'allow-import-from-derivation' is disabled") {
         Some(Restriction::ImportFromDerivation)
-    } else if says("pure evaluation mode") || says("--impure") || says("attribute 'currentSystem' missing") {
+    } else if mentions("pure evaluation mode") || mentions("--impure") || mentions("attribute 'currentSystem' missing") {
         Some(Restriction::Purity)
     } else {
         let is_fetch =
             innermost_frame.is_some_and(|frame| FETCH_FRAMES.iter().any(|text| frame.contains(text)));
         // A hash mismatch means that the download worked.
-        (is_fetch && !says("mismatch")).then_some(Restriction::Network)
+        (is_fetch && !mentions("mismatch")).then_some(Restriction::Network)
     }
 }
 
-/// The innermost position in the user's tree, or else the innermost of all: an error within nixpkgs is
-/// caused by what its caller gave it.
+/// Returns the innermost position in the user's tree, or else the innermost overall. An error inside nixpkgs is usually
+/// caused by its caller's arguments.
 fn position_in(fault: &Fault, source: &LockedSource) -> Option<SourcePosition> {
     let dir = format!("{}/", source.path);
     let own = fault.positions.iter().rev().find_map(|position| {

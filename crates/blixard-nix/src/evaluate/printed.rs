@@ -1,6 +1,4 @@
-//! Reads what the evaluation printed.
-//!
-//! Owns: its shape, which is `evaluate.nix`'s. Refuses to know: what a spec says.
+//! Parses the JSON output of `evaluate.nix`.
 
 use blixard_core::ports::nix::{EvaluateError, Evaluated, EvaluatedVm, FlakeOutput};
 use blixard_types::StorePath;
@@ -14,13 +12,13 @@ use super::expression::Wanted;
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Printed<T> {
-    /// Whether the flake defines vms at all.
+    /// Whether the flake defines any VMs.
     provides: bool,
-    /// What was asked for and is not there.
+    /// Requested VMs that do not exist.
     missing: Vec<PrintedName>,
-    /// The names of all configurations, if all vms were to be described.
+    /// The names of all configurations, if all VMs were requested.
     configurations: Option<Vec<String>>,
-    /// The vms; none if one is missing.
+    /// Empty if any VM is missing.
     vms: Vec<T>,
 }
 
@@ -58,14 +56,14 @@ impl From<PrintedOutput> for FlakeOutput {
     }
 }
 
-/// Reads the description of vms.
+/// Parses VM descriptions.
 pub(super) fn vms(json: &[u8]) -> Result<Evaluated, EvaluateError> {
     let Printed { configurations, vms, .. } = parse(json)?;
     let vms = vms.into_iter().map(PrintedVm::check).collect::<Result<_, _>>()?;
     Ok(Evaluated { vms, configurations })
 }
 
-/// Reads which vms there are.
+/// Parses the list of VM names.
 pub(super) fn names(json: &[u8]) -> Result<Vec<Wanted>, EvaluateError> {
     let wanted = |name: PrintedName| Wanted { output: Some(name.output.into()), name: name.name };
     Ok(parse(json)?.vms.into_iter().map(wanted).collect())
@@ -85,7 +83,7 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<Printed<T>, EvaluateError> 
 }
 
 impl PrintedVm {
-    /// A flake can put anything where a path should be.
+    /// Validates the fields. A flake can return any value in place of a path.
     fn check(self) -> Result<EvaluatedVm, EvaluateError> {
         let Self { output, name: attribute, drv, out, system, spec } = self;
         let output = FlakeOutput::from(output);

@@ -47,18 +47,18 @@ fn wanted(name: &str) -> Wanted {
     Wanted { output: None, name: name.to_owned() }
 }
 
-fn said(lines: &str) -> Interpreter {
-    let mut said = Interpreter::default();
+fn nix_log(lines: &str) -> Interpreter {
+    let mut nix_log = Interpreter::default();
     for line in lines.lines() {
-        said.line(Line::Whole(line.as_bytes()));
+        nix_log.line(Line::Whole(line.as_bytes()));
     }
-    said
+    nix_log
 }
 
-fn told(attribute: &str, lines: &str) -> String {
-    let said = said(lines);
-    let culprit = Culprit::new(Some(wanted(attribute).attribute()), &said, &source());
-    match failed(Search { culprits: culprit.into_iter().collect(), unchecked: 0 }, &said) {
+fn reported(attribute: &str, lines: &str) -> String {
+    let nix_log = nix_log(lines);
+    let culprit = Culprit::new(Some(wanted(attribute).attribute()), &nix_log, &source());
+    match failed(Search { culprits: culprit.into_iter().collect(), unchecked: 0 }, &nix_log) {
         EvaluateError::Failed { message, position: Some(at), .. } => {
             format!("{message}\nat {}:{}:{}", at.file, at.line, at.column)
         }
@@ -82,7 +82,7 @@ fn options(call: &FlakeCall) -> String {
 }
 
 #[test]
-fn the_command_is_pure_and_takes_nothing_from_the_flake() {
+fn command_is_pure_and_ignores_flake_config() {
     insta::assert_snapshot!(options(&source()), @"--extra-experimental-features nix-command flakes --log-format internal-json --option allow-import-from-derivation true --option accept-flake-config false --option pure-eval true --timeout 14400 --max-silent-time 3600 --option substitute true --offline");
 }
 
@@ -104,7 +104,7 @@ fn attributes_of_self_are_data_and_never_code() {
 }
 
 #[test]
-fn names_are_strings_of_nix_and_never_code() {
+fn names_are_quoted_as_nix_strings() {
     let plain = Wanted { output: Some(FlakeOutput::Configurations), name: "\" ]".to_owned() };
     let apply = describing(Some(&[wanted("a b"), plain]));
     let asked = r#"[ { output = null; name = "a b"; } { output = "nixosConfigurations"; name = "\" ]"; } ]"#;
@@ -113,7 +113,7 @@ fn names_are_strings_of_nix_and_never_code() {
 }
 
 #[test]
-fn attributes_are_shown_as_they_are_written() {
+fn attribute_paths_are_quoted_when_needed() {
     assert_eq!(wanted("web-1").attribute(), "microvms.web-1");
     assert_eq!(wanted("1").attribute(), r#"microvms."1""#);
     assert_eq!(wanted("a.b").attribute(), r#"microvms."a.b""#);
@@ -123,34 +123,34 @@ fn attributes_are_shown_as_they_are_written() {
 }
 
 #[test]
-fn a_failure_is_told_with_the_innermost_place_in_the_users_tree() {
+fn failure_reports_innermost_position_in_user_tree() {
     for lines in [
         include_str!("../internal_json/recorded/2.26.3/throw.log"),
         include_str!("../internal_json/recorded/2.34.8/throw.log"),
     ] {
         insta::allow_duplicates! {
-            insta::assert_snapshot!(told("throws", lines), @"
+            insta::assert_snapshot!(reported("throws", lines), @"
             microvms.throws: memory must be positive
             at sub/bad.nix:2:3
             ");
         }
     }
-    insta::assert_snapshot!(told("web", include_str!("../internal_json/recorded/2.34.8/missing-attribute.log")), @"
+    insta::assert_snapshot!(reported("web", include_str!("../internal_json/recorded/2.34.8/missing-attribute.log")), @"
     microvms.web: attribute 'nonesuch' missing
     at flake.nix:15:24
     ");
 }
 
 #[test]
-fn a_place_outside_of_the_users_tree_is_better_than_none() {
-    insta::assert_snapshot!(told("web", include_str!("../internal_json/recorded/2.34.8/syntax-error.log")), @"
+fn position_outside_user_tree_is_fallback() {
+    insta::assert_snapshot!(reported("web", include_str!("../internal_json/recorded/2.34.8/syntax-error.log")), @"
     microvms.web: syntax error, unexpected ';'
     at /nix/store/7m9py46ymnrd5s1cn2bhyg0008k4bpz1-source/flake.nix:1:42
     ");
 }
 
 #[test]
-fn a_flake_without_vms_and_a_vm_that_is_not_there_are_told_apart() {
+fn missing_output_and_missing_vm_are_distinct_errors() {
     let read = |json: &str| printed::vms(json.as_bytes()).unwrap_err().to_string();
     let none = r#"{"provides":false,"missing":[],"vms":[]}"#;
     assert_eq!(read(none), "the flake has no output `microvms`");
@@ -159,20 +159,20 @@ fn a_flake_without_vms_and_a_vm_that_is_not_there_are_told_apart() {
 }
 
 #[test]
-fn the_names_of_configurations_are_read() {
+fn configuration_names_are_parsed() {
     let json = r#"{"provides":true,"missing":[],"configurations":["alpha","web"],"vms":[]}"#;
     let names = printed::vms(json.as_bytes()).unwrap().configurations.unwrap();
     assert_eq!(names, ["alpha", "web"]);
 }
 
 #[test]
-fn a_vm_is_read_as_it_is_printed() {
+fn vm_description_is_parsed() {
     let vms = read(&format!("{DRV:?}"), &format!("{OUT:?}"));
     assert!(vms.contains(DRV) && vms.contains(OUT), "{vms}");
 }
 
 #[test]
-fn what_is_no_store_path_is_refused_with_the_vm_and_the_field() {
+fn invalid_store_path_names_vm_and_field() {
     insta::assert_snapshot!(read(r#""/etc/passwd""#, &format!("{OUT:?}")), @r#"the evaluation's result cannot be read: drvPath of `microvms.web` is "/etc/passwd", not a derivation in the store"#);
     insta::assert_snapshot!(read(&format!("{OUT:?}"), &format!("{OUT:?}")), @r#"the evaluation's result cannot be read: drvPath of `microvms.web` is "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-web", not a derivation in the store"#);
     insta::assert_snapshot!(read(&format!("{DRV:?}"), r#""/1rz4g4znpzjwh1xymhjpm42vipw92pr73vdgl6xs1hycac8kf2n9""#), @r#"the evaluation's result cannot be read: outPath of `microvms.web` is "/1rz4g4znpzjwh1xymhjpm42vipw92pr73vdgl6xs1hycac8kf2n9", not a store path known before it is built"#);
@@ -180,23 +180,23 @@ fn what_is_no_store_path_is_refused_with_the_vm_and_the_field() {
 }
 
 #[test]
-fn each_limit_is_told_with_its_number() {
-    let told = |limit| {
+fn limit_errors_include_their_values() {
+    let reported = |limit| {
         let command = "nix eval".to_owned();
         command_error(NixCommandError::Limit { command, limit }).to_string()
     };
-    assert_eq!(told(LimitReached::Time(60_000)), "the evaluation was stopped: it took longer than 60 s");
+    assert_eq!(reported(LimitReached::Time(60_000)), "the evaluation was stopped: it took longer than 60 s");
     assert_eq!(
-        told(LimitReached::Memory(512 << 20)),
+        reported(LimitReached::Memory(512 << 20)),
         "the evaluation was stopped: it needed more than 512 MiB of memory"
     );
     assert_eq!(
-        told(LimitReached::Output(16 << 20)),
+        reported(LimitReached::Output(16 << 20)),
         "the evaluation was stopped: it printed more than 16 MiB"
     );
 }
 
-/// This shell script, as the program `nix`.
+/// Installs a shell script as `nix`.
 fn program(dir: &tempfile::TempDir, script: &str) -> PathBuf {
     let nix = dir.path().join("nix");
     std::fs::write(&nix, format!("#!/bin/sh\n{script}\n")).unwrap();
@@ -205,10 +205,10 @@ fn program(dir: &tempfile::TempDir, script: &str) -> PathBuf {
     nix
 }
 
-/// What Nix does when its heap is full.
+/// Imitates Nix with a full heap.
 const FULL: &str = "echo 'GC Warning: Out of Memory! Heap size: 9 MiB. Returning NULL!' >&2; exit 1";
 
-/// Evaluates with this shell script for Nix.
+/// Evaluates with a shell script in place of Nix.
 async fn with_nix(script: &str, cell: &SandboxProfile) -> EvaluateError {
     let dir = tempfile::tempdir().unwrap();
     let (nix, source) = (program(&dir, script), source());
@@ -216,7 +216,7 @@ async fn with_nix(script: &str, cell: &SandboxProfile) -> EvaluateError {
 }
 
 #[tokio::test]
-async fn a_heap_that_the_names_alone_fill_is_a_limit_and_nobody_is_blamed() {
+async fn full_heap_while_listing_names_no_vm() {
     let calls = tempfile::NamedTempFile::new().unwrap();
     let script = format!("echo x >> {}; {FULL}", calls.path().display());
     let error = with_nix(&script, &cell()).await;
@@ -224,8 +224,8 @@ async fn a_heap_that_the_names_alone_fill_is_a_limit_and_nobody_is_blamed() {
     assert_eq!(std::fs::read_to_string(calls.path()).unwrap(), "x\nx\n");
 }
 
-/// Evaluates `a` to `e` with a Nix that has memory for two of them, and none for what this pattern of a shell
-/// matches. Gives the names of those that came, or why none did, and who was asked for in each process.
+/// Evaluates `a` to `e` with a fake Nix that has memory for two VMs, and for none that match the shell pattern `never`.
+/// Returns the evaluated names or the error, and the VMs requested from each process.
 async fn with_little_memory(never: &str) -> (String, String) {
     let dir = tempfile::tempdir().unwrap();
     let calls = dir.path().join("calls");
@@ -246,41 +246,41 @@ async fn with_little_memory(never: &str) -> (String, String) {
         calls = calls.display(),
     );
     let (nix, cell, source) = (program(&dir, &script), cell(), source());
-    let came = match Evaluation::new(&nix, &cell, &source).together(None, &silent()).await {
+    let evaluated = match Evaluation::new(&nix, &cell, &source).together(None, &silent()).await {
         Ok(vms) => vms.into_iter().map(|vm| vm.attribute).collect(),
-        Err(Stopped::Because(error)) => error.to_string(),
+        Err(Stopped::Error(error)) => error.to_string(),
         Err(refused) => panic!("{refused:?}"),
     };
-    (came, std::fs::read_to_string(calls).unwrap())
+    (evaluated, std::fs::read_to_string(calls).unwrap())
 }
 
 #[tokio::test]
-async fn vms_that_are_too_many_for_one_process_are_evaluated_in_several() {
-    let (came, calls) = with_little_memory("none").await;
-    assert_eq!((came.as_str(), calls.as_str()), ("abcde", "\nabc\nab\ncd\ne\n"));
+async fn memory_limit_splits_evaluation_into_batches() {
+    let (evaluated, calls) = with_little_memory("none").await;
+    assert_eq!((evaluated.as_str(), calls.as_str()), ("abcde", "\nabc\nab\ncd\ne\n"));
 }
 
 #[tokio::test]
-async fn a_vm_that_needs_too_much_memory_by_itself_is_named() {
-    let (came, calls) = with_little_memory("*d*").await;
-    assert_eq!(came, "the evaluation of microvms.d was stopped: it needed more than 1024 MiB of memory");
+async fn vm_exceeding_memory_limit_alone_is_named() {
+    let (evaluated, calls) = with_little_memory("*d*").await;
+    assert_eq!(evaluated, "the evaluation of microvms.d was stopped: it needed more than 1024 MiB of memory");
     assert_eq!(calls, "\nabc\nab\ncd\nc\nd\n");
 }
 
 #[tokio::test]
-async fn what_nix_has_said_of_all_is_told_when_each_by_itself_takes_too_long() {
+async fn joint_error_is_reported_when_search_times_out() {
     let dir = tempfile::tempdir().unwrap();
     let (nix, source) = (program(&dir, "exec sleep 1000"), source());
     let mut short = cell();
     short.limits.time_ms = 100;
-    let said = said(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
+    let nix_log = nix_log(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
     let wanted = Some(vec![wanted("a"), wanted("b")]);
-    let error = Evaluation::new(&nix, &short, &source).blame(wanted, &said).await;
+    let error = Evaluation::new(&nix, &short, &source).diagnose(wanted, &nix_log).await;
     assert_eq!(error.to_string(), "evaluation failed: undefined variable 'pkgz'");
 }
 
 #[tokio::test]
-async fn what_prints_or_runs_for_ever_is_stopped_at_its_limit() {
+async fn endless_output_and_runtime_hit_their_limits() {
     let error = with_nix("while :; do echo too much >&2; done", &cell()).await;
     assert!(matches!(error, EvaluateError::OutputLimit { mib: 1 }), "{error:?}");
     let mut short = cell();
@@ -290,7 +290,7 @@ async fn what_prints_or_runs_for_ever_is_stopped_at_its_limit() {
 }
 
 #[tokio::test]
-async fn an_error_too_long_with_its_frames_is_told_without_them() {
+async fn oversized_trace_is_retried_without_trace() {
     let line = r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"stack overflow"}"#;
     let script = format!(
         r#"case "$*" in
@@ -308,7 +308,7 @@ async fn an_error_too_long_with_its_frames_is_told_without_them() {
 }
 
 #[tokio::test]
-async fn vms_are_asked_for_by_name_only_where_the_configurations_cannot_be_listed() {
+async fn vms_are_selected_by_name_if_listing_fails() {
     let dir = tempfile::tempdir().unwrap();
     let line = r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"cannot build during evaluation"}"#;
     for (listing, names) in [

@@ -1,4 +1,4 @@
-//! With a program for `nix-store` that has a store of three paths, one of them dead, and something in the way.
+//! Tests with a fake `nix-store` that reports a dead path and an unregistered leftover.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -52,7 +52,7 @@ async fn dropped_root_is_recognized_with_and_without_quotes() {
 }
 
 #[tokio::test]
-async fn only_what_is_dead_is_asked_for_its_size() {
+async fn only_dead_valid_paths_are_measured() {
     let dir = tempfile::tempdir().unwrap();
     let nix_store = install(dir.path(), NIX_STORE);
     let garbage = dead(StoreQueries::new(&nix_store), dir.path(), &[]).await.unwrap();

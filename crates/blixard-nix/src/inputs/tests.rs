@@ -8,7 +8,7 @@ const HASH: &str = "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=";
 const ITS_PATH: &str = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source";
 
 #[test]
-fn inputs_are_found_by_their_hashes_each_once_and_without_those_of_the_own_tree() {
+fn locked_inputs_are_deduplicated_and_skip_relative_paths() {
     let lock = json!({
         "version": 7,
         "root": "root",
@@ -32,7 +32,7 @@ fn read(tree: &Path, subdir: &str) -> io::Result<Vec<u8>> {
 }
 
 #[test]
-fn a_lock_file_is_read_from_the_flakes_folder_and_never_from_outside_the_tree() {
+fn lock_file_is_never_read_from_outside_tree() {
     let tree = tempfile::tempdir().unwrap();
     let here = tree.path();
     std::fs::create_dir_all(here.join("a/b")).unwrap();
@@ -52,15 +52,15 @@ fn a_lock_file_is_read_from_the_flakes_folder_and_never_from_outside_the_tree() 
 }
 
 #[test]
-fn settings_that_cannot_be_read_are_named_before_anything_is_fetched() {
+fn unreadable_fetch_config_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let conf = dir.path().join("nix.conf");
-    let said = |conf: &Path| {
+    let error_text = |conf: &Path| {
         let error = check_readable(conf).unwrap_err().to_string();
         error.replace(&dir.path().display().to_string(), "DIR")
     };
-    let absent = said(&conf);
-    insta::assert_snapshot!([absent, said(dir.path())].join("\n"), @"
+    let absent = error_text(&conf);
+    insta::assert_snapshot!([absent, error_text(dir.path())].join("\n"), @"
     the flake's inputs could not be fetched: the builder cannot read DIR/nix.conf: No such file or directory (os error 2)
     the flake's inputs could not be fetched: the builder cannot read DIR: it is no file
     ");

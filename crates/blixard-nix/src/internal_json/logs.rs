@@ -1,6 +1,4 @@
-//! Keeps the ends of build logs, for the one that fails.
-//!
-//! Owns: how much is kept. Refuses to know: which build fails; Nix says so before or after its end.
+//! Keeps a bounded tail of each build log. Nix may report a failure before or after the build's activity ends.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,10 +6,10 @@ use std::collections::{BTreeMap, VecDeque};
 const TAIL_LINES: usize = 25;
 /// Characters kept of each line.
 const LINE_CHARACTERS: usize = 4096;
-/// Logs kept of builds that have ended: more than run at once on a machine.
+/// Number of finished builds whose logs are kept. Exceeds the number of concurrent builds on a machine.
 const ENDED_MAX: usize = 256;
 
-/// The ends of the logs of the running and the newest ended builds, by derivation.
+/// Log tails of running and recently finished builds, by derivation.
 #[derive(Debug, Default)]
 pub(super) struct LogTails {
     tails: BTreeMap<String, VecDeque<String>>,
@@ -36,7 +34,7 @@ impl LogTails {
         }
     }
 
-    /// Keeps the log of a build that failed, however many end after it.
+    /// Exempts a failed build's log from eviction.
     pub(super) fn pin(&mut self, drv: &str) {
         self.ended.retain(|ended| ended != drv);
     }

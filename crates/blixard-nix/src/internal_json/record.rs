@@ -1,6 +1,4 @@
-//! The shape of the lines.
-//!
-//! Owns: names and types of the fields that are read. Refuses to know: what the codes mean.
+//! The JSON records of Nix's `internal-json` log format.
 
 use serde::Deserialize;
 use serde_json::Value;
@@ -19,7 +17,7 @@ pub(super) enum Record {
     },
     /// An activity ends.
     Stop { id: u64 },
-    /// Something of an activity.
+    /// A result of an activity, such as progress or a log line.
     Result {
         id: u64,
         #[serde(rename = "type")]
@@ -27,14 +25,13 @@ pub(super) enum Record {
         #[serde(default)]
         fields: Vec<Value>,
     },
-    /// Words for the user.
     Msg(Message),
-    /// What a later Nix may add.
+    /// An action that a newer Nix may add.
     #[serde(other)]
     Other,
 }
 
-/// Words for the user. Only errors and warnings with a position have `raw_msg`.
+/// A log message. Only errors and warnings with a position have `raw_msg`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Message {
     pub(super) level: u64,

@@ -37,7 +37,7 @@ fn faults(said: &Said) -> String {
 }
 
 fn progress(said: &Said) -> String {
-    let lines: Vec<String> = said.progress.iter().map(|told| format!("{told:?}")).collect();
+    let lines: Vec<String> = said.progress.iter().map(|reported| format!("{reported:?}")).collect();
     lines.join("\n")
 }
 
