@@ -1,7 +1,7 @@
-//! The Nix command line behind the ports: sources, evaluation, builds, closures, roots.
+//! Nix adapter: source uploads, evaluation, builds, closure queries and GC roots.
 //!
-//! Owns: how `nix` and `nix-store` are called, what they print, and our folder of garbage collector
-//! roots. Refuses to know: what a spec means, which generation is kept, who asks and why.
+//! Runs `nix` and `nix-store`, parses their output, and manages Blixard's GC roots directory. Out of scope:
+//! interpreting specs and deciding which generations to keep.
 
 mod batches;
 mod build;

@@ -1,6 +1,4 @@
-//! Looks into derivations and outputs that are in the store.
-//!
-//! Owns: reading them without being led out of the store. Refuses to know: what they are for.
+//! Inspects derivations and outputs without following symlinks out of the store.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Component, Path};
@@ -9,11 +7,11 @@ use blixard_core::ports::nix::{EvaluateError, EvaluatedVm, ProgramError};
 use blixard_types::{STORE_DIR, StorePath};
 use nix_derivation::Derivation;
 
-/// The largest derivation that is read. One with a million inputs would be smaller.
+/// Maximum derivation size. Enough for a million inputs.
 const DERIVATION_MAX: u64 = 64 * 1024 * 1024;
 
-/// Checks that a vm's runner is an output of its derivation. A flake can claim any two paths; without
-/// this, one could have the cluster take whatever else is in the builder's store for its own.
+/// Checks that a VM's runner is an output of its derivation. A flake can claim any two paths, and could otherwise
+/// deploy any path in the builder's store.
 pub(crate) async fn check_made_by(vm: &EvaluatedVm) -> Result<(), EvaluateError> {
     let refused = |reason: String| EvaluateError::Malformed {
         reason: format!("`microvms.{}`: {reason}", vm.attribute),
@@ -29,7 +27,7 @@ pub(crate) async fn check_made_by(vm: &EvaluatedVm) -> Result<(), EvaluateError>
 
 async fn read_derivation(drv: &StorePath) -> Result<Derivation, String> {
     let unreadable = |cause: std::io::Error| format!("cannot read {drv}: {cause}");
-    // Not through a symbolic link: a builder can make one that is called like a derivation.
+    // Reject symlinks: a build can create one that is named like a derivation.
     let metadata = tokio::fs::symlink_metadata(drv.as_path()).await.map_err(unreadable)?;
     if !metadata.is_file() || metadata.len() > DERIVATION_MAX {
         return Err(format!("{drv} is not a derivation"));
@@ -40,8 +38,8 @@ async fn read_derivation(drv: &StorePath) -> Result<Derivation, String> {
         .map_err(|cause| format!("{drv} is not a derivation: {cause}"))
 }
 
-/// Whether there is a program at `below` in a store path, possibly through symbolic links within the
-/// store. What leads elsewhere is none: on another machine it would be something else.
+/// Checks that `below` in a store path is an executable file. Symlinks must resolve inside the store, because other
+/// targets differ between hosts.
 pub(crate) async fn check_program(path: &StorePath, below: &str) -> Result<(), ProgramError> {
     let below = Path::new(below);
     if !below.components().all(|part| matches!(part, Component::Normal(_))) {

@@ -1,6 +1,4 @@
-//! Asks the store by `nix-store`, whose plain output changes least between versions of Nix.
-//!
-//! Owns: one function for each question. Refuses to know: why it is asked.
+//! Store queries through `nix-store`, whose plain output is the most stable across Nix versions.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,7 +11,6 @@ use crate::command::NixCommand;
 use crate::dump_db;
 use crate::internal_json::Interpreter;
 
-/// The store, by the program `nix-store`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StoreQueries<'a> {
     nix_store: &'a Path,
@@ -24,7 +21,7 @@ impl<'a> StoreQueries<'a> {
         Self { nix_store }
     }
 
-    /// Those of the paths that the store does not have, in their order.
+    /// Returns the paths that are not in the store, in input order.
     pub(crate) async fn missing(self, paths: Vec<StorePath>) -> Result<Vec<StorePath>, NixCommandError> {
         let mut missing = BTreeSet::new();
         for batch in batches(&paths, StorePath::as_str) {
@@ -41,14 +38,14 @@ impl<'a> StoreQueries<'a> {
         Ok(self.missing(vec![path.clone()]).await?.is_empty())
     }
 
-    /// The NAR hash of a path that the store has.
+    /// Returns the NAR hash of a valid path.
     pub(crate) async fn nar_hash(self, path: &StorePath) -> Result<Sha256Hash, NixCommandError> {
         let command = self.command("--query --hash").args(["--query", "--hash", path.as_str()]);
         let output = succeed(&command).await?;
         output.trim().parse().map_err(|cause: blixard_types::HashError| command.unexpected(cause.to_string()))
     }
 
-    /// All that these paths need, themselves included.
+    /// Returns the closure of the paths.
     pub(crate) async fn requisites(self, roots: &[StorePath]) -> Result<Vec<StorePath>, NixCommandError> {
         let command = self
             .command("--query --requisites")
@@ -66,7 +63,7 @@ impl<'a> StoreQueries<'a> {
         store_paths(&command, &succeed(&command).await?)
     }
 
-    /// The store's records of these paths, which it must have. Of none it would print all that it has.
+    /// Returns the records of valid paths. Without arguments, `--dump-db` would print the whole database.
     pub(crate) async fn records(self, paths: &[StorePath]) -> Result<Vec<PathRecord>, NixCommandError> {
         if paths.is_empty() {
             return Ok(Vec::new());
@@ -75,13 +72,13 @@ impl<'a> StoreQueries<'a> {
         dump_db::parse(&succeed(&command).await?).map_err(|cause| command.unexpected(cause.to_string()))
     }
 
-    /// What nothing needs; also what is only in the way, and no path.
+    /// Returns the dead paths, including unregistered leftovers.
     pub(crate) async fn dead(self) -> Result<Vec<StorePath>, NixCommandError> {
         let command = self.command("--gc --print-dead").by_daemon().args(["--gc", "--print-dead"]);
         Ok(succeed(&command).await?.lines().filter_map(|line| line.parse().ok()).collect())
     }
 
-    /// All roots that the collector sees, with what they lead to.
+    /// Returns all GC roots and their targets.
     pub(crate) async fn all_roots(self) -> Result<Vec<(String, StorePath)>, NixCommandError> {
         let command = self.command("--gc --print-roots").by_daemon().args(["--gc", "--print-roots"]);
         let root = |line: &str| {
@@ -91,12 +88,12 @@ impl<'a> StoreQueries<'a> {
         Ok(succeed(&command).await?.lines().filter_map(root).collect())
     }
 
-    /// Deletes a path, valid or not. Nix refuses if a root or a running build needs it.
+    /// Deletes a path, valid or not. Fails if a root or a running build needs it.
     pub(crate) async fn delete(self, path: &StorePath) -> Result<(), NixCommandError> {
         succeed(&self.command("--delete").by_daemon().args(["--delete", path.as_str()])).await.map(drop)
     }
 
-    /// Collects.
+    /// Runs garbage collection.
     pub(crate) async fn collect(self) -> Result<(), NixCommandError> {
         succeed(&self.command("--gc").by_daemon().args(["--gc"])).await.map(drop)
     }
@@ -118,16 +115,16 @@ fn unquoted(link: &str) -> String {
     std::iter::from_fn(next).collect()
 }
 
-/// Runs the command, which must succeed; gives its output.
+/// Runs the command and returns its output. A non-zero exit status is an error.
 async fn succeed(command: &NixCommand) -> Result<String, NixCommandError> {
-    let mut said = Interpreter::default();
+    let mut nix_log = Interpreter::default();
     let finished = command
         .run(|line| {
-            said.line(line);
+            nix_log.line(line);
         })
         .await?;
     if !finished.status.success() {
-        return Err(command.failed(format!("{}: {}", finished.status, said.stderr_tail())));
+        return Err(command.failed(format!("{}: {}", finished.status, nix_log.stderr_tail())));
     }
     String::from_utf8(finished.stdout).map_err(|cause| command.unexpected(cause.to_string()))
 }

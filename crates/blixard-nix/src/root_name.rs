@@ -1,18 +1,16 @@
-//! Checks the names of roots.
-//!
-//! Owns: which names are paths below our folder, and nothing else. Refuses to know: the file system.
+//! Validates GC root names, so that they stay inside the roots directory.
 
 use std::io;
 
 use blixard_core::ports::nix::RootName;
 
-/// The longest name of a file in Linux.
+/// `NAME_MAX` on Linux.
 const COMPONENT_MAX: usize = 255;
 
-/// Folders within folders; more are a mistake.
+/// Maximum number of components in a root name.
 pub(crate) const DEPTH_MAX: usize = 8;
 
-/// A root's file: the folders that lead to it, and its own name.
+/// A root name, split into its directories and its file name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RootFile {
     pub(crate) dirs: Vec<String>,
@@ -27,13 +25,13 @@ impl RootFile {
             Some(file) if safe => Ok(Self { dirs, file }),
             _ => Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                format!("{:?} is not the name of a root", name.0),
+                format!("invalid GC root name {:?}", name.0),
             )),
         }
     }
 }
 
-/// Small letters, digits, `-`, `_`, and `.` but not at the start: those files are being made.
+/// Allows lower-case letters, digits, `-`, `_` and `.`. A leading `.` is reserved for temporary files.
 pub(crate) fn is_component(part: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     (1..=COMPONENT_MAX).contains(&part.len()) && !part.starts_with('.') && part.bytes().all(allowed)
@@ -52,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_lead_elsewhere_are_refused() {
+    fn unsafe_names_are_rejected() {
         let long = "x".repeat(COMPONENT_MAX + 1);
         let deep = ["d"; DEPTH_MAX + 1].join("/");
         for name in [

@@ -1,10 +1,7 @@
-//! Keeps our folder of garbage collector roots: links to store paths, durable one by one.
+//! Manages Blixard's GC roots: durable symlinks to store paths, in a directory below Nix's `gcroots`.
 //!
-//! Owns: the folder below the collector's, its links and sub-folders. Refuses to know: what a root is
-//! kept for, and whether its path is in the store.
-//!
-//! A link is made under a name that begins with `.new-` and renamed; what a crash leaves is replaced
-//! or removed with the next change of the same root, and never listed.
+//! A symlink is created under a name that starts with `.new-` and then renamed. Leftovers of a crash are never listed,
+//! and are removed by the next change to the same root. This module does not check that targets are valid.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -18,15 +15,15 @@ use blixard_types::StorePath;
 
 use crate::root_name::{DEPTH_MAX, RootFile, is_component};
 
-/// The folder. Its changes are made one at a time: removing an empty sub-folder must not meet the
-/// making of a link in it.
+/// The roots directory. Changes are serialized, so that removing an empty subdirectory cannot race with creating a root
+/// in it.
 #[derive(Debug, Clone)]
 pub(crate) struct RootsDir {
     dir: PathBuf,
     changing: Arc<Mutex<()>>,
 }
 
-/// A sub-folder that should lead to a root.
+/// The result of resolving a root's parent directory.
 enum Reached {
     Dir(PathBuf),
     Absent,
@@ -37,7 +34,7 @@ impl RootsDir {
         Self { dir, changing: Arc::default() }
     }
 
-    /// Makes the links, or points them elsewhere; each folder is made durable once.
+    /// Creates or replaces the symlinks, and syncs each directory once.
     pub(crate) async fn add(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
         let Self { dir, changing } = self.clone();
         let added = blocking(move || {
@@ -48,7 +45,7 @@ impl RootsDir {
         added.map_err(|(name, cause)| self.error("add", &name, cause))
     }
 
-    /// Makes the link, if the holder leads to the same path before and after.
+    /// Adds a root for `path`. It counts as shared only if `holder` points to `path` both before and after.
     pub(crate) async fn share(
         &self,
         name: RootName,
@@ -59,7 +56,7 @@ impl RootsDir {
         self.change("add", name, move |dir, root| share(dir, root, &path, &holder)).await
     }
 
-    /// Removes the link, and the folders that are empty without it.
+    /// Removes the symlink and any directories that become empty.
     pub(crate) async fn remove(&self, name: RootName) -> Result<(), RootError> {
         self.change("remove", name, remove).await
     }
@@ -76,7 +73,6 @@ impl RootsDir {
         listed.await.map_err(|cause| self.error("list", "", cause))
     }
 
-    /// The folder's path.
     pub(crate) fn path(&self) -> &Path {
         &self.dir
     }
@@ -123,7 +119,7 @@ fn share(dir: &Path, root: &RootFile, path: &StorePath, holder: &RootFile) -> io
         return Ok(Sharing::NotHeld);
     }
     if root == holder {
-        // It was made durable when it was made. One that leads nowhere keeps nothing.
+        // The root is already durable, but a dangling one protects nothing.
         return Ok(if path.as_path().try_exists()? { Sharing::Shared } else { Sharing::NotHeld });
     }
     sync(&add(dir, root, path)?)?;
@@ -138,7 +134,7 @@ fn leads_to(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<bool> {
     Ok(is_link(&link)? && target(&link)?.as_ref() == Some(path))
 }
 
-/// Makes the link; gives the folder it is in, which is not durable yet.
+/// Creates the symlink and returns its directory, which the caller must sync.
 fn add(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
     make_base(dir)?;
     let mut within = dir.to_owned();
@@ -168,7 +164,7 @@ fn remove(dir: &Path, root: &RootFile) -> io::Result<()> {
     remove_empty(dir, within)
 }
 
-/// Removes the folders that are empty, from `within` up to but without `dir`.
+/// Removes empty directories from `within` up to, but excluding, `dir`.
 fn remove_empty(dir: &Path, mut within: PathBuf) -> io::Result<()> {
     while within != dir {
         match fs::remove_dir(&within) {
@@ -200,14 +196,14 @@ fn list(dir: &Path, prefix: &str, depth: usize, roots: &mut Vec<(RootName, Store
             if let Some(path) = target(&entry.path())? {
                 roots.push((RootName(name), path));
             } else {
-                tracing::warn!(root = name, "does not point at a store path");
+                tracing::warn!(root = name, "GC root does not point to a store path");
             }
         }
     }
     Ok(())
 }
 
-/// Where a link points, if to a store path; it may have been removed meanwhile.
+/// Returns the symlink's target if it is a store path. The symlink may have been removed concurrently.
 fn target(link: &Path) -> io::Result<Option<StorePath>> {
     match fs::read_link(link) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -215,7 +211,7 @@ fn target(link: &Path) -> io::Result<Option<StorePath>> {
     }
 }
 
-/// The folder itself is the operator's to place, so its parents may be links.
+/// The operator chooses this directory, so its parents may be symlinks.
 fn make_base(dir: &Path) -> io::Result<()> {
     if !dir.try_exists()? {
         fs::create_dir_all(dir)?;
@@ -226,8 +222,8 @@ fn make_base(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Goes down into a sub-folder, and makes it if it is not there. Never through a link: a root is one,
-/// and leads into the store.
+/// Enters a subdirectory, creating it if needed. Never follows a symlink, which could be a root that points into the
+/// store.
 fn make_dir(within: &mut PathBuf, part: &str) -> io::Result<()> {
     let parent = within.clone();
     within.push(part);

@@ -1,8 +1,7 @@
-//! Takes sources that callers send: each is kept in a folder until its hash is known, and then handed to
-//! Nix as a binary cache of one path.
+//! Receives uploaded sources. Each is spooled to a directory until its hash is verified, and then passed to Nix as a
+//! binary cache with one path.
 //!
-//! Owns: the folder, and the order of checking and registering. Refuses to know: who sends what, and
-//! what a NAR is made of; Nix unpacks it, checks it once more, and registers it by its content.
+//! The NAR is not parsed here: Nix unpacks it, verifies it again and registers it as a content-addressed path.
 
 use std::fs;
 use std::io;
@@ -23,23 +22,23 @@ use tokio::sync::OnceCell;
 use crate::command::NixCommand;
 use crate::internal_json::Interpreter;
 
-/// The NAR's name in the folder of its source. Nix makes a folder `nar` there.
+/// File name of the NAR in its spool directory. Nix creates a directory named `nar` there.
 const NAR: &str = "source.nar";
 
 pub(crate) type SpaceOf = fn(&Path) -> io::Result<Space>;
 
-/// Where sources are kept until they are whole.
+/// The directory that holds all uploads in progress.
 #[derive(Debug)]
 pub(crate) struct SpoolRoot {
     nix: PathBuf,
     dir: PathBuf,
     bytes_max: u64,
-    /// How large the file system of a folder is.
+    /// Measures the file system that contains a directory.
     space: SpaceOf,
     taken: AtomicU64,
-    /// Bytes that are here and not in the store yet, of all sources.
-    coming: AtomicU64,
-    /// What a daemon before this one has left is gone.
+    /// Total spooled bytes that are not yet in the store.
+    pending_bytes: AtomicU64,
+    /// Set once the uploads of a previous daemon have been removed.
     swept: OnceCell<()>,
 }
 
@@ -49,16 +48,16 @@ impl SpoolRoot {
     }
 
     fn bare(nix: PathBuf, dir: PathBuf, bytes_max: u64) -> Self {
-        let (taken, coming, swept) = (AtomicU64::new(0), AtomicU64::new(0), OnceCell::new());
-        Self { nix, dir, bytes_max, space, taken, coming, swept }
+        let (taken, pending_bytes, swept) = (AtomicU64::new(0), AtomicU64::new(0), OnceCell::new());
+        Self { nix, dir, bytes_max, space, taken, pending_bytes, swept }
     }
 
-    /// Removes what a daemon before this one has left, which may be gigabytes. Else the first upload does.
+    /// Removes the uploads of a previous daemon, which can be gigabytes. Otherwise the first upload does this.
     pub(crate) fn sweep(&self) {
         match remove(&self.dir) {
             Ok(()) => drop(self.swept.set(())),
             Err(error) => {
-                tracing::warn!(dir = %self.dir.display(), %error, "what is left of uploads stays");
+                tracing::warn!(dir = %self.dir.display(), %error, "cannot remove leftover uploads");
             }
         }
     }
@@ -82,27 +81,27 @@ impl SpoolRoot {
         TakeError::Spool { path: source.path().clone(), dir, cause }
     }
 
-    /// Has Nix copy the path from its folder.
+    /// Copies the path from its spool directory into the store.
     async fn register(&self, source: &ContentSource, spool: &Path) -> Result<(), NixCommandError> {
         let cache = format!("file://{}", spool.display());
         let command = NixCommand::new(&self.nix, "copy")
             .args(["copy", "--from", &cache, source.path().as_str()])
             .args(["--extra-experimental-features", "nix-command"])
             .args(["--log-format", "internal-json"]);
-        let mut said = Interpreter::default();
+        let mut nix_log = Interpreter::default();
         let finished = command
             .run(|line| {
-                said.line(line);
+                nix_log.line(line);
             })
             .await?;
         if finished.status.success() {
             return Ok(());
         }
-        Err(command.failed(format!("{}: {}", finished.status, said.stderr_tail())))
+        Err(command.failed(format!("{}: {}", finished.status, nix_log.stderr_tail())))
     }
 }
 
-/// A folder that goes with this, and what is in it.
+/// One upload's directory, removed on drop.
 #[derive(Debug)]
 struct Spool {
     root: Arc<SpoolRoot>,
@@ -117,23 +116,23 @@ impl Spool {
         Ok(Self { root, dir, bytes: 0 })
     }
 
-    /// Counts what comes next. Gives what is coming in all.
+    /// Accounts for more bytes and returns the total of all uploads.
     fn count(&mut self, bytes: u64) -> u64 {
         self.bytes = self.bytes.saturating_add(bytes);
-        self.root.coming.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes)
+        self.root.pending_bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes)
     }
 }
 
 impl Drop for Spool {
     fn drop(&mut self) {
-        self.root.coming.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.root.pending_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         if let Err(error) = remove(&self.dir) {
-            tracing::warn!(dir = %self.dir.display(), %error, "what is left of an upload stays until the next start");
+            tracing::warn!(dir = %self.dir.display(), %error, "cannot remove an upload; it remains until the next start");
         }
     }
 }
 
-/// The file system of a folder.
+/// Measures the file system that contains `dir`.
 pub(crate) fn space(dir: &Path) -> io::Result<Space> {
     let stat = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
@@ -157,16 +156,16 @@ struct Incoming {
 impl Incoming {
     async fn add(&mut self, bytes: &[u8]) -> Result<(), TakeError> {
         let length = bytes.len() as u64;
-        let coming = self.spool.count(length);
+        let pending_bytes = self.spool.count(length);
         let Spool { root, dir, bytes: so_far } = &self.spool;
         let failed = |cause| root.failed(&self.source, cause);
         if *so_far > root.bytes_max {
             let mib = root.bytes_max >> 20;
             return Err(TakeError::TooLarge { path: self.source.path().clone(), mib });
         }
-        // Nix writes it once more, into the store, and those that come beside it.
+        // Nix will write a second copy of this upload, and of concurrent ones, to the store.
         let space = (root.space)(dir).map_err(failed)?;
-        if !space.takes(coming.saturating_add(length)) {
+        if !space.takes(pending_bytes.saturating_add(length)) {
             let (dir, mib) = (root.dir.display().to_string(), space.reserve() >> 20);
             return Err(TakeError::InsufficientCapacity { path: self.source.path().clone(), dir, mib });
         }
@@ -199,7 +198,8 @@ impl IncomingSource for Incoming {
     }
 }
 
-/// Writes what makes the folder a binary cache. With `CA`, Nix needs no signature: it computes the path.
+/// Writes the metadata that makes the directory a binary cache. With `CA`, Nix computes the path and needs no
+/// signature.
 fn describe(dir: &Path, source: &ContentSource, nar_size: u64) -> io::Result<()> {
     let path = source.path();
     let digest = path.basename().split('-').next().unwrap_or_default();

@@ -1,8 +1,7 @@
-//! The adapter against a real Nix: the contract that the fake passes too, and what only Nix can show.
+//! Tests the adapter against a real Nix: the contract shared with the fake, and Nix-specific behaviour.
 //!
-//! Needs `nix` and `nix-store`, a store that may be written, and builders that find `/bin/sh` and
-//! `mkdir` and `chmod` (no sandbox, or one with them). Where there is no Nix, each test says that it was skipped;
-//! `cargo xtask e2e nix_adapter` runs them on a host that has one.
+//! Needs `nix`, `nix-store`, a writable store, and builds that can run `/bin/sh`, `mkdir` and `chmod`. Without Nix,
+//! each test reports that it was skipped. `cargo xtask e2e nix_adapter` runs them on a test host that has Nix.
 
 #[cfg(test)]
 mod real_nix {

@@ -1,11 +1,11 @@
-//! Starts many units by bare `StartTransientUnit` calls on one connection: what `cargo xtask bench start-storm`
-//! compares a host's starts with. The units are those of vms, setting by setting, each under an account of its own that is
-//! there before the first call; nobody looks at them.
+//! Starts many units with plain `StartTransientUnit` calls on one connection: the baseline of
+//! `cargo xtask bench start-storm`. The units have the same settings as VM units, and their accounts are created before
+//! the first call. They are not monitored.
 //!
-//! `bare_starts N PROGRAM…`: PROGRAM is what each executes, with `{}` for its number. Prints nothing: systemd knows
-//! when each was active.
+//! Usage: `bare_starts N PROGRAM…`. Each unit runs PROGRAM, with `{}` replaced by its number. Prints nothing, because
+//! systemd records when each unit became active.
 
-#![allow(clippy::print_stderr, reason = "a tool that says what it lacks")]
+#![allow(clippy::print_stderr, reason = "a command-line tool")]
 
 use std::collections::BTreeMap;
 
@@ -19,22 +19,22 @@ use futures_util::StreamExt as _;
 use systemd_zbus::{ManagerProxy, Mode};
 
 #[path = "../src/settings.rs"]
-#[expect(dead_code, reason = "the settings of the other units are of no use here")]
+#[expect(dead_code, reason = "the settings of other unit types are unused here")]
 mod settings;
 
 #[path = "../src/device_groups.rs"]
 mod device_groups;
 
-/// Where the directories of the units are, a folder each tenant.
+/// Parent of the units' directories, with one subdirectory per tenant.
 const HOMES: &str = "/var/lib/blixard-bare";
 
-/// As many as the adapter has under way.
+/// Matches the adapter's limit on concurrent calls.
 const CALLS_AT_ONCE: usize = 64;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let count: u32 = arguments.next().context("how many?")?.parse()?;
+    let count: u32 = arguments.next().context("usage: bare_starts N PROGRAM…")?.parse()?;
     let program: Vec<String> = arguments.collect();
     let connection = zbus::connection::Builder::system()?.build().await?;
     let manager = ManagerProxy::new(&connection).await?;
@@ -60,7 +60,7 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What a host makes of a sleeper of the fixtures.
+/// Returns the unit that a host creates for the `sleeper` fixture.
 async fn unit(number: u32, program: &[String], accounts: &UserRecords) -> anyhow::Result<TransientUnit> {
     let vm: VmId = format!("bare/sleeper-{number}").parse()?;
     let argv = program.iter().map(|word| word.replace("{}", &number.to_string())).collect();

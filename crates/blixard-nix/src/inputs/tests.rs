@@ -62,7 +62,7 @@ fn unreadable_fetch_config_is_reported() {
     let absent = error_text(&conf);
     insta::assert_snapshot!([absent, error_text(dir.path())].join("\n"), @"
     the flake's inputs could not be fetched: the builder cannot read DIR/nix.conf: No such file or directory (os error 2)
-    the flake's inputs could not be fetched: the builder cannot read DIR: it is no file
+    the flake's inputs could not be fetched: the builder cannot read DIR: not a regular file
     ");
     std::fs::write(&conf, "access-tokens = github.com=x").unwrap();
     assert!(check_readable(&conf).is_ok());

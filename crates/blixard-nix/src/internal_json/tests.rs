@@ -2,7 +2,7 @@ use blixard_core::ports::nix::{NixProgress, SourcePosition};
 
 use super::{Interpreter, Line, clean, text};
 
-/// What Nix printed in the recorded runs of one case, by version.
+/// The recorded output of one case, for each Nix version.
 macro_rules! recorded {
     ($case:literal) => {
         [
@@ -12,21 +12,21 @@ macro_rules! recorded {
     };
 }
 
-struct Said {
+struct Parsed {
     progress: Vec<NixProgress>,
     interpreter: Interpreter,
 }
 
-fn read(lines: &str) -> Said {
+fn read(lines: &str) -> Parsed {
     let mut interpreter = Interpreter::default();
     let progress = lines.lines().filter_map(|line| interpreter.line(Line::Whole(line.as_bytes()))).collect();
-    Said { progress, interpreter }
+    Parsed { progress, interpreter }
 }
 
-/// Faults and positions, one a line.
-fn faults(said: &Said) -> String {
+/// Formats errors and their positions, one per line.
+fn faults(parsed: &Parsed) -> String {
     let mut lines = Vec::new();
-    for fault in said.interpreter.faults() {
+    for fault in parsed.interpreter.faults() {
         lines.push(fault.message.clone());
         lines.extend(fault.drv.iter().map(|drv| format!("  of {drv}")));
         let at =
@@ -36,20 +36,20 @@ fn faults(said: &Said) -> String {
     lines.join("\n")
 }
 
-fn progress(said: &Said) -> String {
-    let lines: Vec<String> = said.progress.iter().map(|reported| format!("{reported:?}")).collect();
+fn progress(parsed: &Parsed) -> String {
+    let lines: Vec<String> = parsed.progress.iter().map(|reported| format!("{reported:?}")).collect();
     lines.join("\n")
 }
 
-/// Both versions must give the same.
-fn same(cases: [&str; 2], show: impl Fn(&Said) -> String) -> String {
+/// Formats both versions and asserts that the results are equal.
+fn same(cases: [&str; 2], show: impl Fn(&Parsed) -> String) -> String {
     let [older, newer] = cases.map(|lines| show(&read(lines)));
     assert_eq!(older, newer);
     newer
 }
 
 #[test]
-fn a_throw_has_its_words_and_the_way_to_it() {
+fn throw_has_message_and_trace_positions() {
     insta::assert_snapshot!(same(recorded!("throw"), faults), @"
     memory must be positive
       /nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source/flake.nix:12:5
@@ -60,7 +60,7 @@ fn a_throw_has_its_words_and_the_way_to_it() {
 }
 
 #[test]
-fn a_missing_attribute_has_a_position_of_its_own() {
+fn missing_attribute_has_position() {
     insta::assert_snapshot!(same(recorded!("missing-attribute"), faults), @"
     attribute 'nonesuch' missing
       /nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source/flake.nix:15:5
@@ -70,7 +70,7 @@ fn a_missing_attribute_has_a_position_of_its_own() {
 }
 
 #[test]
-fn a_syntax_error_has_its_position() {
+fn syntax_error_has_position() {
     insta::assert_snapshot!(same(recorded!("syntax-error"), faults), @"
     syntax error, unexpected ';'
       /nix/store/7m9py46ymnrd5s1cn2bhyg0008k4bpz1-source/flake.nix:1:42
@@ -79,12 +79,12 @@ fn a_syntax_error_has_its_position() {
 }
 
 #[test]
-fn a_missing_output_is_an_error_without_position() {
+fn missing_output_has_no_position() {
     insta::assert_snapshot!(same(recorded!("no-output"), faults), @"flake 'path:/nix/store/i1fpjhpl9ahxlxzrzb1g6b9bmqgdxr8p-source?narHash=sha256-JcVylkfjfT3hOFFcHEV27GpDYe3yqaH57CxXhDw9FXo%3D' does not provide attribute 'nonesuch'");
 }
 
 #[test]
-fn warnings_and_traces_are_progress_and_no_errors() {
+fn warnings_and_traces_are_progress_events() {
     insta::assert_snapshot!(same(recorded!("warnings"), progress), @r#"
     Message { text: "trace: tracing here" }
     Message { text: "evaluation warning: a warning" }
@@ -93,7 +93,7 @@ fn warnings_and_traces_are_progress_and_no_errors() {
 }
 
 #[test]
-fn a_build_tells_how_far_it_is() {
+fn build_reports_progress() {
     let [older, newer] = recorded!("build");
     insta::assert_snapshot!(progress(&read(older)), @r#"
     Builds { done: 0, expected: 1 }
@@ -124,7 +124,7 @@ fn a_build_tells_how_far_it_is() {
 }
 
 #[test]
-fn a_failed_build_is_named_by_its_derivation_before_those_that_need_it() {
+fn failed_build_is_reported_before_its_dependents() {
     let [older, newer] = recorded!("build-failed");
     insta::assert_snapshot!(faults(&read(older)), @"
     builder for '/nix/store/bc3w768mm73xr0lpwb2846wnsk7l0h2p-fails.drv' failed with exit code 3
@@ -147,11 +147,11 @@ fn a_failed_build_is_named_by_its_derivation_before_those_that_need_it() {
 }
 
 #[test]
-fn the_end_of_a_failed_builds_log_is_kept_though_it_has_stopped() {
+fn failed_build_log_survives_activity_stop() {
     for lines in recorded!("build-failed") {
-        let said = read(lines);
-        let drv = said.interpreter.faults()[0].drv.clone().unwrap();
-        let tail = said.interpreter.log_tail(&drv);
+        let parsed = read(lines);
+        let drv = parsed.interpreter.faults()[0].drv.clone().unwrap();
+        let tail = parsed.interpreter.log_tail(&drv);
         assert_eq!(tail.len(), 25);
         assert_eq!(tail.first().map(String::as_str), Some("line 15"));
         assert_eq!(tail.last().map(String::as_str), Some("line 39"));
@@ -159,22 +159,22 @@ fn the_end_of_a_failed_builds_log_is_kept_though_it_has_stopped() {
 }
 
 #[test]
-fn logs_of_builds_that_succeeded_are_forgotten_and_a_failed_one_is_not() {
+fn only_successful_build_logs_are_evicted() {
     let mut interpreter = Interpreter::default();
-    let mut say = |json: String| {
+    let mut emit = |json: String| {
         interpreter.line(Line::Whole(format!("@nix {json}").as_bytes()));
     };
     let drv = |n: usize| format!("/nix/store/{n:032}-b.drv");
     for n in 0..1000 {
-        say(format!(r#"{{"action":"start","id":{n},"type":105,"fields":["{}"]}}"#, drv(n)));
-        say(format!(r#"{{"action":"result","id":{n},"type":101,"fields":["log"]}}"#));
+        emit(format!(r#"{{"action":"start","id":{n},"type":105,"fields":["{}"]}}"#, drv(n)));
+        emit(format!(r#"{{"action":"result","id":{n},"type":101,"fields":["log"]}}"#));
         if n == 3 {
-            say(format!(
+            emit(format!(
                 r#"{{"action":"msg","level":0,"msg":"","raw_msg":"builder for '{}' failed"}}"#,
                 drv(n)
             ));
         }
-        say(format!(r#"{{"action":"stop","id":{n}}}"#));
+        emit(format!(r#"{{"action":"stop","id":{n}}}"#));
     }
     let tail = |n: usize| interpreter.log_tail(&drv(n).parse().unwrap());
     assert_eq!(tail(3), ["log"]);
@@ -183,8 +183,8 @@ fn logs_of_builds_that_succeeded_are_forgotten_and_a_failed_one_is_not() {
 }
 
 #[test]
-fn lines_that_make_no_sense_do_no_harm() {
-    let said = read(concat!(
+fn malformed_lines_are_ignored() {
+    let parsed = read(concat!(
         "@nix \n@nix {\n@nix 5\n@nix {\"action\":\"start\"}\n@nix {\"action\":\"dance\",\"id\":1}\n",
         "@nix {\"action\":\"start\",\"id\":1,\"type\":104}\n",
         "@nix {\"action\":\"result\",\"id\":1,\"type\":105,\"fields\":[\"many\"]}\n",
@@ -194,20 +194,20 @@ fn lines_that_make_no_sense_do_no_harm() {
         "@nix {\"action\":\"result\",\"id\":5,\"type\":101,\"fields\":[\"of an unknown build\"]}\n",
         "error: \u{1b}[31mthe disk is full\u{1b}[0m\n\n",
     ));
-    insta::assert_snapshot!(progress(&said), @r#"BuildLog { drv: "", line: "of an unknown build" }"#);
-    assert!(said.interpreter.faults().is_empty());
-    assert_eq!(said.interpreter.stderr_tail(), "error: the disk is full");
+    insta::assert_snapshot!(progress(&parsed), @r#"BuildLog { drv: "", line: "of an unknown build" }"#);
+    assert!(parsed.interpreter.faults().is_empty());
+    assert_eq!(parsed.interpreter.stderr_tail(), "error: the disk is full");
 }
 
 #[test]
-fn the_last_of_many_plain_lines_are_the_last_words() {
+fn stderr_tail_keeps_last_plain_lines() {
     let lines: Vec<String> = (0..100).map(|n| format!("line {n}")).collect();
     let words = read(&lines.join("\n")).interpreter.stderr_tail();
     assert!(words.starts_with("line 75\n") && words.ends_with("\nline 99"), "{words}");
 }
 
 #[test]
-fn nothing_in_a_text_controls_a_terminal() {
+fn clean_removes_terminal_control_sequences() {
     assert_eq!(clean("\u{1b}[31;1merror:\u{1b}[0m a\tb\nc"), "error: a\tb\nc");
     assert_eq!(clean("a\u{1b}]0;title\u{7}b\u{1b}]8;;http://x\u{1b}\\c"), "abc");
     assert_eq!(clean("a\rb\u{8}\u{9b}31mc\u{1b}"), "ab31mc");
@@ -216,14 +216,14 @@ fn nothing_in_a_text_controls_a_terminal() {
 }
 
 #[test]
-fn a_text_over_the_bound_is_cut_between_characters() {
+fn long_text_is_truncated_at_character_boundary() {
     let cut = clean(&"ä".repeat(100_000));
     assert_eq!(cut.len(), 64 * 1024);
     assert!(cut.chars().all(|character| character == 'ä'));
 }
 
 #[test]
-fn derivations_are_found_in_prose_and_outputs_are_not() {
+fn first_derivation_skips_output_paths() {
     let drv = "/nix/store/bc3w768mm73xr0lpwb2846wnsk7l0h2p-fails.drv";
     let out = "/nix/store/i5cf89fg9kcjz0r6y53z8473nd6daybq-fails";
     for words in [

@@ -1,7 +1,4 @@
-//! Gets facts out of text that was written for people.
-//!
-//! Owns: removal of terminal control, the form of positions and of store paths in messages. Refuses to
-//! know: what kind of message it is.
+//! Sanitizes Nix's human-readable messages and extracts positions and store paths from them.
 
 use std::str::Chars;
 
@@ -10,11 +7,11 @@ use blixard_types::{STORE_DIR, StorePath};
 
 use super::record::Message;
 
-/// The most bytes of one text that are handed on.
+/// Maximum length of one message, in bytes.
 const TEXT_MAX: usize = 64 * 1024;
 
-/// The text without escape sequences and control characters other than tab and newline, which a flake
-/// could use to write over what a terminal shows. Cut at [`TEXT_MAX`].
+/// Removes escape sequences and control characters other than tab and newline, which a flake could use to manipulate a
+/// terminal. Truncates to [`TEXT_MAX`].
 pub(crate) fn clean(text: &str) -> String {
     let mut out = String::with_capacity(text.len().min(TEXT_MAX));
     let mut rest = text.chars();
@@ -60,7 +57,7 @@ pub(super) fn positions(text: &str) -> Vec<SourcePosition> {
         .collect()
 }
 
-/// The position that a message has in fields of its own.
+/// Returns the position from the message's structured fields.
 pub(super) fn position_of(message: &Message) -> Option<SourcePosition> {
     let (file, line, column) = (message.file.as_deref()?, message.line?, message.column?);
     let file = clean(file.strip_suffix(&format!(":{line}:{column}")).unwrap_or(file));

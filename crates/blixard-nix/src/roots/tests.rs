@@ -9,12 +9,12 @@ use super::RootsDir;
 const ONE: &str = "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one";
 const TWO: &str = "/nix/store/s50cxk2llpib3wlxn8i5c7y85k9zbr4x-two";
 
-struct Trial {
+struct Fixture {
     temporary: tempfile::TempDir,
     roots: RootsDir,
 }
 
-impl Trial {
+impl Fixture {
     fn new() -> Self {
         let temporary = tempfile::tempdir().unwrap();
         let roots = RootsDir::new(temporary.path().join("gcroots/blixard"));
@@ -43,81 +43,81 @@ impl Trial {
 }
 
 #[tokio::test]
-async fn the_folder_is_made_with_the_first_root_and_kept_without_any() {
-    let trial = Trial::new();
-    assert!(trial.list().await.is_empty());
-    trial.remove("acme/web/1").await.unwrap();
-    trial.add("acme/web/1", ONE).await.unwrap();
-    assert_eq!(trial.list().await, ["acme/web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
-    trial.remove("acme/web/1").await.unwrap();
-    assert!(fs::read_dir(trial.dir()).unwrap().next().is_none());
+async fn base_directory_is_created_lazily_and_kept() {
+    let fixture = Fixture::new();
+    assert!(fixture.list().await.is_empty());
+    fixture.remove("acme/web/1").await.unwrap();
+    fixture.add("acme/web/1", ONE).await.unwrap();
+    assert_eq!(fixture.list().await, ["acme/web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
+    fixture.remove("acme/web/1").await.unwrap();
+    assert!(fs::read_dir(fixture.dir()).unwrap().next().is_none());
 }
 
 #[tokio::test]
-async fn a_folder_goes_with_its_last_root_and_not_before() {
-    let trial = Trial::new();
-    trial.add("acme/web/1", ONE).await.unwrap();
-    trial.add("acme/web/2", TWO).await.unwrap();
-    trial.remove("acme/web/1").await.unwrap();
-    assert_eq!(trial.list().await, ["acme/web/2 s50cxk2llpib3wlxn8i5c7y85k9zbr4x-two"]);
-    trial.remove("acme/web/2").await.unwrap();
-    assert!(!trial.dir().join("acme").exists());
+async fn subdirectory_is_removed_with_its_last_root() {
+    let fixture = Fixture::new();
+    fixture.add("acme/web/1", ONE).await.unwrap();
+    fixture.add("acme/web/2", TWO).await.unwrap();
+    fixture.remove("acme/web/1").await.unwrap();
+    assert_eq!(fixture.list().await, ["acme/web/2 s50cxk2llpib3wlxn8i5c7y85k9zbr4x-two"]);
+    fixture.remove("acme/web/2").await.unwrap();
+    assert!(!fixture.dir().join("acme").exists());
 }
 
 #[tokio::test]
-async fn what_a_crash_left_is_not_listed_and_goes_with_its_root() {
-    let trial = Trial::new();
-    trial.add("web/1", ONE).await.unwrap();
-    symlink(TWO, trial.dir().join("web/.new-1")).unwrap();
-    assert_eq!(trial.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
-    trial.add("web/1", TWO).await.unwrap();
-    assert!(!trial.dir().join("web/.new-1").is_symlink());
-    symlink(ONE, trial.dir().join("web/.new-1")).unwrap();
-    trial.remove("web/1").await.unwrap();
-    assert!(!trial.dir().join("web").exists());
+async fn crash_leftovers_are_hidden_and_removed() {
+    let fixture = Fixture::new();
+    fixture.add("web/1", ONE).await.unwrap();
+    symlink(TWO, fixture.dir().join("web/.new-1")).unwrap();
+    assert_eq!(fixture.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
+    fixture.add("web/1", TWO).await.unwrap();
+    assert!(!fixture.dir().join("web/.new-1").is_symlink());
+    symlink(ONE, fixture.dir().join("web/.new-1")).unwrap();
+    fixture.remove("web/1").await.unwrap();
+    assert!(!fixture.dir().join("web").exists());
 }
 
 #[tokio::test]
-async fn a_root_is_never_taken_for_a_folder() {
-    let trial = Trial::new();
-    let elsewhere = trial.temporary.path().join("elsewhere");
+async fn symlink_is_never_traversed_as_directory() {
+    let fixture = Fixture::new();
+    let elsewhere = fixture.temporary.path().join("elsewhere");
     fs::create_dir(&elsewhere).unwrap();
-    fs::create_dir_all(trial.dir()).unwrap();
-    symlink(&elsewhere, trial.dir().join("web")).unwrap();
-    assert_eq!(trial.add("web/1", ONE).await.unwrap_err(), "not a directory");
+    fs::create_dir_all(fixture.dir()).unwrap();
+    symlink(&elsewhere, fixture.dir().join("web")).unwrap();
+    assert_eq!(fixture.add("web/1", ONE).await.unwrap_err(), "not a directory");
     symlink(ONE, elsewhere.join("1")).unwrap();
-    trial.remove("web/1").await.unwrap();
-    assert!(elsewhere.join("1").is_symlink(), "removed through a link");
+    fixture.remove("web/1").await.unwrap();
+    assert!(elsewhere.join("1").is_symlink(), "a root was removed through a symlink");
 }
 
 #[tokio::test]
-async fn a_folder_of_roots_is_no_root() {
-    let trial = Trial::new();
-    trial.add("web/1", ONE).await.unwrap();
-    trial.add("web", TWO).await.unwrap_err();
-    assert!(!trial.dir().join(".new-web").is_symlink());
-    trial.remove("web").await.unwrap();
-    assert_eq!(trial.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
+async fn directory_is_not_treated_as_root() {
+    let fixture = Fixture::new();
+    fixture.add("web/1", ONE).await.unwrap();
+    fixture.add("web", TWO).await.unwrap_err();
+    assert!(!fixture.dir().join(".new-web").is_symlink());
+    fixture.remove("web").await.unwrap();
+    assert_eq!(fixture.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
 }
 
 #[tokio::test]
-async fn files_of_others_are_neither_listed_nor_touched() {
-    let trial = Trial::new();
-    trial.add("web/1", ONE).await.unwrap();
-    let strange = trial.dir().join("web/strange");
+async fn foreign_files_are_ignored() {
+    let fixture = Fixture::new();
+    fixture.add("web/1", ONE).await.unwrap();
+    let strange = fixture.dir().join("web/strange");
     symlink("/etc/hostname", &strange).unwrap();
-    fs::write(trial.dir().join("note"), "x").unwrap();
-    assert_eq!(trial.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
-    trial.remove("web/1").await.unwrap();
+    fs::write(fixture.dir().join("note"), "x").unwrap();
+    assert_eq!(fixture.list().await, ["web/1 m3k2prd15qqhazcwmjg9gwk0cq3lyj42-one"]);
+    fixture.remove("web/1").await.unwrap();
     assert!(strange.is_symlink());
 }
 
 #[tokio::test]
-async fn adding_and_removing_side_by_side_never_fails() {
-    let trial = Trial::new();
+async fn concurrent_add_and_remove_succeed() {
+    let fixture = Fixture::new();
     let mut changes = tokio::task::JoinSet::new();
     for n in 0..200 {
-        let roots = trial.roots.clone();
+        let roots = fixture.roots.clone();
         changes.spawn(async move {
             let name = RootName(format!("acme/web/{}", n % 4));
             let path: StorePath = ONE.parse().unwrap();

@@ -1,4 +1,4 @@
-//! With a program for `nix` that keeps what it is called with.
+//! Tests with a fake `nix` that records its arguments.
 
 use std::os::unix::fs::PermissionsExt as _;
 
@@ -6,7 +6,7 @@ use blixard_types::StorePath;
 
 use super::*;
 
-const NAR_BYTES: &[u8] = b"what a source consists of; the inbox does not look into it";
+const NAR_BYTES: &[u8] = b"arbitrary source bytes; the upload spool never parses them";
 
 struct Fixture {
     dir: tempfile::TempDir,
@@ -42,7 +42,7 @@ impl Fixture {
         incoming.finish().await
     }
 
-    /// How Nix was called, and what it was given.
+    /// Returns the recorded arguments and narinfo files.
     fn calls(&self) -> String {
         fs::read_to_string(self.dir.path().join("calls")).unwrap_or_default()
     }
@@ -53,7 +53,7 @@ impl Fixture {
 }
 
 #[tokio::test]
-async fn a_source_with_another_hash_than_it_was_offered_with_is_never_given_to_nix() {
+async fn upload_with_wrong_hash_never_reaches_nix() {
     let fixture = fixture(1 << 20);
     let mut other = NAR_BYTES.to_vec();
     other[7] ^= 1;
@@ -62,13 +62,13 @@ async fn a_source_with_another_hash_than_it_was_offered_with_is_never_given_to_n
         let TakeError::WrongHash { path, wanted, found } = error else { panic!("{error}") };
         assert_eq!((&path, wanted), (fixture.source.path(), fixture.source.nar_hash()));
         assert_eq!(found, Sha256Hash::of(sent));
-        assert!(fixture.is_empty(), "something is left of it");
+        assert!(fixture.is_empty(), "the spool is not empty");
     }
     assert_eq!(fixture.calls(), "");
 }
 
 #[tokio::test]
-async fn a_source_that_is_what_it_says_is_given_to_nix_by_its_content() {
+async fn valid_upload_is_registered_as_content_addressed() {
     let fixture = fixture(1 << 20);
     let (one, two) = NAR_BYTES.split_at(9);
     fixture.send(&[one, two]).await.unwrap();
@@ -82,7 +82,7 @@ async fn a_source_that_is_what_it_says_is_given_to_nix_by_its_content() {
 }
 
 #[tokio::test]
-async fn a_source_that_is_too_large_is_not_taken_further() {
+async fn oversized_upload_is_rejected() {
     let fixture = fixture(16);
     let error = fixture.send(&[&NAR_BYTES[..16], &NAR_BYTES[16..17]]).await.unwrap_err();
     assert!(matches!(error, TakeError::TooLarge { .. }), "{error}");
@@ -90,7 +90,7 @@ async fn a_source_that_is_too_large_is_not_taken_further() {
 }
 
 #[tokio::test]
-async fn a_source_leaves_what_a_server_needs_of_its_disk() {
+async fn upload_respects_disk_reserve() {
     let fixture = fixture_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
     let error = fixture.send(&[&NAR_BYTES[..10], &NAR_BYTES[10..]]).await.unwrap_err();
     assert!(matches!(error, TakeError::InsufficientCapacity { mib: 2048, .. }), "{error}");
@@ -98,7 +98,7 @@ async fn a_source_leaves_what_a_server_needs_of_its_disk() {
 }
 
 #[tokio::test]
-async fn sources_that_come_together_leave_it_too() {
+async fn concurrent_uploads_respect_disk_reserve() {
     let fixture = fixture_on(1 << 20, |_| Ok(Space { whole: 100 << 30, free: (2 << 30) + 30 }));
     let mut one = fixture.spool.take(fixture.source.clone()).await.unwrap();
     one.piece(&NAR_BYTES[..10]).await.unwrap();
@@ -110,7 +110,7 @@ async fn sources_that_come_together_leave_it_too() {
 }
 
 #[tokio::test]
-async fn what_a_daemon_that_was_killed_has_left_goes_at_the_next_start() {
+async fn sweep_removes_uploads_of_killed_daemon() {
     let fixture = fixture(1 << 20);
     let left = fixture.dir.path().join("uploads/0");
     fs::create_dir_all(&left).unwrap();

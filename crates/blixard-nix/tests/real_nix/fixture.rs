@@ -1,4 +1,4 @@
-//! Flakes without inputs, written to a temporary folder and put into the store.
+//! Creates flakes without inputs in a temporary directory and adds them to the store.
 
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;
 
-/// What every fixture flake begins with. `salt` makes the outputs of one run new to the store.
+/// Shared definitions of every fixture flake. `salt` makes the outputs unique to one run.
 const PRELUDE: &str = r#"
   salt = "@salt@";
   make = name: script: derivation {
@@ -26,15 +26,15 @@ const PRELUDE: &str = r#"
   in make name "mkdir -p $out/bin; echo ${kernel} > $out/bin/microvm-run; chmod +x $out/bin/microvm-run";
 "#;
 
-/// A Nix with a folder of roots of its own.
-pub(crate) struct Trial {
+/// A `NixCli` with a private roots directory.
+pub(crate) struct NixFixture {
     pub(crate) nix: NixCli,
     pub(crate) dir: tempfile::TempDir,
     salt: String,
 }
 
-impl Trial {
-    /// `None`, and a word about it, where there is no Nix.
+impl NixFixture {
+    /// Prints a notice and returns `None` if Nix is not installed.
     pub(crate) fn new() -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
         let roots = dir.path().join("roots");
@@ -65,7 +65,7 @@ impl Trial {
         self.source("source", "", outputs)
     }
 
-    /// A flake in a sub-folder of a source of this name.
+    /// A flake in a subdirectory of a source with the given name.
     pub(crate) fn source(&self, name: &str, subdir: &str, outputs: &str) -> LockedSource {
         let tree = tempfile::tempdir_in(self.dir.path()).unwrap();
         let dir = tree.path().join(subdir);
@@ -85,7 +85,7 @@ impl Trial {
         self.nix.evaluate(source.clone(), selection, silent()).await.map(|evaluated| evaluated.vms)
     }
 
-    /// The one vm of a flake.
+    /// Evaluates a flake with a single VM.
     pub(crate) async fn one(&self, microvm: &str) -> EvaluatedVm {
         let source = self.flake(&format!("{{ web = {microvm}; }}"));
         let mut vms = self.evaluate(&source, Selection::All).await.unwrap();
@@ -97,14 +97,14 @@ pub(crate) fn silent() -> ProgressSink {
     Arc::new(|_| ())
 }
 
-/// A sink, and what it has taken.
-pub(crate) fn listening() -> (ProgressSink, Arc<Mutex<Vec<NixProgress>>>) {
-    let heard = Arc::new(Mutex::new(Vec::new()));
-    let taken = Arc::clone(&heard);
-    (Arc::new(move |told| taken.lock().unwrap().push(told)), heard)
+/// Returns a progress sink and the events that it records.
+pub(crate) fn recording_sink() -> (ProgressSink, Arc<Mutex<Vec<NixProgress>>>) {
+    let events = Arc::new(Mutex::new(Vec::new()));
+    let taken = Arc::clone(&events);
+    (Arc::new(move |event| taken.lock().unwrap().push(event)), events)
 }
 
-/// Runs a program that must succeed; gives its output.
+/// Runs a program, asserts that it succeeds, and returns its output.
 pub(crate) fn run(program: &str, arguments: &[&str]) -> String {
     let output = command(program).args(arguments).output().unwrap();
     assert!(output.status.success(), "{program} {arguments:?}: {output:?}");

@@ -1,4 +1,4 @@
-//! What the garbage collector makes of our roots.
+//! Interaction of GC roots with the garbage collector.
 
 use std::path::PathBuf;
 
@@ -8,18 +8,18 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufStream};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::fixture::{Trial, command, silent};
+use super::fixture::{NixFixture, command, silent};
 
-/// A trial whose roots the collector sees; `None`, and a word about it, where they may not be made.
-fn collected() -> Option<Trial> {
+/// A fixture whose roots the collector sees. Prints a notice and returns `None` if `gcroots` is not writable.
+fn collected() -> Option<NixFixture> {
     let gcroots = PathBuf::from("/nix/var/nix/gcroots");
     match tempfile::tempdir_in(&gcroots) {
         Ok(dir) => {
             let roots = dir.path().join("blixard");
-            Trial::with_roots(dir, roots)
+            NixFixture::with_roots(dir, roots)
         }
         Err(error) => {
-            eprintln!("SKIPPED: {} is not ours to write: {error}", gcroots.display());
+            eprintln!("SKIPPED: {} is not writable: {error}", gcroots.display());
             None
         }
     }
@@ -30,48 +30,48 @@ fn can_delete(path: &StorePath) -> bool {
 }
 
 #[tokio::test]
-async fn a_rooted_path_cannot_be_collected_until_its_root_is_removed() {
-    let Some(trial) = collected() else { return };
-    let vm = trial.one(r#"runner "web""#).await;
-    trial.nix.build(vec![vm.drv], silent()).await.unwrap();
+async fn root_protects_path_until_removed() {
+    let Some(nix_fixture) = collected() else { return };
+    let vm = nix_fixture.one(r#"runner "web""#).await;
+    nix_fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let root = RootName("acme/web/1".to_owned());
-    trial.nix.add_root(root.clone(), vm.out.clone()).await.unwrap();
+    nix_fixture.nix.add_root(root.clone(), vm.out.clone()).await.unwrap();
     assert!(!can_delete(&vm.out));
-    trial.nix.remove_root(root.clone()).await.unwrap();
+    nix_fixture.nix.remove_root(root.clone()).await.unwrap();
     assert!(can_delete(&vm.out));
-    let error = trial.nix.add_root(root, vm.out.clone()).await.unwrap_err();
+    let error = nix_fixture.nix.add_root(root, vm.out.clone()).await.unwrap_err();
     assert_eq!(error.cause.kind(), std::io::ErrorKind::NotFound);
-    assert!(trial.nix.roots().await.unwrap().is_empty());
+    assert!(nix_fixture.nix.roots().await.unwrap().is_empty());
 }
 
 #[tokio::test]
-async fn a_root_of_a_derivation_does_not_build_it() {
-    let Some(trial) = collected() else { return };
-    let vm = trial.one(r#"runner "web""#).await;
+async fn rooting_derivation_does_not_build_it() {
+    let Some(nix_fixture) = collected() else { return };
+    let vm = nix_fixture.one(r#"runner "web""#).await;
     let root = RootName("drv".to_owned());
-    trial.nix.add_root(root.clone(), vm.drv.clone()).await.unwrap();
+    nix_fixture.nix.add_root(root.clone(), vm.drv.clone()).await.unwrap();
     assert!(!can_delete(&vm.drv));
-    assert_eq!(trial.nix.missing(vec![vm.out.clone()]).await.unwrap(), [vm.out]);
-    trial.nix.remove_root(root).await.unwrap();
+    assert_eq!(nix_fixture.nix.missing(vec![vm.out.clone()]).await.unwrap(), [vm.out]);
+    nix_fixture.nix.remove_root(root).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_collection_that_is_already_running_is_told_of_a_new_root() {
-    let Some(trial) = collected() else { return };
-    let vm = trial.one(r#"runner "web""#).await;
-    trial.nix.build(vec![vm.drv], silent()).await.unwrap();
+async fn running_collector_is_notified_of_new_root() {
+    let Some(nix_fixture) = collected() else { return };
+    let vm = nix_fixture.one(r#"runner "web""#).await;
+    nix_fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let mut collector = RunningCollector::start();
     let root = RootName("web/1".to_owned());
-    let added = trial.nix.add_root(root.clone(), vm.out.clone());
+    let added = nix_fixture.nix.add_root(root.clone(), vm.out.clone());
     let () = tokio::select! {
         added = added => added.unwrap(),
         () = collector.listen() => (),
     };
     assert!(collector.kept.contains(&vm.out.to_string()), "{:?}", collector.kept);
-    trial.nix.remove_root(root).await.unwrap();
+    nix_fixture.nix.remove_root(root).await.unwrap();
 }
 
-/// Does what a collector does while it deletes: holds the lock, and answers who wants a path kept.
+/// Imitates a running collector: holds the GC lock and acknowledges temporary roots.
 struct RunningCollector {
     _lock: std::fs::File,
     socket: UnixListener,
@@ -91,13 +91,13 @@ impl RunningCollector {
         Self { _lock: lock, socket, kept: Vec::new() }
     }
 
-    /// Never ends. A process sends its paths one by one, each answered with `1`.
+    /// Never returns. Clients send one path per line, and each is acknowledged with `1`.
     async fn listen(&mut self) {
-        let (paths, mut asked) = tokio::sync::mpsc::unbounded_channel();
+        let (paths, mut requested) = tokio::sync::mpsc::unbounded_channel();
         let mut clients = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
-                Some(path) = asked.recv() => self.kept.push(path),
+                Some(path) = requested.recv() => self.kept.push(path),
                 Ok((client, _)) = self.socket.accept() => {
                     clients.spawn(answer(client, paths.clone()));
                 }

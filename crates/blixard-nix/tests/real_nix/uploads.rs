@@ -1,4 +1,4 @@
-//! Sources that are sent, by a real Nix.
+//! Source uploads with a real Nix.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use blixard_fakes::nix::upload_spool_contract::{nar_of_file, source_of, upload_s
 use blixard_fakes::sandbox::ChildProcesses;
 use blixard_nix::{NixCli, NixCliOptions, SourceLimits};
 
-use super::fixture::Trial;
+use super::fixture::NixFixture;
 
 const BYTES_MAX: usize = 1 << 20;
 
-fn nix(trial: &Trial) -> NixCli {
+fn nix(nix_fixture: &NixFixture) -> NixCli {
     let options = NixCliOptions {
-        roots: trial.dir.path().join("roots"),
-        uploads: trial.dir.path().join("uploads"),
+        roots: nix_fixture.dir.path().join("roots"),
+        uploads: nix_fixture.dir.path().join("uploads"),
         sources: SourceLimits { upload_max: BYTES_MAX as u64, fetch_s: 60 },
         ..NixCliOptions::default()
     };
@@ -25,30 +25,30 @@ fn nix(trial: &Trial) -> NixCli {
 }
 
 #[tokio::test]
-async fn the_real_inbox_keeps_the_contract_and_leaves_no_file() {
-    let Some(trial) = Trial::new() else { return };
-    let salt = trial.dir.path().display().to_string();
-    upload_spool_contract(&nix(&trial), &salt, BYTES_MAX).await.unwrap();
-    let left = std::fs::read_dir(trial.dir.path().join("uploads")).unwrap().count();
+async fn real_spool_passes_contract_and_leaves_no_files() {
+    let Some(nix_fixture) = NixFixture::new() else { return };
+    let salt = nix_fixture.dir.path().display().to_string();
+    upload_spool_contract(&nix(&nix_fixture), &salt, BYTES_MAX).await.unwrap();
+    let left = std::fs::read_dir(nix_fixture.dir.path().join("uploads")).unwrap().count();
     assert_eq!(left, 0);
 }
 
 #[tokio::test]
-async fn what_an_earlier_daemon_has_left_goes_with_the_first_upload() {
-    let Some(trial) = Trial::new() else { return };
-    let left = trial.dir.path().join("uploads/7/source.nar");
+async fn first_upload_removes_leftovers_of_earlier_daemon() {
+    let Some(nix_fixture) = NixFixture::new() else { return };
+    let left = nix_fixture.dir.path().join("uploads/7/source.nar");
     std::fs::create_dir_all(left.parent().unwrap()).unwrap();
     std::fs::write(&left, "left").unwrap();
     let source = source_of(&nar_of_file(b"unfinished")).unwrap();
-    let incoming = nix(&trial).take(source).await.unwrap();
+    let incoming = nix(&nix_fixture).take(source).await.unwrap();
     assert!(!left.exists());
     drop(incoming);
 }
 
 #[tokio::test]
-async fn bytes_that_are_no_archive_are_not_registered_whatever_their_hash() {
-    let Some(trial) = Trial::new() else { return };
-    let nix = nix(&trial);
+async fn invalid_nar_with_correct_hash_is_rejected() {
+    let Some(nix_fixture) = NixFixture::new() else { return };
+    let nix = nix(&nix_fixture);
     let bytes = b"this is no archive at all";
     let source = source_of(bytes).unwrap();
     let mut incoming = nix.take(source.clone()).await.unwrap();
