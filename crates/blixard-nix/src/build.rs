@@ -74,9 +74,9 @@ async fn build_batch(
         .args(["--extra-experimental-features", "nix-command flakes"])
         .args(["--log-format", "internal-json"])
         .args(drvs.iter().map(|drv| format!("{drv}^*")));
-    let mut said = Interpreter::default();
+    let mut nix_log = Interpreter::default();
     let running = command.run_sandboxed(client.cell, |line| {
-        if let Some(reported) = said.line(line) {
+        if let Some(reported) = nix_log.line(line) {
             progress(reported);
         }
     });
@@ -86,8 +86,8 @@ async fn build_batch(
         left = disk_runs_out(client.space) => return Err(BuildError::DiskFull { mib: left.free >> 20 }),
     };
     if !finished.status.success() {
-        return Err(failure(&said).unwrap_or_else(|| {
-            command.failed(format!("{}: {}", finished.status, said.stderr_tail())).into()
+        return Err(failure(&nix_log).unwrap_or_else(|| {
+            command.failed(format!("{}: {}", finished.status, nix_log.stderr_tail())).into()
         }));
     }
     check_outputs(queries, &command, drvs).await
@@ -148,8 +148,8 @@ async fn check_outputs(
 }
 
 /// Returns the first error that names a derivation. With `--keep-going`, the errors of its dependents follow it.
-fn failure(said: &Interpreter) -> Option<BuildError> {
-    said.faults().iter().find_map(|fault| {
+fn failure(nix_log: &Interpreter) -> Option<BuildError> {
+    nix_log.faults().iter().find_map(|fault| {
         // Matches "building of '…' timed out after 5 seconds" and "… of silence"; Nix 2.34 prints only the middle part.
         // Only the summary is searched, because the builder's log may contain the same words.
         if words(fault).lines().any(|line| line.contains("timed out after ") && line.contains(" seconds")) {
@@ -157,7 +157,7 @@ fn failure(said: &Interpreter) -> Option<BuildError> {
             return Some(BuildError::TimeLimit { drv, message: words(fault) });
         }
         let drv = fault.drv.as_ref()?;
-        let (message, log_tail) = (words(fault), said.log_tail(drv));
+        let (message, log_tail) = (words(fault), nix_log.log_tail(drv));
         let last = log_tail.iter().rev().take(STDERR_TAIL).map(String::as_str);
         if let Some(line) = last.chain(message.lines()).find(|line| line.contains(NO_SPACE)) {
             return Some(BuildError::NoSpace { drv: drv.to_string(), said: line.trim().to_owned() });

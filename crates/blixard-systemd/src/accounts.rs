@@ -1,12 +1,12 @@
-//! Accounts of vms, in the user database of systemd.
+//! Per-VM accounts in systemd's user database.
 //!
-//! Owns: which number is whose, by the owners of the vms' directories, and the records that tell the host of it: PID 1
-//! starts no program under a user that it cannot look up. Refuses to know: which vm gets one.
+//! The owner of a VM's state directory records its UID. A user record makes that UID resolvable, because PID 1 cannot
+//! start a program as an unknown user.
 //!
 //! ```text
-//! <state>/vms/<tenant>/<vm>          belongs to the account: that is the register
-//! /run/userdb/<user>.user, .group    there while the vm may run (nss-systemd(8), systemd-userdbd.service(8))
-//! /run/userdb/<uid>.user, .group     links to these
+//! <state>/vms/<tenant>/<vm>          owned by the account; the persistent record of its UID
+//! /run/userdb/<user>.user, .group    present while the VM may run (nss-systemd(8), systemd-userdbd.service(8))
+//! /run/userdb/<uid>.user, .group     symlinks to the above
 //! ```
 
 use std::collections::BTreeSet;
@@ -25,48 +25,45 @@ use serde_json::json;
 
 use crate::directory;
 
-/// The name of the block's first number. Whoever looks for numbers for a container sees by it that they are taken.
+/// User name of the first UID in the range. Tools that allocate UIDs for containers then see the range as taken.
 const BLOCK_NAME: &str = "blixard-vms";
 
-/// Accounts for the vms that have their directories below one. Clones share their lock.
+/// Accounts for the VMs below one state directory. Clones share a lock.
 #[derive(Debug, Clone)]
 pub struct UserRecords {
     vms_dir: PathBuf,
     records: PathBuf,
-    /// Gives the number of a user, as this host finds it.
+    /// Resolves a user name to its UID on this host.
     look_up: fn(&str) -> Result<Option<u32>, Error>,
-    /// Two vms that start at once do not choose the same number.
+    /// Prevents two VMs that start concurrently from choosing the same UID.
     alone: Arc<Mutex<()>>,
 }
 
 impl UserRecords {
-    /// Does nothing yet.
+    /// Does no I/O.
     #[must_use]
     pub fn new(vms_dir: impl Into<PathBuf>) -> Self {
         let (vms_dir, records) = (vms_dir.into(), OwnNumber::RECORDS.into());
         Self { vms_dir, records, look_up, alone: Arc::default() }
     }
 
-    /// Whether this host finds accounts that are told in this way. The first of the block stays, and keeps the others.
-    ///
-    /// # Errors
-    /// When no vm could get one.
+    /// Checks that this host resolves user records. The record for the first UID stays, and reserves the range.
     pub fn check(&self) -> Result<(), AccountError> {
-        self.record(BLOCK_NAME, OwnNumber::BLOCK, Path::new("/"), "Blixard: accounts of microVMs")
+        self.record(BLOCK_NAME, OwnNumber::BLOCK, Path::new("/"), "Blixard VM accounts")
     }
 
-    /// Runs a piece of work beside the runtime, and alone.
+    /// Runs `work` on a blocking thread while holding the lock.
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Self) -> Result<T, AccountError> + Send + 'static,
     ) -> Result<T, AccountError> {
         let own = self.clone();
         let done = tokio::task::spawn_blocking(move || {
-            // Who panicked here has left nothing in it.
-            let _alone = own.alone.lock().unwrap_or_else(PoisonError::into_inner);
+            // The lock guards no data, so poisoning is harmless.
+            let _guard = own.alone.lock().unwrap_or_else(PoisonError::into_inner);
             work(&own)
         });
-        done.await.unwrap_or_else(|panic| Err(refused("work on", &self.records)(Error::other(panic))))
+        done.await.unwrap_or_else(|panic| Err(refused("update", &self.records)(Error::other(panic))))
     }
 
     fn state_dir(&self, vm: &VmId) -> PathBuf {
@@ -77,17 +74,17 @@ impl UserRecords {
         let state_dir = self.state_dir(vm);
         let number = self.number(vm, &state_dir)?;
         let (account, uid) = (number.account(), number.uid());
-        // The directory comes last of what is given away, so that one that has an owner has it with all that is in it.
-        directory::hand_over(&state_dir, (uid, uid)).map_err(refused("give away", &state_dir))?;
-        self.record(&account.user, uid, &state_dir, &format!("Blixard: microVM {vm}"))?;
+        // The directory itself is chowned last, so its owner implies the owner of its contents.
+        directory::hand_over(&state_dir, (uid, uid)).map_err(refused("change the owner of", &state_dir))?;
+        self.record(&account.user, uid, &state_dir, &format!("Blixard VM {vm}"))?;
         Ok(account)
     }
 
-    /// The number of a vm: the one that owns its directory, or one that owns none. It begins to look at the same place
-    /// on every host, so that a vm mostly has the same one everywhere.
+    /// Returns the UID that owns the VM's directory, or else an unused one. The search starts at a hash of the VM's ID,
+    /// so a VM usually has the same UID on every host.
     fn number(&self, vm: &VmId, state_dir: &Path) -> Result<OwnNumber, AccountError> {
-        let taken = self.taken_beside(state_dir)?;
-        let own = owner(state_dir).map_err(refused("look at", state_dir))?;
+        let taken = self.uids_of_other_vms(state_dir)?;
+        let own = owner(state_dir).map_err(refused("inspect", state_dir))?;
         if let Some(own) = own.filter(|own| !taken.contains(own)) {
             return Ok(own);
         }
@@ -98,24 +95,24 @@ impl UserRecords {
         free.ok_or_else(|| AccountError::AllTaken { vms_dir: self.vms_dir.display().to_string() })
     }
 
-    /// The numbers that own directories of other vms, those that are gone and have left files included.
-    fn taken_beside(&self, state_dir: &Path) -> Result<BTreeSet<OwnNumber>, AccountError> {
+    /// Returns the UIDs that own other VMs' directories, including those left by deleted VMs.
+    fn uids_of_other_vms(&self, state_dir: &Path) -> Result<BTreeSet<OwnNumber>, AccountError> {
         let mut taken = BTreeSet::new();
         for tenant in entries(&self.vms_dir)? {
             for other in entries(&tenant)?.into_iter().filter(|other| other != state_dir) {
-                taken.extend(owner(&other).map_err(refused("look at", &other))?);
+                taken.extend(owner(&other).map_err(refused("inspect", &other))?);
             }
         }
         Ok(taken)
     }
 
-    /// Tells the host of a user and a group, and asks whether it has heard.
-    fn record(&self, name: &str, uid: u32, state_dir: &Path, whose: &str) -> Result<(), AccountError> {
+    /// Writes a user and a group record, and checks that the host resolves the user.
+    fn record(&self, name: &str, uid: u32, state_dir: &Path, description: &str) -> Result<(), AccountError> {
         let user = json!({
-            "userName": name, "uid": uid, "gid": uid, "realName": whose, "homeDirectory": state_dir,
+            "userName": name, "uid": uid, "gid": uid, "realName": description, "homeDirectory": state_dir,
             "shell": "/usr/sbin/nologin", "locked": true,
         });
-        let group = json!({ "groupName": name, "gid": uid, "description": whose });
+        let group = json!({ "groupName": name, "gid": uid, "description": description });
         if !self.records.is_dir() {
             fs::create_dir_all(&self.records)
                 .and_then(|()| fs::set_permissions(&self.records, Permissions::from_mode(0o755)))
@@ -125,17 +122,17 @@ impl UserRecords {
         self.write("group", (name, uid), &group.to_string())?;
         let reason = match (self.look_up)(name) {
             Ok(Some(found)) if found == uid => return Ok(()),
-            Ok(Some(other)) => format!("{name} is {other}, not {uid}"),
-            Ok(None) => format!("{name} is in {} and not known", self.records.display()),
+            Ok(Some(other)) => format!("{name} has UID {other}, expected {uid}"),
+            Ok(None) => format!("{name} is in {} but does not resolve", self.records.display()),
             Err(error) => format!("{name}: {error}"),
         };
         Err(AccountError::NotFound { reason })
     }
 
-    /// Writes one record, which is found by its name and by its number.
+    /// Writes one record under its name, and links it under its number.
     fn write(&self, kind: &str, (name, uid): (&str, u32), text: &str) -> Result<(), AccountError> {
         let path = self.records.join(format!("{name}.{kind}"));
-        // Anybody may know, whatever the daemon's umask.
+        // World-readable, regardless of the daemon's umask.
         fs::write(&path, text)
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)))
             .map_err(refused("write", &path))?;
@@ -148,7 +145,7 @@ impl UserRecords {
 
     fn close_now(&self, vm: &VmId) -> Result<(), AccountError> {
         let state_dir = self.state_dir(vm);
-        let Some(own) = owner(&state_dir).map_err(refused("look at", &state_dir))? else { return Ok(()) };
+        let Some(own) = owner(&state_dir).map_err(refused("inspect", &state_dir))? else { return Ok(()) };
         let (name, uid) = (own.account().user, own.uid().to_string());
         for name in [uid, name] {
             for kind in ["user", "group"] {
@@ -180,14 +177,14 @@ fn refused(action: &'static str, path: &Path) -> impl Fn(Error) -> AccountError 
     move |cause| AccountError::Disk { action, path: path.clone(), cause }
 }
 
-/// As PID 1 does it, by the name services of the host.
+/// Resolves a user through the host's name services, as PID 1 does.
 fn look_up(name: &str) -> Result<Option<u32>, Error> {
-    asked_again(|| Ok(User::from_name(name)?.map(|user| user.uid.as_raw())))
+    retry_lookup(|| Ok(User::from_name(name)?.map(|user| user.uid.as_raw())))
 }
 
-/// On NixOS only nscd knows of records. A process that has not found it once, because it was being restarted, does not ask
-/// it for the next hundred look-ups (`NSS_NSCD_RETRY` of glibc).
-fn asked_again(mut ask: impl FnMut() -> Result<Option<u32>, Error>) -> Result<Option<u32>, Error> {
+/// On NixOS, only nscd resolves user records. After failing to reach it once, for example during a restart, glibc skips
+/// it for the next 100 lookups (`NSS_NSCD_RETRY`).
+fn retry_lookup(mut ask: impl FnMut() -> Result<Option<u32>, Error>) -> Result<Option<u32>, Error> {
     for _ in 0..=100 {
         if let Some(found) = ask()? {
             return Ok(Some(found));
@@ -196,7 +193,7 @@ fn asked_again(mut ask: impl FnMut() -> Result<Option<u32>, Error>) -> Result<Op
     Ok(None)
 }
 
-/// The account that a directory belongs to, if it is there and a vm's own.
+/// Returns the directory's owner, if it exists and belongs to a per-VM account.
 fn owner(path: &Path) -> Result<Option<OwnNumber>, Error> {
     match fs::symlink_metadata(path) {
         Ok(found) => Ok(OwnNumber::of_uid(found.uid())),
@@ -205,7 +202,7 @@ fn owner(path: &Path) -> Result<Option<OwnNumber>, Error> {
     }
 }
 
-/// What is in a folder; nothing if it is none.
+/// Lists a directory. Empty if it is missing or not a directory.
 fn entries(dir: &Path) -> Result<Vec<PathBuf>, AccountError> {
     let listed = fs::read_dir(dir).and_then(|all| all.map(|one| Ok(one?.path())).collect());
     match listed {

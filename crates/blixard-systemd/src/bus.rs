@@ -1,21 +1,20 @@
-//! The connection to the system bus, for as long as the daemon lives.
+//! The daemon's long-lived connection to the system bus.
 //!
-//! Owns: one background task that connects, reads every signal as it comes, and connects again.
-//! A stream of signals that nobody reads would block all calls of the connection. Refuses to know:
-//! what is asked of systemd.
+//! A background task connects, reads every signal and reconnects. An unread signal stream would block all calls on the
+//! connection.
 //!
 //! ```text
 //!            ┌────────────── backoff ◀─┐
 //!            ▼                         │ error
 //! connect ─▶ opening ──────────────────┘
 //!              │ listening              ▲
-//!              ▼                        │ connection lost: waiters and callers hear "unreachable"
+//!              ▼                        │ connection lost: waiters and callers get "unreachable"
 //!            linked ────────────────────┘
-//!              │ ▲ systemd has another connection (re-executed): subscribe again,
-//!              └─┘ waiters are told to ask
+//!              │ ▲ systemd was re-executed: subscribe again,
+//!              └─┘ and have waiters query their jobs
 //! ```
 //!
-//! Each arrow into `linked` but the first, and each loop at it, emits [`UnitChange::Any`].
+//! Every reconnection and every re-execution emits [`UnitChange::Any`].
 
 mod jobs;
 mod link;
@@ -34,26 +33,26 @@ use crate::error::CallError;
 pub(crate) use link::{Companion, JobEnd, JobPath, Link};
 use signal::Signal;
 
-/// Changes that a slow reader may be behind before it gets one [`UnitChange::Any`] instead. A start
-/// makes about ten, so this is a burst of a hundred starts.
+/// A reader that lags by more changes gets one [`UnitChange::Any`] instead. A start causes about ten, so this covers a
+/// burst of 100 starts.
 const CHANGES_KEPT: usize = 1024;
 
-/// How long a call may take. PID 1 may be busy or stopped for seconds; sd-bus waits as long.
+/// Same as sd-bus. PID 1 can be busy or stopped for seconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// How long one attempt to connect may take. While the bus and systemd find each other again a call may wait for
-/// an answer that never comes, and the next is answered at once.
+/// Timeout of one connection attempt. While systemd reconnects to the bus, a call can go unanswered although a retry
+/// would succeed immediately.
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
 
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// The bus, with a connection or without one.
+/// A handle to the system bus, which may currently be disconnected.
 #[derive(Debug)]
 pub(crate) struct Bus {
     link: watch::Receiver<Option<Link>>,
     changes: broadcast::Sender<UnitChange>,
-    /// Ends with the bus.
+    /// Aborted on drop.
     _task: JoinSet<()>,
 }
 
@@ -69,23 +68,23 @@ impl Bus {
         Ok(Self { link, changes, _task: task })
     }
 
-    /// The connection of this moment.
+    /// Returns the current connection.
     pub(crate) fn link(&self) -> Result<Link, UnitError> {
         self.link.borrow().clone().ok_or_else(|| UnitError::Unreachable {
-            reason: "there is no connection to the system bus".to_owned(),
+            reason: "not connected to the system bus".to_owned(),
         })
     }
 
-    /// The connection of this moment, or the next one if it comes within the time that a call may take:
-    /// a bus that is gone and one that hangs are waited for alike.
+    /// Returns the current connection, or waits up to the call timeout for one. A disconnected bus thus behaves like a
+    /// hung one.
     pub(crate) async fn link_soon(&self) -> Result<Link, UnitError> {
         let mut link = self.link.clone();
-        // Whether it came is asked anew below.
+        // `link` below reports a timeout.
         let _ = tokio::time::timeout(CALL_TIMEOUT, link.wait_for(Option::is_some)).await;
         self.link()
     }
 
-    /// Changes from now on.
+    /// Subscribes to unit changes.
     pub(crate) fn changes(&self) -> broadcast::Receiver<UnitChange> {
         self.changes.subscribe()
     }
@@ -102,8 +101,7 @@ struct Opened {
 impl Opened {
     async fn open() -> Result<Self, CallError> {
         let connection = connection::Builder::system()?.method_timeout(CALL_TIMEOUT).build().await?;
-        // All messages in one stream, so that a change of systemd's name on the bus keeps its place
-        // among the signals.
+        // One stream for all messages keeps changes of systemd's bus name ordered with its signals.
         let mut messages = MessageStream::from(&connection);
         let link = Link::new(connection).await?;
         let systemd = reading(&mut messages, link.listen()).await?;
@@ -111,14 +109,14 @@ impl Opened {
     }
 }
 
-/// Runs a call while nobody else reads the messages, so that they cannot block its reply.
+/// Runs a call while draining the message stream, which could otherwise block the reply.
 async fn reading<T>(messages: &mut MessageStream, call: impl Future<Output = T>) -> T {
     tokio::pin!(call);
     loop {
         tokio::select! {
             biased;
             result = &mut call => return result,
-            // Nobody waits for a signal yet. After the stream's end the call itself fails.
+            // There are no waiters yet. If the stream ends, the call fails.
             Some(_) = messages.next() => {}
         }
     }
@@ -135,7 +133,7 @@ impl Reconnector {
         loop {
             self.serve(opened).await;
             opened = reopened().await;
-            tracing::info!("connected to systemd again");
+            tracing::info!("reconnected to systemd");
             self.publish.send_replace(Some(opened.link.clone()));
             self.emit(UnitChange::Any);
         }
@@ -157,16 +155,16 @@ impl Reconnector {
                         subscriptions.spawn(subscribe_again(opened.link.clone(), self.changes.clone()));
                     }
                 }
-                Some(signal) => self.pass_on(&opened.link, signal),
+                Some(signal) => self.dispatch(&opened.link, signal),
                 None => {}
             }
         }
-        tracing::warn!("the connection to the system bus is lost");
+        tracing::warn!("lost the connection to the system bus");
         self.publish.send_replace(None);
         opened.link.jobs().close();
     }
 
-    fn pass_on(&self, link: &Link, signal: Signal) {
+    fn dispatch(&self, link: &Link, signal: Signal) {
         match signal {
             Signal::JobRemoved { job, unit, result } => {
                 link.jobs().ended(&unit, &job, &result);
@@ -184,7 +182,7 @@ impl Reconnector {
     }
 
     fn emit(&self, change: UnitChange) {
-        // An error says that nobody listens.
+        // Fails only if there are no subscribers.
         let _ = self.changes.send(change);
     }
 }
@@ -196,17 +194,17 @@ async fn reopened() -> Opened {
         match tokio::time::timeout(OPEN_LIMIT, Opened::open()).await {
             Ok(Ok(opened)) => return opened,
             Ok(Err(error)) => tracing::debug!(?error, "cannot connect to systemd yet"),
-            Err(_) => tracing::debug!("cannot connect to systemd yet: nobody answers"),
+            Err(_) => tracing::debug!("cannot connect to systemd yet: timed out"),
         }
         pause = (pause * 2).min(LONGEST_PAUSE);
     }
 }
 
-/// After systemd has come back under another name on the bus.
+/// Called when systemd reappears under a new unique bus name.
 async fn subscribe_again(link: Link, changes: broadcast::Sender<UnitChange>) {
     if let Err(error) = link.subscribe().await {
-        tracing::warn!(?error, "systemd was re-executed and does not take a subscription");
+        tracing::warn!(?error, "cannot resubscribe after systemd was re-executed");
     }
-    link.jobs().doubt();
+    link.jobs().signals_lost();
     let _ = changes.send(UnitChange::Any);
 }

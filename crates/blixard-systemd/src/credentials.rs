@@ -1,7 +1,7 @@
-//! The secrets of a unit: which file of each is there, and how systemd is told of it.
+//! Finds a unit's credential files and generates the settings that load them.
 //!
-//! Owns: what may be the file of a secret. Refuses to know: its content, which systemd alone reads, when the unit
-//! starts, into memory that only the unit's account sees (systemd.exec(5), "Credentials").
+//! The daemon never reads the files. systemd loads them at unit start into memory that only the unit's account can
+//! access (systemd.exec(5), "Credentials").
 
 use std::io::ErrorKind;
 
@@ -10,14 +10,14 @@ use blixard_core::ports::units::{Credential, SEALED, UnitError};
 
 use crate::settings::Setting;
 
-/// Where systemd has the credentials of units, a folder each.
+/// systemd keeps each unit's credentials in a subdirectory of this.
 pub(crate) const STORE: &str = "/run/credentials";
-/// The most that systemd takes.
+/// systemd's size limit for a credential.
 const SIZE_MAX: u64 = 1 << 20;
-/// `MS_REC`: what `BindReadOnlyPaths=` says if it is not told `norbind`.
+/// The default flag of `BindReadOnlyPaths=`, without `norbind`.
 const MS_REC: u64 = 16384;
 
-/// A secret that is there.
+/// A credential whose file exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Found {
     name: String,
@@ -25,14 +25,14 @@ pub(crate) struct Found {
     form: Form,
 }
 
-/// How its file has it.
+/// Whether the file is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Plain,
     Sealed,
 }
 
-/// Looks for the files of all these; the sealed one counts where both are there.
+/// Finds the file of each credential, preferring the encrypted one.
 pub(crate) async fn find(credentials: &[Credential]) -> Result<Vec<Found>, UnitError> {
     let mut found = Vec::new();
     for credential in credentials {
@@ -48,7 +48,7 @@ async fn find_one(Credential { name, file }: &Credential) -> Result<Found, UnitE
         match tokio::fs::metadata(&file).await {
             Ok(about) if !about.is_file() => return Err(unfit("is no file".to_owned())),
             Ok(about) if form == Form::Plain && about.len() > SIZE_MAX => {
-                return Err(unfit("is larger than 1 MiB, the most that systemd takes".to_owned()));
+                return Err(unfit("is larger than systemd's limit of 1 MiB".to_owned()));
             }
             Ok(_) => return Ok(Found { name: name.clone(), file, form }),
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
@@ -58,7 +58,7 @@ async fn find_one(Credential { name, file }: &Credential) -> Result<Found, UnitE
     Err(UnitError::NoCredential { name: name.clone(), file: file.clone() })
 }
 
-/// What systemd is told: to load them, and to show them where every runner looks.
+/// Returns the settings that load the credentials and mount them at the path that runners expect.
 pub(crate) fn settings(unit: &str, found: &[Found]) -> Vec<Setting> {
     if found.is_empty() {
         return Vec::new();
@@ -83,42 +83,42 @@ mod tests {
         Credential { name: "key".to_owned(), file: dir.join("web/key").display().to_string() }
     }
 
-    async fn said(credential: &Credential) -> String {
+    async fn error_text(credential: &Credential) -> String {
         find(std::slice::from_ref(credential)).await.unwrap_err().to_string()
     }
 
     #[tokio::test]
-    async fn a_secret_that_is_missing_or_unfit_is_named_with_its_file_and_the_cure() {
+    async fn credential_errors_name_file_and_fix() {
         let dir = tempfile::tempdir().unwrap();
         let (key, at) = (credential(dir.path()), dir.path().display().to_string());
-        let absent = said(&key).await;
+        let absent = error_text(&key).await;
         std::fs::create_dir_all(dir.path().join("web/key")).unwrap();
-        let directory = said(&key).await;
+        let directory = error_text(&key).await;
         std::fs::remove_dir(dir.path().join("web/key")).unwrap();
         std::fs::File::create(&key.file).unwrap().set_len(SIZE_MAX + 1).unwrap();
-        let words = [absent, directory, said(&key).await].join("\n").replace(&at, "DIR");
+        let words = [absent, directory, error_text(&key).await].join("\n").replace(&at, "DIR");
         insta::assert_snapshot!(words, @"
         this host has no credential key: put it into DIR/web/key, or sealed into DIR/web/key.cred by `systemd-creds encrypt --name=key`
-        the credential key cannot be handed over: DIR/web/key is no file
-        the credential key cannot be handed over: DIR/web/key is larger than 1 MiB, the most that systemd takes
+        the credential key cannot be handed over: DIR/web/key is not a regular file
+        the credential key cannot be handed over: DIR/web/key is larger than systemd's limit of 1 MiB
         ");
     }
 
     #[tokio::test]
-    async fn what_is_sealed_is_told_apart_by_its_file_and_counts_before_what_is_not() {
+    async fn encrypted_credential_takes_precedence() {
         let dir = tempfile::tempdir().unwrap();
         let key = credential(dir.path());
         std::fs::create_dir_all(dir.path().join("web")).unwrap();
         std::fs::write(&key.file, "plain").unwrap();
-        let told = |found: &[Found]| {
+        let render = |found: &[Found]| {
             let all = settings("blixard-vm-a-web-run.service", found);
             let lines: Vec<String> = all.iter().map(|(name, value)| format!("{name} = {value}")).collect();
             lines.join("\n").replace(&dir.path().display().to_string(), "DIR")
         };
-        let plain = told(&find(std::slice::from_ref(&key)).await.unwrap());
+        let plain = render(&find(std::slice::from_ref(&key)).await.unwrap());
         std::fs::write(format!("{}.cred", key.file), "sealed").unwrap();
-        let sealed = told(&find(std::slice::from_ref(&key)).await.unwrap());
-        insta::assert_snapshot!([plain, sealed, told(&[])].join("\n\n"), @r#"
+        let sealed = render(&find(std::slice::from_ref(&key)).await.unwrap());
+        insta::assert_snapshot!([plain, sealed, render(&[])].join("\n\n"), @r#"
         LoadCredential = [("key", "DIR/web/key")]
         BindReadOnlyPaths = [("/run/credentials/blixard-vm-a-web-run.service", "/run/blixard-credentials", false, uint64 16384)]
 

@@ -1,7 +1,6 @@
-//! A graceful stop without a unit: while the machine goes down systemd starts nothing any more.
+//! Graceful stop without a stop unit, because systemd starts no units during host shutdown.
 //!
-//! Owns: the one child process for each guest that is asked. Refuses to know: when that is. The child is as
-//! confined as the process that this is called in, which the unit `blixard-drain.service` confines.
+//! Runs one child process per guest. The child inherits the sandbox of `blixard-drain.service`.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -16,9 +15,9 @@ use crate::directory::ids;
 use crate::error::CallError;
 use crate::settings::PATH;
 
-const ACTION: &str = "ask for a shutdown of";
+const ACTION: &str = "request a shutdown of";
 
-/// Asks the guest of a run unit to shut down by a child process, and waits for the end of its hypervisor.
+/// Runs the VM's shutdown program as a child process and waits for the hypervisor to exit.
 pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, UnitError> {
     let during = |error: CallError| error.during(ACTION, ask.run.as_str());
     let unit = link.unit(ask.run.as_str()).await.map_err(during)?;
@@ -26,7 +25,7 @@ pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, U
     let Some(group) = unit.and_then(|unit| unit.control_group()) else { return Ok(Asked::Ended) };
     let group = cgroup::directory(&group);
     let owner = ask.account.as_ref().map(ids).transpose()?;
-    // It is killed when it is dropped: with the guest's end, or when the time is over.
+    // Killed on drop, when the guest has exited or the timeout has expired.
     let _child = match command(ask, owner).spawn() {
         Ok(child) => child,
         Err(error) => return Ok(Asked::Runs { reason: format!("{}: {error}", ask.program) }),
@@ -34,11 +33,11 @@ pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, U
     let limit = Duration::from_millis(ask.timeout_ms);
     Ok(match timeout(limit, cgroup::left(&group, ask.main_pid)).await {
         Ok(()) => Asked::Ended,
-        Err(_) => Asked::Runs { reason: format!("it has not shut down within {} ms", ask.timeout_ms) },
+        Err(_) => Asked::Runs { reason: format!("the guest did not shut down within {} ms", ask.timeout_ms) },
     })
 }
 
-#[expect(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around what asks a guest")]
+#[expect(clippy::disallowed_methods, reason = "the adapter's one wrapper around the shutdown program")]
 fn command(ask: &GracefulStop, owner: Option<(u32, u32)>) -> Command {
     let mut command = Command::new(&ask.program);
     command.env_clear().env("PATH", PATH).envs(&ask.environment).current_dir(&ask.working_directory);
@@ -60,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_a_guest_finds_the_systems_programs_as_in_a_unit() {
+    fn shutdown_program_gets_same_path_as_units() {
         let vm: VmId = "web".parse().unwrap();
         let ask = GracefulStop {
             run: RunUnitName::of(&vm),

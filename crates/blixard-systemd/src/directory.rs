@@ -1,7 +1,6 @@
-//! The directory that a vm's runner is started in: made, and given to the account it runs under.
+//! Creates a VM's working directory and assigns it to the VM's account.
 //!
-//! Owns: modes and owners. Refuses to know: whose vm it is. Accounts are those of `/etc/passwd` and `/etc/group`, and
-//! those that vms have of their own.
+//! Accounts come from `/etc/passwd` and `/etc/group`, or are per-VM accounts.
 
 use std::fs;
 use std::io::{Error, ErrorKind};
@@ -11,12 +10,12 @@ use std::path::Path;
 use blixard_core::ports::units::UnitError;
 use blixard_types::spec::Account;
 
-/// Of the directories above: who may not list them may still pass through.
+/// Mode of parent directories: others may traverse but not list them.
 const PASSAGE: u32 = 0o711;
 const PRIVATE: u32 = 0o700;
 
-/// Makes a directory that only this account may enter (root without one), with its parents. What is in it
-/// already becomes the account's too.
+/// Creates a directory, and its parents, that only `account` (by default the daemon's user) can enter. Existing
+/// contents are chowned too.
 pub(crate) async fn prepare(path: &str, account: Option<&Account>) -> Result<(), UnitError> {
     let refused = |path: &str, cause| UnitError::Directory { path: path.to_owned(), cause };
     let (path, account) = (path.to_owned(), account.cloned());
@@ -30,7 +29,7 @@ pub(crate) async fn prepare(path: &str, account: Option<&Account>) -> Result<(),
         hand_over(directory, owner).map_err(|cause| refused(&path, cause))?;
         match account.and_then(|_| closed_above(directory)) {
             Some(closed) => {
-                let why = "the account of the vm may not pass through it (its mode has no x for others)";
+                let why = "the VM's account cannot traverse it (no execute permission for others)";
                 Err(refused(&closed.display().to_string(), Error::new(ErrorKind::PermissionDenied, why)))
             }
             None => Ok(()),
@@ -39,24 +38,24 @@ pub(crate) async fn prepare(path: &str, account: Option<&Account>) -> Result<(),
     done.await.unwrap_or_else(|panic| Err(refused(&named, Error::other(panic))))
 }
 
-/// Makes a directory that only this user may enter, with its parents, or gives it away with all that is in it.
+/// Creates a private directory and its parents if needed, and chowns it recursively.
 pub(crate) fn hand_over(directory: &Path, owner: (u32, u32)) -> Result<(), Error> {
-    make(directory).and_then(|()| give(directory, owner))
+    make(directory).and_then(|()| chown_tree(directory, owner))
 }
 
-/// The directory above that a stranger may not pass through.
+/// Returns the nearest ancestor that other users cannot traverse.
 fn closed_above(path: &Path) -> Option<&Path> {
     let closed = |above: &&Path| fs::metadata(above).is_ok_and(|found| found.mode() & 0o001 == 0);
     path.ancestors().skip(1).filter(|above| !above.as_os_str().is_empty()).find(closed)
 }
 
-/// The daemon's own numbers.
+/// The daemon's UID and GID.
 fn own_ids() -> Result<(u32, u32), Error> {
     let own = fs::metadata("/proc/self")?;
     Ok((own.uid(), own.gid()))
 }
 
-/// The modes are set once more after each is made: the daemon's umask may take away from them.
+/// Modes are set explicitly, because the daemon's umask may clear bits.
 fn make(path: &Path) -> Result<(), Error> {
     if path.is_dir() {
         return Ok(());
@@ -65,7 +64,7 @@ fn make(path: &Path) -> Result<(), Error> {
     for directory in missing.into_iter().rev() {
         let mode = if directory == path { PRIVATE } else { PASSAGE };
         match fs::DirBuilder::new().mode(PRIVATE).create(directory) {
-            // Another vm of the tenant starts at the same time.
+            // Another VM of the tenant is starting concurrently.
             Err(error) if error.kind() == ErrorKind::AlreadyExists && directory.is_dir() => {}
             made => made?,
         }
@@ -74,24 +73,24 @@ fn make(path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Gives a directory and all in it away, unless it is the owner's already. Nothing of the vm runs, so
-/// nobody changes the tree meanwhile; links are given away, not followed.
-fn give(path: &Path, owner: (u32, u32)) -> Result<(), Error> {
+/// Chowns a tree, unless its root already has that owner. Symlinks are not followed. The VM is not running, so the tree
+/// cannot change concurrently.
+fn chown_tree(path: &Path, owner: (u32, u32)) -> Result<(), Error> {
     let metadata = fs::symlink_metadata(path)?;
     if (metadata.uid(), metadata.gid()) == owner {
         return Ok(());
     }
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
-            give(&entry?.path(), owner)?;
+            chown_tree(&entry?.path(), owner)?;
         }
     }
     lchown(path, Some(owner.0), Some(owner.1))
 }
 
-/// The numbers of an account.
+/// Returns an account's UID and GID.
 pub(crate) fn ids(account: &Account) -> Result<(u32, u32), UnitError> {
-    // What cannot be read names nobody.
+    // An unreadable file is treated as empty.
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| fs::read_to_string(file).unwrap_or_default());
     Ok(account.numbers(&users, &groups)?)
@@ -102,18 +101,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_working_directory_is_made_for_its_owner_alone() {
+    async fn working_directory_is_private() {
         let base = tempfile::tempdir().unwrap();
         let path = base.path().join("vms/acme/web");
         prepare(path.to_str().unwrap(), None).await.unwrap();
         prepare(path.to_str().unwrap(), None).await.unwrap();
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o7777, 0o700);
         let above = path.parent().unwrap().metadata().unwrap().permissions().mode();
-        assert_eq!(above & 0o7777, 0o711, "who may not list it may pass through");
+        assert_eq!(above & 0o7777, 0o711, "parents must be traversable");
     }
 
     #[tokio::test]
-    async fn a_directory_that_cannot_be_made_is_named() {
+    async fn creation_error_names_directory() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().join("below").to_str().unwrap().to_owned();
         let error = prepare(&path, None).await.unwrap_err();
@@ -121,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_account_that_is_not_there_is_named() {
+    async fn missing_account_is_named() {
         let base = tempfile::tempdir().unwrap();
         let account = |user: &str, group: &str| Account { user: user.to_owned(), group: group.to_owned() };
         for (account, words) in [
@@ -136,12 +135,12 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_above_that_is_closed_to_others_is_found() {
+    fn untraversable_ancestor_is_found() {
         let base = tempfile::tempdir().unwrap();
         std::fs::set_permissions(base.path(), fs::Permissions::from_mode(0o755)).unwrap();
         let path = base.path().join("state/vms/acme/web");
         make(&path).unwrap();
-        // Nix gives its builders a folder that is closed to others.
+        // In a Nix build, the temporary directory is itself closed to others.
         assert_eq!(closed_above(&path), closed_above(base.path()));
         let state = base.path().join("state");
         std::fs::set_permissions(&state, fs::Permissions::from_mode(0o700)).unwrap();
@@ -149,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_a_directory_is_given_away_with_it_and_links_are_not_followed() {
+    fn chown_is_recursive_and_ignores_symlink_targets() {
         let base = tempfile::tempdir().unwrap();
         if own_ids().unwrap().0 != 0 {
             return;
@@ -159,7 +158,7 @@ mod tests {
         std::fs::write(state_dir.join("deep/disk.img"), "").unwrap();
         std::fs::write(base.path().join("outside"), "").unwrap();
         std::os::unix::fs::symlink("../outside", state_dir.join("link")).unwrap();
-        give(&state_dir, (4321, 1234)).unwrap();
+        chown_tree(&state_dir, (4321, 1234)).unwrap();
         let owner = |path: &Path| {
             let found = fs::symlink_metadata(path).unwrap();
             (found.uid(), found.gid())

@@ -1,6 +1,4 @@
-//! What a D-Bus call to systemd may end with, sorted by what the caller does about it.
-//!
-//! Owns: the names of D-Bus errors. Refuses to know: which operation the call was part of.
+//! Classifies D-Bus errors by how callers handle them.
 
 use blixard_core::ports::units::UnitError;
 
@@ -9,8 +7,8 @@ const NO_SUCH_JOB: &str = "org.freedesktop.systemd1.NoSuchJob";
 const UNIT_EXISTS: &str = "org.freedesktop.systemd1.UnitExists";
 const ALREADY_SUBSCRIBED: &str = "org.freedesktop.systemd1.AlreadySubscribed";
 
-/// Errors that the bus, not systemd, answers with: nobody has heard the call, or nobody answers.
-const NOBODY_ANSWERS: [&str; 7] = [
+/// Errors from the bus itself: the call was not delivered, or not answered.
+const UNREACHABLE_ERRORS: [&str; 7] = [
     "org.freedesktop.DBus.Error.Disconnected",
     "org.freedesktop.DBus.Error.NameHasNoOwner",
     "org.freedesktop.DBus.Error.NoReply",
@@ -20,7 +18,6 @@ const NOBODY_ANSWERS: [&str; 7] = [
     "org.freedesktop.DBus.Error.Timeout",
 ];
 
-/// Why a call has no result.
 #[derive(Debug)]
 pub(crate) enum CallError {
     /// No unit of that name is loaded.
@@ -29,16 +26,15 @@ pub(crate) enum CallError {
     NoSuchJob,
     /// A unit of that name is loaded.
     UnitExists { reason: String },
-    /// This connection gets signals already.
     AlreadySubscribed,
-    /// Nobody answers.
+    /// The bus or systemd is not responding.
     Unreachable { reason: String },
-    /// systemd does not do it.
+    /// systemd rejected the call.
     Refused { reason: String },
 }
 
 impl CallError {
-    /// The error of the operation that the call was part of.
+    /// Adds the failed operation as context.
     pub(crate) fn during(self, action: &'static str, unit: &str) -> UnitError {
         match self {
             Self::Unreachable { reason } => UnitError::Unreachable { reason },
@@ -46,12 +42,12 @@ impl CallError {
         }
     }
 
-    /// What went wrong, without what for.
+    /// Returns the reason without context.
     pub(crate) fn words(self) -> String {
         match self {
-            Self::NoSuchUnit => "it is not loaded".to_owned(),
-            Self::NoSuchJob => "its job has ended".to_owned(),
-            Self::AlreadySubscribed => "this connection is subscribed already".to_owned(),
+            Self::NoSuchUnit => "the unit is not loaded".to_owned(),
+            Self::NoSuchJob => "the job has ended".to_owned(),
+            Self::AlreadySubscribed => "already subscribed".to_owned(),
             Self::Unreachable { reason } | Self::UnitExists { reason } | Self::Refused { reason } => reason,
         }
     }
@@ -62,7 +58,7 @@ impl CallError {
             NO_SUCH_JOB => Self::NoSuchJob,
             UNIT_EXISTS => Self::UnitExists { reason },
             ALREADY_SUBSCRIBED => Self::AlreadySubscribed,
-            name if NOBODY_ANSWERS.contains(&name) => Self::Unreachable { reason },
+            name if UNREACHABLE_ERRORS.contains(&name) => Self::Unreachable { reason },
             _ => Self::Refused { reason },
         }
     }
@@ -75,7 +71,7 @@ impl From<zbus::Error> for CallError {
                 let reason = detail.unwrap_or_else(|| name.to_string());
                 Self::named(name.as_str(), reason)
             }
-            // A value that cannot be written to or read from the wire: the connection is well.
+            // An encoding error. The connection is still usable.
             zbus::Error::Variant(cause) => Self::Refused { reason: cause.to_string() },
             other => Self::Unreachable { reason: other.to_string() },
         }
@@ -91,21 +87,21 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_the_bus_means_that_systemd_is_unreachable() {
-        for name in NOBODY_ANSWERS {
+    fn bus_error_is_unreachable() {
+        for name in UNREACHABLE_ERRORS {
             assert!(matches!(answered(name), UnitError::Unreachable { .. }), "{name}");
         }
     }
 
     #[test]
-    fn an_error_of_systemd_is_a_refusal_with_its_words() {
+    fn systemd_error_is_refusal_with_reason() {
         for name in [UNIT_EXISTS, "org.freedesktop.DBus.Error.InvalidArgs"] {
             assert_eq!(answered(name).to_string(), "systemd refused to start a.service: because");
         }
     }
 
     #[test]
-    fn a_broken_connection_means_that_systemd_is_unreachable() {
+    fn broken_connection_is_unreachable() {
         let broken = std::io::Error::from(std::io::ErrorKind::BrokenPipe);
         let error = CallError::from(zbus::Error::InputOutput(broken.into()));
         assert!(matches!(error, CallError::Unreachable { .. }));

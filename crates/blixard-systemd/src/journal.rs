@@ -1,7 +1,4 @@
-//! The port [`Journal`] by a `journalctl` child for each open log.
-//!
-//! Owns: the child and its arguments. Refuses to know: how an entry is written (see `entry`), and
-//! who reads.
+//! Implements [`Journal`] with one `journalctl` child process per open log.
 
 mod entry;
 
@@ -15,12 +12,12 @@ use futures_util::stream;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
-/// Longest entry that is read: journald cuts a line of output at 48 KiB, each byte of which takes at
-/// most five characters in JSON. A longer entry is dropped.
+/// Longer entries are dropped. journald splits output lines at 48 KiB, and each byte takes at most five characters in
+/// JSON.
 const ENTRY_MAX: usize = 1 << 20;
 
-/// As much of what `journalctl` says about its own failure as an error quotes.
-const COMPLAINT_MAX: u64 = 1024;
+/// Maximum bytes of `journalctl`'s standard error to quote in an error.
+const STDERR_MAX: u64 = 1024;
 
 /// Reads the journal with `journalctl`.
 #[derive(Debug, Clone)]
@@ -29,7 +26,7 @@ pub struct Journalctl {
 }
 
 impl Journalctl {
-    /// With this program: a path, or a name that is looked up in `PATH`.
+    /// `program` is a path, or a name to look up in `PATH`.
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self { program: program.into() }
     }
@@ -45,8 +42,8 @@ impl Journal for Journalctl {
     }
 }
 
-/// The vm's console, and what troubles the server of its files, which says nothing else. Matches on fields that journald itself writes, so that neither systemd's messages about the unit
-/// nor another program's claims are among the lines.
+/// Selects the VM's console and the output of its virtiofsd, which only logs problems. Matching on trusted journald
+/// fields excludes systemd's own messages and forged entries.
 fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     let lines = query.tail.map_or_else(|| "all".to_owned(), |count| count.to_string());
     let mut arguments = vec![
@@ -68,17 +65,17 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     arguments
 }
 
-/// One child whose output is read.
+/// A running `journalctl`.
 struct Reading {
     child: Child,
     output: BufReader<ChildStdout>,
-    complaints: ChildStderr,
+    errors: ChildStderr,
 }
 
 /// The next entry of the output.
 enum Next {
     Line(LogLine),
-    /// Too long, or no line of output.
+    /// The entry is too long or is not an output line.
     Skipped,
     End,
 }
@@ -95,20 +92,20 @@ impl Reading {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| broken(format!("{}: {error}", program.display())))?;
-        let (Some(output), Some(complaints)) = (child.stdout.take(), child.stderr.take()) else {
+        let (Some(output), Some(errors)) = (child.stdout.take(), child.stderr.take()) else {
             return Err(broken("journalctl has no output".to_owned()));
         };
-        Ok(Self { child, output: BufReader::new(output), complaints })
+        Ok(Self { child, output: BufReader::new(output), errors })
     }
 
-    /// The next item of the stream; a failure is the last.
+    /// Returns the next stream item. An error ends the stream.
     async fn step(reading: Option<Self>) -> Option<(Result<LogLine, JournalError>, Option<Self>)> {
         let mut reading = reading?;
         loop {
             match reading.next().await {
                 Ok(Next::Line(line)) => return Some((Ok(line), Some(reading))),
                 Ok(Next::Skipped) => {}
-                Ok(Next::End) => return reading.verdict().await.err().map(|error| (Err(error), None)),
+                Ok(Next::End) => return reading.check_exit().await.err().map(|error| (Err(error), None)),
                 Err(error) => return Some((Err(broken(error.to_string())), None)),
             }
         }
@@ -122,7 +119,7 @@ impl Reading {
             return Ok(Next::End);
         }
         if bytes.len() == ENTRY_MAX && bytes.last() != Some(&b'\n') {
-            tracing::warn!(limit, "an entry of the journal is too long to be read");
+            tracing::warn!(limit, "skipping an oversized journal entry");
             self.skip_line().await?;
             return Ok(Next::Skipped);
         }
@@ -141,18 +138,18 @@ impl Reading {
         }
     }
 
-    /// How the child has ended.
-    async fn verdict(&mut self) -> Result<(), JournalError> {
-        let mut complaint = Vec::new();
-        let mut complaints = (&mut self.complaints).take(COMPLAINT_MAX);
-        let read = complaints.read_to_end(&mut complaint).await;
+    /// Waits for the child and checks its exit status.
+    async fn check_exit(&mut self) -> Result<(), JournalError> {
+        let mut message = Vec::new();
+        let mut errors = (&mut self.errors).take(STDERR_MAX);
+        let read = errors.read_to_end(&mut message).await;
         let status = self.child.wait().await.map_err(|error| broken(error.to_string()))?;
         read.map_err(|error| broken(error.to_string()))?;
         if status.success() {
             return Ok(());
         }
-        let complaint = String::from_utf8_lossy(&complaint);
-        Err(broken(format!("{status}: {}", complaint.trim())))
+        let message = String::from_utf8_lossy(&message);
+        Err(broken(format!("{status}: {}", message.trim())))
     }
 }
 

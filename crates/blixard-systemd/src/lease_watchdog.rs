@@ -66,7 +66,7 @@ impl SystemdWatchdog {
                 tokio::time::sleep(LOOK_FIRST).await;
             }
         };
-        tokio::time::timeout(BEGINS_WITHIN, heard).await.unwrap_or(Err(WatchdogError::Unheard { until }))
+        tokio::time::timeout(BEGINS_WITHIN, heard).await.unwrap_or(Err(WatchdogError::Missed { until }))
     }
 }
 
@@ -118,7 +118,7 @@ async fn heard(status: &Path, until: Until, limit: Duration) -> Result<LeaseName
             pause = (pause * 2).min(LOOK_LONGEST);
         }
     };
-    tokio::time::timeout(limit, look).await.map_err(|_| WatchdogError::Unheard { until })
+    tokio::time::timeout(limit, look).await.map_err(|_| WatchdogError::Missed { until })
 }
 
 /// Whether a holder that holds until then has taken this order.
@@ -149,7 +149,7 @@ mod tests {
         let status = dir.path().join("status");
         std::fs::write(&status, "7-1 until 8").unwrap();
         let unheard = heard(&status, Until::At(9), LOOK_LONGEST).await.unwrap_err();
-        assert!(matches!(unheard, WatchdogError::Unheard { until: Until::At(9) }), "{unheard}");
+        assert!(matches!(unheard, WatchdogError::Missed { until: Until::At(9) }), "{unheard}");
         std::fs::write(&status, "7-1 until 9").unwrap();
         assert_eq!(
             heard(&status, Until::At(9), Duration::from_mins(1)).await.unwrap(),

@@ -76,6 +76,6 @@ async fn order(link: &Link, ask: &GracefulStop) -> Result<Result<(), String>, Ca
         JobEnd::Result(result) if result != DONE => {
             Err(format!("{} has failed (`{result}`); `journalctl -u '{name}'` says why", ask.program))
         }
-        JobEnd::Result(_) | JobEnd::Unheard => Ok(()),
+        JobEnd::Result(_) | JobEnd::Missed => Ok(()),
     })
 }

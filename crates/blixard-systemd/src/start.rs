@@ -115,7 +115,7 @@ async fn run_job(
     let job = make_job(link, name, settings, beside).await?;
     match link.job_end(&mut ticket, &job).await? {
         JobEnd::Result(result) => Ok(result),
-        JobEnd::Unheard => {
+        JobEnd::Missed => {
             let unit = link.unit(name).await?;
             let has_begun =
                 unit.is_some_and(|unit| matches!(unit.state(), UnitState::Active | UnitState::Completed));

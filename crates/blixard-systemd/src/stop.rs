@@ -98,7 +98,7 @@ async fn run_job(link: &Link, name: &str) -> Result<Stopped, CallError> {
     match link.job_end(&mut ticket, &job).await? {
         JobEnd::Result(result) if result == DONE => Ok(Stopped::Yes),
         JobEnd::Result(result) => Ok(Stopped::No { result }),
-        JobEnd::Unheard => {
+        JobEnd::Missed => {
             let unit = link.unit(name).await?;
             let has_ended = unit.is_none_or(|unit| matches!(unit.state(), UnitState::Ended { .. }));
             let result = "unknown".to_owned();

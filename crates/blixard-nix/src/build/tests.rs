@@ -6,11 +6,11 @@ use crate::command::Line;
 use crate::internal_json::Interpreter;
 
 fn reported(lines: &str) -> String {
-    let mut said = Interpreter::default();
+    let mut nix_log = Interpreter::default();
     for line in lines.lines() {
-        said.line(Line::Whole(line.as_bytes()));
+        nix_log.line(Line::Whole(line.as_bytes()));
     }
-    match failure(&said) {
+    match failure(&nix_log) {
         Some(BuildError::Failed { drv, message, log_tail }) => {
             format!("{drv}\n{message}\n{} lines of log", log_tail.len())
         }
@@ -44,10 +44,10 @@ fn build_timeout_is_reported_as_time_limit() {
     for ending in ["", " of silence"] {
         let message = format!("building of '{drv}' timed out after 5 seconds{ending}");
         let line = serde_json::json!({ "action": "msg", "level": 0, "msg": message, "raw_msg": message });
-        let mut said = Interpreter::default();
-        said.line(Line::Whole(format!("@nix {line}").as_bytes()));
-        let Some(BuildError::TimeLimit { drv: reported, message: words }) = failure(&said) else {
-            panic!("{:?}", failure(&said));
+        let mut nix_log = Interpreter::default();
+        nix_log.line(Line::Whole(format!("@nix {line}").as_bytes()));
+        let Some(BuildError::TimeLimit { drv: reported, message: words }) = failure(&nix_log) else {
+            panic!("{:?}", failure(&nix_log));
         };
         assert_eq!((reported.as_deref(), words), (Some(drv), message));
     }

@@ -10,26 +10,26 @@ const ABSENT: &str = "/nix/store/00000000000000000000000000000000-absent";
 
 #[tokio::test]
 async fn real_nix_passes_contract() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
+    let Some(fixture) = NixFixture::new() else { return };
     let prepared = Prepared {
-        flake: nix_fixture.flake(r#"{ beta = runner "beta"; alpha = runner "alpha"; }"#),
-        bare: nix_fixture.raw_flake("{ packages = { }; }"),
+        flake: fixture.flake(r#"{ beta = runner "beta"; alpha = runner "alpha"; }"#),
+        bare: fixture.raw_flake("{ packages = { }; }"),
         absent: ABSENT.parse().unwrap(),
     };
-    nix_contract(&nix_fixture.nix, &prepared).await.unwrap();
+    nix_contract(&fixture.nix, &prepared).await.unwrap();
 }
 
 #[tokio::test]
 async fn evaluation_returns_specs_and_warnings() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let source = nix_fixture.flake(
+    let Some(fixture) = NixFixture::new() else { return };
+    let source = fixture.flake(
         r#"{
           plain = runner "plain";
           web = builtins.warn "careful" (runner "web" // { blixard = { schema = 1; memory = 128; }; });
         }"#,
     );
     let (sink, events) = recording_sink();
-    let evaluated = nix_fixture.nix.evaluate(source, Selection::All, sink).await.unwrap();
+    let evaluated = fixture.nix.evaluate(source, Selection::All, sink).await.unwrap();
     let specs: Vec<_> = evaluated.vms.iter().map(|vm| (vm.attribute.as_str(), vm.spec.clone())).collect();
     assert_eq!(specs, [("plain", json!(null)), ("web", json!({ "schema": 1, "memory": 128 }))]);
     let warning = NixProgress::Message { text: "evaluation warning: careful".to_owned() };
@@ -38,7 +38,7 @@ async fn evaluation_returns_specs_and_warnings() {
 
 #[tokio::test]
 async fn vms_evaluate_when_configurations_cannot_be_listed() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
+    let Some(fixture) = NixFixture::new() else { return };
     for (configurations, names) in [
         (r#"{ alpha = throw "never evaluated"; }"#, Some(vec!["alpha".to_owned()])),
         ("builtins.readDir ./missing", None),
@@ -46,15 +46,15 @@ async fn vms_evaluate_when_configurations_cannot_be_listed() {
     ] {
         let outputs =
             format!(r#"{{ microvms.web = runner "web"; nixosConfigurations = {configurations}; }}"#);
-        let source = nix_fixture.raw_flake(&outputs);
-        let evaluated = nix_fixture.nix.evaluate(source, Selection::All, silent()).await.unwrap();
+        let source = fixture.raw_flake(&outputs);
+        let evaluated = fixture.nix.evaluate(source, Selection::All, silent()).await.unwrap();
         assert_eq!((evaluated.vms.len(), evaluated.configurations), (1, names), "{configurations}");
     }
 }
 
 #[tokio::test]
 async fn git_metadata_reaches_flake_with_any_source_name() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
+    let Some(fixture) = NixFixture::new() else { return };
     let outputs = r#"{ microvms.web = runner "web" // {
       blixard = { inherit (self) rev revCount lastModified; };
     }; }"#;
@@ -62,9 +62,9 @@ async fn git_metadata_reaches_flake_with_any_source_name() {
         rev: Some("0123456789abcdef0123456789abcdef01234567".to_owned()),
         rev_count: Some(12),
         last_modified: Some(1_700_000_000),
-        ..nix_fixture.source("so?ur=ce+x", "deploy/my flake", outputs)
+        ..fixture.source("so?ur=ce+x", "deploy/my flake", outputs)
     };
-    let vms = nix_fixture.evaluate(&source, Selection::All).await.unwrap();
+    let vms = fixture.evaluate(&source, Selection::All).await.unwrap();
     let expected = json!({
         "rev": "0123456789abcdef0123456789abcdef01234567", "revCount": 12, "lastModified": 1_700_000_000,
     });
@@ -73,10 +73,10 @@ async fn git_metadata_reaches_flake_with_any_source_name() {
 
 #[tokio::test]
 async fn build_reports_progress_and_logs() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let vm = nix_fixture.one(r#"runner "web""#).await;
+    let Some(fixture) = NixFixture::new() else { return };
+    let vm = fixture.one(r#"runner "web""#).await;
     let (sink, events) = recording_sink();
-    nix_fixture.nix.build(vec![vm.drv.clone()], sink).await.unwrap();
+    fixture.nix.build(vec![vm.drv.clone()], sink).await.unwrap();
     let events = events.lock().unwrap();
     let line =
         NixProgress::BuildLog { drv: "kernel-of-web".to_owned(), line: "making the kernel".to_owned() };
@@ -87,10 +87,10 @@ async fn build_reports_progress_and_logs() {
 
 #[tokio::test]
 async fn closure_matches_nix_store_query() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let vm = nix_fixture.one(r#"runner "web""#).await;
-    nix_fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
-    let manifest = nix_fixture.nix.closure(vm.out.clone()).await.unwrap();
+    let Some(fixture) = NixFixture::new() else { return };
+    let vm = fixture.one(r#"runner "web""#).await;
+    fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
+    let manifest = fixture.nix.closure(vm.out.clone()).await.unwrap();
     let mut expected: Vec<String> =
         run("nix-store", &["--query", "--requisites", vm.out.as_str()]).lines().map(str::to_owned).collect();
     expected.sort();
@@ -108,9 +108,9 @@ async fn closure_matches_nix_store_query() {
 
 #[tokio::test]
 async fn query_handles_more_paths_than_one_command_line() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
+    let Some(fixture) = NixFixture::new() else { return };
     let absent: Vec<_> =
         (0..5000).map(|n| format!("/nix/store/{n:032}-{}", "x".repeat(100)).parse().unwrap()).collect();
-    let missing = nix_fixture.nix.missing(absent.clone()).await.unwrap();
+    let missing = fixture.nix.missing(absent.clone()).await.unwrap();
     assert_eq!(missing, absent);
 }

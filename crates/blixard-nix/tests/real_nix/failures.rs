@@ -5,8 +5,8 @@ use blixard_core::ports::nix::{BuildError, EvaluateError, LockedSource, NixStore
 use super::fixture::{NixFixture, silent};
 
 /// Message and position of a failed evaluation.
-async fn failure(nix_fixture: &NixFixture, source: &LockedSource, selection: Selection) -> String {
-    match nix_fixture.evaluate(source, selection).await {
+async fn failure(fixture: &NixFixture, source: &LockedSource, selection: Selection) -> String {
+    match fixture.evaluate(source, selection).await {
         Err(EvaluateError::Failed { message, position: Some(at), .. }) => {
             format!("{message}\nat {}:{}", at.file, at.line)
         }
@@ -16,8 +16,8 @@ async fn failure(nix_fixture: &NixFixture, source: &LockedSource, selection: Sel
 
 #[tokio::test]
 async fn each_failing_vm_reports_its_own_error() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let source = nix_fixture.flake(
+    let Some(fixture) = NixFixture::new() else { return };
+    let source = fixture.flake(
         r#"{
           a-fine = runner "fine";
           b-throws = import ./sub/bad.nix make;
@@ -26,7 +26,7 @@ async fn each_failing_vm_reports_its_own_error() {
           e-aborts = abort "on purpose";
         }"#,
     );
-    insta::assert_snapshot!(failure(&nix_fixture, &source, Selection::All).await, @"
+    insta::assert_snapshot!(failure(&fixture, &source, Selection::All).await, @"
     microvms.b-throws: memory must be positive
     microvms.c-missing: attribute 'nonesuch' missing
     microvms.d-none: expected a set but found an integer: 5
@@ -34,24 +34,24 @@ async fn each_failing_vm_reports_its_own_error() {
     at sub/bad.nix:2
     ");
     let named = Selection::Named(vec!["e-aborts".to_owned(), "a-fine".to_owned()]);
-    insta::assert_snapshot!(failure(&nix_fixture, &source, named).await, @"
+    insta::assert_snapshot!(failure(&fixture, &source, named).await, @"
     microvms.e-aborts: evaluation aborted with the following error message: 'on purpose'
     at flake.nix:19
     ");
     let fine = Selection::Named(vec!["a-fine".to_owned()]);
-    assert_eq!(nix_fixture.evaluate(&source, fine).await.unwrap().len(), 1);
+    assert_eq!(fixture.evaluate(&source, fine).await.unwrap().len(), 1);
 }
 
 #[tokio::test]
 async fn unreadable_flake_error_names_no_vm() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let source = nix_fixture.raw_flake("{ microvms = { a = ; }; }");
-    insta::assert_snapshot!(failure(&nix_fixture, &source, Selection::All).await, @"
+    let Some(fixture) = NixFixture::new() else { return };
+    let source = fixture.raw_flake("{ microvms = { a = ; }; }");
+    insta::assert_snapshot!(failure(&fixture, &source, Selection::All).await, @"
     syntax error, unexpected ';'
     at flake.nix:14
     ");
-    let source = nix_fixture.raw_flake("{ microvms = throw \"not today\"; }");
-    insta::assert_snapshot!(failure(&nix_fixture, &source, Selection::All).await, @"
+    let source = fixture.raw_flake("{ microvms = throw \"not today\"; }");
+    insta::assert_snapshot!(failure(&fixture, &source, Selection::All).await, @"
     not today
     at flake.nix:14
     ");
@@ -59,26 +59,26 @@ async fn unreadable_flake_error_names_no_vm() {
 
 #[tokio::test]
 async fn source_with_wrong_hash_is_rejected() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let other = nix_fixture.flake("{ }");
-    let source = LockedSource { nar_hash: other.nar_hash, ..nix_fixture.flake(r#"{ web = runner "web"; }"#) };
-    let error = nix_fixture.evaluate(&source, Selection::All).await.unwrap_err();
+    let Some(fixture) = NixFixture::new() else { return };
+    let other = fixture.flake("{ }");
+    let source = LockedSource { nar_hash: other.nar_hash, ..fixture.flake(r#"{ web = runner "web"; }"#) };
+    let error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
     assert!(error.to_string().contains("hash mismatch"), "{error}");
 }
 
 #[tokio::test]
 async fn failed_build_reports_log_tail_and_others_continue() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let source = nix_fixture.flake(
+    let Some(fixture) = NixFixture::new() else { return };
+    let source = fixture.flake(
         r#"rec {
           a-needs = make "needs" "cat ${b-fails}; echo > $out";
           b-fails = make "fails" "i=0; while [ $i -lt 40 ]; do echo line $i; i=$((i+1)); done; exit 3";
           c-fine = runner "fine";
         }"#,
     );
-    let vms = nix_fixture.evaluate(&source, Selection::All).await.unwrap();
+    let vms = fixture.evaluate(&source, Selection::All).await.unwrap();
     let drvs = vms.iter().map(|vm| vm.drv.clone()).collect();
-    let Err(BuildError::Failed { drv, message, log_tail }) = nix_fixture.nix.build(drvs, silent()).await else {
+    let Err(BuildError::Failed { drv, message, log_tail }) = fixture.nix.build(drvs, silent()).await else {
         panic!("expected a build failure");
     };
     assert_eq!(drv, vms[1].drv.to_string());
@@ -86,5 +86,5 @@ async fn failed_build_reports_log_tail_and_others_continue() {
     assert_eq!(log_tail.len(), 25);
     assert_eq!(log_tail.last().map(String::as_str), Some("line 39"));
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
-    assert_eq!(nix_fixture.nix.missing(outs).await.unwrap(), [vms[0].out.clone(), vms[1].out.clone()]);
+    assert_eq!(fixture.nix.missing(outs).await.unwrap(), [vms[0].out.clone(), vms[1].out.clone()]);
 }

@@ -7,7 +7,7 @@ use super::fixture::{NixFixture, silent};
 
 #[tokio::test]
 async fn attribute_names_are_never_evaluated_as_code() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
+    let Some(fixture) = NixFixture::new() else { return };
     let names = [
         "",
         "1",
@@ -33,11 +33,11 @@ async fn attribute_names_are_never_evaluated_as_code() {
         .iter()
         .map(|name| format!("{{ name = builtins.fromJSON ''{}''; value = runner \"web\"; }}", in_json(name)))
         .collect();
-    let source = nix_fixture.flake(&format!("builtins.listToAttrs [ {} ]", definitions.join(" ")));
+    let source = fixture.flake(&format!("builtins.listToAttrs [ {} ]", definitions.join(" ")));
     let mut expected: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     expected.sort();
     for selection in [Selection::All, Selection::Named(expected.clone())] {
-        let vms = nix_fixture.evaluate(&source, selection).await.unwrap();
+        let vms = fixture.evaluate(&source, selection).await.unwrap();
         let found: Vec<String> = vms.into_iter().map(|vm| vm.attribute).collect();
         assert_eq!(found, expected);
     }
@@ -51,55 +51,55 @@ fn in_json(name: &str) -> String {
 
 #[tokio::test]
 async fn invalid_name_is_reported_as_missing() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let source = nix_fixture.flake(r#"{ web = runner "web"; }"#);
+    let Some(fixture) = NixFixture::new() else { return };
+    let source = fixture.flake(r#"{ web = runner "web"; }"#);
     for name in ["a\0b", "\" ]", "${web}"] {
-        let error = nix_fixture.evaluate(&source, Selection::Named(vec![name.to_owned()])).await.unwrap_err();
+        let error = fixture.evaluate(&source, Selection::Named(vec![name.to_owned()])).await.unwrap_err();
         assert_eq!(error.to_string(), format!("the flake has no output `microvms.{name}`"));
     }
 }
 
 #[tokio::test]
 async fn runner_must_be_output_of_its_derivation() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
+    let Some(fixture) = NixFixture::new() else { return };
     for claim in ["outPath = (runner \"other\").outPath", "drvPath = (runner \"other\").drvPath"] {
-        let source = nix_fixture.flake(&format!("{{ web = runner \"web\" // {{ {claim}; }}; }}"));
-        let error = nix_fixture.evaluate(&source, Selection::All).await.unwrap_err();
+        let source = fixture.flake(&format!("{{ web = runner \"web\" // {{ {claim}; }}; }}"));
+        let error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
         assert!(error.to_string().contains("is not an output of"), "{claim}: {error}");
     }
-    let source = nix_fixture.flake("{ web = runner \"web\" // { outPath = /etc; }; }");
-    nix_fixture.evaluate(&source, Selection::All).await.unwrap_err();
+    let source = fixture.flake("{ web = runner \"web\" // { outPath = /etc; }; }");
+    fixture.evaluate(&source, Selection::All).await.unwrap_err();
 }
 
 #[tokio::test]
 async fn import_from_derivation_can_be_forbidden() {
     let mut options = blixard_nix::NixCliOptions::default();
     options.evaluation.allow_import_from_derivation = false;
-    let Some(nix_fixture) = NixFixture::with_options(tempfile::tempdir().unwrap(), options) else { return };
-    let source = nix_fixture.flake(r#"{ web = import (make "code" "echo 5 > $out"); }"#);
-    let error = nix_fixture.evaluate(&source, Selection::All).await.unwrap_err();
+    let Some(fixture) = NixFixture::with_options(tempfile::tempdir().unwrap(), options) else { return };
+    let source = fixture.flake(r#"{ web = import (make "code" "echo 5 > $out"); }"#);
+    let error = fixture.evaluate(&source, Selection::All).await.unwrap_err();
     assert!(error.to_string().contains("allow-import-from-derivation"), "{error}");
 }
 
 #[tokio::test]
 async fn evaluation_cannot_read_outside_flake() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
+    let Some(fixture) = NixFixture::new() else { return };
     for (impure, seen) in [
         ("builtins.readFile \"/etc/hostname\"", None),
         ("builtins.readFile /etc/hostname", None),
         ("builtins.getEnv \"PATH\"", Some("")),
         ("toString (builtins ? currentTime)", Some("")),
     ] {
-        let source = nix_fixture.flake(&format!("{{ web = runner \"web\" // {{ blixard = {impure}; }}; }}"));
-        let spec = nix_fixture.evaluate(&source, Selection::All).await.ok().map(|vms| vms[0].spec.clone());
+        let source = fixture.flake(&format!("{{ web = runner \"web\" // {{ blixard = {impure}; }}; }}"));
+        let spec = fixture.evaluate(&source, Selection::All).await.ok().map(|vms| vms[0].spec.clone());
         assert_eq!(spec, seen.map(|text| json!(text)), "{impure}");
     }
 }
 
 #[tokio::test]
 async fn program_must_be_executable_file_in_store() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let vm = nix_fixture
+    let Some(fixture) = NixFixture::new() else { return };
+    let vm = fixture
         .one(
             r#"make "links" "
               mkdir -p $out/bin
@@ -111,7 +111,7 @@ async fn program_must_be_executable_file_in_store() {
             ""#,
         )
         .await;
-    nix_fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
+    fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     for (below, found) in [
         ("bin/inside", Ok(())),
         ("bin/outside", Err(ProgramError::Elsewhere)),
@@ -120,6 +120,6 @@ async fn program_must_be_executable_file_in_store() {
         ("bin/plain", Err(ProgramError::NotExecutable)),
         ("bin", Err(ProgramError::NoFile)),
     ] {
-        assert_eq!(nix_fixture.nix.check_program(vm.out.clone(), below).await, found, "{below}");
+        assert_eq!(fixture.nix.check_program(vm.out.clone(), below).await, found, "{below}");
     }
 }

@@ -31,44 +31,44 @@ fn can_delete(path: &StorePath) -> bool {
 
 #[tokio::test]
 async fn root_protects_path_until_removed() {
-    let Some(nix_fixture) = collected() else { return };
-    let vm = nix_fixture.one(r#"runner "web""#).await;
-    nix_fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
+    let Some(fixture) = collected() else { return };
+    let vm = fixture.one(r#"runner "web""#).await;
+    fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let root = RootName("acme/web/1".to_owned());
-    nix_fixture.nix.add_root(root.clone(), vm.out.clone()).await.unwrap();
+    fixture.nix.add_root(root.clone(), vm.out.clone()).await.unwrap();
     assert!(!can_delete(&vm.out));
-    nix_fixture.nix.remove_root(root.clone()).await.unwrap();
+    fixture.nix.remove_root(root.clone()).await.unwrap();
     assert!(can_delete(&vm.out));
-    let error = nix_fixture.nix.add_root(root, vm.out.clone()).await.unwrap_err();
+    let error = fixture.nix.add_root(root, vm.out.clone()).await.unwrap_err();
     assert_eq!(error.cause.kind(), std::io::ErrorKind::NotFound);
-    assert!(nix_fixture.nix.roots().await.unwrap().is_empty());
+    assert!(fixture.nix.roots().await.unwrap().is_empty());
 }
 
 #[tokio::test]
 async fn rooting_derivation_does_not_build_it() {
-    let Some(nix_fixture) = collected() else { return };
-    let vm = nix_fixture.one(r#"runner "web""#).await;
+    let Some(fixture) = collected() else { return };
+    let vm = fixture.one(r#"runner "web""#).await;
     let root = RootName("drv".to_owned());
-    nix_fixture.nix.add_root(root.clone(), vm.drv.clone()).await.unwrap();
+    fixture.nix.add_root(root.clone(), vm.drv.clone()).await.unwrap();
     assert!(!can_delete(&vm.drv));
-    assert_eq!(nix_fixture.nix.missing(vec![vm.out.clone()]).await.unwrap(), [vm.out]);
-    nix_fixture.nix.remove_root(root).await.unwrap();
+    assert_eq!(fixture.nix.missing(vec![vm.out.clone()]).await.unwrap(), [vm.out]);
+    fixture.nix.remove_root(root).await.unwrap();
 }
 
 #[tokio::test]
 async fn running_collector_is_notified_of_new_root() {
-    let Some(nix_fixture) = collected() else { return };
-    let vm = nix_fixture.one(r#"runner "web""#).await;
-    nix_fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
+    let Some(fixture) = collected() else { return };
+    let vm = fixture.one(r#"runner "web""#).await;
+    fixture.nix.build(vec![vm.drv], silent()).await.unwrap();
     let mut collector = RunningCollector::start();
     let root = RootName("web/1".to_owned());
-    let added = nix_fixture.nix.add_root(root.clone(), vm.out.clone());
+    let added = fixture.nix.add_root(root.clone(), vm.out.clone());
     let () = tokio::select! {
         added = added => added.unwrap(),
         () = collector.listen() => (),
     };
     assert!(collector.kept.contains(&vm.out.to_string()), "{:?}", collector.kept);
-    nix_fixture.nix.remove_root(root).await.unwrap();
+    fixture.nix.remove_root(root).await.unwrap();
 }
 
 /// Imitates a running collector: holds the GC lock and acknowledges temporary roots.

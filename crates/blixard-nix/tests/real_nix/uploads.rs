@@ -13,10 +13,10 @@ use super::fixture::NixFixture;
 
 const BYTES_MAX: usize = 1 << 20;
 
-fn nix(nix_fixture: &NixFixture) -> NixCli {
+fn nix(fixture: &NixFixture) -> NixCli {
     let options = NixCliOptions {
-        roots: nix_fixture.dir.path().join("roots"),
-        uploads: nix_fixture.dir.path().join("uploads"),
+        roots: fixture.dir.path().join("roots"),
+        uploads: fixture.dir.path().join("uploads"),
         sources: SourceLimits { upload_max: BYTES_MAX as u64, fetch_s: 60 },
         ..NixCliOptions::default()
     };
@@ -26,29 +26,29 @@ fn nix(nix_fixture: &NixFixture) -> NixCli {
 
 #[tokio::test]
 async fn real_spool_passes_contract_and_leaves_no_files() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let salt = nix_fixture.dir.path().display().to_string();
-    upload_spool_contract(&nix(&nix_fixture), &salt, BYTES_MAX).await.unwrap();
-    let left = std::fs::read_dir(nix_fixture.dir.path().join("uploads")).unwrap().count();
+    let Some(fixture) = NixFixture::new() else { return };
+    let salt = fixture.dir.path().display().to_string();
+    upload_spool_contract(&nix(&fixture), &salt, BYTES_MAX).await.unwrap();
+    let left = std::fs::read_dir(fixture.dir.path().join("uploads")).unwrap().count();
     assert_eq!(left, 0);
 }
 
 #[tokio::test]
 async fn first_upload_removes_leftovers_of_earlier_daemon() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let left = nix_fixture.dir.path().join("uploads/7/source.nar");
+    let Some(fixture) = NixFixture::new() else { return };
+    let left = fixture.dir.path().join("uploads/7/source.nar");
     std::fs::create_dir_all(left.parent().unwrap()).unwrap();
     std::fs::write(&left, "left").unwrap();
     let source = source_of(&nar_of_file(b"unfinished")).unwrap();
-    let incoming = nix(&nix_fixture).take(source).await.unwrap();
+    let incoming = nix(&fixture).take(source).await.unwrap();
     assert!(!left.exists());
     drop(incoming);
 }
 
 #[tokio::test]
 async fn invalid_nar_with_correct_hash_is_rejected() {
-    let Some(nix_fixture) = NixFixture::new() else { return };
-    let nix = nix(&nix_fixture);
+    let Some(fixture) = NixFixture::new() else { return };
+    let nix = nix(&fixture);
     let bytes = b"this is no archive at all";
     let source = source_of(bytes).unwrap();
     let mut incoming = nix.take(source.clone()).await.unwrap();

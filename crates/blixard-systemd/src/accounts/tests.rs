@@ -1,23 +1,23 @@
-//! Accounts on a disk of their own, with a host that knows what it is told, or nothing.
+//! Tests of user records in a temporary directory, with a fake name service.
 
 use blixard_fakes::accounts::contract;
 use tempfile::TempDir;
 
 use super::*;
 
-/// A host that finds whom it is told of; a test cannot change the machine's name services.
-#[expect(clippy::unnecessary_wraps, reason = "it stands in for what may fail")]
-fn knows(name: &str) -> Result<Option<u32>, Error> {
+/// A name service that resolves every per-VM account. Tests cannot change the machine's own.
+#[expect(clippy::unnecessary_wraps, reason = "replaces a fallible function")]
+fn resolve_all(name: &str) -> Result<Option<u32>, Error> {
     let account = Account { user: name.to_owned(), group: name.to_owned() };
     Ok(OwnNumber::of(&account).map(OwnNumber::uid))
 }
 
 fn records(dir: &TempDir) -> UserRecords {
     let (vms_dir, records) = (dir.path().join("vms"), dir.path().join("userdb"));
-    UserRecords { vms_dir, records, look_up: knows, alone: Arc::default() }
+    UserRecords { vms_dir, records, look_up: resolve_all, alone: Arc::default() }
 }
 
-/// Only root gives directories away.
+/// Only root can change owners.
 fn is_root() -> bool {
     fs::metadata("/proc/self").unwrap().uid() == 0
 }
@@ -28,7 +28,7 @@ fn recorded(dir: &TempDir) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn the_user_database_keeps_the_contract_of_accounts() {
+async fn user_records_pass_accounts_contract() {
     let dir = tempfile::tempdir().unwrap();
     if is_root() {
         contract::keeps(&records(&dir)).await.unwrap();
@@ -36,7 +36,7 @@ async fn the_user_database_keeps_the_contract_of_accounts() {
 }
 
 #[tokio::test]
-async fn a_record_tells_of_the_account_and_goes_when_it_is_closed() {
+async fn record_exists_until_account_is_closed() {
     let dir = tempfile::tempdir().unwrap();
     if !is_root() {
         return;
@@ -47,15 +47,15 @@ async fn a_record_tells_of_the_account_and_goes_when_it_is_closed() {
     let names = ["user", "group"].map(|kind| [format!("{}.{kind}", account.user), format!("{uid}.{kind}")]);
     assert_eq!(recorded(&dir), names.into_iter().flatten().collect());
     let record = fs::read_to_string(dir.path().join(format!("userdb/{uid}.user"))).unwrap();
-    let told: serde_json::Value = serde_json::from_str(&record).unwrap();
-    assert_eq!((&told["uid"], &told["gid"], &told["locked"]), (&json!(uid), &json!(uid), &json!(true)));
+    let parsed: serde_json::Value = serde_json::from_str(&record).unwrap();
+    assert_eq!((&parsed["uid"], &parsed["gid"], &parsed["locked"]), (&json!(uid), &json!(uid), &json!(true)));
     accounts.close(vm.clone()).await.unwrap();
     assert_eq!(recorded(&dir), BTreeSet::new());
-    assert_eq!(accounts.open(vm).await.unwrap(), account, "its directory is still there");
+    assert_eq!(accounts.open(vm).await.unwrap(), account, "the directory keeps the UID");
 }
 
 #[tokio::test]
-async fn what_root_has_left_becomes_the_accounts_and_no_vm_gets_the_number_of_anothers_files() {
+async fn account_adopts_files_and_avoids_used_uids() {
     let dir = tempfile::tempdir().unwrap();
     if !is_root() {
         return;
@@ -66,18 +66,18 @@ async fn what_root_has_left_becomes_the_accounts_and_no_vm_gets_the_number_of_an
     fs::write(state_dir.join("disks/data.img"), "").unwrap();
     let first = OwnNumber::of(&accounts.open(vm.clone()).await.unwrap()).unwrap();
     assert_eq!(fs::metadata(state_dir.join("disks/data.img")).unwrap().uid(), first.uid());
-    // Files of a vm that is gone have the number that this one would get.
+    // A deleted VM's files have the UID that this VM would get.
     fs::rename(&state_dir, state_dir.with_file_name("gone")).unwrap();
     let second = OwnNumber::of(&accounts.open(vm.clone()).await.unwrap()).unwrap();
     assert_eq!(second, first.next());
-    // A copy that somebody has made is not the vm's, either.
+    // A copy of the directory also makes its UID unavailable.
     fs::create_dir(state_dir.with_file_name("copy")).unwrap();
     std::os::unix::fs::chown(state_dir.with_file_name("copy"), Some(second.uid()), None).unwrap();
     assert_eq!(OwnNumber::of(&accounts.open(vm).await.unwrap()), Some(second.next()));
 }
 
 #[tokio::test]
-async fn a_host_that_does_not_find_such_accounts_says_what_it_lacks() {
+async fn unresolvable_account_error_names_missing_package() {
     let dir = tempfile::tempdir().unwrap();
     let accounts = UserRecords { look_up: |_| Ok(None), ..records(&dir) };
     let text = accounts.check().unwrap_err().to_string().replace(&dir.path().display().to_string(), "DIR");
@@ -89,12 +89,12 @@ async fn a_host_that_does_not_find_such_accounts_says_what_it_lacks() {
 }
 
 #[test]
-fn a_name_service_that_is_asked_again_only_after_a_hundred_look_ups_is_found() {
-    let mut asked = 0;
-    let found = asked_again(|| {
-        asked += 1;
-        Ok((asked == 101).then_some(7))
+fn lookup_outlasts_glibc_nscd_retry_count() {
+    let mut lookups = 0;
+    let found = retry_lookup(|| {
+        lookups += 1;
+        Ok((lookups == 101).then_some(7))
     });
     assert_eq!(found.unwrap(), Some(7));
-    assert_eq!(asked_again(|| Ok(None)).unwrap(), None);
+    assert_eq!(retry_lookup(|| Ok(None)).unwrap(), None);
 }

@@ -1,53 +1,49 @@
-//! Who waits for the end of which job.
+//! Delivers the results of systemd jobs to their waiters.
 //!
-//! Owns: the waiters of one connection. Refuses to know: how jobs are made.
-//!
-//! systemd may announce the end of a job before the caller has read the job's path from the reply,
-//! so a waiter registers for its unit before it calls, keeps what it hears, and looks for its path
-//! afterwards.
+//! systemd may announce the end of a job before the caller has read the job's path from the reply. A waiter therefore
+//! registers for its unit before the call, buffers events, and matches the path afterwards.
 //!
 //! ```text
-//! expect(unit) ──call──▶ path known ──▶ Ended(result) │ Doubt (ask whether it still exists) │ closed
+//! expect(unit) ──call──▶ path known ──▶ Ended(result) │ SignalsLost (query the job) │ Closed
 //! ```
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::mpsc;
 
-/// What a waiter hears.
+/// An event for a waiter.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum News {
+enum WaiterEvent {
     Ended { job: String, result: String },
-    Doubt,
+    SignalsLost,
 }
 
-/// What became of a job.
+/// The result of waiting for a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum JobNews {
-    /// It has ended with this result.
+pub(crate) enum JobEvent {
     Ended(String),
-    /// Signals may have been lost: it may have ended unheard.
-    Doubt,
-    /// The connection is gone: nothing more will be heard.
+    /// The job's end may have been missed.
+    SignalsLost,
+    /// The connection is closed.
     Closed,
 }
 
-/// A place in the queue of a unit; giving it up is dropping it.
+/// A registration for the job events of one unit. Drop it to unregister.
 #[derive(Debug)]
 pub(crate) struct Ticket {
-    // Unbounded: it holds the jobs of one unit that end while one call is under way.
-    news: mpsc::UnboundedReceiver<News>,
+    // Unbounded, but only holds the jobs of one unit that end during one call.
+    events: mpsc::UnboundedReceiver<WaiterEvent>,
 }
 
 impl Ticket {
-    /// Waits for news of the job at this path.
-    pub(crate) async fn news_of(&mut self, path: &str) -> JobNews {
+    /// Waits for an event that concerns the job at `path`.
+    pub(crate) async fn wait_for_job(&mut self, path: &str) -> JobEvent {
         loop {
-            match self.news.recv().await {
-                Some(News::Ended { job, result }) if job == path => return JobNews::Ended(result),
-                Some(News::Ended { .. }) => {}
-                Some(News::Doubt) => return JobNews::Doubt,
-                None => return JobNews::Closed,
+            match self.events.recv().await {
+                Some(WaiterEvent::Ended { job, result }) if job == path => return JobEvent::Ended(result),
+                Some(WaiterEvent::Ended { .. }) => {}
+                Some(WaiterEvent::SignalsLost) => return JobEvent::SignalsLost,
+                None => return JobEvent::Closed,
             }
         }
     }
@@ -56,7 +52,7 @@ impl Ticket {
 #[derive(Debug)]
 struct Waiter {
     unit: String,
-    news: mpsc::UnboundedSender<News>,
+    events: mpsc::UnboundedSender<WaiterEvent>,
 }
 
 /// All waiters of one connection; `None` once it is closed.
@@ -68,38 +64,37 @@ impl Jobs {
         Self(Mutex::new(Some(Vec::new())))
     }
 
-    /// Registers for the ends of this unit's jobs. To be called before the call that makes the job.
+    /// Registers for this unit's job events. Call it before creating the job.
     pub(crate) fn expect(&self, unit: &str) -> Ticket {
-        let (sender, news) = mpsc::unbounded_channel();
+        let (sender, events) = mpsc::unbounded_channel();
         if let Some(waiters) = self.waiters().as_mut() {
-            waiters.push(Waiter { unit: unit.to_owned(), news: sender });
+            waiters.push(Waiter { unit: unit.to_owned(), events: sender });
         }
-        Ticket { news }
+        Ticket { events }
     }
 
-    /// A job has ended.
     pub(crate) fn ended(&self, unit: &str, job: &str, result: &str) {
-        self.tell(
+        self.notify(
             |waiter| waiter.unit == unit,
-            &News::Ended { job: job.to_owned(), result: result.to_owned() },
+            &WaiterEvent::Ended { job: job.to_owned(), result: result.to_owned() },
         );
     }
 
-    /// Signals may have been lost.
-    pub(crate) fn doubt(&self) {
-        self.tell(|_| true, &News::Doubt);
+    /// Notifies all waiters that signals may have been lost.
+    pub(crate) fn signals_lost(&self) {
+        self.notify(|_| true, &WaiterEvent::SignalsLost);
     }
 
-    /// The connection is gone.
+    /// Fails all current and future waiters.
     pub(crate) fn close(&self) {
         *self.waiters() = None;
     }
 
-    fn tell(&self, concerns: impl Fn(&Waiter) -> bool, news: &News) {
+    fn notify(&self, concerns: impl Fn(&Waiter) -> bool, events: &WaiterEvent) {
         if let Some(waiters) = self.waiters().as_mut() {
             waiters.retain(|waiter| {
-                let is_there = !waiter.news.is_closed();
-                is_there && (!concerns(waiter) || waiter.news.send(news.clone()).is_ok())
+                let is_there = !waiter.events.is_closed();
+                is_there && (!concerns(waiter) || waiter.events.send(events.clone()).is_ok())
             });
         }
     }
@@ -114,59 +109,59 @@ impl Jobs {
 mod tests {
     use super::*;
 
-    fn done() -> JobNews {
-        JobNews::Ended("done".to_owned())
+    fn done() -> JobEvent {
+        JobEvent::Ended("done".to_owned())
     }
 
     #[tokio::test]
-    async fn an_end_that_comes_before_the_path_is_known_is_kept() {
+    async fn early_job_end_is_buffered() {
         let jobs = Jobs::new();
         let mut ticket = jobs.expect("a.service");
         jobs.ended("a.service", "/job/1", "done");
-        assert_eq!(ticket.news_of("/job/1").await, done());
+        assert_eq!(ticket.wait_for_job("/job/1").await, done());
     }
 
     #[tokio::test]
-    async fn another_job_of_the_same_unit_is_not_mistaken_for_it() {
+    async fn other_jobs_of_same_unit_are_ignored() {
         let jobs = Jobs::new();
         let mut ticket = jobs.expect("a.service");
         jobs.ended("a.service", "/job/1", "canceled");
         jobs.ended("b.service", "/job/2", "failed");
         jobs.ended("a.service", "/job/2", "done");
-        assert_eq!(ticket.news_of("/job/2").await, done());
+        assert_eq!(ticket.wait_for_job("/job/2").await, done());
     }
 
     #[tokio::test]
-    async fn everyone_who_waits_for_a_job_hears_of_its_end() {
+    async fn all_waiters_receive_job_end() {
         let jobs = Jobs::new();
         let (mut one, mut other) = (jobs.expect("a.service"), jobs.expect("a.service"));
         jobs.ended("a.service", "/job/1", "done");
-        assert_eq!(one.news_of("/job/1").await, done());
-        assert_eq!(other.news_of("/job/1").await, done());
+        assert_eq!(one.wait_for_job("/job/1").await, done());
+        assert_eq!(other.wait_for_job("/job/1").await, done());
     }
 
     #[tokio::test]
-    async fn a_doubt_reaches_all_and_the_end_still_comes_after_it() {
+    async fn job_end_is_delivered_after_signal_loss() {
         let jobs = Jobs::new();
         let mut ticket = jobs.expect("a.service");
-        jobs.doubt();
-        assert_eq!(ticket.news_of("/job/1").await, JobNews::Doubt);
+        jobs.signals_lost();
+        assert_eq!(ticket.wait_for_job("/job/1").await, JobEvent::SignalsLost);
         jobs.ended("a.service", "/job/1", "done");
-        assert_eq!(ticket.news_of("/job/1").await, done());
+        assert_eq!(ticket.wait_for_job("/job/1").await, done());
     }
 
     #[tokio::test]
-    async fn nobody_waits_on_a_closed_connection() {
+    async fn closed_connection_fails_all_waiters() {
         let jobs = Jobs::new();
         let mut before = jobs.expect("a.service");
         jobs.close();
         let mut after = jobs.expect("a.service");
-        assert_eq!(before.news_of("/job/1").await, JobNews::Closed);
-        assert_eq!(after.news_of("/job/1").await, JobNews::Closed);
+        assert_eq!(before.wait_for_job("/job/1").await, JobEvent::Closed);
+        assert_eq!(after.wait_for_job("/job/1").await, JobEvent::Closed);
     }
 
     #[test]
-    fn a_waiter_that_has_gone_is_forgotten() {
+    fn dropped_waiter_is_removed() {
         let jobs = Jobs::new();
         drop(jobs.expect("a.service"));
         jobs.ended("b.service", "/job/1", "done");

@@ -1,7 +1,4 @@
-//! One live connection to systemd: the calls that run units need, each a method.
-//!
-//! Owns: names and shapes of D-Bus methods. Refuses to know: what a sequence of calls is for, and
-//! how a connection comes to be.
+//! One live connection to systemd, with a method for each D-Bus call that the adapter uses.
 
 use std::sync::Arc;
 
@@ -14,13 +11,12 @@ use zbus::Connection;
 use zbus::proxy::CacheProperties;
 use zbus::zvariant::{DynamicType, OwnedFd, OwnedObjectPath, OwnedValue, Type};
 
-use super::jobs::{JobNews, Jobs, Ticket};
+use super::jobs::{JobEvent, Jobs, Ticket};
 use super::signal::{BUS, MANAGER, PROPERTIES, RULES, SYSTEMD};
 use crate::error::CallError;
 use crate::observed::UnitProperties;
 use crate::settings::Setting;
 
-/// The interface of services.
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
 
 const LOGIND: &str = "org.freedesktop.login1";
@@ -28,9 +24,8 @@ const LOGIND_MANAGER: &str = "org.freedesktop.login1.Manager";
 
 const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 
-/// An entry of `ListUnitsByPatterns`: name, description, load, active and sub state, followed unit,
-/// object path, job id, job type, job path. Read as text: a state that a newer systemd invents must
-/// not make the whole list unreadable.
+/// An entry of `ListUnitsByPatterns`: name, description, load, active and sub state, followed unit, object path, job
+/// ID, job type, job path. States are strings, so that an unknown one from a newer systemd does not break the list.
 type ListedUnit =
     (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
 
@@ -45,24 +40,24 @@ impl JobPath {
     }
 }
 
-/// What the end of a job was.
+/// How a job ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JobEnd {
-    /// Heard: `done`, `failed` …
+    /// The result from the signal, such as `done` or `failed`.
     Result(String),
-    /// It has ended while nobody could hear it.
-    Unheard,
+    /// The job ended while signals were lost.
+    Missed,
 }
 
-/// A unit that is made together with another, for which it is needed.
+/// An auxiliary unit, created together with the unit that needs it.
 #[derive(Debug)]
 pub(crate) struct Companion {
     pub(crate) name: String,
     pub(crate) settings: Vec<Setting>,
 }
 
-/// Calls under way at once. The bus refuses a call beyond 128 pending replies of one connection
-/// (`max_replies_per_connection` of dbus-daemon); half of that keeps PID 1 as busy.
+/// Limit on concurrent calls. The bus allows 128 pending replies per connection (`max_replies_per_connection` of
+/// dbus-daemon), and half of that already saturates PID 1.
 const CALLS_AT_ONCE: usize = 64;
 
 /// A connection with its waiters.
@@ -90,7 +85,7 @@ impl Link {
         &self.jobs
     }
 
-    /// Asks the bus for the signals of systemd, and says who systemd is on the bus.
+    /// Subscribes to systemd's signals and returns its unique bus name.
     pub(super) async fn listen(&self) -> Result<String, CallError> {
         for rule in RULES {
             let () = self.call(BUS, "/org/freedesktop/DBus", BUS, "AddMatch", &rule).await?;
@@ -99,15 +94,15 @@ impl Link {
         self.call(BUS, "/org/freedesktop/DBus", BUS, "GetNameOwner", &SYSTEMD).await
     }
 
-    /// Asks systemd to send signals at all; it sends none while nobody has asked.
+    /// systemd emits no signals unless a client has subscribed.
     pub(super) async fn subscribe(&self) -> Result<(), CallError> {
-        match self.in_turn(self.manager.subscribe()).await {
+        match self.limited(self.manager.subscribe()).await {
             Err(CallError::AlreadySubscribed) => Ok(()),
             result => result,
         }
     }
 
-    /// Registers for the end of a job of this unit, before it is made.
+    /// Registers for this unit's job events. Call it before creating the job.
     pub(crate) fn expect_job(&self, unit: &str) -> Ticket {
         self.jobs.expect(unit)
     }
@@ -116,31 +111,31 @@ impl Link {
         &self,
         unit: &str,
         settings: &[Setting],
-        beside: &[Companion],
+        auxiliary: &[Companion],
     ) -> Result<JobPath, CallError> {
-        let beside: Vec<_> =
-            beside.iter().map(|unit| (unit.name.as_str(), unit.settings.as_slice())).collect();
+        let auxiliary: Vec<_> =
+            auxiliary.iter().map(|unit| (unit.name.as_str(), unit.settings.as_slice())).collect();
         // `Mode::Fail`: a job that is queued for the unit already is not replaced.
-        let call = self.manager.start_transient_unit(unit, Mode::Fail, settings, &beside);
-        Ok(JobPath(self.in_turn(call).await?.to_string()))
+        let call = self.manager.start_transient_unit(unit, Mode::Fail, settings, &auxiliary);
+        Ok(JobPath(self.limited(call).await?.to_string()))
     }
 
     /// Starts a unit that is installed.
     pub(crate) async fn start(&self, unit: &str) -> Result<JobPath, CallError> {
         let call = self.manager.start_unit(unit, Mode::Replace);
-        Ok(JobPath(self.in_turn(call).await?.to_string()))
+        Ok(JobPath(self.limited(call).await?.to_string()))
     }
 
     pub(crate) async fn stop(&self, unit: &str) -> Result<JobPath, CallError> {
         let call = self.manager.stop_unit(unit, Mode::Replace);
-        Ok(JobPath(self.in_turn(call).await?.to_string()))
+        Ok(JobPath(self.limited(call).await?.to_string()))
     }
 
     pub(crate) async fn reset_failed(&self, unit: &str) -> Result<(), CallError> {
-        self.in_turn(self.manager.reset_failed_unit(unit)).await
+        self.limited(self.manager.reset_failed_unit(unit)).await
     }
 
-    /// Gives up the reference that a unit was started with (`AddRef`).
+    /// Releases the reference that the unit was started with (`AddRef`).
     pub(crate) async fn unreference(&self, unit: &str) -> Result<(), CallError> {
         self.call(SYSTEMD, MANAGER_PATH, MANAGER, "UnrefUnit", &unit).await
     }
@@ -150,26 +145,26 @@ impl Link {
     where
         T: TryFrom<OwnedValue, Error: std::fmt::Display>,
     {
-        let path = self.in_turn(self.manager.get_unit(unit)).await?;
+        let path = self.limited(self.manager.get_unit(unit)).await?;
         let value: OwnedValue = self.call(SYSTEMD, &path, PROPERTIES, "Get", &(SERVICE, name)).await?;
         T::try_from(value).map_err(|cause| CallError::Refused { reason: format!("{name}: {cause}") })
     }
 
-    /// Has logind refuse to let the machine sleep for as long as the file is open.
+    /// Takes a logind sleep inhibitor, which lasts until the descriptor is closed.
     pub(crate) async fn inhibit_sleep(&self, who: &str, why: &str) -> Result<OwnedFd, CallError> {
         self.call(LOGIND, "/org/freedesktop/login1", LOGIND_MANAGER, "Inhibit", &("sleep", who, why, "block"))
             .await
     }
 
-    /// Waits for the end of a job, heard or not.
+    /// Waits for a job to end, even if its signal is lost.
     pub(crate) async fn job_end(&self, ticket: &mut Ticket, job: &JobPath) -> Result<JobEnd, CallError> {
         loop {
-            match ticket.news_of(&job.0).await {
-                JobNews::Ended(result) => return Ok(JobEnd::Result(result)),
-                JobNews::Doubt if self.has_job(job).await? => {}
-                JobNews::Doubt => return Ok(JobEnd::Unheard),
-                JobNews::Closed => {
-                    let reason = "the connection was lost while a job ran".to_owned();
+            match ticket.wait_for_job(&job.0).await {
+                JobEvent::Ended(result) => return Ok(JobEnd::Result(result)),
+                JobEvent::SignalsLost if self.has_job(job).await? => {}
+                JobEvent::SignalsLost => return Ok(JobEnd::Missed),
+                JobEvent::Closed => {
+                    let reason = "lost the connection while waiting for a job".to_owned();
                     return Err(CallError::Unreachable { reason });
                 }
             }
@@ -178,7 +173,7 @@ impl Link {
 
     async fn has_job(&self, job: &JobPath) -> Result<bool, CallError> {
         let Some(id) = job.id() else { return Ok(false) };
-        match self.in_turn(self.manager.get_job(id)).await {
+        match self.limited(self.manager.get_job(id)).await {
             Ok(_) => Ok(true),
             Err(CallError::NoSuchJob) => Ok(false),
             Err(error) => Err(error),
@@ -187,7 +182,7 @@ impl Link {
 
     /// The properties of a unit; `None` if it is not loaded.
     pub(crate) async fn unit(&self, name: &str) -> Result<Option<UnitProperties>, CallError> {
-        match self.in_turn(self.manager.get_unit(name)).await {
+        match self.limited(self.manager.get_unit(name)).await {
             Ok(path) => self.properties(&path).await,
             Err(CallError::NoSuchUnit) => Ok(None),
             Err(error) => Err(error),
@@ -196,7 +191,7 @@ impl Link {
 
     /// Whether a unit of that name is loaded.
     pub(crate) async fn is_loaded(&self, name: &str) -> Result<bool, CallError> {
-        match self.in_turn(self.manager.get_unit(name)).await {
+        match self.limited(self.manager.get_unit(name)).await {
             Ok(_) => Ok(true),
             Err(CallError::NoSuchUnit) => Ok(false),
             Err(error) => Err(error),
@@ -211,11 +206,10 @@ impl Link {
         Ok(listed.into_iter().map(|unit| (unit.0, unit.6)).collect())
     }
 
-    /// The properties of the unit at this path; `None` if there is none.
+    /// Returns the properties of the unit at `path`, or `None` if there is none.
     ///
-    /// Each is a call of its own, all under way together: to gather all that it knows of a unit
-    /// (`GetAll`), PID 1 reads a dozen cgroup files, which takes it five times as long. What changes
-    /// between two reads is announced after both.
+    /// Uses concurrent `Get` calls, because `GetAll` makes PID 1 read a dozen cgroup files and takes five times as
+    /// long. A change between two reads is signalled after both.
     pub(crate) async fn properties(
         &self,
         path: &OwnedObjectPath,
@@ -245,12 +239,12 @@ impl Link {
         R: DeserializeOwned + Type,
     {
         let call = self.connection.call_method(Some(destination), path, Some(interface), method, body);
-        let reply = self.in_turn(call).await?;
+        let reply = self.limited(call).await?;
         Ok(reply.body().deserialize()?)
     }
 
-    /// Makes a call when fewer than [`CALLS_AT_ONCE`] are under way.
-    async fn in_turn<T>(&self, call: impl Future<Output = zbus::Result<T>>) -> Result<T, CallError> {
+    /// Makes a call once fewer than [`CALLS_AT_ONCE`] are in flight.
+    async fn limited<T>(&self, call: impl Future<Output = zbus::Result<T>>) -> Result<T, CallError> {
         // The semaphore is never closed; if it were, the call would just not wait.
         let _turn = self.calls.acquire().await;
         Ok(call.await?)

@@ -1,8 +1,6 @@
-//! The signals of the bus that say something about run units.
+//! Match rules and decoding for the D-Bus signals that concern units.
 //!
-//! Owns: decoding, and the match rules that bring these signals and no others. Pure. Refuses to
-//! know: who waits for them. Anybody on the bus may send a signal to anybody, so a signal counts
-//! only with its sender, which the bus itself vouches for.
+//! Any bus client can send a signal to any other, so the sender, which the bus authenticates, is always checked.
 
 use zbus::Message;
 use zbus::message::Type;
@@ -15,12 +13,10 @@ pub(crate) const SYSTEMD: &str = "org.freedesktop.systemd1";
 /// The name of the bus itself.
 pub(crate) const BUS: &str = "org.freedesktop.DBus";
 
-/// The interface of systemd itself.
 pub(crate) const MANAGER: &str = "org.freedesktop.systemd1.Manager";
-/// The interface of everything that has properties.
 pub(crate) const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 
-/// What to ask the bus for. The first comes from the bus itself; the others from systemd.
+/// Match rules. The first is for the bus itself, and the others are for systemd.
 pub(crate) const RULES: [&str; 6] = [
     "type='signal',sender='org.freedesktop.DBus',interface='org.freedesktop.DBus',\
      member='NameOwnerChanged',arg0='org.freedesktop.systemd1'",
@@ -36,35 +32,31 @@ pub(crate) const RULES: [&str; 6] = [
      member='PropertiesChanged',path_namespace='/org/freedesktop/systemd1/unit'",
 ];
 
-/// One signal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Signal {
-    /// systemd has another connection to the bus, or none.
+    /// systemd has disconnected from the bus or reconnected.
     Owner {
-        /// The unique name of the new one.
+        /// The new unique name, if connected.
         now: Option<String>,
     },
     /// A job has ended.
     JobRemoved {
-        /// Its object path.
+        /// The job's object path.
         job: String,
-        /// The unit it was for.
         unit: String,
         /// `done`, `failed`, `timeout`, `canceled` …
         result: String,
     },
-    /// Something about a unit is different.
+    /// A unit has changed.
     Unit {
-        /// The unit.
         name: String,
     },
-    /// systemd has read its unit files again.
+    /// systemd has finished reloading its unit files.
     Reloaded,
 }
 
 impl Signal {
-    /// The signal in this message, if it is one of these and comes from the bus or from `systemd`,
-    /// the unique name of systemd's connection.
+    /// Decodes a signal from the bus or from `systemd`, the unique name of systemd's connection.
     pub(crate) fn in_message(message: &Message, systemd: Option<&str>) -> Option<Self> {
         if message.message_type() != Type::Signal {
             return None;
@@ -109,7 +101,7 @@ impl Signal {
                 let (name, _): (String, OwnedObjectPath) = body.deserialize().ok()?;
                 Some(Self::Unit { name })
             }
-            // `true` is sent before it reads them.
+            // `true` marks the start of the reload.
             "Reloading" => (!body.deserialize::<bool>().ok()?).then_some(Self::Reloaded),
             _ => None,
         }
@@ -147,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_job_is_read_with_its_result() {
+    fn job_removed_is_decoded() {
         assert_eq!(
             of_manager("JobRemoved", &job()),
             Some(Signal::JobRemoved {
@@ -159,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_that_systemd_has_not_sent_is_ignored() {
+    fn forged_signal_is_ignored() {
         let forged = signal(":1.66", "/org/freedesktop/systemd1", MANAGER, "JobRemoved", &job());
         assert_eq!(Signal::in_message(&forged, Some(OWNER)), None);
         assert_eq!(Signal::in_message(&forged, None), None);
@@ -179,13 +171,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_end_of_a_reload_counts() {
+    fn only_end_of_reload_is_reported() {
         assert_eq!(of_manager("Reloading", &true), None);
         assert_eq!(of_manager("Reloading", &false), Some(Signal::Reloaded));
     }
 
     #[test]
-    fn the_owner_of_systemds_name_comes_from_the_bus() {
+    fn name_owner_change_is_decoded() {
         let owner = |now: &str| {
             let body = (SYSTEMD, OWNER, now);
             let message = signal(BUS, "/org/freedesktop/DBus", BUS, "NameOwnerChanged", &body);

@@ -1,4 +1,4 @@
-//! The child's arguments, and what becomes of its output, with a script in its place.
+//! Tests with a shell script in place of `journalctl`.
 
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
@@ -31,7 +31,7 @@ async fn texts(body: &str) -> Vec<Result<String, String>> {
 }
 
 #[test]
-fn a_log_is_asked_for_by_fields_that_only_journald_writes() {
+fn query_matches_only_trusted_fields() {
     let followed = LogQuery { tail: Some(20), follow: true };
     insta::assert_snapshot!(arguments(&unit(), followed).join("\n"), @r"
     --output=json
@@ -49,7 +49,7 @@ fn a_log_is_asked_for_by_fields_that_only_journald_writes() {
 }
 
 #[tokio::test]
-async fn lines_come_in_order_and_then_the_stream_ends() {
+async fn lines_arrive_in_order() {
     let body = r#"for text in one two; do
         echo "{\"__REALTIME_TIMESTAMP\":\"1\",\"MESSAGE\":\"$text\"}"
     done"#;
@@ -57,7 +57,7 @@ async fn lines_come_in_order_and_then_the_stream_ends() {
 }
 
 #[tokio::test]
-async fn an_entry_that_is_too_long_is_left_out() {
+async fn oversized_entry_is_skipped() {
     let body = r#"
         printf '{"__REALTIME_TIMESTAMP":"1","MESSAGE":"'
         head -c 2000000 /dev/zero | tr '\0' x
@@ -67,7 +67,7 @@ async fn an_entry_that_is_too_long_is_left_out() {
 }
 
 #[tokio::test]
-async fn a_failure_is_the_last_item_and_says_what_journalctl_said() {
+async fn failure_ends_stream_with_stderr() {
     assert_eq!(
         texts("echo 'No journal files were found.' >&2; exit 1").await,
         [Err("exit status: 1: No journal files were found.".to_owned())]
@@ -75,7 +75,7 @@ async fn a_failure_is_the_last_item_and_says_what_journalctl_said() {
 }
 
 #[tokio::test]
-async fn a_program_that_is_not_there_is_an_error_at_once() {
+async fn missing_program_fails_immediately() {
     let journal = Journalctl::new("/nowhere/journalctl");
     let error = journal.lines(unit(), ALL).await.err().unwrap();
     assert!(error.reason.starts_with("/nowhere/journalctl: "), "{error}");
