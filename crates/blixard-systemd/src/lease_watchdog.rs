@@ -1,14 +1,13 @@
-//! The port [`LeaseWatchdog`] by datagrams to the holder, and by systemd for starting one.
+//! Implements [`LeaseWatchdog`]: sends deadlines as datagrams, and starts the lease watchdog's unit when needed.
 //!
-//! Owns: that an order counts only once the holder has said, in its file, that it has heard it. Refuses to
-//! know: why a lease is renewed, and what lapses with it.
+//! A deadline only counts once the lease watchdog has confirmed it in its status file.
 //!
 //! ```text
-//! order ─▶ socket there? ─ yes ─▶ its file says so? ─ yes ─▶ held
-//!                │ no                    └ not in time ─▶ unheard
-//!                └─▶ start the unit, give the order until it is heard
+//! deadline ─▶ socket exists? ─ yes ─▶ confirmed in the status file? ─ yes ─▶ held
+//!                   │ no                       └ timeout ─▶ error
+//!                   └─▶ start the unit, and resend until confirmed
 //! ```
-//! Orders are absolute instants: one that is given twice, or late, is no longer lease.
+//! Deadlines are absolute instants, so a duplicated or delayed message cannot extend the lease (lease rule R4).
 
 use std::io;
 use std::os::unix::net::UnixDatagram;
@@ -25,23 +24,23 @@ use crate::bus::Bus;
 use crate::error::CallError;
 use crate::manager::Systemd;
 
-/// How long a holder that runs may take to hear; it runs at a real-time priority.
-const HEARS_WITHIN: Duration = Duration::from_millis(500);
+/// Confirmation timeout for a running lease watchdog, which has real-time priority.
+const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a new one may take; its unit gives up after 3 s.
-const BEGINS_WITHIN: Duration = Duration::from_millis(2500);
+/// Confirmation timeout for a new lease watchdog. Its unit times out after 3 s.
+const START_TIMEOUT: Duration = Duration::from_millis(2500);
 
-const LOOK_FIRST: Duration = Duration::from_millis(1);
-const LOOK_LONGEST: Duration = Duration::from_millis(20);
+const POLL_MIN: Duration = Duration::from_millis(1);
+const POLL_MAX: Duration = Duration::from_millis(20);
 
-/// The holder of this host's lease.
+/// A client of this host's lease watchdog.
 #[derive(Debug, Clone)]
 pub struct SystemdWatchdog {
     bus: Arc<Bus>,
 }
 
 impl SystemdWatchdog {
-    /// The holder that this systemd starts.
+    /// Shares the connection of `systemd`.
     #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         Self { bus: systemd.bus() }
@@ -50,78 +49,78 @@ impl SystemdWatchdog {
     async fn begin(&self, until: Until) -> Result<LeaseName, WatchdogError> {
         let failed = |reason: String| WatchdogError::Start { unit: LEASE_UNIT, reason };
         let link = self.bus.link().map_err(|error| failed(error.to_string()))?;
-        // Its job is done only once it has heard an order.
+        // Do not wait for the job: it only completes after the first deadline has arrived.
         match link.start(LEASE_UNIT).await {
             Ok(_) => {}
             Err(CallError::NoSuchUnit) => return Err(WatchdogError::NotInstalled { unit: LEASE_UNIT }),
             Err(error) => return Err(failed(error.words())),
         }
-        let heard = async {
+        let confirmed = async {
             loop {
-                if let Told::Sent = tell(Path::new(WATCHDOG_SOCKET), until)?
-                    && let Ok(lease) = heard(Path::new(WATCHDOG_STATUS), until, LOOK_LONGEST).await
+                if let Delivery::Sent = send_deadline(Path::new(WATCHDOG_SOCKET), until)?
+                    && let Ok(lease) = confirmed(Path::new(WATCHDOG_STATUS), until, POLL_MAX).await
                 {
                     return Ok(lease);
                 }
-                tokio::time::sleep(LOOK_FIRST).await;
+                tokio::time::sleep(POLL_MIN).await;
             }
         };
-        tokio::time::timeout(BEGINS_WITHIN, heard).await.unwrap_or(Err(WatchdogError::Missed { until }))
+        tokio::time::timeout(START_TIMEOUT, confirmed).await.unwrap_or(Err(WatchdogError::Unheard { until }))
     }
 }
 
 impl LeaseWatchdog for SystemdWatchdog {
     fn hold(&self, until: Until) -> BoxFuture<'_, Result<LeaseName, WatchdogError>> {
         Box::pin(async move {
-            match tell(Path::new(WATCHDOG_SOCKET), until)? {
-                Told::Sent => heard(Path::new(WATCHDOG_STATUS), until, HEARS_WITHIN).await,
-                Told::Nobody => self.begin(until).await,
+            match send_deadline(Path::new(WATCHDOG_SOCKET), until)? {
+                Delivery::Sent => confirmed(Path::new(WATCHDOG_STATUS), until, CONFIRM_TIMEOUT).await,
+                Delivery::NoListener => self.begin(until).await,
             }
         })
     }
 }
 
-enum Told {
+enum Delivery {
     Sent,
-    /// There is no holder.
-    Nobody,
+    /// No lease watchdog is listening.
+    NoListener,
 }
 
-/// Never waits: a holder that is stopped does not empty its queue.
-fn tell(socket: &Path, until: Until) -> Result<Told, WatchdogError> {
+/// Never blocks, because a stopped lease watchdog does not drain its queue.
+fn send_deadline(socket: &Path, until: Until) -> Result<Delivery, WatchdogError> {
     let sent = UnixDatagram::unbound().and_then(|from| {
         from.set_nonblocking(true)?;
         from.send_to(until.to_string().as_bytes(), socket)
     });
     match sent {
-        Ok(_) => Ok(Told::Sent),
+        Ok(_) => Ok(Delivery::Sent),
         Err(cause) if matches!(cause.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused) => {
-            Ok(Told::Nobody)
+            Ok(Delivery::NoListener)
         }
         Err(cause) => Err(WatchdogError::Tell { cause }),
     }
 }
 
-/// Waits until the holder's file says that it holds at least until then.
-async fn heard(status: &Path, until: Until, limit: Duration) -> Result<LeaseName, WatchdogError> {
+/// Waits until the status file confirms the deadline.
+async fn confirmed(status: &Path, until: Until, limit: Duration) -> Result<LeaseName, WatchdogError> {
     let look = async {
-        let mut pause = LOOK_FIRST;
+        let mut pause = POLL_MIN;
         loop {
             let text = tokio::fs::read_to_string(status).await.unwrap_or_default();
-            // What is no status is that of no holder.
+            // An unparsable file means that no lease watchdog is running yet.
             if let Ok(WatchdogStatus { lease, until: held }) = text.parse()
                 && covers(held, until)
             {
                 return LeaseName(lease);
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(LOOK_LONGEST);
+            pause = (pause * 2).min(POLL_MAX);
         }
     };
-    tokio::time::timeout(limit, look).await.map_err(|_| WatchdogError::Missed { until })
+    tokio::time::timeout(limit, look).await.map_err(|_| WatchdogError::Unheard { until })
 }
 
-/// Whether a holder that holds until then has taken this order.
+/// Whether the confirmed deadline `held` satisfies `order`.
 fn covers(held: Until, order: Until) -> bool {
     match (held, order) {
         (Until::Endless, Until::Endless) => true,
@@ -135,38 +134,38 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_counts_once_what_is_held_is_no_other_kind_and_no_shorter() {
+    fn confirmation_needs_same_kind_and_no_earlier_deadline() {
         assert!(covers(Until::At(9), Until::At(9)) && covers(Until::At(10), Until::At(9)));
         assert!(!covers(Until::At(8), Until::At(9)));
         assert!(covers(Until::Endless, Until::Endless));
-        // A lease that has no end yet is none that has this one.
+        // An endless lease does not confirm a finite deadline.
         assert!(!covers(Until::Endless, Until::At(9)) && !covers(Until::At(9), Until::Endless));
     }
 
     #[tokio::test]
-    async fn an_order_that_no_holder_confirms_is_unheard() {
+    async fn unconfirmed_deadline_times_out() {
         let dir = tempfile::tempdir().unwrap();
         let status = dir.path().join("status");
         std::fs::write(&status, "7-1 until 8").unwrap();
-        let unheard = heard(&status, Until::At(9), LOOK_LONGEST).await.unwrap_err();
-        assert!(matches!(unheard, WatchdogError::Missed { until: Until::At(9) }), "{unheard}");
+        let unconfirmed = confirmed(&status, Until::At(9), POLL_MAX).await.unwrap_err();
+        assert!(matches!(unconfirmed, WatchdogError::Unheard { until: Until::At(9) }), "{unconfirmed}");
         std::fs::write(&status, "7-1 until 9").unwrap();
         assert_eq!(
-            heard(&status, Until::At(9), Duration::from_mins(1)).await.unwrap(),
+            confirmed(&status, Until::At(9), Duration::from_mins(1)).await.unwrap(),
             LeaseName("7-1".into())
         );
     }
 
     #[test]
-    fn a_socket_that_nobody_listens_on_is_told_from_one_whose_holder_is_stopped() {
+    fn missing_watchdog_differs_from_stopped_watchdog() {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket");
-        assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Nobody)));
+        assert!(matches!(send_deadline(&socket, Until::Endless), Ok(Delivery::NoListener)));
         let watchdog = UnixDatagram::bind(&socket).unwrap();
-        assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Sent)));
-        let full = (0..10_000).find_map(|_| tell(&socket, Until::At(1)).err()).unwrap();
+        assert!(matches!(send_deadline(&socket, Until::Endless), Ok(Delivery::Sent)));
+        let full = (0..10_000).find_map(|_| send_deadline(&socket, Until::At(1)).err()).unwrap();
         assert!(matches!(full, WatchdogError::Tell { .. }), "{full}");
         drop(watchdog);
-        assert!(matches!(tell(&socket, Until::Endless), Ok(Told::Nobody)));
+        assert!(matches!(send_deadline(&socket, Until::Endless), Ok(Delivery::NoListener)));
     }
 }

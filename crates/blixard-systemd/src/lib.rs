@@ -1,9 +1,6 @@
-//! systemd behind the ports of core: run units, confined programs and the holder of the lease over D-Bus,
-//! consoles from the journal.
+//! systemd adapter: run units, sandboxed programs, the lease watchdog's unit, and VM consoles from the journal.
 //!
-//! Owns: the connection to the system bus, the settings of a transient unit, the meaning of a
-//! unit's properties, one `journalctl` child per open log. Refuses to know: which vm should run,
-//! leases, generations beyond the number in a unit's environment. No type of D-Bus leaves it.
+//! No D-Bus type is part of the public API. Out of scope: deciding which VMs run, and lease logic.
 
 mod accounts;
 mod bus;

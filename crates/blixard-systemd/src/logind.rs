@@ -1,4 +1,4 @@
-//! The port [`SleepInhibitor`] by a lock of logind, which lasts as long as its file is open. See
+//! Implements [`SleepInhibitor`] with a logind inhibitor lock, held while its descriptor is open. See
 //! `org.freedesktop.login1(5)`.
 
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use crate::Systemd;
 use crate::bus::Bus;
 
 const WHO: &str = "Blixard";
-const WHY: &str = "microVMs run here under a lease, and would run on for a moment after the sleep";
+const WHY: &str = "VMs run under a lease and would briefly outlive it after resume";
 
-/// logind, over the connection to systemd.
+/// A logind client.
 #[derive(Debug)]
 pub struct Logind {
     bus: Arc<Bus>,
 }
 
 impl Logind {
-    /// Shares the connection.
+    /// Shares the connection of `systemd`.
     #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         Self { bus: systemd.bus() }

@@ -1,7 +1,4 @@
-//! The port [`UnitManager`] by calls to systemd.
-//!
-//! Owns: the handle that others hold, and observation. Refuses to know: the connection's troubles,
-//! which come up as `Unreachable`.
+//! Implements [`UnitManager`] with D-Bus calls to systemd. Connection failures are reported as `Unreachable`.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,42 +18,41 @@ use crate::{direct_shutdown, shutdown, start, stop};
 
 const OBSERVE: &str = "observe";
 
-/// What observation asks for: the run units of vms.
+/// Pattern that matches the run units of VMs.
 const RUN_UNITS: &str = "blixard-vm-*-run.service";
 
-/// Units that are read at once: enough to keep PID 1 busy.
+/// Units read concurrently: enough to saturate PID 1.
 const READS_AT_ONCE: usize = 8;
 
 /// systemd, over the system bus.
 #[derive(Debug)]
 pub struct Systemd {
     bus: Arc<Bus>,
-    /// Units of others that have been spoken of: they are met at each observation.
-    strangers: Mutex<BTreeSet<String>>,
+    /// Foreign units that have been logged, to avoid a warning on every observation.
+    foreign_units: Mutex<BTreeSet<String>>,
 }
 
 impl Systemd {
-    /// Connects to systemd over the system bus. A connection that is lost later is made again in
-    /// the background; until then operations fail with [`UnitError::Unreachable`].
+    /// Connects to systemd over the system bus. A lost connection is restored in the background; until then, operations
+    /// fail with [`UnitError::Unreachable`].
     pub async fn connect() -> Result<Self, UnitError> {
         let bus = Bus::connect().await.map_err(|error| error.during("connect to", "the system bus"))?;
-        Ok(Self { bus: Arc::new(bus), strangers: Mutex::default() })
+        Ok(Self { bus: Arc::new(bus), foreign_units: Mutex::default() })
     }
 
-    /// The connection, for who shares it.
     pub(crate) fn bus(&self) -> Arc<Bus> {
         Arc::clone(&self.bus)
     }
 
-    /// As [`UnitManager::shutdown`], by a child of this process: for when the machine goes down, and systemd
-    /// starts no unit any more.
+    /// Like [`UnitManager::shutdown`], but uses a child process. For host shutdown, when systemd no longer starts
+    /// units.
     pub async fn shutdown_without_unit(&self, order: &GracefulStop) -> Result<Asked, UnitError> {
         direct_shutdown::shutdown(&self.bus.link()?, order).await
     }
 
-    fn is_new(&self, stranger: &str) -> bool {
-        // A set that a panic has left behind is whole.
-        self.strangers.lock().unwrap_or_else(PoisonError::into_inner).insert(stranger.to_owned())
+    fn is_new(&self, unit_name: &str) -> bool {
+        // A panic cannot leave the set inconsistent.
+        self.foreign_units.lock().unwrap_or_else(PoisonError::into_inner).insert(unit_name.to_owned())
     }
 
     async fn observe_units(&self) -> Result<Vec<ObservedUnit>, UnitError> {
@@ -66,7 +62,7 @@ impl Systemd {
         let vms = units.into_iter().filter_map(|(name, path)| {
             let vm = RunUnitName::vm(&name);
             if vm.is_none() && self.is_new(&name) {
-                tracing::warn!(unit = name, "a unit is named like a vm's but is no vm's");
+                tracing::warn!(unit = name, "ignoring a unit whose name only resembles a VM's");
             }
             Some((vm?, path))
         });
@@ -84,13 +80,13 @@ impl Systemd {
 }
 
 impl Systemd {
-    async fn look_at(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
+    async fn observe_vms(&self, vms: BTreeSet<VmId>) -> Result<Vec<ObservedUnit>, UnitError> {
         let link = self.bus.link()?;
         let one = |vm: VmId| {
             let link = &link;
             async move {
-                // By its name: to read from the path of one that is not there loads it, and to let it go
-                // again is a change, which would be looked at, for ever.
+                // Look up by name. Reading a missing unit's path loads it, and unloading it signals a change, which
+                // would trigger another read in an endless loop.
                 Ok(link.unit(RunUnitName::of(&vm).as_str()).await?.map(|unit| unit.observed(vm)))
             }
         };
@@ -122,7 +118,7 @@ impl UnitManager for Systemd {
     }
 
     fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
-        Box::pin(self.look_at(vms))
+        Box::pin(self.observe_vms(vms))
     }
 
     fn changes(&self) -> BoxStream<'static, UnitChange> {

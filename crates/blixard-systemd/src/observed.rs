@@ -1,10 +1,8 @@
-//! What the properties of a loaded run unit say about its vm.
-//!
-//! Owns: the meaning of systemd's states. Pure. Refuses to know: how properties are fetched.
+//! Maps the properties of a run unit to the state of its VM.
 //!
 //! ```text
 //! ActiveState                            UnitState
-//! activating (auto-restart too)          Activating
+//! activating (including auto-restart)    Activating
 //! inactive, failed with a job            Activating
 //! active, reloading, refreshing          Active
 //! active, but exited                     Completed with status 0, else Ended { Result }
@@ -21,7 +19,7 @@ use zbus::zvariant::{OwnedObjectPath, OwnedValue};
 
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 const SERVICE: &str = "org.freedesktop.systemd1.Service";
-/// waitid(2): it has ended by itself.
+/// waitid(2): the process exited normally.
 const CLD_EXITED: i32 = 1;
 const LOAD_STATE: &str = "LoadState";
 const ACTIVE_STATE: &str = "ActiveState";
@@ -31,8 +29,8 @@ const ACTIVE_STATE: &str = "ActiveState";
 pub(crate) struct UnitProperties(HashMap<&'static str, OwnedValue>);
 
 impl UnitProperties {
-    /// Those that are read, each with its interface.
-    /// Whether it is loaded and active is read before the others and after them: that may change in between.
+    /// The properties to read, with their interfaces. The load and active states are read first and last, to detect a
+    /// change in between.
     pub(crate) const READ: [(&'static str, &'static str); 14] = [
         (UNIT, LOAD_STATE),
         (UNIT, ACTIVE_STATE),
@@ -50,22 +48,20 @@ impl UnitProperties {
         (UNIT, LOAD_STATE),
     ];
 
-    /// Whether what was read is of two states. "Inactive" from before a start and "no job" from after it would say
-    /// that a unit has ended which has just begun.
+    /// Whether the state changed during the read. "Inactive" from before a start and "no job" from after it would make
+    /// a newly started unit look ended.
     pub(crate) fn is_torn(read: &[(&'static str, OwnedValue)]) -> bool {
         let mut states = read.iter().filter(|(name, _)| *name == ACTIVE_STATE);
         states.next() != states.next_back()
     }
 
-    /// What was read of a unit; `None` if it was not there all the while. systemd answers for any name at all,
-    /// with `not-found`.
+    /// Returns `None` unless the unit was loaded throughout the read. systemd answers for any name, with `not-found`.
     pub(crate) fn new(read: Vec<(&'static str, OwnedValue)>) -> Option<Self> {
         let is = |value: &OwnedValue, text| <&str>::try_from(value).is_ok_and(|is| is == text);
         let loaded = read.iter().all(|(name, value)| *name != LOAD_STATE || is(value, "loaded"));
         loaded.then(|| Self(read.into_iter().collect()))
     }
 
-    /// The unit as core knows it.
     pub(crate) fn observed(&self, vm: VmId) -> ObservedUnit {
         ObservedUnit {
             vm,
@@ -78,12 +74,11 @@ impl UnitProperties {
         }
     }
 
-    /// The process id of its main process, if it has one.
     pub(crate) fn main_pid(&self) -> Option<u32> {
         self.get("MainPID").filter(|&pid: &u32| pid != 0)
     }
 
-    /// The variables that are ours.
+    /// Returns the unit's `BLIXARD_` variables.
     fn environment(&self) -> BTreeMap<String, String> {
         let all: Vec<String> = self.get("Environment").unwrap_or_default();
         let ours = all.iter().filter(|entry| entry.starts_with(ENV_PREFIX));
@@ -92,7 +87,6 @@ impl UnitProperties {
             .collect()
     }
 
-    /// What the unit does.
     pub(crate) fn state(&self) -> UnitState {
         let active = self.text(ACTIVE_STATE).unwrap_or_default();
         match active.as_str() {
@@ -105,7 +99,8 @@ impl UnitProperties {
         }
     }
 
-    /// How the program of a unit has ended that systemd keeps in mind. systemd takes some signals for a good end, too.
+    /// Classifies the exit of a `RemainAfterExit` unit. Checks the status itself, because systemd also counts some
+    /// signals as success.
     fn completed(&self) -> UnitState {
         let (code, status) = (self.get::<i32>("ExecMainCode"), self.get::<i32>("ExecMainStatus"));
         match (code, status) {
@@ -115,12 +110,11 @@ impl UnitProperties {
         }
     }
 
-    /// Its cgroup below the root of the hierarchy; `None` if it has none.
+    /// The cgroup path relative to the hierarchy's root, if any.
     pub(crate) fn control_group(&self) -> Option<String> {
         self.text("ControlGroup").filter(|group| !group.is_empty())
     }
 
-    /// How long its stop may take, in microseconds.
     pub(crate) fn stop_timeout_us(&self) -> Option<u64> {
         self.get("TimeoutStopUSec")
     }
@@ -170,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn the_states_of_systemd_are_these_states_of_a_run_unit() {
+    fn systemd_states_map_to_unit_states() {
         let ended = UnitState::Ended { result: "exit-code".to_owned() };
         assert_eq!(state("active", "running", 0), UnitState::Active);
         assert_eq!(state("activating", "start", 7), UnitState::Activating);
@@ -181,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_between_the_reads_of_the_state_and_of_the_job_is_noticed() {
+    fn start_during_property_reads_is_detected() {
         let started_at = |start: usize| {
             let state =
                 |at| Value::from(if at < start { "inactive" } else { "active" }).try_to_owned().unwrap();
@@ -194,17 +188,17 @@ mod tests {
     }
 
     #[test]
-    fn a_unit_whose_start_waits_for_another_job_is_not_ended() {
+    fn unit_with_queued_job_is_activating() {
         assert_eq!(state("inactive", "dead", 7), UnitState::Activating);
     }
 
     #[test]
-    fn a_unit_that_failed_and_starts_again_is_not_ended() {
+    fn unit_awaiting_auto_restart_is_activating() {
         assert_eq!(state("failed", "failed-before-auto-restart", 0), UnitState::Activating);
     }
 
     #[test]
-    fn what_runs_once_is_completed_only_by_its_own_exit_with_status_0() {
+    fn task_completes_only_with_exit_status_0() {
         let ended = |code: i32, status: i32| {
             let exited = [("ActiveState", "active".into()), ("SubState", "exited".into())];
             let how = [("ExecMainCode", code.into()), ("ExecMainStatus", status.into())];
@@ -242,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_environment_that_cannot_be_read_leaves_them_unknown() {
+    fn invalid_environment_leaves_fields_unknown() {
         let environment = vec!["BLIXARD_EPOCH=three"];
         let unit = properties(&[("Environment", environment.into()), ("MainPID", 0_u32.into())]);
         let seen = unit.observed("web".parse().unwrap());

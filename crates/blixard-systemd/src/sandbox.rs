@@ -1,16 +1,12 @@
-//! The port [`Sandbox`] by transient units that systemd starts, so that nothing is a child of
-//! the daemon.
-//!
-//! Owns: one unit's life from pipes to result, and that it is stopped when nobody waits for it. Refuses
-//! to know: what is run, and why.
+//! Implements [`Sandbox`] with transient units, so that sandboxed programs are not children of the daemon.
 //!
 //! ```text
-//! pipes ─▶ StartTransientUnit (oneshot, referenced) ─▶ job ends ─▶ Result ─▶ unreferenced ─▶ forgotten
-//!             │ too much is printed, the bus is lost (then once more), or the future is dropped
-//!             └─▶ the janitor stops the unit: SIGKILL of its cgroup
+//! pipes ─▶ StartTransientUnit (oneshot, referenced) ─▶ job ends ─▶ Result ─▶ unreferenced ─▶ unloaded
+//!             │ output limit exceeded, bus lost (then retried), or future dropped
+//!             └─▶ the janitor stops the unit: SIGKILL to its cgroup
 //! ```
-//! A unit of a daemon that is gone loses its reference, ends at its time limit, and is stopped earlier
-//! by the next daemon's janitor.
+//! If the daemon dies, its units lose their references and end at their time limits, unless the next daemon's janitor
+//! stops them first.
 
 mod janitor;
 mod memory;
@@ -35,33 +31,33 @@ use janitor::Janitor;
 use memory::MemoryController;
 use streams::Streams;
 
-/// Where evaluation and builds are: beside `blixard.slice`, which a fence kills.
+/// The slice for evaluations and builds. It is outside `blixard.slice`, which fencing kills.
 const SLICE: &str = "blixardbuild.slice";
 
-/// What each of our units is called, before its purpose.
+/// Prefix of sandbox unit names.
 const PREFIX: &str = "blixard-confined-";
 
-/// How long the end of the pipes may take after the end of every process that could write to them.
+/// How long to wait for EOF on the pipes after all processes have exited.
 const DRAIN_LIMIT: Duration = Duration::from_secs(30);
 
-/// How often a program is started when the bus is lost each time. With the time that one connection is waited
-/// for, and that one call may take, a bus may be gone or hang for two minutes.
+/// Attempts to run a program when the bus is lost. With the connection and call timeouts, this tolerates an outage of
+/// two minutes.
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Why a unit has told no end of its program.
+/// Why a unit produced no exit status.
 #[derive(Debug)]
 enum RunError {
-    /// Nobody can be asked.
+    /// systemd is unreachable.
     Bus(String),
     Other(SandboxError),
 }
 
 impl RunError {
-    fn told(self) -> SandboxError {
+    fn into_message(self) -> SandboxError {
         match self {
             Self::Bus(reason) => {
-                SandboxError::Lost { reason: format!("systemd cannot be reached: {reason}") }
+                SandboxError::Lost { reason: format!("systemd is unreachable: {reason}") }
             }
             Self::Other(error) => error,
         }
@@ -83,12 +79,12 @@ impl From<SandboxError> for RunError {
     }
 }
 
-/// What is the same for all confined programs of a daemon.
+/// Options that apply to all sandboxed programs of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SandboxOptions {
-    /// The system user; if absent, each unit has one that exists only as long as the unit.
+    /// The system user. If `None`, each unit gets a dynamic user.
     pub user: Option<String>,
-    /// Directories that are out of reach, absolute: what is the daemon's own. They need not exist.
+    /// Absolute paths of the daemon's own directories, which the program cannot access. They need not exist.
     pub hidden: Vec<PathBuf>,
 }
 
@@ -103,7 +99,7 @@ pub struct SystemdSandbox {
 }
 
 impl SystemdSandbox {
-    /// Uses this connection. Units that a daemon before this one has left are stopped in the background.
+    /// Shares the connection of `systemd`. Units left by a previous daemon are stopped in the background.
     #[must_use]
     pub fn new(systemd: &Systemd, options: SandboxOptions) -> Self {
         let bus = systemd.bus();
@@ -111,9 +107,9 @@ impl SystemdSandbox {
         Self { bus, options, memory: MemoryController::detect(), janitor, started: AtomicU64::new(0) }
     }
 
-    /// Runs the program in a unit, and in another one if the bus is lost on the way: how the first has ended
-    /// can be asked of nobody then.
-    async fn run_patiently(
+    /// Runs the program, and retries in a new unit if the bus is lost, because the first unit's result is then
+    /// unavailable.
+    async fn run_with_retries(
         &self,
         program: SandboxedProgram,
         stderr: StderrSink<'_>,
@@ -125,13 +121,13 @@ impl SystemdSandbox {
                     tracing::warn!(
                         purpose = program.purpose,
                         reason,
-                        "systemd cannot be reached; trying again"
+                        "systemd is unreachable; retrying"
                     );
                     attempt += 1;
-                    // The connection may not have been found to be lost yet.
+                    // The loss of the connection may not have been detected yet.
                     tokio::time::sleep(PAUSE).await;
                 }
-                ended => return ended.map_err(RunError::told),
+                ended => return ended.map_err(RunError::into_message),
             }
         }
     }
@@ -144,11 +140,11 @@ impl SystemdSandbox {
         let link = self.bus.link_soon().await.map_err(|error| RunError::Bus(error.to_string()))?;
         let name = self.unit_name(program.purpose);
         let (streams, ends) = streams::pipes()
-            .map_err(|cause| SandboxError::Start { reason: format!("cannot make a pipe: {cause}") })?;
-        // Whatever happens from here on, the unit does not outlive this call.
+            .map_err(|cause| SandboxError::Start { reason: format!("cannot create a pipe: {cause}") })?;
+        // Ensures that the unit does not outlive this call.
         let guard = self.janitor.guard(&name);
         let mut ticket = link.expect_job(&name);
-        // The ends that are written to are the unit's alone once this has been sent.
+        // Once `settings` is dropped, only the unit holds the write ends.
         let settings = properties::properties(&name, program, &self.options, self.memory, ends);
         let job = link.start_transient(&name, &settings, &[]).await?;
         drop(settings);
@@ -158,7 +154,7 @@ impl SystemdSandbox {
         };
         let (outcome, stdout) = follow(ended, streams, program, stderr, || link.unreference(&name)).await?;
         let end = outcome.end(program)?;
-        // systemd has forgotten it or is about to.
+        // systemd has unloaded the unit, or is about to.
         guard.done();
         Ok(SandboxOutput { end, stdout })
     }
@@ -175,11 +171,11 @@ impl Sandbox for SystemdSandbox {
         program: SandboxedProgram,
         stderr: StderrSink<'a>,
     ) -> BoxFuture<'a, Result<SandboxOutput, SandboxError>> {
-        Box::pin(self.run_patiently(program, stderr))
+        Box::pin(self.run_with_retries(program, stderr))
     }
 }
 
-/// Reads both streams until the unit has ended and they have.
+/// Reads both streams until the unit has ended and both are closed.
 async fn follow<F: Future<Output = Result<(), CallError>>>(
     ended: impl Future<Output = Result<Outcome, CallError>>,
     streams: Streams,
@@ -196,18 +192,18 @@ async fn follow<F: Future<Output = Result<(), CallError>>>(
             outcome = &mut ended => break outcome?,
         }
     };
-    // Until then systemd may hold its ends of the pipes.
+    // systemd may hold the write ends until the reference is released.
     unreference().await?;
     let stdout = match stdout {
         Some(stdout) => stdout,
         None => timeout(DRAIN_LIMIT, reading).await.map_err(|_| SandboxError::Lost {
-            reason: "its output does not end although it has".to_owned(),
+            reason: "the output pipes stayed open after the program exited".to_owned(),
         })??,
     };
     Ok((outcome, stdout))
 }
 
-/// What systemd says of a unit that has ended.
+/// The `Result` and `ExecMainStatus` of an ended unit.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
     result: String,
@@ -220,11 +216,11 @@ async fn outcome(link: &Link, name: &str) -> Result<Outcome, CallError> {
     Ok(Outcome { result, status })
 }
 
-/// Exit statuses from here on are systemd's own: it could not execute the program (systemd.exec(5)).
+/// Exit statuses from 200 mean that systemd could not execute the program (systemd.exec(5)).
 const FIRST_OF_SYSTEMD: i32 = 200;
 
 impl Outcome {
-    /// What its words mean for the program.
+    /// Converts the unit's result into the program's exit or an error.
     fn end(&self, program: &SandboxedProgram) -> Result<ProgramEnd, SandboxError> {
         let limits = &program.limits;
         let name = program.argv.first().map_or("", String::as_str);

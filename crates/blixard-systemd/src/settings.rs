@@ -1,8 +1,6 @@
-//! A transient unit as the list of properties that `StartTransientUnit` takes.
+//! The `StartTransientUnit` properties of a [`TransientUnit`], including the sandbox that every unit gets.
 //!
-//! Owns: which systemd setting each field of [`TransientUnit`] becomes, and the sandbox that every
-//! unit gets. Pure. Refuses to know: the bus. Settings are described in systemd.exec(5),
-//! systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
+//! See systemd.exec(5), systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
 
 use std::collections::BTreeMap;
 
@@ -13,41 +11,39 @@ use zbus::zvariant::Value;
 /// One property: its name and its value.
 pub(crate) type Setting = (&'static str, Value<'static>);
 
-/// `SIGKILL`: a hypervisor that is to stop has been asked before; this is the fence.
+/// Stopping a unit fences the VM, so it kills immediately. A graceful shutdown is requested separately, beforehand.
 const SIGKILL: i32 = 9;
 
-/// Memory of a program that sends an order over a socket: a shell, socat, curl.
+/// Memory limit of a shutdown program, typically a shell with socat or curl.
 const STOP_MEMORY_MAX: u64 = 256 << 20;
 
-/// Its threads and processes.
+/// Task limit of a shutdown program.
 const STOP_TASKS_MAX: u64 = 64;
 
-/// What programs of vms may ask of the kernel: what services do, and to be confined further, as QEMU does with itself.
-/// Before systemd 254 the former is without the latter.
+/// Allowed system calls: those of ordinary services, plus those that QEMU uses to sandbox itself. `@system-service`
+/// lacks the latter before systemd 254.
 const CALLS: [&str; 5] =
     ["@system-service", "seccomp", "landlock_create_ruleset", "landlock_add_rule", "landlock_restrict_self"];
 
-/// `EPERM`: a program that tries what it may not hears so, and goes on without.
+/// A filtered system call fails with this error instead of killing the program.
 const EPERM: i32 = 1;
 
-/// Where the scripts of runners find `rm`, `mv`, `cat` and `sleep`: what systemd gives a unit by itself has none of them on NixOS.
-/// Not the daemon's own PATH, whose folders of the store may be collected while a guest runs.
+/// Lets runner scripts find `rm`, `mv`, `cat` and `sleep`, which systemd's default `PATH` lacks on NixOS. The daemon's
+/// own `PATH` is unsuitable, because its store paths may be garbage-collected while a VM runs.
 pub(crate) const PATH: &str = "/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The user who may do all that a unit leaves open.
 const ROOT: &str = "root";
 
 /// `RLIM_INFINITY`.
 const UNLIMITED: u64 = u64::MAX;
 
-/// Why a unit cannot be written as properties.
+/// A unit cannot be converted to properties.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadUnit {
-    /// Nothing to execute.
-    #[error("it has no program")]
+    #[error("the unit has no program")]
     NoProgram,
     /// `RuntimeDirectory=` is relative to `/run` and has no `..`.
-    #[error("its runtime directory {0} is not below /run")]
+    #[error("the runtime directory {0} is not below /run")]
     RuntimeDirectory(String),
 }
 
@@ -63,10 +59,10 @@ pub(crate) fn settings(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     Ok(all)
 }
 
-/// All properties of the unit that asks a guest to shut down: a program that runs once, as confined as
-/// the hypervisor that it speaks to. It has the run unit's directories, and leaves them alone when it ends.
+/// Returns the properties of the oneshot unit that requests a guest's shutdown. It has the hypervisor's sandbox, and
+/// uses the run unit's directories without removing them.
 pub(crate) fn stop_settings(ask: &GracefulStop) -> Vec<Setting> {
-    let description = format!("asks the guest of {} to shut down", ask.run);
+    let description = format!("Graceful shutdown of {}", ask.run);
     let (slice, argv) = (ask.slice.clone(), vec![ask.program.clone()]);
     let mut all = execution(description, slice, &ask.program, argv, &ask.environment);
     all.extend(account(ask.account.as_ref()));
@@ -100,7 +96,7 @@ fn program(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     Ok(all)
 }
 
-/// Without an account a program runs as root, in its sandbox.
+/// Without an account, the program runs as root in its sandbox.
 fn account(account: Option<&Account>) -> Vec<Setting> {
     let Some(Account { user, group }) = account else { return Vec::new() };
     vec![("User", user.clone().into()), ("Group", group.clone().into())]
@@ -115,7 +111,7 @@ pub(crate) fn execution(
 ) -> Vec<Setting> {
     // `ExecStart` would have systemd replace `$NAME` in the arguments.
     let flags = vec!["no-env-expand".to_owned()];
-    // Of two with one name the later counts, which is the unit's own.
+    // The last duplicate wins, so the unit can override `PATH`.
     let own = environment.iter().map(|(name, value)| format!("{name}={value}"));
     let environment: Vec<String> = std::iter::once(format!("PATH={PATH}")).chain(own).collect();
     vec![
@@ -148,7 +144,7 @@ fn below_run(directory: &str) -> Result<String, BadUnit> {
         .ok_or_else(|| BadUnit::RuntimeDirectory(directory.to_owned()))
 }
 
-/// systemd.unit(5): bound to another it is stopped with that one, and not started again by its policy.
+/// With `BindsTo`, the unit stops with the other unit and is not restarted (systemd.unit(5)).
 pub(crate) fn order(unit: &TransientUnit) -> Vec<Setting> {
     let list = |unit: &str| Value::from(vec![unit.to_owned()]);
     let bound = unit.bound_to.map(|other| [("BindsTo", list(other)), ("After", list(other))]);
@@ -171,7 +167,7 @@ pub(crate) fn lifecycle(unit: &TransientUnit) -> Vec<Setting> {
     settings
 }
 
-/// systemd.unit(5). How a unit has failed that runs once can be seen until somebody has looked.
+/// A failed unit that is never restarted stays loaded, so that the daemon can observe its result (systemd.unit(5)).
 fn collect_mode(policy: RestartPolicy) -> &'static str {
     match policy {
         RestartPolicy::Never => "inactive",
@@ -181,7 +177,7 @@ fn collect_mode(policy: RestartPolicy) -> &'static str {
 
 pub(crate) fn restart(policy: RestartPolicy) -> Vec<Setting> {
     match policy {
-        // And that it has ended well, which is how a daemon learns of it that was away.
+        // `RemainAfterExit` keeps a successful exit visible to a daemon that was not running at the time.
         RestartPolicy::Never => vec![("Restart", "no".into()), ("RemainAfterExit", true.into())],
         RestartPolicy::Always { delay_ms, burst, within_ms } => vec![
             ("Restart", "always".into()),
@@ -199,7 +195,7 @@ fn limits(unit: &TransientUnit) -> Vec<Setting> {
     all.extend([
         // Guests with devices passed through lock all their memory; MemoryMax bounds it.
         ("LimitMEMLOCK", UNLIMITED.into()),
-        // A hypervisor opens some ten files for each disk and processor. microvm.nix's own units have this limit.
+        // A hypervisor opens about ten files per disk and CPU. microvm.nix's units use the same limit.
         ("LimitNOFILE", (1_u64 << 20).into()),
         // `closed` has null, zero, full, random, urandom, tty, ptmx and pts: what a console needs.
         ("DevicePolicy", "closed".into()),
@@ -208,23 +204,23 @@ fn limits(unit: &TransientUnit) -> Vec<Setting> {
     all
 }
 
-/// Each unit of a vm may have all that the vm may. Whoever is the first to touch a page of the guest is charged for it, and
-/// what a guest does with files is done by who serves them.
+/// Each unit of a VM gets the VM's full limits. A guest page is charged to the process that touches it first, and
+/// virtiofsd performs the guest's file operations.
 pub(crate) fn resources(unit: &TransientUnit) -> Vec<Setting> {
     vec![
         ("MemoryMax", unit.memory_max.into()),
         ("TasksMax", unit.tasks_max.into()),
-        // Half a vm is none: what the kernel kills for want of memory, it kills as a whole.
+        // The OOM killer must kill the whole VM, not a part of it.
         ("OOMPolicy", "kill".into()),
-        // Where the controller of processors is not delegated, systemd goes on without these two.
+        // systemd ignores these two if the CPU controller is not delegated.
         ("CPUQuotaPerSecUSec", unit.cpu_quota.into()),
         ("CPUWeight", unit.cpu_weight.into()),
     ]
 }
 
-/// What every program of a vm is kept from (systemd.exec(5)). Open stays what hypervisors need: memory that is written
-/// and executed (`MemoryDenyWriteExecute=`: QEMU without KVM translates code), the host's users
-/// (`PrivateUsers=`: a tap and a directory belong to one of them), and its network (taps, and guests' ports).
+/// The sandbox of every VM program (systemd.exec(5)). Hypervisors need three exceptions: writable and executable memory
+/// (no `MemoryDenyWriteExecute=`, for QEMU without KVM), the host's users (no `PrivateUsers=`, because they own taps
+/// and directories), and the host's network (taps and forwarded ports).
 fn sandbox(account: Option<&Account>) -> Vec<Setting> {
     let mut all = vec![
         ("NoNewPrivileges", true.into()),
@@ -241,7 +237,7 @@ fn sandbox(account: Option<&Account>) -> Vec<Setting> {
         ("LockPersonality", true.into()),
         ("UMask", 0o077_u32.into()),
     ];
-    // Whoever begins as root does so for its rights: it makes what it needs, and changes to another user.
+    // A runner that starts as root needs its privileges to set up and then switch users.
     if account.is_some_and(|account| account.user != ROOT) {
         all.extend([
             ("CapabilityBoundingSet", 0_u64.into()),
@@ -250,14 +246,14 @@ fn sandbox(account: Option<&Account>) -> Vec<Setting> {
             ("SystemCallFilter", (true, CALLS.map(str::to_owned).to_vec()).into()),
             ("SystemCallErrorNumber", EPERM.into()),
             ("RestrictAddressFamilies", (true, families()).into()),
-            // Of other users' processes not even their names.
+            // Hides the processes of other users.
             ("ProtectProc", "invisible".into()),
         ]);
     }
     all
 }
 
-/// Sockets of management, of guests' ports, and what tells a program which interfaces there are.
+/// Address families for control sockets, forwarded ports and interface queries.
 fn families() -> Vec<String> {
     ["AF_UNIX", "AF_INET", "AF_INET6", "AF_NETLINK", "AF_VSOCK"].map(str::to_owned).to_vec()
 }
@@ -266,7 +262,7 @@ pub(crate) const fn microseconds(milliseconds: u64) -> u64 {
     milliseconds.saturating_mul(1000)
 }
 
-// The path is said for `examples/bare_starts.rs`, which takes this file in from its own folder.
+// The explicit path is for `examples/bare_starts.rs`, which includes this file.
 #[cfg(test)]
 #[path = "settings/tests.rs"]
 mod tests;

@@ -1,14 +1,13 @@
-//! A graceful stop: a unit that asks the guest, and the end of the guest's hypervisor.
+//! Graceful stop: runs the VM's shutdown program in a stop unit, and waits for the hypervisor to exit.
 //!
-//! Owns: how long is waited, and for what. Refuses to know: what the program does. What it reads from a
-//! hypervisor that a guest may have taken over, it reads in a unit as confined as that.
+//! The program reads from a hypervisor that the guest may have compromised, so it gets the same sandbox.
 //!
 //! ```text
-//! hypervisor there? ─ no ─▶ ended
+//! hypervisor running? ─ no ─▶ ended
 //!   │ yes: its cgroup
 //!   ▼
-//! start the stop unit ─ done, or it runs already ─▶ wait ─ hypervisor ends ──▶ ended   ┐ nothing of the
-//!                     └ failed ─▶ runs                   └ the time is over ─▶ runs    ┘ stop unit is left
+//! start the stop unit ─ done or already running ─▶ wait ─ hypervisor exits ─▶ ended   ┐ the stop unit
+//!                     └ failed ─▶ still runs            └ timeout ─▶ still runs       ┘ is removed
 //! ```
 
 use std::path::{Path, PathBuf};
@@ -24,9 +23,9 @@ use crate::settings::stop_settings;
 use crate::start::{DONE, make_job};
 use crate::stop;
 
-const ACTION: &str = "ask for a shutdown of";
+const ACTION: &str = "request a shutdown of";
 
-/// Asks the guest of a run unit to shut down, and waits for the end of its hypervisor.
+/// Requests a guest's shutdown and waits for its hypervisor to exit.
 pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, UnitError> {
     let during = |error: CallError| error.during(ACTION, ask.run.as_str());
     let Some(group) = group_of_hypervisor(link, ask).await.map_err(during)? else {
@@ -35,13 +34,13 @@ pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, U
     let limit = Duration::from_millis(ask.timeout_ms);
     let asked = match timeout(limit, run(link, ask, &group)).await {
         Ok(asked) => asked.map_err(during),
-        Err(_) => Ok(Asked::Runs { reason: format!("it has not shut down within {} ms", ask.timeout_ms) }),
+        Err(_) => Ok(Asked::Runs { reason: format!("the guest did not shut down within {} ms", ask.timeout_ms) }),
     };
     stop::stop(link, ask.name.as_str()).await?;
     asked
 }
 
-/// The cgroup in which the process is that should end; `None` if it has ended.
+/// Returns the hypervisor's cgroup, or `None` if it has exited.
 async fn group_of_hypervisor(link: &Link, ask: &GracefulStop) -> Result<Option<PathBuf>, CallError> {
     let unit = link.unit(ask.run.as_str()).await?;
     let unit = unit.filter(|unit| unit.main_pid() == Some(ask.main_pid));
@@ -62,19 +61,19 @@ async fn run(link: &Link, ask: &GracefulStop, group: &Path) -> Result<Asked, Cal
     Ok(Asked::Ended)
 }
 
-/// Runs the program to its end; the inner error says how it failed.
+/// Runs the shutdown program. The inner error describes its failure.
 async fn order(link: &Link, ask: &GracefulStop) -> Result<Result<(), String>, CallError> {
     let name = ask.name.as_str();
     let mut ticket = link.expect_job(name);
     let job = match make_job(link, name, &stop_settings(ask), &[]).await {
         Ok(job) => job,
-        // A daemon before this one has given the order.
+        // A previous daemon has already requested the shutdown.
         Err(CallError::UnitExists { .. }) => return Ok(Ok(())),
         Err(error) => return Err(error),
     };
     Ok(match link.job_end(&mut ticket, &job).await? {
         JobEnd::Result(result) if result != DONE => {
-            Err(format!("{} has failed (`{result}`); `journalctl -u '{name}'` says why", ask.program))
+            Err(format!("{} failed (`{result}`); see `journalctl -u '{name}'`", ask.program))
         }
         JobEnd::Result(_) | JobEnd::Missed => Ok(()),
     })

@@ -1,12 +1,9 @@
-//! A start: secrets, directory, transient unit, job.
-//!
-//! Owns: the order of these, and that nothing is left of a unit that did not start. Refuses to
-//! know: why the unit should run.
+//! Starts a run unit, and cleans up if the start fails.
 //!
 //! ```text
-//! secrets ─▶ directory ─▶ StartTransientUnit ─▶ job ─ done ─▶ started
-//!                │ UnitExists         └── else ─▶ stop what is left ─▶ Job { result }
-//!                └─ ended? forget it, once more │ else Refused
+//! credentials ─▶ directory ─▶ StartTransientUnit ─▶ job ─ done ─▶ started
+//!                               │ UnitExists         └── else ─▶ stop the unit ─▶ Job { result }
+//!                               └─ if it has ended, unload it and retry; else Refused
 //! ```
 
 use std::time::Duration;
@@ -27,13 +24,13 @@ use crate::virtiofs_unit;
 
 const ACTION: &str = "start";
 
-/// systemd's word for a job that has done what it should.
+/// The result of a successful job.
 pub(crate) const DONE: &str = "done";
 
-/// Its word for one that was not begun, because another has failed.
+/// The result of a job that did not run because a dependency failed.
 const DEPENDENCY: &str = "dependency";
 
-/// How much longer than the unit's own limits its job may take: systemd may be busy with others.
+/// Added to the unit's own timeouts, because systemd may be busy with other jobs.
 pub(crate) const JOB_MARGIN: Duration = Duration::from_secs(30);
 
 /// Starts a unit and waits for its job.
@@ -41,7 +38,7 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     let name = unit.name.as_str();
     let refused = |reason: String| UnitError::Refused { action: ACTION, unit: name.to_owned(), reason };
     let mut settings = settings(unit).map_err(|bad| refused(bad.to_string()))?;
-    let beside = companions(unit).map_err(|bad| refused(bad.to_string()))?;
+    let auxiliary = companions(unit).map_err(|bad| refused(bad.to_string()))?;
     settings.extend(virtiofs_unit::ties(unit));
     settings.extend(tap_unit::ties(unit));
     settings.extend(credentials::settings(name, &credentials::find(&unit.credentials).await?));
@@ -51,15 +48,15 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     if let Some(files) = &unit.files
         && has_ended(&link, name).await.map_err(|error| error.during(ACTION, name))?
     {
-        // What served an earlier run would be in the way.
+        // The virtiofsd unit of an earlier run would conflict with the new one.
         stop::stop(&link, files.name.as_str()).await?;
     }
     if has_leftover_process(&link, unit).await.map_err(|error| error.during(ACTION, name))? {
-        return Err(refused("a process of its last run is left, which the kernel has not ended".to_owned()));
+        return Err(refused("a process of the previous run has not exited yet".to_owned()));
     }
-    // A start that fails is followed by a stop, in systemd too.
+    // systemd follows a failed start with a stop, so allow for both.
     let limit = Duration::from_millis(unit.start_timeout_ms.saturating_add(unit.stop_timeout_ms));
-    let job = run_job(&link, name, &settings, &beside);
+    let job = run_job(&link, name, &settings, &auxiliary);
     let result = match timeout(limit.saturating_add(JOB_MARGIN), job).await {
         Ok(result) => result.map_err(|error| error.during(ACTION, name))?,
         Err(_) => "timeout".to_owned(),
@@ -67,17 +64,17 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     if result == DONE {
         return Ok(());
     }
-    // A restart policy would go on with what the caller takes for not started.
+    // Otherwise the restart policy would keep retrying a unit that the caller considers not started.
     if let Err(error) = stop::stop(&link, name).await {
-        tracing::warn!(unit = name, %error, "what is left of a failed start is not stopped");
+        tracing::warn!(unit = name, %error, "cannot stop the unit after a failed start");
     }
-    // It has not been tried, then; the other has.
+    // With `dependency`, the virtiofsd unit failed and the run unit never started.
     let failed =
         unit.files.as_ref().filter(|_| result == DEPENDENCY).map_or(name, |files| files.name.as_str());
     Err(UnitError::Job { action: ACTION, unit: failed.to_owned(), result })
 }
 
-/// The units that serve it files and have its taps, where it needs them.
+/// Returns the virtiofsd and tap units that the VM needs.
 fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
     let companion = |files: &FilesUnit| {
         Ok(Companion { name: files.name.to_string(), settings: virtiofs_unit::settings(unit, files)? })
@@ -85,8 +82,7 @@ fn companions(unit: &TransientUnit) -> Result<Vec<Companion>, BadUnit> {
     unit.files.iter().map(companion).chain(tap_unit::companion(unit).map(Ok)).collect()
 }
 
-/// Whether systemd has forgotten a unit of this name of which a process is left. It may write to what the next
-/// run has.
+/// Whether a process remains from an unloaded unit of this name. It could still write to the next run's volumes.
 async fn has_leftover_process(link: &Link, unit: &TransientUnit) -> Result<bool, CallError> {
     for group in unit.name.control_groups() {
         if cgroup::is_populated(&cgroup::directory(&group)).await
@@ -98,21 +94,21 @@ async fn has_leftover_process(link: &Link, unit: &TransientUnit) -> Result<bool,
     Ok(false)
 }
 
-/// Whether nothing of that name runs, or is about to.
+/// Whether no unit of that name is running or starting.
 async fn has_ended(link: &Link, name: &str) -> Result<bool, CallError> {
     let unit = link.unit(name).await?;
     Ok(unit.is_none_or(|unit| matches!(unit.state(), UnitState::Ended { .. })))
 }
 
-/// Makes the start job and waits for its result.
+/// Creates the start job and waits for its result.
 async fn run_job(
     link: &Link,
     name: &str,
     settings: &[Setting],
-    beside: &[Companion],
+    auxiliary: &[Companion],
 ) -> Result<String, CallError> {
     let mut ticket = link.expect_job(name);
-    let job = make_job(link, name, settings, beside).await?;
+    let job = make_job(link, name, settings, auxiliary).await?;
     match link.job_end(&mut ticket, &job).await? {
         JobEnd::Result(result) => Ok(result),
         JobEnd::Missed => {
@@ -124,20 +120,20 @@ async fn run_job(
     }
 }
 
-/// Makes the start job; what is left of an ended unit of that name does not keep it from doing so.
+/// Creates the start job, first unloading an ended unit of the same name if needed.
 pub(crate) async fn make_job(
     link: &Link,
     name: &str,
     settings: &[Setting],
-    beside: &[Companion],
+    auxiliary: &[Companion],
 ) -> Result<JobPath, CallError> {
-    match link.start_transient(name, settings, beside).await {
+    match link.start_transient(name, settings, auxiliary).await {
         Err(CallError::UnitExists { reason }) => {
             if !has_ended(link, name).await? {
                 return Err(CallError::UnitExists { reason });
             }
             stop::forget(link, name).await?;
-            link.start_transient(name, settings, beside).await
+            link.start_transient(name, settings, auxiliary).await
         }
         result => result,
     }

@@ -1,15 +1,12 @@
-//! A stop: job, empty cgroup, nothing left that is loaded.
-//!
-//! Owns: what "stopped" means. Refuses to know: why the unit should stop, and the graceful stop
-//! that may have come before.
+//! Stops a unit. It counts as stopped once its cgroup is empty and systemd has unloaded it.
 //!
 //! ```text
 //! loaded? ─ no ─▶ stopped
 //!   │ yes: its cgroup
 //!   ▼
-//! StopUnit ─▶ job done ─▶ cgroup unpopulated ─▶ systemd has forgotten it ─▶ stopped
+//! StopUnit ─▶ job done ─▶ cgroup empty ─▶ unit unloaded ─▶ stopped
 //! ```
-//! A run unit that is not loaded is stopped only once the cgroup that it had is unpopulated, too.
+//! For a run unit, the cgroup is checked even if the unit is no longer loaded.
 
 use std::time::Duration;
 
@@ -25,21 +22,20 @@ use crate::start::{DONE, JOB_MARGIN};
 
 const ACTION: &str = "stop";
 
-/// How long systemd may take to forget a unit whose cgroup is empty. It does so in the next turn of
-/// its loop, once the kernel has told it of the cgroup.
+/// Timeout for unloading a unit whose cgroup is empty. systemd normally does so in its next event loop iteration.
 const FORGET_LIMIT: Duration = Duration::from_secs(5);
 const FORGET_PAUSE: Duration = Duration::from_millis(5);
 
-/// What the end of a stop job leaves to do.
+/// The result of a stop job.
 #[derive(Debug, PartialEq, Eq)]
 enum Stopped {
-    /// As systemd sees it.
+    /// systemd considers the unit stopped.
     Yes,
     /// The job has failed.
     No { result: String },
 }
 
-/// Stops a unit; returns when no process of it is left and systemd has forgotten it.
+/// Stops a unit, and waits until its processes have exited and it is unloaded.
 pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
     let during = |error: CallError| error.during(ACTION, name);
     let failed = |result: String| UnitError::Job { action: ACTION, unit: name.to_owned(), result };
@@ -63,11 +59,11 @@ pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
     }
 }
 
-/// Stops a vm's run unit, and those beside it. Its processes may outlive it: systemd gives up on one that the kernel does not
-/// end in time, and forgets the unit. The cgroup says when the last one is gone.
+/// Stops a VM's run unit and its auxiliary units. systemd unloads a unit even if a process survives the kill timeout,
+/// so this also waits for the cgroup to empty.
 pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), UnitError> {
     stop(link, unit.as_str()).await?;
-    // systemd stops them by itself, and nobody would hear when it has.
+    // systemd stops these automatically, but an explicit stop can be awaited.
     if let Some(files) = FilesUnitName::beside(unit) {
         stop(link, files.as_str()).await?;
     }
@@ -82,7 +78,7 @@ pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), Unit
     timeout(JOB_MARGIN, emptied).await.map_err(failed)
 }
 
-/// systemd kills twice, each with the unit's own limit: the cgroup, then what is left in it.
+/// systemd kills twice, and applies the unit's stop timeout each time.
 fn limit(unit: &UnitProperties) -> Duration {
     let own = Duration::from_micros(unit.stop_timeout_us().unwrap_or_default());
     own.saturating_mul(2).saturating_add(JOB_MARGIN)
@@ -107,8 +103,7 @@ async fn run_job(link: &Link, name: &str) -> Result<Stopped, CallError> {
     }
 }
 
-/// Has systemd forget an ended unit and waits until it has, so that neither an observation nor the
-/// next start of that name meets it.
+/// Resets an ended unit and waits until it is unloaded, so that it affects neither observations nor the next start.
 pub(crate) async fn forget(link: &Link, name: &str) -> Result<(), CallError> {
     match link.reset_failed(name).await {
         Ok(()) => {}
@@ -122,8 +117,8 @@ pub(crate) async fn forget(link: &Link, name: &str) -> Result<(), CallError> {
         Ok(())
     };
     timeout(FORGET_LIMIT, forgotten).await.unwrap_or_else(|_| {
-        // It is stopped all the same; another may hold it loaded.
-        tracing::warn!(unit = name, "systemd keeps a unit loaded that has ended");
+        // The unit is stopped. Another unit may be keeping it loaded.
+        tracing::warn!(unit = name, "an ended unit is still loaded");
         Ok(())
     })
 }

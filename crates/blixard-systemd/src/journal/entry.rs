@@ -22,7 +22,6 @@ enum Message {
     /// Not UTF-8, or with control characters.
     Bytes(Vec<u8>),
     /// `null`, for an oversized field.
-    #[serde(rename = "Withheld")]
     Omitted(()),
 }
 

@@ -1,7 +1,4 @@
-//! Stops units that nobody waits for any more.
-//!
-//! Owns: the task that does it, also when the bus is away for a while. Refuses to know: why a wait was
-//! given up.
+//! A background task that stops orphaned sandbox units, and retries while the bus is unavailable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,15 +10,15 @@ use super::PREFIX;
 use crate::bus::Bus;
 use crate::stop;
 
-/// How often a stop is tried while systemd cannot be reached, and how long apart: a re-execution and a
-/// restart of the bus take seconds. After that the unit's own time limit ends it.
+/// Attempts to stop a unit. Re-executing systemd or restarting the bus takes seconds. After the last attempt, the
+/// unit's own time limit applies.
 const TRIES: u32 = 60;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The task, which ends with this.
+/// Handle of the task, which is aborted on drop.
 #[derive(Debug)]
 pub(super) struct Janitor {
-    // Unbounded: it holds names of units that run, and their number is bounded by who starts them.
+    // Unbounded, but callers limit the number of running units.
     orders: mpsc::UnboundedSender<String>,
     _task: JoinSet<()>,
 }
@@ -34,7 +31,7 @@ impl Janitor {
         Self { orders, _task: task }
     }
 
-    /// Has the unit stopped when the guard is dropped.
+    /// Returns a guard that stops the unit when dropped.
     pub(super) fn guard(&self, name: &str) -> Guard {
         Guard { name: Some(name.to_owned()), orders: self.orders.clone() }
     }
@@ -48,7 +45,7 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// The unit has ended: there is nothing to stop.
+    /// Disarms the guard, because the unit has ended.
     pub(super) fn done(mut self) {
         self.name = None;
     }
@@ -57,7 +54,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if let Some(name) = self.name.take() {
-            // Without a janitor the daemon is ending; the next one looks for what is left.
+            // Fails only while the daemon exits. The next daemon stops leftover units.
             let _ = self.orders.send(name);
         }
     }
@@ -66,7 +63,7 @@ impl Drop for Guard {
 async fn run(bus: Arc<Bus>, mut names: mpsc::UnboundedReceiver<String>) {
     let mut stops = JoinSet::new();
     for name in left_behind(&bus).await {
-        tracing::info!(unit = name, "stopping what a daemon before this one has started");
+        tracing::info!(unit = name, "stopping a sandbox unit of a previous daemon");
         stops.spawn(stop(Arc::clone(&bus), name));
     }
     loop {
@@ -80,14 +77,14 @@ async fn run(bus: Arc<Bus>, mut names: mpsc::UnboundedReceiver<String>) {
     }
 }
 
-/// Units of ours whose names do not say that this process has started them.
+/// Returns the sandbox units whose names do not contain this process's PID.
 async fn left_behind(bus: &Bus) -> Vec<String> {
     let Ok(link) = bus.link() else { return Vec::new() };
     let own = format!("-{}-", std::process::id());
     match link.units(&format!("{PREFIX}*.service")).await {
         Ok(units) => units.into_iter().map(|(name, _)| name).filter(|name| !name.contains(&own)).collect(),
         Err(error) => {
-            tracing::warn!(?error, "cannot look for confined programs of a daemon before this one");
+            tracing::warn!(?error, "cannot list the sandbox units of a previous daemon");
             Vec::new()
         }
     }
@@ -99,11 +96,11 @@ async fn stop(bus: Arc<Bus>, name: String) {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        // The reference goes first: with it systemd would keep the unit after its end.
+        // Release the reference first, or systemd keeps the stopped unit loaded.
         let _ = link.unreference(&name).await;
         match stop::stop(&link, &name).await {
             Ok(()) => return,
-            Err(error) => tracing::warn!(unit = name, %error, "a confined program is not stopped yet"),
+            Err(error) => tracing::warn!(unit = name, %error, "cannot stop a sandbox unit yet"),
         }
         tokio::time::sleep(PAUSE).await;
     }

@@ -9,8 +9,8 @@ const CONTROLLERS: &str = "/sys/fs/cgroup/cgroup.controllers";
 /// Allowance for thread stacks and allocator arenas.
 const STACKS_AND_ARENAS: u64 = 256 << 20;
 
-/// The evaluator of Nix 2.35 reserves two regions of this size at startup, each only if the limit has
-/// room for it. Source: `src/libutil/bump-memory-resource.cc`.
+/// The evaluator of Nix 2.35 reserves two regions of this size at startup, each only if it fits within the limit.
+/// Source: `src/libutil/bump-memory-resource.cc`.
 const NIX_RESERVATION: u64 = 8 << 30;
 
 /// Whether the kernel enforces `MemoryMax`.

@@ -1,7 +1,6 @@
-//! A confined program as the list of properties that `StartTransientUnit` takes.
+//! The `StartTransientUnit` properties of a sandboxed program.
 //!
-//! Owns: what confinement is. Pure. Refuses to know: the bus. Settings are described in systemd.exec(5),
-//! systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
+//! See systemd.exec(5), systemd.service(5), systemd.kill(5) and systemd.resource-control(5).
 
 use blixard_core::ports::sandbox::{Network, SandboxedProgram};
 use zbus::zvariant::{Fd, Value};
@@ -14,13 +13,13 @@ use crate::settings::{Setting, microseconds};
 
 const SIGKILL: i32 = 9;
 
-/// How long the end of all processes may take after SIGKILL.
+/// Time allowed for all processes to exit after SIGKILL.
 const STOP_TIMEOUT_MS: u64 = 10_000;
 
-/// More than the daemon and the guests.
+/// Lower priority than the daemon and the VMs.
 const NICE: i32 = 5;
 
-/// Every property of the unit, in a fixed order. The pipes' ends are among them.
+/// Returns all properties of the unit in a fixed order, including the pipes' write ends.
 pub(super) fn properties(
     unit: &str,
     program: &SandboxedProgram,
@@ -52,14 +51,15 @@ fn execution(unit: &str, program: &SandboxedProgram) -> Vec<Setting> {
     let copies = program.files.keys().map(|name| format!("{name}={}/{unit}/{name}", credentials::STORE));
     let environment: Vec<String> = given.chain(copies).collect();
     vec![
-        ("Description", format!("Blixard: {}, confined", program.purpose).into()),
+        ("Description", format!("Blixard sandbox: {}", program.purpose).into()),
         ("Slice", SLICE.into()),
         ("ExecStartEx", vec![(path, program.argv.clone(), flags)].into()),
         ("Environment", environment.into()),
     ]
 }
 
-/// systemd reads them, and shows each to this unit alone, under the name of its variable (systemd.exec(5), "Credentials").
+/// systemd loads each file as a credential named after its variable, visible only to this unit (systemd.exec(5),
+/// "Credentials").
 fn files(program: &SandboxedProgram) -> Option<Setting> {
     let files = program.files.iter().map(|(name, file)| (name.clone(), file.display().to_string()));
     let files: Vec<(String, String)> = files.collect();
@@ -98,8 +98,8 @@ fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting
     let mut settings = vec![("SupplementaryGroups", groups.into())];
     match &options.user {
         Some(user) => settings.push(("User", user.clone().into())),
-        // The user is the unit's alone, so its processes are: a second limit where the kernel does not keep
-        // `TasksMax` (a machine whose controller of tasks is with cgroup v1).
+        // A dynamic user is unique to the unit, so `LimitNPROC` can back up `TasksMax` on machines whose pids
+        // controller is in cgroup v1.
         None => {
             settings.extend([("DynamicUser", true.into()), ("LimitNPROC", program.limits.tasks_max.into())]);
         }
@@ -110,7 +110,7 @@ fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting
 fn network(network: Network) -> Vec<Setting> {
     let families = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        // `true`: these and no others.
+        // `true` makes it an allow list.
         ("RestrictAddressFamilies", Value::from((true, names)))
     };
     match network {
@@ -120,7 +120,7 @@ fn network(network: Network) -> Vec<Setting> {
 }
 
 fn sandbox(options: &SandboxOptions) -> Vec<Setting> {
-    // The bus would do for anybody what it does for everybody.
+    // The system bus offers services to unprivileged users too.
     let mut hidden = vec!["-/run/dbus".to_owned()];
     hidden.extend(options.hidden.iter().map(|path| format!("-{}", path.display())));
     vec![

@@ -1,6 +1,4 @@
-//! The two pipes that a confined program prints into.
-//!
-//! Owns: reading them within their bounds. Refuses to know: units.
+//! The standard output and error pipes of a sandboxed program, read with size limits.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -9,17 +7,17 @@ use blixard_core::ports::sandbox::{LimitReached, Limits, SandboxError, StderrSin
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::unix::pipe::Receiver;
 
-/// Bytes asked of a pipe at once: what a pipe holds by default.
+/// Read size in bytes: the default capacity of a pipe.
 const CHUNK: usize = 64 * 1024;
 
-/// The ends that are read.
+/// The read ends.
 #[derive(Debug)]
 pub(super) struct Streams {
     stdout: Receiver,
     stderr: Receiver,
 }
 
-/// The ends that are written to.
+/// The write ends.
 #[derive(Debug)]
 pub(super) struct Ends {
     pub(super) stdout: OwnedFd,
@@ -37,7 +35,7 @@ pub(super) fn pipes() -> io::Result<(Streams, Ends)> {
 }
 
 impl Streams {
-    /// Reads both to their ends; gives standard output.
+    /// Reads both streams to EOF and returns standard output.
     pub(super) async fn read(self, limits: Limits, stderr: StderrSink<'_>) -> Result<Vec<u8>, SandboxError> {
         let mut kept = Vec::new();
         let mut keep = |bytes: &[u8]| kept.extend_from_slice(bytes);
@@ -49,7 +47,7 @@ impl Streams {
     }
 }
 
-/// Hands on what comes, to the end, unless it is more than `max`.
+/// Forwards the stream to `sink`. Fails once it exceeds `max` bytes.
 async fn read(
     mut stream: impl AsyncRead + Unpin,
     max: u64,
@@ -61,7 +59,7 @@ async fn read(
         let count = stream
             .read(&mut chunk)
             .await
-            .map_err(|cause| SandboxError::Lost { reason: format!("its output cannot be read: {cause}") })?;
+            .map_err(|cause| SandboxError::Lost { reason: format!("cannot read the program's output: {cause}") })?;
         let Some(bytes) = chunk.get(..count).filter(|bytes| !bytes.is_empty()) else {
             return Ok(());
         };
@@ -84,14 +82,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_is_read_to_its_end_if_it_is_not_longer_than_its_bound() {
+    async fn stream_within_limit_is_read_completely() {
         let (result, seen) = read_of(&[7; 1000], 1000).await;
         assert!(result.is_ok(), "{result:?}");
         assert_eq!(seen, [7; 1000]);
     }
 
     #[tokio::test]
-    async fn one_byte_over_the_bound_is_an_error() {
+    async fn stream_over_limit_is_error() {
         let (result, seen) = read_of(&[7; 1001], 1000).await;
         assert!(
             matches!(result, Err(SandboxError::Limit(LimitReached::Output(1000)))),

@@ -22,7 +22,7 @@ fn program() -> SandboxedProgram {
     }
 }
 
-fn told(result: &str, status: i32) -> String {
+fn into_message(result: &str, status: i32) -> String {
     match (Outcome { result: result.to_owned(), status }).end(&program()) {
         Ok(end) => format!("{end:?}"),
         Err(error) => error.to_string(),
@@ -30,19 +30,19 @@ fn told(result: &str, status: i32) -> String {
 }
 
 #[test]
-fn each_result_of_systemd_is_an_end_or_says_which_limit_was_reached() {
-    assert_eq!(told("success", 0), "Exited(0)");
-    assert_eq!(told("exit-code", 1), "Exited(1)");
-    assert_eq!(told("signal", 6), "Killed(6)");
-    assert_eq!(told("core-dump", 11), "Killed(11)");
-    assert_eq!(told("timeout", 9), "it took longer than 60 s");
-    assert_eq!(told("oom-kill", 9), "it needed more than 512 MiB of memory");
-    assert_eq!(told("exit-code", 203), "/usr/bin/nix cannot be executed");
+fn unit_results_map_to_exits_and_limits() {
+    assert_eq!(into_message("success", 0), "Exited(0)");
+    assert_eq!(into_message("exit-code", 1), "Exited(1)");
+    assert_eq!(into_message("signal", 6), "Killed(6)");
+    assert_eq!(into_message("core-dump", 11), "Killed(11)");
+    assert_eq!(into_message("timeout", 9), "it took longer than 60 s");
+    assert_eq!(into_message("oom-kill", 9), "it needed more than 512 MiB of memory");
+    assert_eq!(into_message("exit-code", 203), "/usr/bin/nix cannot be executed");
     assert_eq!(
-        told("exit-code", 226),
+        into_message("exit-code", 226),
         "systemd could not prepare /usr/bin/nix: exit status 226, see systemd.exec(5)"
     );
-    assert_eq!(told("resources", 0), "its unit ended with `resources`");
+    assert_eq!(into_message("resources", 0), "its unit ended with `resources`");
 }
 
 fn written(program: &SandboxedProgram, options: &SandboxOptions) -> String {
@@ -67,7 +67,7 @@ async fn a_confined_program_is_written_as_these_properties() {
 }
 
 #[tokio::test]
-async fn a_program_with_a_network_may_use_it_and_a_named_user_is_taken() {
+async fn network_and_user_options_are_applied() {
     let options = SandboxOptions { user: Some("evaluator".to_owned()), hidden: Vec::new() };
     let all = written(&SandboxedProgram { network: Network::Host, ..program() }, &options);
     assert!(!all.contains("PrivateNetwork"), "{all}");
@@ -77,7 +77,7 @@ async fn a_program_with_a_network_may_use_it_and_a_named_user_is_taken() {
 }
 
 #[tokio::test]
-async fn a_file_that_the_programs_user_may_not_read_is_copied_for_its_unit() {
+async fn files_are_passed_as_credentials() {
     let files = BTreeMap::from([("SECRET".to_owned(), "/run/secrets/nix".into())]);
     let all = written(&SandboxedProgram { files, ..program() }, &SandboxOptions::default());
     assert!(all.contains(r#"LoadCredential = [("SECRET", "/run/secrets/nix")]"#), "{all}");

@@ -1,4 +1,4 @@
-//! The whole property list as a snapshot, and what cannot be written as one.
+//! Snapshots of unit properties, and invalid units.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ fn a_unit_is_written_as_these_properties() {
 }
 
 #[test]
-fn the_unit_that_asks_a_guest_is_as_confined_as_the_hypervisor() {
+fn stop_unit_has_hypervisor_sandbox() {
     let vm: VmId = "acme/web-1".parse().unwrap();
     let ask = GracefulStop {
         run: RunUnitName::of(&vm),
@@ -65,7 +65,7 @@ fn the_unit_that_asks_a_guest_is_as_confined_as_the_hypervisor() {
         timeout_ms: 30_000,
     };
     insta::assert_snapshot!(text(&stop_settings(&ask)), @r#"
-    Description = "asks the guest of blixard-vm-acme-web\\x2d1-run.service to shut down"
+    Description = "Graceful shutdown of blixard-vm-acme-web\\x2d1-run.service"
     Slice = "blixard-acme.slice"
     ExecStartEx = [("/nix/store/x/bin/microvm-shutdown", ["/nix/store/x/bin/microvm-shutdown"], ["no-env-expand"])]
     Environment = ["PATH=/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin", "MAINPID=41"]
@@ -101,28 +101,28 @@ fn the_unit_that_asks_a_guest_is_as_confined_as_the_hypervisor() {
 }
 
 #[test]
-fn a_unit_that_notifies_lets_every_process_of_it_do_so() {
+fn notify_unit_accepts_all_processes() {
     let notified = TransientUnit { readiness: Readiness::Notified, ..unit() };
     let all = text(&settings(&notified).unwrap());
     assert!(all.contains("Type = \"notify\"\nNotifyAccess = \"all\""), "{all}");
 }
 
 #[test]
-fn a_unit_with_an_account_runs_under_it() {
+fn account_sets_user_and_group() {
     let account = Some(Account { user: "microvm".to_owned(), group: "kvm".to_owned() });
     let all = text(&settings(&TransientUnit { account, ..unit() }).unwrap());
     assert!(all.contains("User = \"microvm\"\nGroup = \"kvm\""), "{all}");
-    assert!(!text(&settings(&unit()).unwrap()).contains("User"), "root needs no word");
+    assert!(!text(&settings(&unit()).unwrap()).contains("User"), "root needs no User setting");
 }
 
 #[test]
-fn whoever_is_not_root_has_no_rights_and_gets_none() {
+fn non_root_account_gets_extra_restrictions() {
     let under = |user: &str| {
         let account = Some(Account { user: user.to_owned(), group: user.to_owned() });
         text(&settings(&TransientUnit { account, ..unit() }).unwrap())
     };
     let (own, root) = (under("blixard-vm-7"), under("root"));
-    // What a runner that changes to another user by itself needs for that.
+    // Root's settings are a prefix: a runner that switches users needs its privileges.
     assert!(own.starts_with(root.replace("\"root\"", "\"blixard-vm-7\"").as_str()), "{root}");
     let (_, closed) = own.split_once("UMask = uint32 63\n").unwrap();
     insta::assert_snapshot!(closed, @r#"
@@ -137,7 +137,7 @@ fn whoever_is_not_root_has_no_rights_and_gets_none() {
 }
 
 #[test]
-fn a_unit_that_is_never_restarted_has_no_start_limit() {
+fn non_restarting_unit_has_no_start_limit() {
     let once = TransientUnit { restart: RestartPolicy::Never, ..unit() };
     let all = text(&settings(&once).unwrap());
     assert!(all.contains("Restart = \"no\"\nRemainAfterExit = true"), "{all}");
@@ -146,13 +146,13 @@ fn a_unit_that_is_never_restarted_has_no_start_limit() {
 }
 
 #[test]
-fn a_unit_without_a_program_is_refused() {
+fn unit_without_program_is_rejected() {
     let empty = TransientUnit { argv: Vec::new(), ..unit() };
     assert_eq!(settings(&empty), Err(BadUnit::NoProgram));
 }
 
 #[test]
-fn a_runtime_directory_outside_run_is_refused() {
+fn runtime_directory_outside_run_is_rejected() {
     for directory in ["/run", "/run/", "/run//a", "/run/a/../../etc", "/var/run/a", "run/a", "/run/a/"] {
         let elsewhere = TransientUnit { runtime_directory: directory.to_owned(), ..unit() };
         assert_eq!(settings(&elsewhere), Err(BadUnit::RuntimeDirectory(directory.to_owned())));
@@ -160,7 +160,7 @@ fn a_runtime_directory_outside_run_is_refused() {
 }
 
 #[test]
-fn a_unit_that_is_bound_to_none_waits_for_none() {
+fn unbound_unit_has_no_dependencies() {
     let free = text(&settings(&TransientUnit { bound_to: None, ..unit() }).unwrap());
     assert!(!free.contains("BindsTo") && !free.contains("After ="), "{free}");
 }
