@@ -84,7 +84,10 @@ impl ClosureServer {
         let listed = self.store.closure(closure.root.clone()).await;
         let manifest = Arc::new(listed.map_err(|error| Status::unavailable(blixard_types::chain(&error)))?);
         if manifest.digest() != closure.closure_digest {
-            return Err(Status::not_found(format!("the closure of {} has a different digest on this node", closure.root)));
+            return Err(Status::not_found(format!(
+                "the closure of {} has a different digest on this node",
+                closure.root
+            )));
         }
         let mut kept = self.manifests.lock().unwrap_or_else(PoisonError::into_inner);
         kept.push_front((closure.closure_digest, Arc::clone(&manifest)));

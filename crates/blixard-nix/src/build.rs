@@ -11,7 +11,7 @@ use blixard_types::{STORE_DIR, StorePath};
 use crate::batches::batches;
 use crate::caches::Caches;
 use crate::cli::BuildLimits;
-use crate::command::{SandboxProfile, NixCommand};
+use crate::command::{NixCommand, SandboxProfile};
 use crate::internal_json::{Fault, Interpreter};
 use crate::query::StoreQueries;
 use crate::upload_spool::SpaceOf;

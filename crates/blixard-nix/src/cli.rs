@@ -15,7 +15,7 @@ use blixard_types::{Manifest, Sha256Hash, StorePath};
 
 use crate::build::Client;
 use crate::caches::Caches;
-use crate::command::{SandboxProfile, STDOUT_MAX};
+use crate::command::{STDOUT_MAX, SandboxProfile};
 use crate::evaluate::{Evaluation, FlakeCall};
 use crate::inputs::Fetcher;
 use crate::query::StoreQueries;

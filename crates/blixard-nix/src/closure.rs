@@ -51,7 +51,11 @@ async fn records(queries: StoreQueries<'_>, roots: &[StorePath]) -> Result<Vec<P
 }
 
 /// Classifies a failed query. A root may be missing, or may have been garbage-collected in the meantime.
-async fn classify_error(queries: StoreQueries<'_>, roots: Vec<StorePath>, error: NixCommandError) -> ClosureError {
+async fn classify_error(
+    queries: StoreQueries<'_>,
+    roots: Vec<StorePath>,
+    error: NixCommandError,
+) -> ClosureError {
     let missing = queries.missing(roots).await.unwrap_or_default();
     match missing.into_iter().next() {
         Some(path) => ClosureError::NotValid { path },

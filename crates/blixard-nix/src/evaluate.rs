@@ -263,8 +263,10 @@ impl<'a> Evaluation<'a> {
         }
         if found.culprits.is_empty() {
             // Each VM succeeds alone or timed out, so report the error of the joint evaluation.
-            found =
-                Search { culprits: Culprit::new(None, nix_log, self.call).into_iter().collect(), unchecked: 0 };
+            found = Search {
+                culprits: Culprit::new(None, nix_log, self.call).into_iter().collect(),
+                unchecked: 0,
+            };
         }
         outcome::failed(found, nix_log)
     }
@@ -327,7 +329,10 @@ impl<'a> Evaluation<'a> {
             Err(Failure::Builder(error)) => Err(error),
             Err(Failure::Flake(nix_log)) => {
                 let culprit = Culprit::new(None, &nix_log, self.call);
-                Err(outcome::failed(Search { culprits: culprit.into_iter().collect(), unchecked: 0 }, &nix_log))
+                Err(outcome::failed(
+                    Search { culprits: culprit.into_iter().collect(), unchecked: 0 },
+                    &nix_log,
+                ))
             }
         }
     }

@@ -17,7 +17,7 @@ use rustix::fs::{CWD, Mode, OFlags, openat};
 use serde_json::{Map, Value};
 use tokio::time::{Instant, timeout};
 
-use crate::command::{SandboxProfile, NixCommand};
+use crate::command::{NixCommand, SandboxProfile};
 use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
 

@@ -23,10 +23,9 @@ impl RootFile {
         let safe = dirs.len() <= DEPTH_MAX && dirs.iter().all(|part| is_component(part));
         match dirs.pop() {
             Some(file) if safe => Ok(Self { dirs, file }),
-            _ => Err(io::Error::new(
-                io::ErrorKind::InvalidInput,
-                format!("invalid GC root name {:?}", name.0),
-            )),
+            _ => {
+                Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid GC root name {:?}", name.0)))
+            }
         }
     }
 }

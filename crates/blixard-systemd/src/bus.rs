@@ -70,9 +70,10 @@ impl Bus {
 
     /// Returns the current connection.
     pub(crate) fn link(&self) -> Result<Link, UnitError> {
-        self.link.borrow().clone().ok_or_else(|| UnitError::Unreachable {
-            reason: "not connected to the system bus".to_owned(),
-        })
+        self.link
+            .borrow()
+            .clone()
+            .ok_or_else(|| UnitError::Unreachable { reason: "not connected to the system bus".to_owned() })
     }
 
     /// Returns the current connection, or waits up to the call timeout for one. A disconnected bus thus behaves like a

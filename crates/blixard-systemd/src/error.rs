@@ -25,12 +25,18 @@ pub(crate) enum CallError {
     /// The job has ended.
     NoSuchJob,
     /// A unit of that name is loaded.
-    UnitExists { reason: String },
+    UnitExists {
+        reason: String,
+    },
     AlreadySubscribed,
     /// The bus or systemd is not responding.
-    Unreachable { reason: String },
+    Unreachable {
+        reason: String,
+    },
     /// systemd rejected the call.
-    Refused { reason: String },
+    Refused {
+        reason: String,
+    },
 }
 
 impl CallError {

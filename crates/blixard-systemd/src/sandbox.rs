@@ -56,9 +56,7 @@ enum RunError {
 impl RunError {
     fn into_message(self) -> SandboxError {
         match self {
-            Self::Bus(reason) => {
-                SandboxError::Lost { reason: format!("systemd is unreachable: {reason}") }
-            }
+            Self::Bus(reason) => SandboxError::Lost { reason: format!("systemd is unreachable: {reason}") },
             Self::Other(error) => error,
         }
     }
@@ -118,11 +116,7 @@ impl SystemdSandbox {
         loop {
             match self.run_unit(&program, stderr).await {
                 Err(RunError::Bus(reason)) if attempt < ATTEMPTS => {
-                    tracing::warn!(
-                        purpose = program.purpose,
-                        reason,
-                        "systemd is unreachable; retrying"
-                    );
+                    tracing::warn!(purpose = program.purpose, reason, "systemd is unreachable; retrying");
                     attempt += 1;
                     // The loss of the connection may not have been detected yet.
                     tokio::time::sleep(PAUSE).await;

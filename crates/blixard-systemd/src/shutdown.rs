@@ -34,7 +34,9 @@ pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, U
     let limit = Duration::from_millis(ask.timeout_ms);
     let asked = match timeout(limit, run(link, ask, &group)).await {
         Ok(asked) => asked.map_err(during),
-        Err(_) => Ok(Asked::Runs { reason: format!("the guest did not shut down within {} ms", ask.timeout_ms) }),
+        Err(_) => {
+            Ok(Asked::Runs { reason: format!("the guest did not shut down within {} ms", ask.timeout_ms) })
+        }
     };
     stop::stop(link, ask.name.as_str()).await?;
     asked

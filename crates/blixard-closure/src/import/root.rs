@@ -25,7 +25,7 @@ use rustix::fs::Mode;
 
 use super::{Answer, Order, frame, record};
 use locks::Locks;
-use place::{Landing, Places, PlaceError};
+use place::{Landing, PlaceError, Places};
 use temp_roots::TempRoots;
 
 /// Size of the pipe's read buffer, in bytes.
@@ -85,7 +85,8 @@ fn import(
     let Some(manifest) = read_manifest(input)? else { return Ok(()) };
     let paths: Vec<&StorePath> = manifest.records().iter().map(|record| &record.path).collect();
     // On a host that has never used Nix, this also creates the store.
-    let mut roots = TempRoots::open(&options.nix_daemon).map_err(ImporterError::store("connect to nix-daemon"))?;
+    let mut roots =
+        TempRoots::open(&options.nix_daemon).map_err(ImporterError::store("connect to nix-daemon"))?;
     let store = place::open_store().map_err(ImporterError::store("make the store writable"))?;
     roots.add(&paths).map_err(ImporterError::store("add temporary GC roots"))?;
     let step = "query the store for valid paths";
@@ -138,7 +139,9 @@ fn receive(
                 answer(output, &Answer::Registered)?;
                 continue;
             }
-            Order::Closure(_) | Order::Record(_) | Order::Check => Err(PlaceError::Order("more than one closure")),
+            Order::Closure(_) | Order::Record(_) | Order::Check => {
+                Err(PlaceError::Order("more than one closure"))
+            }
         };
         match landing {
             Ok(Landing::InProgress) => {}

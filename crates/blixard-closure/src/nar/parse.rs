@@ -13,14 +13,23 @@ const DATA_MAX: usize = 128 << 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// Starts a directory.
-    Directory { name: &'a [u8] },
+    Directory {
+        name: &'a [u8],
+    },
     /// Ends the innermost open directory.
     Up,
     /// Starts a file. Its data follows.
-    File { name: &'a [u8], executable: bool, size: u64 },
+    File {
+        name: &'a [u8],
+        executable: bool,
+        size: u64,
+    },
     /// The next bytes of the file.
     Data(&'a [u8]),
-    Symlink { name: &'a [u8], target: &'a [u8] },
+    Symlink {
+        name: &'a [u8],
+        target: &'a [u8],
+    },
 }
 
 /// A NAR stream could not be parsed.

@@ -121,7 +121,10 @@ impl<'a> Unpacker<'a> {
     fn file(&mut self, name: &[u8], executable: bool, size: u64) -> Result<(), UnpackError> {
         self.admit(name)?;
         if size > self.size_max {
-            return Err(bad(&format!("a file of {size} bytes exceeds the NAR size of {} bytes", self.size_max)));
+            return Err(bad(&format!(
+                "a file of {size} bytes exceeds the NAR size of {} bytes",
+                self.size_max
+            )));
         }
         let (parent, own) = self.place(name);
         // The umask is 0, so the file has its final mode from the start.
@@ -135,8 +138,10 @@ impl<'a> Unpacker<'a> {
 
     fn data(&mut self, bytes: &[u8]) -> Result<(), UnpackError> {
         let open = self.file.as_mut().ok_or_else(|| bad("data outside a file"))?;
-        open.left =
-            open.left.checked_sub(bytes.len() as u64).ok_or_else(|| bad("more data than the file's declared size"))?;
+        open.left = open
+            .left
+            .checked_sub(bytes.len() as u64)
+            .ok_or_else(|| bad("more data than the file's declared size"))?;
         open.file.write_all(bytes).map_err(UnpackError::Write)?;
         self.hasher.data(bytes);
         self.end_file_if_full()

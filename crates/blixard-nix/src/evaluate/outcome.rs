@@ -72,7 +72,10 @@ fn restriction(fault: &Fault) -> Option<Restriction> {
     let innermost_frame = fault.trace.lines().rfind(|line| line.trim_start().starts_with("… "));
     if mentions("'allow-import-from-derivation' is disabled") {
         Some(Restriction::ImportFromDerivation)
-    } else if mentions("pure evaluation mode") || mentions("--impure") || mentions("attribute 'currentSystem' missing") {
+    } else if mentions("pure evaluation mode")
+        || mentions("--impure")
+        || mentions("attribute 'currentSystem' missing")
+    {
         Some(Restriction::Purity)
     } else {
         let is_fetch =

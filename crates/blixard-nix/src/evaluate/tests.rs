@@ -9,7 +9,7 @@ use super::expression::{Wanted, describing};
 use super::outcome::{Culprit, Search, failed};
 use super::printed;
 use super::{Evaluation, FlakeCall, Stopped, Trace, command_error, silent};
-use crate::command::{SandboxProfile, Line};
+use crate::command::{Line, SandboxProfile};
 use crate::internal_json::Interpreter;
 
 const VM: &str = r#""output":"microvms","name":"web","system":"x86_64-linux","spec":null"#;
@@ -273,7 +273,8 @@ async fn joint_error_is_reported_when_search_times_out() {
     let (nix, source) = (program(&dir, "exec sleep 1000"), source());
     let mut short = cell();
     short.limits.time_ms = 100;
-    let nix_log = nix_log(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
+    let nix_log =
+        nix_log(r#"@nix {"action":"msg","level":0,"msg":"x","raw_msg":"undefined variable 'pkgz'"}"#);
     let wanted = Some(vec![wanted("a"), wanted("b")]);
     let error = Evaluation::new(&nix, &short, &source).diagnose(wanted, &nix_log).await;
     assert_eq!(error.to_string(), "evaluation failed: undefined variable 'pkgz'");

@@ -16,7 +16,9 @@ pub(super) enum Record {
         fields: Vec<Value>,
     },
     /// An activity ends.
-    Stop { id: u64 },
+    Stop {
+        id: u64,
+    },
     /// A result of an activity, such as progress or a log line.
     Result {
         id: u64,

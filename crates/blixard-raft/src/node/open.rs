@@ -29,8 +29,6 @@ use crate::types::{SnapshotMeta, TypeConfig, position};
 type Started = Raft<TypeConfig, Machine>;
 
 pub(super) const LOG_FILE: &str = "log";
-/// The log file of older versions.
-const OLD_LOG_FILE: &str = "log.redb";
 const CHECKPOINT_DIRECTORY: &str = "checkpoints";
 
 /// Why a node cannot be opened.
@@ -61,8 +59,6 @@ pub enum OpenError {
         #[source]
         source: DatabaseError,
     },
-    #[error("the log {} has an older format that this version cannot read", path.display())]
-    Old { path: PathBuf },
     /// The log was opened, but its contents are invalid.
     #[error("cannot use the log")]
     Log(#[from] LogOpenError),
@@ -123,10 +119,6 @@ fn reach(checkpoint: Option<u64>) -> String {
 }
 
 pub(super) fn disk_at(path: &Path) -> Result<Box<dyn DiskFile>, OpenError> {
-    let old = path.with_file_name(OLD_LOG_FILE);
-    if old.exists() {
-        return Err(OpenError::Old { path: old });
-    }
     let path = path.to_owned();
     match RealFile::open(&path) {
         Ok(disk) => Ok(Box::new(disk)),

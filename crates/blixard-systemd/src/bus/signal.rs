@@ -48,9 +48,7 @@ pub(crate) enum Signal {
         result: String,
     },
     /// A unit has changed.
-    Unit {
-        name: String,
-    },
+    Unit { name: String },
     /// systemd has finished reloading its unit files.
     Reloaded,
 }

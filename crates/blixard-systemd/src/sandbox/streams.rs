@@ -56,10 +56,9 @@ async fn read(
     let mut chunk = vec![0; CHUNK];
     let mut seen = 0;
     loop {
-        let count = stream
-            .read(&mut chunk)
-            .await
-            .map_err(|cause| SandboxError::Lost { reason: format!("cannot read the program's output: {cause}") })?;
+        let count = stream.read(&mut chunk).await.map_err(|cause| SandboxError::Lost {
+            reason: format!("cannot read the program's output: {cause}"),
+        })?;
         let Some(bytes) = chunk.get(..count).filter(|bytes| !bytes.is_empty()) else {
             return Ok(());
         };

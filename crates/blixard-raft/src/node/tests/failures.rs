@@ -135,16 +135,6 @@ async fn foreign_file_is_rejected_as_log() {
 }
 
 #[tokio::test]
-async fn old_log_file_is_not_ignored() {
-    let directory = tempfile::tempdir().unwrap();
-    fs::write(directory.path().join("log.redb"), b"").unwrap();
-
-    let refused = RaftNode::open(options(directory.path()), Recorder::new()).await;
-
-    assert!(matches!(refused, Err(OpenError::Old { .. })), "{:?}", refused.err());
-}
-
-#[tokio::test]
 async fn checkpoint_is_deferred_while_disk_is_full() {
     for full in [Full::ToAll, Full::ToWriters] {
         let directory = tempfile::tempdir().unwrap();
