@@ -1,10 +1,12 @@
 //! The node's signing key, created on first use in a file that only root can read.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use atomic_write_file::AtomicWriteFile;
+use atomic_write_file::unix::OpenOptionsExt as _;
 use blixard_core::ports::Entropy;
 use blixard_core::ports::signer::Signer;
 use blixard_core::state_machine::signature::NodeKey;
@@ -35,9 +37,7 @@ impl FileSigner {
         let file = data_dir.join(FILE);
         let failed = |cause| SignerError::File { file: file.clone(), cause };
         let bytes = match fs::read(&file) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                make(data_dir, &file, entropy).map_err(failed)?
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => make(&file, entropy).map_err(failed)?,
             read => read.map_err(failed)?,
         };
         let secret: [u8; 32] = bytes.try_into().map_err(|_| SignerError::NoKey(file.clone()))?;
@@ -46,14 +46,11 @@ impl FileSigner {
 }
 
 /// Makes the key durable before its first use, so that signatures remain verifiable after a crash.
-fn make(data_dir: &Path, file: &Path, entropy: &dyn Entropy) -> io::Result<Vec<u8>> {
+fn make(file: &Path, entropy: &dyn Entropy) -> io::Result<Vec<u8>> {
     let secret = [entropy.id(), entropy.id()].concat();
-    let unfinished = data_dir.join(".new-signing-key");
-    let mut out = File::options().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+    let mut out = AtomicWriteFile::options().preserve_mode(false).mode(0o600).open(file)?;
     out.write_all(&secret)?;
-    out.sync_all()?;
-    fs::rename(&unfinished, file)?;
-    File::open(data_dir)?.sync_all()?;
+    out.commit()?;
     Ok(secret)
 }
 

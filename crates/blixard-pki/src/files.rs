@@ -8,11 +8,13 @@
 //! next.key  a key awaiting its certificate      while joining or renewing
 //! ```
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use atomic_write_file::AtomicWriteFile;
+use atomic_write_file::unix::OpenOptionsExt as _;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 
@@ -162,13 +164,9 @@ impl KeyFiles {
             .mode(0o700)
             .create(&self.0)
             .map_err(step("create the directory of"))?;
-        let new = self.path(&format!("{name}.new"));
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&new).map_err(step("write"))?;
-        file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(step("write"))?;
-        fs::rename(&new, &path).map_err(step("replace"))?;
-        File::open(&self.0).and_then(|dir| dir.sync_all()).map_err(step("sync the directory of"))
+        let mut file =
+            AtomicWriteFile::options().preserve_mode(false).mode(0o600).open(&path).map_err(step("write"))?;
+        file.write_all(text.as_bytes()).and_then(|()| file.commit()).map_err(step("write"))
     }
 }
 

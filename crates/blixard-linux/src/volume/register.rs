@@ -6,6 +6,7 @@ use std::io::{Error, ErrorKind, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
+use atomic_write_file::AtomicWriteFile;
 use blixard_core::ports::volumes::{ImageOrigin, VolumeError, VolumeImage};
 use blixard_types::spec::FileSystem;
 use blixard_types::{Epoch, VmId, VolumeName};
@@ -118,15 +119,13 @@ impl Register {
             .mode(0o700)
             .create(&self.dir)
             .map_err(refused("make", &self.dir))?;
-        let (path, new) = (self.file(name), self.dir.join(format!(".{name}.new")));
+        let path = self.file(name);
         let text = serde_json::to_vec(&entry).map_err(Error::other).map_err(refused("write", &path))?;
-        let written = File::create(&new).and_then(|mut file| {
+        let written = AtomicWriteFile::open(&path).and_then(|mut file| {
             file.write_all(&text)?;
-            file.sync_all()
+            file.commit()
         });
-        written.map_err(refused("write", &new))?;
-        fs::rename(&new, &path).map_err(refused("write", &path))?;
-        self.sync()?;
+        written.map_err(refused("write", &path))?;
         self.entries.insert(name.clone(), entry);
         Ok(())
     }
