@@ -1,5 +1,5 @@
 {
-  description = "MicroVMs as outputs of a Nix flake, deployed by one command and kept running";
+  description = "Deploys NixOS microVMs from a Nix flake to one machine or a cluster";
 
   inputs = {
     nixpkgs.url = "github:nixos/nixpkgs/nixos-unstable";
@@ -39,18 +39,18 @@
 
       nixosModules = {
         default = self.nixosModules.blixard;
-        # For a machine that is to be a node.
+        # For a node.
         blixard =
           { pkgs, ... }:
           {
-            # By which two imports of it are one.
+            # Lets the module system deduplicate repeated imports.
             key = "blixard#nixosModules.blixard";
             imports = [ ./modules/blixard ];
             services.blixard.package = lib.mkDefault (
               pkgs.blixard or self.packages.${pkgs.stdenv.hostPlatform.system}.blixard
             );
           };
-        # For a microVM.
+        # For a guest.
         guest.imports = [
           microvm.nixosModules.microvm
           ./modules/guest
@@ -73,15 +73,15 @@
       templates = {
         default = {
           path = ./templates/default;
-          description = "One microVM on one machine";
+          description = "One VM on one node";
         };
         fleet = {
           path = ./templates/fleet;
-          description = "Three machines and the microVMs on them";
+          description = "A cluster of three nodes, and its VMs";
         };
         plain-microvm-nix = {
           path = ./templates/plain-microvm-nix;
-          description = "Guests of microvm.nix as they are, deployed by Blixard";
+          description = "Unmodified microvm.nix guests, deployed by Blixard";
         };
       };
 

@@ -1,4 +1,4 @@
-# `nix run .#demo`: a machine with Blixard and a microVM in it, as a NixOS VM on this terminal.
+# `nix run .#demo`: an interactive NixOS test machine with Blixard and a flake to deploy.
 { pkgs, self }:
 let
   infra = import ../checks/infra.nix {
@@ -18,7 +18,7 @@ let
         ../checks/nixos/host.nix
         self.nixosModules.blixard
       ];
-      # There is no network in it: what the guest is evaluated from and made of is there.
+      # The machine has no network, so it needs the guest's sources and closure in its store.
       virtualisation.additionalPaths = infra.sources ++ infra.runners microvms;
       environment.etc."infra/flake.nix".source = "${flake}/flake.nix";
     };
@@ -32,12 +32,12 @@ in
       name = "demo";
       text = ''
         cat <<'END'
-        A machine with Blixard, driven from a prompt of Python. There:
+        This starts a Python prompt that controls a machine with Blixard. To get a shell, type:
           start_all(); machine.shell_interact()
-        Then, in the machine, to deploy a microVM, which is emulated and takes some minutes:
+        Then deploy a VM. It is emulated, so this takes a few minutes:
           mkdir infra && cp -L /etc/infra/flake.nix infra/ && nix flake lock ./infra && blixard deploy ./infra
           blixard vm list; blixard vm logs -f hello
-        Ctrl-D leaves the machine, and ends it in the prompt.
+        Ctrl-D leaves the shell. A second Ctrl-D stops the machine.
         END
         exec ${machine.driverInteractive}/bin/nixos-test-driver "$@"
       '';

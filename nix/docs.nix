@@ -1,4 +1,4 @@
-# The pages of the guide, with one for each module that is made of its options.
+# The documentation, with the option pages generated from the modules.
 {
   lib,
   runCommand,

@@ -1,4 +1,4 @@
-# What a user's flake calls.
+# Functions for users' flakes.
 {
   nixpkgs,
   self,
@@ -10,12 +10,12 @@ let
 in
 {
   /**
-    MicroVMs of modules: the value of a flake's output `microvms`.
+    Turns a set of NixOS modules into the value of a flake's output `microvms`.
 
     `mkMicrovms { } { web = { imports = [ blixard.vmProfiles.web ]; }; }`
 
-    The first argument has, if need be: `nixpkgs`, another than Blixard's; `system`, "x86_64-linux" if absent;
-    `modules` for all of them; `specialArgs`.
+    The first argument accepts `nixpkgs` (default: Blixard's), `system` (default: "x86_64-linux"),
+    `modules` (added to every VM) and `specialArgs`.
   */
   mkMicrovms =
     {
@@ -40,10 +40,10 @@ in
     lib.mapAttrs (name: module: (machine name module).config.blixard.vm.runner);
 
   /**
-    `apps.<system>.deploy` for a flake with microVMs: `apps = blixard.lib.deployApps self;`
+    `apps.<system>.deploy` for a flake with VMs: `apps = blixard.lib.deployApps self;`
 
-    Arguments after `--` are passed on to `blixard deploy`: `nix run .#deploy -- --show-trace`. Run in the flake's own directory it deploys that directory, which is the same
-    source from change to change. Anywhere else it deploys the flake's copy in the store, and never the flake that is there.
+    Arguments after `--` are passed on to `blixard deploy`: `nix run .#deploy -- --show-trace`. In the flake's own directory, the app deploys that directory, which keeps its
+    source ID across changes. Elsewhere it deploys the flake's copy in the store, never a different flake in the current directory.
   */
   deployApps =
     flake:
@@ -57,17 +57,17 @@ in
             name = "deploy";
             runtimeInputs = [ self.packages.${system}.blixard ];
             text = ''
-              # Upwards, as Nix looks for it.
-              folder=$PWD
-              while [[ -n $folder && ! -f $folder/flake.nix ]]; do folder=''${folder%/*}; done
-              if [[ ! -f $folder/flake.nix || $(<"$folder/flake.nix") != "$(<${flake}/flake.nix)" ]]; then
+              # Search the parent directories for flake.nix, as Nix does.
+              dir=$PWD
+              while [[ -n $dir && ! -f $dir/flake.nix ]]; do dir=''${dir%/*}; done
+              if [[ ! -f $dir/flake.nix || $(<"$dir/flake.nix") != "$(<${flake}/flake.nix)" ]]; then
                 export BLIXARD_FLAKE=path:${flake}
               fi
               exec blixard deploy "$@"
             '';
           }
         );
-        meta.description = "Deploy the microVMs of this flake";
+        meta.description = "Deploy the VMs of this flake";
       };
     });
 }

@@ -1,4 +1,4 @@
-# The programs: `blixardd`, `blixard` and what comes to be beside them, with completions and manual pages.
+# The package: `blixardd`, `blixard` and `blixard-lease`, with shell completions and man pages.
 {
   lib,
   rustPlatform,
@@ -37,13 +37,13 @@ rustPlatform.buildRustPackage {
   # In the release profile each test program would be optimized as a whole.
   cargoCheckType = "debug";
 
-  # What is for developers is no part of it.
+  # Build only the programs that ship.
   cargoBuildFlags = map (program: "--package=${program}") [
     "blixardd"
     "blixard-cli"
     "blixard-lease"
   ];
-  # The tests that need root, systemd or Nix say that they are skipped in the sandbox.
+  # Tests that need root, systemd or Nix skip themselves in the sandbox.
   cargoTestFlags = [
     "--workspace"
     "--exclude=xtask"
@@ -62,7 +62,7 @@ rustPlatform.buildRustPackage {
   '';
 
   meta = {
-    description = "MicroVMs as outputs of a Nix flake, deployed by one command and kept running";
+    description = "Deploys NixOS microVMs from a Nix flake to one machine or a cluster";
     license = lib.licenses.asl20;
     mainProgram = "blixard";
     platforms = lib.platforms.linux;

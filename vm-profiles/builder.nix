@@ -1,4 +1,4 @@
-# A builder for Nix that can be thrown away: a store that is written to, on a volume of its own.
+# A disposable Nix builder, with a writable store on an ephemeral volume.
 { config, lib, ... }:
 let
   cfg = config.blixard.profiles.builder;
@@ -17,7 +17,7 @@ in
     authorizedKeys = lib.mkOption {
       type = lib.types.listOf lib.types.str;
       default = [ ];
-      description = "SSH keys of those who may build here, as the user `builder`.";
+      description = "SSH public keys that may log in as the user `builder`.";
     };
     hostKey = lib.mkOption {
       type = lib.types.nullOr lib.types.str;
@@ -34,7 +34,7 @@ in
     assertions = [
       {
         assertion = cfg.authorizedKeys != [ ];
-        message = "blixard.profiles.builder.authorizedKeys: without a key nobody can build here; add one.";
+        message = "blixard.profiles.builder.authorizedKeys: the builder needs at least one SSH key; add one.";
       }
     ];
     warnings =
@@ -47,7 +47,7 @@ in
       volumes = [
         {
           name = "store";
-          # What was built is built again.
+          # Build results can be rebuilt.
           kind = "ephemeral";
           inherit (cfg) sizeMib;
           mountPoint = config.microvm.writableStoreOverlay;

@@ -1,5 +1,5 @@
-# PostgreSQL on a volume, which stays where it was made: the vm is placed on that host again, or waits for it.
-# Who may log in from elsewhere is the user's to say, in `services.postgresql.authentication`.
+# PostgreSQL on a local volume. The VM always runs on the host that has the volume, or waits for it. Set
+# `services.postgresql.authentication` to allow remote logins.
 {
   config,
   lib,
@@ -22,14 +22,14 @@ in
       type = lib.types.nullOr lib.types.str;
       default = null;
       example = "10.0.0.3";
-      description = "The guest's address on its host's bridge, where the health check asks. Without one nobody asks.";
+      description = "The guest's static IPv4 address on the host's bridge, which the health check connects to. If null, there is no health check.";
     };
   };
 
   config = {
     blixard.vm = {
       memory = lib.mkDefault 1024;
-      # A database is not killed in the middle of its last checkpoint.
+      # Leave time for the final checkpoint.
       stopTimeoutMs = lib.mkDefault 120000;
       volumes = [
         {
@@ -47,13 +47,13 @@ in
     blixard.profiles.minimal.volumesWithFixedOwners = [ "postgresql" ];
     services.postgresql = {
       enable = true;
-      # What is on the volume belongs to one major version: another is taken on purpose, with `pg_upgrade`, not with
-      # the next nixpkgs. That has a default as strong as `mkDefault`.
+      # The data belongs to one major version, so a nixpkgs update must not change it; use `pg_upgrade`. nixpkgs sets
+      # its own default with `mkDefault`.
       package = lib.mkOverride 900 pkgs.postgresql_17;
       enableTCPIP = lib.mkDefault (cfg.address != null);
     };
     networking.firewall.allowedTCPPorts = lib.mkIf (cfg.address != null) [ 5432 ];
-    # Beside the one that DHCP gives, with which come the way out and who answers for names.
+    # In addition to the DHCP address, which comes with the gateway and the DNS servers.
     systemd.network.networks."20-wired".address = lib.mkIf (cfg.address != null) [
       "${cfg.address}/24"
     ];

@@ -1,4 +1,4 @@
-# The least of a guest: it boots, and whoever may use the host may look at its console.
+# The smallest guest. It boots and logs to its console. The other profiles import it.
 { config, lib, ... }:
 let
   cfg = config.blixard.profiles.minimal;
@@ -28,15 +28,15 @@ in
       lib.optional (atRisk != [ ] && !keepsIds)
         "blixard.vm.volumes: ${config.networking.hostName} does not keep ${idsDirectory}, so adding a user can change the owners of the files on ${lib.concatStringsSep ", " atRisk}. Mount a volume at ${idsDirectory}, or give the owners a fixed uid and gid and list the volume in blixard.profiles.minimal.volumesWithFixedOwners.";
 
-    # Weaker than the default of a profile that is made of this one.
+    # Weaker than `mkDefault`, which the profiles that import this one use.
     blixard.vm.memory = lib.mkOverride 1100 512;
 
-    # Nothing in a microVM is installed by hand, and nothing is read in it.
+    # Guests are not used interactively, so leave out the manuals.
     documentation.enable = lib.mkDefault false;
     # Only a guest without state can follow nixpkgs. For any other, NixOS warns until the user sets the option.
     system.stateVersion = lib.mkIf (persistent == [ ]) (lib.mkDefault lib.trivial.release);
 
-    # Of addresses a guest knows nothing; what is on its wire tells them.
+    # Configure every Ethernet interface with DHCP.
     networking.useNetworkd = lib.mkDefault true;
     systemd.network.networks."20-wired" = {
       matchConfig.Type = "ether";

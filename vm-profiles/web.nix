@@ -1,4 +1,4 @@
-# A web server: nginx on port 80, and healthy when it answers. Set the address that its check asks:
+# A web server: nginx on port 80, with an HTTP health check. Set the address to check:
 #
 #   imports = [ blixard.vmProfiles.web ];
 #   blixard.profiles.web.address = "10.0.0.2";
@@ -20,13 +20,13 @@ in
       type = lib.types.nullOr lib.types.str;
       default = null;
       example = "10.0.0.2";
-      description = "The guest's address on its host's bridge, where the health check asks. Without one nobody asks.";
+      description = "The guest's static IPv4 address on the host's bridge, which the health check connects to. If null, there is no health check.";
     };
     root = lib.mkOption {
       type = lib.types.path;
       default = pkgs.writeTextDir "index.html" "<!DOCTYPE html><title>It works</title><p>A microVM of Blixard.</p>\n";
-      defaultText = lib.literalMD "a page that says that it works";
-      description = "What is served.";
+      defaultText = lib.literalMD "a placeholder page";
+      description = "Document root of the web server.";
     };
   };
 
@@ -45,7 +45,7 @@ in
       };
     };
     networking.firewall.allowedTCPPorts = [ 80 ];
-    # Beside the one that DHCP gives, with which come the way out and who answers for names.
+    # In addition to the DHCP address, which comes with the gateway and the DNS servers.
     systemd.network.networks."20-wired".address = lib.mkIf (cfg.address != null) [
       "${cfg.address}/24"
     ];

@@ -1,5 +1,5 @@
-# A task: does one thing, says on its console how that goes, and powers off. Where that fails the guest reboots instead,
-# which is how Blixard hears of it: the runner ends with an error, and the task is run again.
+# A task that runs one script, logs to its console, and powers off. If the script fails, the guest reboots instead. The
+# hypervisor then exits with an error, and Blixard retries the task.
 {
   config,
   lib,
@@ -8,7 +8,7 @@
 }:
 let
   cfg = config.blixard.profiles.worker;
-  # modules/guest/task.nix says what hears it.
+  # modules/guest/task.nix adds the device that turns this into an exit status.
   fail =
     if config.microvm.qemu.machine == "microvm" then
       "echo b > /proc/sysrq-trigger"
@@ -28,15 +28,15 @@ in
   options.blixard.profiles.worker.script = lib.mkOption {
     type = lib.types.lines;
     example = "curl --fail https://example.org/job | run-it";
-    description = "What it does, perhaps more than once: when its host is lost it runs again elsewhere. Bash runs it with `errexit` and `pipefail`, so any command that fails ends the task as failed.";
+    description = "The script to run. It may run more than once, for example when its host is lost. Bash runs it with `errexit` and `pipefail`, so any failing command fails the task.";
   };
 
   config = {
     blixard.vm.task = true;
-    # microvm.nix waits for no network; here a script may need it.
+    # microvm.nix does not wait for the network, but the script may need it.
     systemd.network.wait-online.enable = lib.mkOverride 900 (config.blixard.vm.interfaces != [ ]);
     systemd.services.blixard-worker = {
-      description = "What this guest is for";
+      description = "Blixard task";
       wantedBy = [ "multi-user.target" ];
       wants = [ "network-online.target" ];
       after = [ "network-online.target" ];

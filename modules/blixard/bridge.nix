@@ -1,20 +1,20 @@
-# The bridge that taps are put on.
+# The bridge for the tap interfaces of VMs.
 { config, lib, ... }:
 let
   cfg = config.services.blixard;
   inherit (cfg) bridge;
 
-  # Of the first IPv4 network on it, microVMs are given the upper half: half as many addresses as it has.
+  # The DHCP pool is the upper half of the bridge's first IPv4 network.
   first = lib.findFirst (lib.hasInfix ".") "" bridge.addresses;
   bits = 31 - lib.toInt (lib.last (lib.splitString "/" first));
   half = lib.foldl' (product: _: product * 2) 1 (lib.range 1 bits);
 
-  # Whether networkd has no interface but the bridge.
-  isAllThereIs = config.networking.networkmanager.enable && bridge.uplinks == [ ];
+  # Whether the bridge is the only interface that networkd manages.
+  isOnlyInterface = config.networking.networkmanager.enable && bridge.uplinks == [ ];
 in
 {
   config = lib.mkIf (cfg.enable && bridge.enable) {
-    # Two that configure interfaces would take them from each other, and scripts know nothing of a bridge of networkd's.
+    # The scripted backend would compete with networkd for interfaces, including this bridge.
     networking.useNetworkd = lib.mkDefault true;
     services.blixard.settings.host.bridge = lib.mkDefault bridge.name;
 
@@ -22,19 +22,19 @@ in
       enable = true;
       internalInterfaces = [ bridge.name ];
     };
-    # Whoever asks for an address.
+    # DHCP requests from guests.
     networking.firewall.interfaces = lib.mkIf bridge.nat { ${bridge.name}.allowedUDPPorts = [ 67 ]; };
 
-    # Who else configures interfaces leaves these alone.
+    # Keep NetworkManager away from these interfaces.
     networking.networkmanager.unmanaged = map (name: "interface-name:${name}") (
       [ bridge.name ] ++ bridge.uplinks
     );
 
     systemd.network = {
       enable = true;
-      # Nobody is online by the bridge: whoever waited for that would wait in vain at each boot. NetworkManager has a unit of its own to
-      # wait for.
-      wait-online.enable = lib.mkIf isAllThereIs (lib.mkDefault false);
+      # The bridge never brings the machine online, so this unit would time out at every boot. NetworkManager has its
+      # own wait-online unit.
+      wait-online.enable = lib.mkIf isOnlyInterface (lib.mkDefault false);
       netdevs."30-${bridge.name}".netdevConfig = {
         Name = bridge.name;
         Kind = "bridge";
@@ -47,12 +47,12 @@ in
           networkConfig = {
             DHCP = if bridge.addresses == [ ] && bridge.uplinks != [ ] then "yes" else "no";
             DHCPServer = bridge.nat;
-            # A bridge without a port that is up is no reason to wait at boot.
+            # Configure the bridge before any of its ports is up.
             ConfigureWithoutCarrier = true;
           };
-          # As many as there are from there on.
+          # The pool runs from this offset to the end of the network.
           dhcpServerConfig = lib.mkIf bridge.nat { PoolOffset = half; };
-          # With uplinks it has the machine's address, which mounts of the network wait for.
+          # With uplinks, the bridge has the machine's address, which network mounts wait for.
           linkConfig.RequiredForOnline = if bridge.uplinks == [ ] then "no" else "routable";
         };
       }

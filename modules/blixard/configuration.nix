@@ -6,7 +6,7 @@
   settings,
 }:
 let
-  # What is null is not written: the daemon knows its own defaults.
+  # Omit null values, so that the daemon applies its defaults.
   written =
     value:
     if lib.isAttrs value && !lib.isDerivation value then

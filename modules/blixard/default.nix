@@ -1,4 +1,4 @@
-# A node: the daemon, what fences it, and what the machine needs to run microVMs.
+# A Blixard node: the daemon, the fencing units, and the system settings that VMs need.
 {
   config,
   lib,
@@ -14,16 +14,16 @@ let
     inherit (cfg) package settings;
   };
 
-  # What was put elsewhere, where the unit may not write by itself.
-  elsewhere = lib.filter (folder: folder != null) [
+  # Configured directories outside the paths that the unit may write by default.
+  elsewhere = lib.filter (dir: dir != null) [
     cfg.settings.storage.data_dir
     cfg.settings.host.state_dir
     cfg.settings.nix.gc_roots
     (if cfg.settings.api.socket == null then null else dirOf cfg.settings.api.socket)
   ];
-  isBelow = top: folder: folder == top || lib.hasPrefix "${top}/" folder;
+  isBelow = top: dir: dir == top || lib.hasPrefix "${top}/" dir;
   directories = lib.unique (
-    lib.filter (folder: !isBelow "/nix" folder && !isBelow "/run/blixard" folder) elsewhere
+    lib.filter (dir: !isBelow "/nix" dir && !isBelow "/run/blixard" dir) elsewhere
   );
 
   images = lib.filter (path: !isBelow "/dev" path) (
@@ -55,13 +55,13 @@ in
     environment.systemPackages = [ cfg.package ] ++ lib.optional (is "host") pkgs.virtiofsd;
     environment.etc."blixard/blixardd.toml".source = configuration;
 
-    # Whoever is in it may use the daemon's socket.
+    # Members may use the daemon's socket.
     users.groups.blixard = { };
-    # What unmodified guests of microvm.nix run under. Others have accounts of their own.
+    # The account of unmodified microvm.nix guests. Other VMs get dedicated accounts.
     users.users.microvm = lib.mkIf (is "host") {
       isSystemUser = true;
       group = "kvm";
-      description = "runs microVMs";
+      description = "Runs microvm.nix guests";
     };
     boot.kernelModules = lib.mkIf (is "host") (
       [
@@ -73,7 +73,7 @@ in
     );
 
     systemd.tmpfiles.settings."10-blixard" = lib.genAttrs directories (_: {
-      # What is there already keeps its owner and its mode.
+      # An existing directory keeps its owner and mode.
       d = {
         mode = ":0711";
         user = ":root";
@@ -96,33 +96,33 @@ in
         "nix-daemon.socket"
         "network.target"
         "network-online.target"
-        # The accounts of vms are found by nscd, which an update may have stopped.
+        # nscd resolves the accounts of VMs, and an update may have stopped it.
         "nss-user-lookup.target"
       ];
-      # Guests do not notice a restart, but a host whose daemon is away for the whole of an activation is taken for lost.
+      # Restart instead of stop and start: a host whose daemon is down for a whole activation is declared lost.
       stopIfChanged = false;
       restartTriggers = [ configuration ];
-      # The inputs of flakes are fetched as nix-daemon fetches.
+      # Fetch flake inputs through the same proxy as nix-daemon.
       environment = config.networking.proxy.envVars;
       path = [
         config.nix.package
         pkgs.gitMinimal
         pkgs.iproute2
-        # File systems of new volumes.
+        # mkfs for new volumes.
         pkgs.e2fsprogs
         pkgs.xfsprogs
         pkgs.btrfs-progs
         pkgs.dosfstools
         config.systemd.package
       ];
-      # It is never given up: what it lacks at boot, an address above all, comes when it comes.
+      # Restart indefinitely: the listen address may appear at any time after boot.
       unitConfig.StartLimitIntervalSec = 0;
-      # Without the disk that its log is on it would take itself for a new machine.
+      # Without its data directory, the daemon would start as a new node.
       unitConfig.RequiresMountsFor = [
         "/var/lib/blixard"
       ]
       ++ directories;
-      # Guests would be served the empty directory below a mount that comes later. One that fails keeps nothing else from starting.
+      # Otherwise guests could be served the empty mount point. A failed mount does not block the daemon.
       unitConfig.WantsMountsFor = lib.attrNames cfg.settings.host.shared_directories ++ images;
       serviceConfig = import ./service.nix {
         inherit (cfg) package;
@@ -130,26 +130,26 @@ in
       };
     };
 
-    # Other nodes' binary caches, for whatever else asks Nix on this machine. Blixard itself needs neither: a
-    # closure is known by its contents.
+    # Other nodes' binary caches, for other users of Nix on this machine. Blixard does not need them, because it
+    # verifies closures by content.
     nix.settings = lib.mkIf (cfg.caches != [ ]) {
       extra-substituters = map (cache: cache.url) cfg.caches;
       extra-trusted-public-keys = map (cache: cache.key) cfg.caches;
-      # Nodes are down at times. Without these every build on the others would wait for one, and then fail.
+      # Without these settings, every build would wait for a node that is down, and then fail.
       fallback = lib.mkDefault true;
       connect-timeout = lib.mkDefault 5;
     };
-    # A user for each derivation that may be built at once.
+    # One build user per concurrent build.
     nix.nrBuildUsers = lib.mkIf (is "builder" && cfg.settings.builder.max_jobs != null) (
       lib.mkOverride 900 (lib.max 32 cfg.settings.builder.max_jobs)
     );
 
-    # Who builds and evaluates goes last.
+    # Evaluation and builds get a lower priority than VMs.
     systemd.slices.blixardbuild.sliceConfig = {
       CPUWeight = lib.mkDefault 50;
       IOWeight = lib.mkDefault 50;
     };
-    systemd.slices.blixard.description = "MicroVMs; what a fence kills";
-    systemd.slices.blixardkeep.description = "MicroVMs that go on when their host is cut off";
+    systemd.slices.blixard.description = "Blixard VMs that are fenced when the lease expires";
+    systemd.slices.blixardkeep.description = "Blixard VMs that keep running during a partition";
   };
 }

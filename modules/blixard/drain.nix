@@ -1,4 +1,5 @@
-# What asks microVMs to shut down before their host does: stopped before any of them, the lease, the daemon and the network.
+# Shuts guests down when their host shuts down. systemd stops this unit before the VMs, the lease watchdog, the daemon
+# and the network.
 { config, lib, ... }:
 let
   cfg = config.services.blixard;
@@ -9,7 +10,7 @@ in
 {
   config = lib.mkIf (cfg.enable && lib.elem "host" cfg.roles) {
     systemd.services.blixard-drain = {
-      description = "Blixard: guests shut down before their host does";
+      description = "Blixard guest shutdown";
       wantedBy = [ "multi-user.target" ];
       wants = [ "network-online.target" ];
       after = [
@@ -28,13 +29,13 @@ in
         RemainAfterExit = true;
         ExecStart = "${drain} --up";
         ExecStop = drain;
-        # Guests that were given more time have it: `drain` asks for that.
+        # `drain` extends this timeout for guests with a longer stop timeout.
         TimeoutStopSec = 150;
         NotifyAccess = "exec";
         RuntimeDirectory = "blixard-drain";
-        # The daemon, which goes on for a while, finds there that guests are not to be started again.
+        # The daemon outlives this unit, and reads there that it must not restart guests.
         RuntimeDirectoryPreserve = true;
-        # What asks a guest speaks to a hypervisor that the guest may have taken over.
+        # The shutdown command talks to a hypervisor that its guest may have compromised.
         CapabilityBoundingSet = [
           "CAP_SETUID"
           "CAP_SETGID"

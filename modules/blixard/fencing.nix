@@ -1,13 +1,13 @@
-# What stops a host's microVMs when it is cut off from its cluster. A host by itself has it, too, without a deadline: guests that
-# were started without it could not be fenced when the machine gets others beside it, before each is restarted (ADR 0037).
+# Units that kill a host's VMs when it is cut off from its cluster. A single host has them too, without a deadline.
+# Otherwise its guests would need a restart before they could be fenced in a larger cluster (docs/design/fencing.md).
 { config, lib, ... }:
 let
   cfg = config.services.blixard;
   lease = "${cfg.package}/bin/blixard-lease";
 
-  # Leases count on clocks that are off by less than 1 %, on hosts and on servers; a host does not renew its lease by another one.
-  # timesyncd corrects less than 0.4 s by slewing, in each second by an eighth of what is left while it asks every 32 s: by up to
-  # 5 %, for longer than a lease. Where it asks every 256 s it is a 64th: 0.63 %, and 0.05 % for the drift.
+  # Leases require clock rate errors below 1 %, on hosts and on servers; a host with a worse clock does not renew its
+  # lease. timesyncd slews offsets below 0.4 s. At a poll interval of 32 s it corrects an eighth of the remaining offset
+  # per second, which is up to 5 % for longer than a lease. At 256 s it corrects a 64th: 0.63 %, plus 0.05 % for drift.
   timesyncd = ''
     [Time]
     PollIntervalMinSec=256
@@ -21,24 +21,24 @@ in
         systemd.services.systemd-timesyncd.restartTriggers = [ timesyncd ];
       })
       {
-        # In parts per million; chrony's own limit is 8.3 %. The other time services of NixOS slew by far less.
+        # In parts per million; chrony's default is 8.3 %. The other time services of NixOS slew far less.
         services.chrony.extraConfig = lib.mkIf config.services.chrony.enable ''
           maxslewrate 5000
         '';
       }
       (lib.mkIf (lib.elem "host" cfg.roles) {
-        # Below the lease, PID 1 and the kernel: a machine that hangs is reset, where others go on for it.
+        # The hardware watchdog resets a machine whose kernel or PID 1 hangs while other hosts take over its VMs.
         systemd.settings = lib.mkIf (cfg.settings.cluster.listen != null) {
           # Weaker than `mkDefault`, with which server profiles such as srvos set their own value.
           Manager.RuntimeWatchdogSec = lib.mkOverride 1100 "30s";
         };
 
-        # Neither is closed in as the daemon is. Both kill a cgroup that is not theirs, and the lease is real-time and locks its
-        # memory. Whatever systemd sets up before a start, a namespace above all, can fail, and that just when a machine is in trouble.
+        # These units are not sandboxed. Both kill another cgroup, and the lease watchdog needs real-time scheduling and
+        # locked memory. Setting up a sandbox can also fail, most likely when the machine is already in trouble.
         systemd.services = {
-          # The holder of deadlines. The daemon starts it with the first grant, not the boot; an upgrade must not restart it.
+          # The lease watchdog. The daemon starts it with the first grant, not at boot. An upgrade must not restart it.
           blixard-lease = {
-            description = "Blixard's lease: kills every vm that may stop when it is over";
+            description = "Blixard lease watchdog";
             after = [ "blixardd.service" ];
             restartIfChanged = false;
             stopIfChanged = false;
@@ -66,9 +66,9 @@ in
               OOMScoreAdjust = -1000;
             };
           };
-          # A unit of its own: what a stop of the lease runs dies with it.
+          # A separate unit, because the watchdog's own ExecStopPost can be killed together with it.
           blixard-fence = {
-            description = "Blixard's fence: kills every vm that may stop";
+            description = "Blixard fence: kill all fenced VMs";
             restartIfChanged = false;
             unitConfig = {
               DefaultDependencies = false;

@@ -1,4 +1,4 @@
-# `services.blixard`: what a node is told. Every key of blixardd.toml can be set; these are the ones with a type.
+# The options `services.blixard`. Every key of blixardd.toml can be set; the ones declared here have a type.
 {
   config,
   lib,
@@ -20,7 +20,7 @@ let
     "default"
     "relaxed"
   ];
-  # Those that a spec can name.
+  # The hypervisors that a spec can name.
   hypervisor = types.enum (lib.importJSON ../../docs/reference/spec-v1.schema.json)."$defs".Hypervisor.enum;
 
   # As in /sys/bus/pci/devices.
@@ -37,7 +37,7 @@ let
         inherit options;
       };
     };
-  # A key that is written only if it is set.
+  # An optional key, which is omitted from the file if null.
   key =
     type: description:
     mkOption {
@@ -48,13 +48,13 @@ let
 in
 {
   options.services.blixard = {
-    enable = lib.mkEnableOption "Blixard, which deploys microVMs that are outputs of a flake";
+    enable = lib.mkEnableOption "Blixard, which deploys VMs from a Nix flake";
 
     package = mkOption {
       type = types.package;
       default = pkgs.blixard;
       defaultText = lib.literalMD "`pkgs.blixard` if an overlay defines it, otherwise the flake's own package";
-      description = "The programs.";
+      description = "The Blixard package.";
     };
 
     roles = mkOption {
@@ -65,9 +65,9 @@ in
         "builder"
       ];
       description = ''
-        What the machine is for: `server` holds the log and serves the API, `host` runs microVMs, `builder` evaluates flakes and
-        builds, and is a server too. A server that is nothing else can be a very small machine. A machine with `host` alone holds no log:
-        three or five servers serve some hundred of them.
+        Roles of this node. A `server` stores the Raft log and serves the API, and can be a very small machine. A `host`
+        runs VMs. A `builder` evaluates and builds flakes, and must also be a server. Three or five servers can serve a
+        few hundred hosts.
       '';
     };
 
@@ -76,9 +76,9 @@ in
       default = null;
       example = "/run/secrets/blixard-token";
       description = ''
-        A file with the token of the cluster that the machine joins, as `blixard cluster token create` prints it there; not read any more once
-        it has joined. Without one it is a cluster of its own. A path as text: a path of Nix would be copied to the store, where everybody can
-        read it.
+        File with a join token from `blixard cluster token create`. It is not read after the node has joined. Without
+        it, the node starts its own cluster. Give the path as a string: a Nix path would be copied to the world-readable
+        store.
       '';
     };
 
@@ -87,8 +87,8 @@ in
       default = null;
       example = "relaxed";
       description = ''
-        Times that go together: how long a host that is cut off may run its microVMs, when they are started elsewhere, and how soon servers
-        elect another leader. Give every server the same.
+        Preset of lease timings. It sets how long a partitioned host may run its VMs, when they are started elsewhere,
+        and the election timeout. Use the same profile on every server.
       '';
     };
 
@@ -106,12 +106,12 @@ in
         freeformType = toml.type;
         options = {
           node = table {
-            name = key types.str "Its name in the cluster: lower-case letters, digits and `-`. The host name if null.";
+            name = key types.str "Node name: lower-case letters, digits and `-`. Defaults to the host name.";
             roles = mkOption {
               type = types.listOf role;
               default = cfg.roles;
               defaultText = lib.literalExpression "config.services.blixard.roles";
-              description = "What it is for.";
+              description = "Roles of this node. Set `services.blixard.roles` instead.";
             };
             labels = mkOption {
               type = types.attrsOf types.str;
@@ -119,89 +119,89 @@ in
               example = {
                 zone = "a";
               };
-              description = "What constraints and preferences of microVMs can speak of. Names that begin with `blixard/` are Blixard's own.";
+              description = "Labels that the constraints and preferences of VMs can match. The prefix `blixard/` is reserved.";
             };
           };
           storage = table {
-            data_dir = key types.str "Where the daemon keeps its log and its state, absolute.";
+            data_dir = key types.str "Absolute path of the directory for the Raft log and the node's identity.";
           };
           api = table {
-            socket = key types.str "The Unix socket for local callers, absolute.";
-            group = key types.str "The group whose members may use it, beside root.";
+            socket = key types.str "Absolute path of the Unix socket for local clients.";
+            group = key types.str "Group whose members may use the socket, in addition to root.";
           };
           fencing = table {
             profile = mkOption {
               type = types.nullOr profile;
               default = cfg.fencing.profile;
               defaultText = lib.literalExpression "config.services.blixard.fencing.profile";
-              description = "The times that count where the other keys say nothing.";
+              description = "Preset that supplies the lease timings that are not set individually.";
             };
-            heartbeat_ms = key types.ints.positive "The pause between two heartbeats of a host.";
-            lease_ms = key types.ints.positive "How long a host may run its microVMs after its last heartbeat that was answered.";
-            grace_ms = key types.ints.positive "How long the kernel may take to end everything then.";
-            silence_ms = key types.ints.positive "How long a host is silent before its microVMs are started elsewhere.";
-            tick_ms = key types.ints.positive "How often the leader looks.";
+            heartbeat_ms = key types.ints.positive "Interval between a host's heartbeats, in milliseconds.";
+            lease_ms = key types.ints.positive "How long a host may run its VMs after its last acknowledged heartbeat, in milliseconds.";
+            grace_ms = key types.ints.positive "Time allowed for the kernel to kill all VMs after the lease expires, in milliseconds.";
+            silence_ms = key types.ints.positive "Heartbeat timeout after which a host is declared lost and its VMs start elsewhere, in milliseconds.";
+            tick_ms = key types.ints.positive "Interval at which the leader checks for heartbeat timeouts, in milliseconds.";
           };
           cluster = table {
-            listen = key types.str "Where other nodes reach this one, `[::]:7440`. Without it nothing listens on the network.";
-            advertise = key types.str "What it tells them, if that is another address.";
+            listen = key types.str "Address to listen on for other nodes, such as `[::]:7440`. If null, the node accepts no cluster connections.";
+            advertise = key types.str "Address that other nodes connect to, if it differs from `listen`.";
             peers = mkOption {
               type = types.attrsOf types.str;
               default = { };
               example = {
                 beta = "10.0.0.12:7440";
               };
-              description = "Where this node reaches others, by their names, whatever the cluster says: for when most servers have moved at once.";
+              description = "Addresses of other nodes by name, overriding the ones that the cluster has recorded. Use it when most servers have changed their addresses at once.";
             };
             join_file = mkOption {
               type = types.nullOr types.str;
               default = cfg.join.tokenFile;
               defaultText = lib.literalExpression "config.services.blixard.join.tokenFile";
-              description = "The file that the token is read from.";
+              description = "File to read the join token from.";
             };
           };
           transfer = table {
-            fetch_bytes_per_s = key types.ints.positive "Bytes a second that are fetched from all nodes together; as fast as it goes if null.";
-            send_bytes_per_s = key types.ints.positive "Bytes a second that are sent to all nodes together; as fast as it goes if null.";
-            peers_max = key (types.ints.between 1 16) "Nodes that one closure is fetched from at once.";
-            memory_max_mib = key (types.ints.between 2 4096) "The memory for what is on its way from all of them: at least 2 for each.";
-            uploads_max = key (types.ints.between 1 256) "Streams that other nodes are sent at once; more wait.";
-            uploads_per_node_max = key (types.ints.between 1 256) "Of them, streams to one node.";
+            fetch_bytes_per_s = key types.ints.positive "Limit on closure downloads from all nodes together, in bytes per second. Unlimited if null.";
+            send_bytes_per_s = key types.ints.positive "Limit on closure uploads to all nodes together, in bytes per second. Unlimited if null.";
+            peers_max = key (types.ints.between 1 16) "Maximum number of nodes that one closure is fetched from in parallel.";
+            memory_max_mib = key (types.ints.between 2 4096) "Memory for closure data in flight, in MiB. Each peer needs at least 2.";
+            uploads_max = key (types.ints.between 1 256) "Maximum number of concurrent uploads to other nodes. Further ones wait.";
+            uploads_per_node_max = key (types.ints.between 1 256) "Maximum number of concurrent uploads to one node.";
           };
           cache = table {
-            listen = key types.str "Where stock Nix finds this node's binary cache, `[::]:5000`.";
-            key_name = key types.str "The name that its signatures are under.";
-            token_file = key types.str "A file with a token that callers need, as text.";
+            listen = key types.str "Address of this node's Nix binary cache, such as `[::]:5000`. Disabled if null.";
+            key_name = key types.str "Name of the key that the cache signs with.";
+            token_file = key types.str "File with a token that clients of the cache must present. Give the path as a string.";
           };
           host = table {
-            state_dir = key types.str "Where what outlives a start of a microVM is kept, absolute.";
-            runtime_dir = key types.str "Where sockets of microVMs are, below /run.";
-            cpu_overcommit = key types.ints.positive "Virtual processors of microVMs per processor, at most.";
-            disk_mib = key types.ints.unsigned "The space for volumes; if null, what the file system of `state_dir` has, but for a twentieth of it, 2 GiB at least.";
-            tenants = key (types.listOf types.str) "Whose microVMs it takes; everybody's if null or empty.";
-            hypervisors = key (types.listOf hypervisor) "The hypervisors that may run there; any if null or empty. Blixard cannot run guests under `crosvm` yet.";
+            state_dir = key types.str "Absolute path of the directory for volumes and other persistent files of VMs.";
+            runtime_dir = key types.str "Directory for the sockets of VMs, under /run.";
+            cpu_overcommit = key types.ints.positive "Maximum number of vCPUs per CPU.";
+            disk_mib = key types.ints.unsigned "Disk space for volumes, in MiB. If null, the size of the file system of `state_dir`, less a reserve of 5 % or at least 2 GiB.";
+            tenants = key (types.listOf types.str) "Tenants whose VMs this host accepts. All tenants if null or empty.";
+            hypervisors = key (types.listOf hypervisor) "Hypervisors that this host accepts. All if null or empty. Blixard cannot run guests under `crosvm` yet.";
             shared_volumes = mkOption {
               default = { };
               example = {
                 media.path = "/dev/disk/by-id/media";
               };
               description = ''
-                Volumes of the kind `shared` that this host has, by their names: what other hosts see, too. They are neither made nor
-                removed.
+                Volumes of the kind `shared` that this host can access, by name. Other hosts see the same storage.
+                Blixard neither creates nor deletes them.
               '';
               type = types.attrsOf (
                 types.submodule {
                   options = {
                     path = mkOption {
                       type = types.strMatching "/.*";
-                      description = "The file or block device, absolute. If the file is made or replaced later, restart blixardd.";
+                      description = "Absolute path of the file or block device. If the file is created or replaced later, restart blixardd.";
                     };
                     fenced = mkOption {
                       type = types.bool;
                       default = false;
                       description = ''
-                        Whether its storage takes no writes of a host that is lost. If not, a microVM whose host is lost waits for that
-                        host, or for `blixard volume forget`.
+                        Whether the storage rejects writes from a lost host. If false, a VM whose host is lost waits
+                        until that host returns, or until `blixard volume forget`.
                       '';
                     };
                   };
@@ -214,40 +214,41 @@ in
                 "/srv/media".writable = true;
               };
               description = ''
-                Directories that microVMs may share, by the path that a share has as its `source`: these, and no others below them.
-                Every microVM that runs here may. /nix/store needs no word.
+                Directories that VMs may share. A share's `source` must match one exactly; subdirectories are not
+                included. Every VM on this host may use them. /nix/store is always allowed.
               '';
               type = types.attrsOf (
                 types.submodule {
                   options.writable = mkOption {
                     type = types.bool;
                     default = false;
-                    description = "Whether they may write there.";
+                    description = "Whether VMs may write to the directory.";
                   };
                 }
               );
             };
-            devices = key (types.listOf pciAddress) "PCI devices that microVMs may have, by their addresses, `[ \"0000:01:00.0\" ]`. The machine itself cannot use one any more once a microVM has started with it, until it is restarted.";
+            devices = key (types.listOf pciAddress) "Addresses of the PCI devices that VMs may use, such as `[ \"0000:01:00.0\" ]`. After a VM has used a device, the host cannot use it until the next boot.";
             virtiofsd_command = mkOption {
               type = types.str;
-              # As that of `blixard-lease`: the old package may be collected while it is in use.
+              # Not a store path, for the same reason as `lease_command`.
               default = "/run/current-system/sw/bin/virtiofsd";
-              description = "The program that serves directories by virtiofs, absolute.";
+              description = "Absolute path of virtiofsd.";
             };
             lease_command = mkOption {
               type = types.str;
-              # Units that run since before an upgrade start it again, when the old package may be collected.
+              # Not a store path: units from before an upgrade run it again after the old package may have been
+              # garbage-collected.
               default = "/run/current-system/sw/bin/blixard-lease";
-              description = "The program `blixard-lease`, absolute.";
+              description = "Absolute path of `blixard-lease`.";
             };
-            accounts = key (types.listOf (types.attrsOf types.str)) "The accounts of the host that microVMs may name, as `{ user = \"microvm\"; group = \"kvm\"; }`; that one if null. A microVM that names none has one of its own.";
-            credentials_dir = key types.str "Where secrets of microVMs are, absolute: what `blixard.vm.credentials` calls `web/key` is `TENANT/web/key` below it.";
-            bridge = key types.str "The bridge that taps are put on whose interface names none.";
+            accounts = key (types.listOf (types.attrsOf types.str)) "Host accounts that VMs may run under. Defaults to `[ { user = \"microvm\"; group = \"kvm\"; } ]`. A VM that names no account gets a dedicated one.";
+            credentials_dir = key types.str "Absolute path of the directory with the secrets of VMs. The secret `web/key` in `blixard.vm.credentials` is the file `TENANT/web/key` in it.";
+            bridge = key types.str "Bridge for the tap interfaces that do not name one.";
             ip_command = mkOption {
               type = types.str;
               default = "${pkgs.iproute2}/bin/ip";
               defaultText = lib.literalExpression ''"''${pkgs.iproute2}/bin/ip"'';
-              description = "The program that makes taps.";
+              description = "Path of `ip`, which creates tap interfaces.";
             };
           };
           nix = table {
@@ -255,38 +256,38 @@ in
               type = types.str;
               default = "${config.nix.package}/bin/nix";
               defaultText = lib.literalExpression ''"''${config.nix.package}/bin/nix"'';
-              description = "The program `nix`.";
+              description = "Path of `nix`.";
             };
-            gc_roots = key types.str "The folder of Blixard's garbage collector roots, absolute.";
+            gc_roots = key types.str "Absolute path of the directory for Blixard's garbage collector roots.";
             store_command = mkOption {
               type = types.str;
               default = "${config.nix.package}/bin/nix-store";
               defaultText = lib.literalExpression ''"''${config.nix.package}/bin/nix-store"'';
-              description = "The program `nix-store`.";
+              description = "Path of `nix-store`.";
             };
           };
           sources = table {
-            upload_max_mib = key types.ints.positive "The largest tree that a caller may upload.";
-            fetch_time_limit_s = key types.ints.positive "How long fetching the inputs of one flake may take.";
-            nix_conf_file = key types.str "A file with settings of Nix for that, absolute, as text: `access-tokens` for private inputs. Only root has to be able to read it.";
+            upload_max_mib = key types.ints.positive "Maximum size of an uploaded source tree, in MiB.";
+            fetch_time_limit_s = key types.ints.positive "Timeout for fetching the inputs of one flake, in seconds.";
+            nix_conf_file = key types.str "Absolute path of a nix.conf for fetching inputs, for example with `access-tokens`. Give it as a string. Only root needs to read the file.";
           };
           evaluation = table {
-            time_limit_s = key types.ints.positive "How long one evaluation may take.";
-            output_max_mib = key types.ints.positive "What one evaluation may print.";
-            user = key types.str "The system user that evaluates. A new one for each evaluation if null.";
-            memory_max_mib = key types.ints.positive "The memory of one evaluation.";
+            time_limit_s = key types.ints.positive "Timeout for one evaluation, in seconds.";
+            output_max_mib = key types.ints.positive "Maximum output of one evaluation, in MiB.";
+            user = key types.str "System user that evaluates flakes. If null, each evaluation gets a dynamic user.";
+            memory_max_mib = key types.ints.positive "Memory limit of one evaluation, in MiB.";
             allow_network = key types.bool "Whether evaluation may use the network, for `builtins.fetchGit` and the like. False if null.";
             allow_import_from_derivation = key types.bool "Whether a flake may build derivations while it is evaluated (import from derivation). True if null.";
           };
           builder = table {
-            timeout_s = key types.ints.unsigned "How long one derivation may be built; 0 is for ever.";
-            max_silent_s = key types.ints.unsigned "How long it may print nothing; 0 is for ever.";
-            log_max_mib = key types.ints.positive "What the builders of one deployment may print together.";
-            max_jobs = key types.ints.positive "Derivations that are built at once.";
-            cores = key types.ints.positive "Cores that each may use.";
+            timeout_s = key types.ints.unsigned "Timeout for building one derivation, in seconds. 0 disables it.";
+            max_silent_s = key types.ints.unsigned "Timeout for a build that prints nothing, in seconds. 0 disables it.";
+            log_max_mib = key types.ints.positive "Maximum size of all build logs of one deployment, in MiB.";
+            max_jobs = key types.ints.positive "Maximum number of concurrent builds.";
+            cores = key types.ints.positive "Number of cores that each build may use.";
           };
           log = table {
-            filter = key types.str "Levels by module, as in `info,blixard_host=debug`.";
+            filter = key types.str "Log levels by module, such as `info,blixard_host=debug`.";
           };
         };
       };
@@ -301,20 +302,20 @@ in
         }
       ];
       description = ''
-        Binary caches of other nodes (`settings.cache.listen` there) that Nix on this machine may take paths from. Blixard itself does not
-        need them: it fetches from its nodes what it deploys, and knows it by its contents. What a node that is down does not give, Nix then builds or
-        takes from elsewhere: `nix.settings.fallback` is on, unless you say otherwise.
+        Binary caches of other nodes (their `settings.cache.listen`) for Nix on this machine to use. Blixard itself does
+        not need them. This option enables `nix.settings.fallback` by default, so that builds succeed while a node is
+        down.
       '';
       type = types.listOf (
         types.submodule {
           options = {
             url = mkOption {
               type = types.str;
-              description = "Where the node's cache listens.";
+              description = "URL of the node's cache.";
             };
             key = mkOption {
               type = types.strMatching "[^: ]+:[A-Za-z0-9+/]+=*";
-              description = "The public key that it signs under, as the file `cache-key.pub` in that node's data directory has it.";
+              description = "Public key of the cache, from the file `cache-key.pub` in that node's data directory.";
             };
           };
         }
@@ -324,36 +325,36 @@ in
     openFirewall = mkOption {
       type = types.bool;
       default = false;
-      description = "Whether the ports of `settings.cluster.listen` and `settings.cache.listen` are opened.";
+      description = "Whether to open the ports of `settings.cluster.listen` and `settings.cache.listen` in the firewall.";
     };
 
     bridge = {
-      enable = lib.mkEnableOption "a bridge for the taps of microVMs, made by systemd-networkd";
+      enable = lib.mkEnableOption "a systemd-networkd bridge for the tap interfaces of VMs";
       name = mkOption {
         type = types.strMatching "[a-zA-Z0-9][a-zA-Z0-9._-]{0,14}";
         default = "br-blixard";
-        description = "Its name, at most 15 characters.";
+        description = "Name of the bridge, at most 15 characters.";
       };
       addresses = mkOption {
         type = types.listOf (types.strMatching "[0-9a-fA-F.:]+/[0-9]+");
         default = [ ];
         example = [ "10.0.0.1/24" ];
-        description = "The host's own addresses on it. By DHCP if there are none and it has uplinks.";
+        description = "The host's addresses on the bridge. If empty, a bridge with uplinks uses DHCP.";
       };
       gateway = mkOption {
         type = types.nullOr types.str;
         default = null;
         example = "192.168.1.1";
-        description = "The host's way out, where it has `addresses` on a bridge with `uplinks`.";
+        description = "The host's default gateway, for a bridge with `addresses` and `uplinks`.";
       };
       nat = mkOption {
         type = types.bool;
         default = bridge.uplinks == [ ] && lib.any (lib.hasInfix ".") bridge.addresses;
-        defaultText = lib.literalMD "true where `addresses` has one of IPv4 and there are no `uplinks`";
+        defaultText = lib.literalMD "true if `addresses` has an IPv4 address and there are no `uplinks`";
         description = ''
-          Whether microVMs get addresses by DHCP, with the host as their way out, which puts its own address on what they send. The upper half of the
-          first IPv4 network of `addresses` is given out; the lower half is for fixed ones. Nothing is filtered: microVMs reach every network that
-          the host reaches, including its LAN and its VPNs.
+          Whether to run a DHCP server on the bridge and masquerade the traffic of VMs. DHCP uses the upper half of the
+          first IPv4 network in `addresses`; the lower half is for static addresses. Nothing is filtered: VMs reach
+          every network that the host reaches, including its LAN and its VPNs.
         '';
       };
       uplinks = mkOption {
@@ -361,9 +362,9 @@ in
         default = [ ];
         example = [ "eno1" ];
         description = ''
-          Interfaces of the host that are put on it, so that microVMs are on the network of the host. Its address is the bridge's from then on: by
-          DHCP it gets **another one**, and a session over SSH hangs when the machine is switched. Keep the address with `addresses` and `gateway`,
-          or find the new one on the machine's console.
+          Host interfaces to add to the bridge, which puts VMs on the host's network. The host's address moves to the
+          bridge. With DHCP, the host gets **a different address**, and an SSH session hangs during the switch. Keep the
+          address with `addresses` and `gateway`, or switch at the console.
         '';
       };
     };

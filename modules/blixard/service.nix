@@ -1,49 +1,49 @@
-# The daemon's unit, and why each thing that `systemd-analyze security` would rather see closed is open.
+# The [Service] section of blixardd.service, with the reason for each permission that `systemd-analyze security` flags.
 {
   package,
-  # Folders that the daemon was told to write to, besides its own.
+  # Configured directories that the daemon writes, in addition to its own.
   directories,
-  # Shared volumes that are files: the daemon gives each to the account of the microVM that starts with it.
+  # Shared volumes that are files. The daemon makes each VM's account their owner.
   images,
-  # Where PCI devices are taken from their drivers, if microVMs may have any. Nothing else of /sys is written to.
+  # The sysfs paths for unbinding PCI devices, if VMs may use any. The rest of /sys stays read-only.
   drivers,
 }:
 {
   Type = "notify";
   ExecStart = "${package}/bin/blixardd --config /etc/blixard/blixardd.toml";
   Restart = "on-failure";
-  # At boot its address may not be there yet; within a second it usually is.
+  # At boot, the listen address may take about a second to appear.
   RestartSec = "1s";
-  # A configuration that is wrong does not mend itself.
+  # Restarting does not fix an invalid configuration.
   RestartPreventExitStatus = 78;
   StateDirectory = "blixard";
-  # Accounts of microVMs pass through it to their own directories, and list nothing.
+  # VM accounts can reach their own directories, but cannot list this one.
   StateDirectoryMode = "0711";
   RuntimeDirectory = [
     "blixard"
     "blixard-epochs"
-    # accounts of microVMs
+    # user records of VM accounts
     "userdb"
   ];
-  # The next daemon, and what this one has left to start, find there which epochs are over.
+  # The epoch tombstones must outlive the daemon: its successor and its queued starts read them.
   RuntimeDirectoryPreserve = true;
   UMask = "0077";
   LimitNOFILE = 65536;
 
-  # Root, because the store is written, units are started, and directories given away. Of root's rights:
+  # The daemon runs as root to write the store, start units and change owners. It keeps these capabilities:
   CapabilityBoundingSet = [
-    # directories and roots of others, and sockets of a group
+    # other accounts' directories, GC roots, and the socket's group
     "CAP_CHOWN"
     "CAP_DAC_OVERRIDE"
     "CAP_DAC_READ_SEARCH"
     "CAP_FOWNER"
     # taps
     "CAP_NET_ADMIN"
-    # the unit's own processes, and the wait for those of a guest
+    # signalling its own processes, and probing those of a guest
     "CAP_KILL"
-    # a store that is mounted read-only, as on NixOS, is mounted anew for whoever imports a closure
+    # the importer remounts the store, which is read-only on NixOS
     "CAP_SYS_ADMIN"
-    # Nix takes the identity of whoever connects
+    # Nix switches to the identity of its client
     "CAP_SETGID"
     "CAP_SETUID"
   ];
@@ -51,11 +51,11 @@
 
   ProtectSystem = "strict";
   ReadWritePaths = [
-    # roots, and closures from other nodes
+    # GC roots, and closures from other nodes
     "/nix"
   ]
   ++ directories
-  # One that is not there yet keeps nothing else from starting.
+  # A missing path does not block the start.
   ++ map (path: "-${path}") (images ++ drivers);
   ProtectHome = true;
   PrivateTmp = true;
@@ -66,16 +66,14 @@
   ProtectKernelModules = true;
   ProtectKernelTunables = true;
 
-  # What is not here is open:
-  # - ProtectProc: the groups of whoever calls at the socket are read in /proc, whoever that is.
-  # - ProcSubset: so are the machine's memory, its name and the id of its boot.
-  # - PrivateUsers: directories are given to accounts of microVMs, which a namespace of users would not have; and rights within
-  #   one make no taps and no mounts.
-  # - IPAddressDeny, PrivateNetwork: nodes, callers and guests that are asked how they are have whatever addresses they have, and
-  #   the cluster gets new ones while the daemon runs.
-  # - RootDirectory: the store, the bus and the programs are those of the machine.
+  # Settings that cannot be used:
+  # - ProtectProc: the daemon reads the groups of any socket client from /proc.
+  # - ProcSubset: it also reads the machine's memory, host name and boot ID there.
+  # - PrivateUsers: a user namespace would lack the accounts of VMs, and could create no taps or mounts.
+  # - IPAddressDeny, PrivateNetwork: nodes, clients and health checks use arbitrary addresses, which change at run time.
+  # - RootDirectory: the daemon uses the machine's store, bus and programs.
 
-  # Whether KVM can be used is found out by opening it; taps are made through the other.
+  # The daemon opens /dev/kvm to detect KVM, and /dev/net/tun to create taps.
   DevicePolicy = "closed";
   DeviceAllow = [
     "/dev/kvm rw"
@@ -86,7 +84,7 @@
   MemoryDenyWriteExecute = true;
   RestrictRealtime = true;
   RestrictSUIDSGID = true;
-  # Whoever imports a closure mounts the store for itself alone, as above, and has no network.
+  # The importer uses its own mount namespace, and an empty network namespace.
   RestrictNamespaces = "mnt net";
   RestrictAddressFamilies = [
     "AF_UNIX"

@@ -1,4 +1,4 @@
-# Combinations that cannot work, each told by the option and with what to do.
+# Unsupported combinations of options. Each message names the option and the fix.
 { config, lib, ... }:
 let
   cfg = config.blixard.vm;
@@ -10,7 +10,7 @@ let
     && !lib.hasSuffix ".cred" path;
   count = list: lib.length (lib.unique list) == lib.length list;
 
-  # A host provides what the spec names, and the spec is made of `blixard.vm` alone.
+  # Hosts provide only the resources in the spec, and the spec comes only from `blixard.vm`.
   declared =
     option: key: needsHost:
     let
@@ -28,10 +28,10 @@ in
     (declared "volumes" "image" (_: true))
     (declared "shares" "tag" (share: share.proto != "9p" || share.source != builtins.storeDir))
     (check (cfg.kind == "task" -> cfg.health.checks == [ ])
-      "blixard.vm.health.checks: a task ends when it is done, so nothing can be asked of it; remove the checks, or `blixard.vm.task`."
+      "blixard.vm.health.checks: a task cannot have health checks; remove the checks, or `blixard.vm.task`."
     )
     (check (lib.all ({ kind, ... }: kind != "macvtap") cfg.interfaces)
-      "blixard.vm.interfaces: macvtap is not there yet; use `kind = \"tap\"` and a bridge (`services.blixard.bridge` on the host)."
+      "blixard.vm.interfaces: macvtap is not supported yet; use `kind = \"tap\"` and a bridge (`services.blixard.bridge` on the host)."
     )
     (check (count (map ({ id, ... }: id) cfg.interfaces))
       "blixard.vm.interfaces: two interfaces have the same `id`; it names the interface on the host, so each needs its own."
@@ -45,7 +45,7 @@ in
         || cfg.placement.onPartition == "stop"
         || lib.all ({ kind, ... }: kind != "shared") cfg.volumes
       )
-      "blixard.vm.placement.onPartition: a vm that is kept running where nobody sees it must not write to a shared volume; use \"stop\"."
+      "blixard.vm.placement.onPartition: a VM that keeps running during a partition must not write to a shared volume; use \"stop\"."
     )
     (check (cfg.hypervisor != "qemu" || cfg.resources.memoryMib != 2048)
       "blixard.vm.memory: QEMU hangs with exactly 2048 MiB (microvm-nix/microvm.nix issue 171); use 2047 or 2049."
@@ -58,17 +58,17 @@ in
           "cloud-hypervisor"
         ]
       )
-      "blixard.vm.devices: ${cfg.hypervisor} cannot hand devices of the host to its guest; set blixard.vm.hypervisor = \"qemu\"."
+      "blixard.vm.devices: ${cfg.hypervisor} does not support PCI passthrough; set blixard.vm.hypervisor = \"qemu\"."
     )
     (check (lib.all ({ path, ... }: lib.elem path cfg.devices) config.microvm.devices)
-      "microvm.devices: a host hands over what blixard.vm.devices names, which are PCI devices; a USB device comes with its controller."
+      "microvm.devices: only the PCI devices in blixard.vm.devices are passed through; for a USB device, pass through its controller."
     )
     (check (cfg.credentials == { } || cfg.hypervisor == "qemu")
-      "blixard.vm.credentials: ${cfg.hypervisor} cannot hand secrets to its guest; set blixard.vm.hypervisor = \"qemu\", or have the guest fetch them."
+      "blixard.vm.credentials: ${cfg.hypervisor} cannot pass secrets to its guest; set blixard.vm.hypervisor = \"qemu\", or have the guest fetch them."
     )
-    (check (lib.all isBelow (lib.attrValues cfg.credentials)) "blixard.vm.credentials: a secret is a file below the host's directory of the tenant's credentials, as in \"web/key\"; no absolute path, no `..`, and no `.cred` at its end.")
+    (check (lib.all isBelow (lib.attrValues cfg.credentials)) "blixard.vm.credentials: a secret is a path relative to the tenant's credentials directory on the host, such as \"web/key\"; it must not be absolute, contain `..` or end in `.cred`.")
     (check (lib.all (name: lib.stringLength name <= 28) names)
-      "blixard.vm.credentials: QEMU takes names of at most 28 letters; shorten ${
+      "blixard.vm.credentials: QEMU accepts names of at most 28 characters; shorten ${
         toString (lib.filter (name: lib.stringLength name > 28) names)
       }."
     )

@@ -1,4 +1,4 @@
-# A microVM for Blixard: what `blixard.vm` says becomes microvm.nix's options, and a spec beside the runner.
+# The guest module: turns `blixard.vm` into microvm.nix's options, and adds the spec to the runner.
 {
   config,
   lib,
@@ -17,14 +17,14 @@ let
     && machineOpts != null
     && machineOpts.accel or "" == "tcg";
 
-  # Of the hypervisors only QEMU can be handed any.
+  # Only QEMU can pass credentials to its guest.
   withCredentials = cfg.hypervisor == "qemu";
 
-  # Where the hypervisor finds what serves a directory by virtiofs.
+  # The socket of the virtiofsd that serves a share.
   socketOf = tag: "virtiofs-${tag}.sock";
 
-  # microvm.nix makes it of the host name alone. A DHCP server knows a guest by its machine id: two tenants' `web` on one
-  # network would be given one address.
+  # microvm.nix derives the machine ID from the host name only. DHCP servers identify a guest by it, so two tenants'
+  # `web` on one network would get the same address.
   machineId =
     let
       macs = map (interface: interface.mac) cfg.interfaces;
@@ -45,7 +45,7 @@ let
       (part 20 12)
     ];
 
-  # The keys of a spec among a set of options.
+  # Selects the spec's keys from a set of options.
   only = names: set: lib.getAttrs names set;
 
   spec = {
@@ -105,8 +105,8 @@ in
       kind = lib.mkIf cfg.task "task";
       resources.memoryMib = lib.mkDefault cfg.memory;
       resources.vcpus = lib.mkDefault cfg.vcpus;
-      # Page tables of the hypervisor and of KVM are charged to the microVM, too: up to 6 MiB for each GiB of guest memory. A QEMU that
-      # emulates keeps up to 1 GiB of translated code.
+      # The page tables of the hypervisor and of KVM also count against the VM: up to 6 MiB per GiB of guest memory. An
+      # emulating QEMU keeps up to 1 GiB of translated code.
       resources.overheadMib = lib.mkDefault (
         lib.max 256 (128 + cfg.resources.memoryMib / 128) + (if isEmulated then 1024 else 0)
       );
@@ -142,15 +142,15 @@ in
           ...
         }:
         lib.nameValuePair mountPoint {
-          # By the label that Blixard gives it: which letter the kernel finds for a disk is a matter of the machine.
+          # Mount by label, because device letters depend on the machine type.
           device = lib.mkIf (label != null) (lib.mkOverride 90 "/dev/disk/by-label/${label}");
-          # A volume grows with its spec, and what is on it with the volume.
+          # Grow the file system when the volume grows.
           autoResize = lib.mkIf (fsType == "ext4" && kind != "shared") (lib.mkDefault true);
         }
       ) cfg.volumes
     );
 
-    # PID 1 of the initrd takes credentials from there, once, and can load only what the initrd has.
+    # The initrd's PID 1 reads credentials once, and can load only the modules in the initrd.
     boot.initrd.kernelModules = lib.mkIf (withCredentials && cfg.credentials != { }) [ "qemu_fw_cfg" ];
 
     # Each would put the whole source of nixpkgs on the disk of every guest.
@@ -186,8 +186,8 @@ in
         }:
         {
           inherit image mountPoint fsType;
-          # Blixard makes images before a start; a runner that makes them, too, would take an empty one for
-          # one that was lost.
+          # Blixard creates images before the start. A runner that also did would replace a lost image with an empty
+          # one.
           autoCreate = false;
           size = sizeMib;
         }
@@ -212,7 +212,7 @@ in
           socket = if protocol == "virtiofs" then socketOf tag else null;
         }
       ) cfg.shares;
-      # What Blixard shows the hypervisor, and it alone: the same for all microVMs, so that a runner can name it.
+      # This path is private to each VM's unit and the same for all VMs, so a runner can refer to it.
       credentialFiles = lib.mkIf withCredentials (
         lib.mapAttrs (name: _: "/run/blixard-credentials/${name}") cfg.credentials
       );

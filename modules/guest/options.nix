@@ -1,10 +1,10 @@
-# `blixard.vm`: the keys of a spec, and what a NixOS guest needs besides.
+# The options `blixard.vm`: the keys of a spec, and the additional settings of a NixOS guest.
 { lib, ... }:
 let
   inherit (lib) mkOption types;
   schema = import ./schema.nix { inherit lib; };
 
-  # Of these sets a guest says more than a spec, or less.
+  # A list of the spec whose items have additional or fewer options in a guest.
   item =
     key: changed:
     mkOption {
@@ -19,7 +19,7 @@ let
       default = [ ];
       inherit (schema.root.properties.${key}) description;
     };
-  # A label that every file system can have, of 11 letters at most. The other one is that of the guest's store.
+  # A label of at most 11 characters, which every file system supports. "nix-store" is the label of the guest's store.
   labelOf =
     name:
     if lib.stringLength name <= 11 && name != "nix-store" then
@@ -28,12 +28,12 @@ let
       lib.substring 0 11 (builtins.hashString "sha256" name);
   mountPoint = mkOption {
     type = types.path;
-    description = "Where the guest mounts it.";
+    description = "Mount point in the guest.";
   };
 in
 {
   options.blixard.vm =
-    # What is known only when the runner is, is no option.
+    # These keys are derived from the runner, so they are not options.
     removeAttrs schema.options [
       "schema"
       "notify"
@@ -53,37 +53,37 @@ in
               };
               config.image = lib.mkDefault "${config.name}.img";
               config.fsType = lib.mkDefault "ext4";
-              # What a shared one has is for those to say who have made it.
+              # Blixard does not format shared volumes, so it does not know their label.
               config.label = lib.mkIf (config.kind != "shared") (lib.mkDefault (labelOf config.name));
             }
           )
         );
       };
       shares = item "shares" { inherit mountPoint; };
-      # default.nix sets another one than a spec has.
+      # default.nix sets a different default than the spec has.
       kvm = schema.options.kvm // {
         defaultText = lib.literalMD "required, unless `microvm.cpu` is set";
       };
 
       memory = mkOption {
         type = types.ints.positive;
-        description = "Memory of the guest in MiB: `resources.memoryMib` in short.";
+        description = "Memory of the guest in MiB. Short for `resources.memoryMib`.";
       };
       vcpus = mkOption {
         type = types.ints.positive;
         default = 1;
-        description = "Virtual processors: `resources.vcpus` in short.";
+        description = "Number of vCPUs. Short for `resources.vcpus`.";
       };
       task = mkOption {
         type = types.bool;
         default = false;
-        description = "Whether it runs to completion once: the kind `task` in short.";
+        description = "Whether the VM runs to completion instead of being restarted. Short for `kind = \"task\"`.";
       };
 
       spec = mkOption {
         type = types.attrsOf types.anything;
         readOnly = true;
-        description = "The spec that comes of all this.";
+        description = "The spec that results from these options.";
       };
       runner = mkOption {
         type = types.package;

@@ -6,13 +6,13 @@ let
   root = lib.importJSON ../../docs/reference/spec-v1.schema.json;
   definition = ref: root."$defs".${lib.removePrefix "#/$defs/" ref};
 
-  # What a reference leads to, with what is said beside it.
+  # Resolves a `$ref`, and keeps the keys next to it.
   resolve =
     schema:
     if schema ? "$ref" then definition schema."$ref" // removeAttrs schema [ "$ref" ] else schema;
 
   isNull = schema: (schema.type or null) == "null";
-  # Each of a choice of words is a constant; that of kinds of sets has a `kind`.
+  # A string enum is a choice of constants. A tagged union has a `kind` in each choice.
   isWord = schema: schema ? const;
 
   typeOf =
@@ -35,7 +35,7 @@ let
     else
       plain.${schema.type} schema;
 
-  # One of several sets, which its `kind` tells from the others.
+  # One variant of a tagged union, selected by `kind`.
   tagged =
     schema: types.addCheck (typeOf schema) (set: (set.kind or null) == schema.properties.kind.const);
 
@@ -70,7 +70,7 @@ let
         types.attrsOf (typeOf schema.additionalProperties);
   };
 
-  # Texts of the letters that the schema allows, however many.
+  # Strings that match the schema's pattern, of any length.
   letters =
     schema:
     if schema ? const then
@@ -82,7 +82,7 @@ let
 
   isSection = schema: (schema.type or null) == "object" && schema ? properties;
 
-  # The options of an object; each object in it that is always there is a section.
+  # The options of an object. A nested object that cannot be null becomes a group of options.
   optionsOf =
     schema:
     lib.mapAttrs (

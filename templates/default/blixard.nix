@@ -1,4 +1,4 @@
-# What Blixard adds to the machine.
+# The Blixard configuration of the node.
 {
   services.blixard = {
     enable = true;
@@ -7,7 +7,7 @@
       addresses = [ "10.0.0.1/24" ];
     };
   };
-  # `nix run .#deploy` needs them.
+  # Required by `nix run .#deploy`.
   nix.settings.experimental-features = [
     "nix-command"
     "flakes"

@@ -1,12 +1,12 @@
 {
-  description = "One microVM on one machine";
+  description = "One VM on one node";
 
   inputs = {
     # Put your machine's own branch here (`nixos-version`), or the switch upgrades all of it.
     nixpkgs.url = "github:nixos/nixpkgs/nixos-unstable";
     # Blixard is not published yet: clone it as root, and put the clone's path here.
     blixard.url = "git+file:///path/to/blixard";
-    # Saves a second nixpkgs where that branch has Rust 1.95 or newer, which nixos-25.11 has not:
+    # If your branch has Rust 1.95 or newer (nixos-25.11 does not), this avoids a second nixpkgs:
     # blixard.inputs.nixpkgs.follows = "nixpkgs";
   };
 
@@ -36,7 +36,8 @@
       };
       apps = blixard.lib.deployApps self;
 
-      # The machine as it is, with Blixard. On it, once: `cp /etc/nixos/*.nix .`, then `nixos-rebuild switch --flake .#alpha`.
+      # The machine's existing configuration, plus Blixard. Run once on it: `cp /etc/nixos/*.nix .`, then `nixos-rebuild
+      # switch --flake .#alpha`.
       nixosConfigurations.alpha = nixpkgs.lib.nixosSystem {
         system = "x86_64-linux";
         modules = [

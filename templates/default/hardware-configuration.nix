@@ -1,2 +1,2 @@
-# Stands for the machine's own file until that is here: `cp /etc/nixos/*.nix .`
+# Placeholder. Replace it with the machine's file: `cp /etc/nixos/*.nix .`
 { }

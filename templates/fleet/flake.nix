@@ -1,12 +1,12 @@
 {
-  description = "Three machines and the microVMs on them";
+  description = "A cluster of three nodes, and its VMs";
 
   inputs = {
     # Put your machines' own branch here (`nixos-version`), or the switch upgrades all of them.
     nixpkgs.url = "github:nixos/nixpkgs/nixos-unstable";
     # Blixard is not published yet: clone it as root, and put the clone's path here, the same on each machine.
     blixard.url = "git+file:///path/to/blixard";
-    # Saves a second nixpkgs where that branch has Rust 1.95 or newer, which nixos-25.11 has not:
+    # If your branch has Rust 1.95 or newer (nixos-25.11 does not), this avoids a second nixpkgs:
     # blixard.inputs.nixpkgs.follows = "nixpkgs";
   };
 
@@ -23,22 +23,22 @@
         lib.nixosSystem {
           system = "x86_64-linux";
           modules = [
-            # The machine as it is. On each of them, once: `cp /etc/nixos/*.nix machines/NAME/`.
+            # The machine's existing configuration. Run once on each: `cp /etc/nixos/*.nix machines/NAME/`.
             (./machines + "/${name}/configuration.nix")
             blixard.nixosModules.blixard
             ./blixard.nix
             {
-              # Whatever its own configuration says: the others look for it by this name.
+              # Overrides that configuration, because the other nodes connect to this name.
               networking.hostName = lib.mkForce name;
               services.blixard.roles = roles;
-              # The first one founds the cluster: `blixard cluster init`, then `blixard cluster token create` for each other.
+              # On alpha, run `blixard cluster init`, then `blixard cluster token create` for each other node.
               services.blixard.join.tokenFile = lib.mkIf (name != "alpha") "/var/lib/secrets/blixard-token";
             }
           ];
         };
 
-      # MicroVMs are on the network of the machines: put its first three numbers here, and take addresses that its
-      # router gives to nobody else.
+      # VMs are on the machines' network. Put its first three octets here, and use addresses outside the router's DHCP
+      # pool.
       network = "192.168.1";
       tap = last: name: {
         kind = "tap";
@@ -74,7 +74,7 @@
           "server"
           "host"
         ];
-        # A third vote, on the smallest of machines.
+        # A third voter, which can be a very small machine.
         gamma = [ "server" ];
       };
     };

@@ -1,5 +1,5 @@
 {
-  description = "Guests of microvm.nix as they are, deployed by Blixard";
+  description = "Unmodified microvm.nix guests, deployed by Blixard";
 
   inputs = {
     nixpkgs.url = "github:nixos/nixpkgs/nixos-unstable";
@@ -9,7 +9,7 @@
     microvm.inputs.spectrum.follows = "nixpkgs";
     # Blixard is not published yet: clone it as root, and put the clone's path here.
     blixard.url = "git+file:///path/to/blixard";
-    # Saves a second nixpkgs where that branch has Rust 1.95 or newer, which nixos-25.11 has not:
+    # If your branch has Rust 1.95 or newer (nixos-25.11 does not), this avoids a second nixpkgs:
     # blixard.inputs.nixpkgs.follows = "nixpkgs";
     blixard.inputs.microvm.follows = "microvm";
   };
@@ -30,7 +30,7 @@
         ];
       };
 
-      # Which of the configurations are deployed; nothing else in this flake knows of Blixard.
+      # The configurations to deploy. They need no changes.
       blixard.microvmNix = [ "web" ];
       apps = blixard.lib.deployApps self;
     };

@@ -1,9 +1,9 @@
-# Stands for the machine's own file until that is here: `cp /etc/nixos/*.nix machines/gamma/`
+# Placeholder. Replace it with the machine's file: `cp /etc/nixos/*.nix machines/gamma/`
 {
   assertions = [
     {
       assertion = false;
-      message = "configuration.nix is the template's, and would leave the machine without its users, its SSH and its boot loader; copy the machine's own: cp /etc/nixos/*.nix machines/gamma/";
+      message = "configuration.nix is the template's placeholder, and would leave the machine without users, SSH and a boot loader; copy the machine's own: cp /etc/nixos/*.nix machines/gamma/";
     }
   ];
 }
