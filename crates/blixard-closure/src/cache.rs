@@ -37,7 +37,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use self::access::Token;
-use self::idle_timeout::Patient;
+use self::idle_timeout::IdleTimeout;
 use self::index::PathIndex;
 use self::range::Part;
 use self::route::Route;
@@ -120,7 +120,7 @@ impl Cache {
         hyper::server::conn::http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
-            .serve_connection(TokioIo::new(Patient::new(stream)), serve)
+            .serve_connection(TokioIo::new(IdleTimeout::new(stream)), serve)
             .await
     }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{FetchError, FetchProgress, HeldClosure};
-use blixard_core::store::transfer::{Pace, PeerIndex, Transfer, check_room};
+use blixard_core::store::transfer::{Pace, PeerIndex, Transfer, check_capacity};
 use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -100,7 +100,7 @@ async fn missing(import: &mut Import, manifest: &Manifest) -> Result<Vec<(u32, u
     };
     let missing: Vec<_> = paths.into_iter().filter_map(size).collect();
     let bytes = missing.iter().map(|(_, size)| size).sum();
-    check_room(missing.len() as u64, bytes, store)?;
+    check_capacity(missing.len() as u64, bytes, store)?;
     Ok(missing)
 }
 
