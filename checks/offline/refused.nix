@@ -55,14 +55,14 @@ in
   } "services.blixard.bridge.name";
   join-without-listen = ofNode {
     join.tokenFile = "/run/token";
-  } "services.blixard.join.tokenFile: a node of a cluster is reached by the others";
+  } "services.blixard.join.tokenFile: joining a cluster requires a listen address";
   token-in-the-store = ofNode {
     join.tokenFile = "${./refused.nix}";
     settings.cluster.listen = "[::]:7440";
-  } "services.blixard.join.tokenFile: the file is in the store";
+  } "services.blixard.join.tokenFile: the file is in the world-readable Nix store";
   alone-and-no-server = ofNode {
     roles = [ "host" ];
-  } "services.blixard.join.tokenFile: a machine that is no server founds no cluster";
+  } "services.blixard.join.tokenFile: a node without the server role cannot create a cluster";
   builder-and-no-server = ofNode {
     roles = [
       "host"
@@ -70,7 +70,7 @@ in
     ];
     join.tokenFile = "/run/token";
     settings.cluster.listen = "10.0.0.1:7440";
-  } "services.blixard.roles: a builder has to be a server";
+  } "services.blixard.roles: a builder must also be a server";
   listens-anywhere = ofNode {
     settings.cluster.listen = "[::]:7440";
   } "services.blixard.settings.cluster.advertise: other nodes cannot reach this one at [::]:7440";
@@ -88,26 +88,26 @@ in
   } "services.blixard.settings.host.shared_volumes.media.path";
   shared-directory-anywhere = ofNode {
     settings.host.shared_directories.media = { };
-  } "services.blixard.settings.host.shared_directories: each is named by its absolute path";
+  } "services.blixard.settings.host.shared_directories: each name must be an absolute path";
   device-without-its-domain = ofNode {
     settings.host.devices = [ "01:00.0" ];
   } "services.blixard.settings.host.devices";
   socket-among-others = ofNode {
     settings.api.socket = "/run/blixardd.sock";
-  } "services.blixard.settings.api.socket: the daemon may write to the socket's folder";
+  } "services.blixard.settings.api.socket: the daemon needs write access to the socket's directory";
   token-out-of-sight = ofNode {
     join.tokenFile = "/root/token";
     settings.cluster.listen = "10.0.0.1:7440";
-  } "services.blixard.join.tokenFile: the daemon's unit sees nothing below /home, /root and /tmp";
+  } "services.blixard.join.tokenFile: the daemon cannot read files under /home, /root or /tmp";
   tokens-in-the-store = ofNode {
     settings.sources.nix_conf_file = "${./refused.nix}";
-  } "services.blixard.settings.sources.nix_conf_file: everybody can read the store";
+  } "services.blixard.settings.sources.nix_conf_file: the Nix store is world-readable";
   secrets-out-of-sight = ofNode {
     settings.host.credentials_dir = "/root/credentials";
-  } "services.blixard.settings.host.credentials_dir: everybody can read the store";
+  } "services.blixard.settings.host.credentials_dir: the Nix store is world-readable";
   secrets-in-the-store = ofNode {
     settings.host.credentials_dir = "${./.}";
-  } "services.blixard.settings.host.credentials_dir: everybody can read the store";
+  } "services.blixard.settings.host.credentials_dir: the Nix store is world-readable";
   cache-without-a-key = ofNode {
     caches = [ { url = "http://alpha:5000"; } ];
   } "services.blixard.caches";
@@ -122,12 +122,12 @@ in
         boot.loader.grub.enable = false;
       }
     ];
-  }) "services.blixard.bridge.enable: the bridge is made by systemd-networkd";
-  nothing-to-open = ofNode { openFirewall = true; } "services.blixard.openFirewall: nothing listens";
+  }) "services.blixard.bridge.enable: the bridge requires systemd-networkd";
+  nothing-to-open = ofNode { openFirewall = true; } "services.blixard.openFirewall: Blixard listens on no port";
   bridge-without-host = ofNode {
     roles = [ "server" ];
     bridge.enable = true;
-  } "services.blixard.bridge.enable: the bridge is for microVMs";
+  } "services.blixard.bridge.enable: the bridge is for VMs";
   bridge-address-of-no-network = ofNode {
     bridge.enable = true;
     bridge.addresses = [ "10.0.0.1" ];
@@ -141,7 +141,7 @@ in
   nat-without-a-network = ofNode {
     bridge.enable = true;
     bridge.nat = true;
-  } "services.blixard.bridge.nat: microVMs get addresses of the host's own network";
+  } "services.blixard.bridge.nat: NAT requires an IPv4 address on the bridge";
   roles-twice = ofNode { settings.node.roles = [ "server" ]; } "set services.blixard.roles instead";
   without-nix = of (lib.nixosSystem {
     modules = [
@@ -164,7 +164,7 @@ in
         nix.settings.allowed-users = [ "@wheel" ];
       }
     ];
-  }) "services.blixard.settings.evaluation.user: nix.settings.allowed-users keeps out";
+  }) "services.blixard.settings.evaluation.user: nix.settings.allowed-users excludes";
 
   unprivileged-nix-daemon = withModule {
     nix.daemonUser = "nix-daemon";
@@ -202,14 +202,14 @@ in
         address = "10.0.0.2:80";
       }
     ];
-  } "blixard.vm.health.checks: a task ends";
+  } "blixard.vm.health.checks: a task cannot have health checks";
   task-that-nobody-hears = ofGuest {
     task = true;
     hypervisor = "firecracker";
-  } "blixard.vm.task: firecracker on x86_64-linux does not tell how its guest has ended";
+  } "blixard.vm.task: firecracker on x86_64-linux cannot report the result of a guest";
   macvtap = ofGuest {
     interfaces = [ (tap // { kind = "macvtap"; }) ];
-  } "blixard.vm.interfaces: macvtap is not there yet";
+  } "blixard.vm.interfaces: macvtap is not supported yet";
   label-of-17-letters = ofGuest {
     volumes = [ (volume // { label = "aaaaaaaaaaaaaaaaa"; }) ];
   } "blixard.vm.volumes";
@@ -228,12 +228,12 @@ in
   kept-and-shared = ofGuest {
     placement.onPartition = "keep";
     volumes = [ (volume // { kind = "shared"; }) ];
-  } "blixard.vm.placement.onPartition: a vm that is kept running";
+  } "blixard.vm.placement.onPartition: a VM that keeps running";
   two-gigabytes = ofGuest { memory = 2048; } "blixard.vm.memory: QEMU hangs";
   device-for-another-hypervisor = ofGuest {
     hypervisor = "firecracker";
     devices = [ "0000:01:00.0" ];
-  } "blixard.vm.devices: firecracker cannot hand devices";
+  } "blixard.vm.devices: firecracker does not support PCI passthrough";
   usb-device = of (guest [
     {
       blixard.vm.memory = 512;
@@ -244,7 +244,7 @@ in
         }
       ];
     }
-  ]) "microvm.devices: a host hands over what blixard.vm.devices names";
+  ]) "microvm.devices: only the PCI devices in blixard.vm.devices";
   tap-beside-the-spec = of (guest [
     {
       blixard.vm.memory = 512;
@@ -286,13 +286,13 @@ in
         hypervisor = "cloud-hypervisor";
         credentials.key = "web/key";
       }
-      "blixard.vm.credentials: cloud-hypervisor cannot hand secrets to its guest; set blixard.vm.hypervisor";
+      "blixard.vm.credentials: cloud-hypervisor cannot pass secrets to its guest; set blixard.vm.hypervisor";
   secret-anywhere = ofGuest {
     credentials.key = "/etc/shadow";
-  } "blixard.vm.credentials: a secret is a file below the host's directory";
+  } "blixard.vm.credentials: a secret is a path relative to";
   secret-with-a-long-name = ofGuest {
     credentials.a-name-of-more-than-28-letters = "web/key";
-  } "blixard.vm.credentials: QEMU takes names of at most 28 letters";
+  } "blixard.vm.credentials: QEMU accepts names of at most 28 characters";
   builder-without-keys = of (guest [
     blixard.vmProfiles.builder
   ]) "blixard.profiles.builder.authorizedKeys";
