@@ -1,14 +1,11 @@
-//! The host's PCI devices behind the ports: handed to vms by vfio-pci, through sysfs.
-//!
-//! Owns: how a device comes from its driver to vfio-pci, and who may open its IOMMU group. Refuses to know: which devices
-//! vms may have.
+//! PCI passthrough: binds devices to vfio-pci through sysfs and gives a VM access to their IOMMU groups.
 //!
 //! ```text
-//! all looked at ─▶ mark ─▶ driver_override ─▶ unbind ─▶ drivers_probe ─▶ /dev/vfio/<group> is the vm's
+//! check all ─▶ mark ─▶ driver_override ─▶ unbind ─▶ drivers_probe ─▶ chown /dev/vfio/<group>
 //! ```
-//! The mark is a link that is named as the group and leads to the vm's name: of two who make one at once, one has it. It is
-//! below /run, and gone with a boot, as is what it tells of. Nothing else is locked: a driver that does not let go of its
-//! device holds up the vm that wants it, and no other.
+//! A mark is a symlink named after the group that points to the VM's ID, so claiming a group is atomic. Marks are under
+//! /run and, like the bindings, do not survive a reboot. There is no other lock, so a driver that hangs on unbind only
+//! blocks the VM that wants its device.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -22,25 +19,25 @@ use blixard_core::ports::devices::{DeviceError, Devices};
 use blixard_types::VmId;
 use blixard_types::spec::Account;
 
-/// The driver that hands a device to whoever may open its group.
+/// The driver that exposes a device to processes that can open its group.
 const DRIVER: &str = "vfio-pci";
 
-/// What the names of all such drivers have; some devices have one of their own, which a person has bound.
-const HANDS_OVER: &str = "vfio";
+/// Substring of all VFIO driver names. The operator may have bound a device-specific one.
+const VFIO_NAME: &str = "vfio";
 
-/// Drivers that leave the memory of the host alone, so that the kernel gives away a group in which they are.
+/// Drivers that do no DMA, and that the kernel therefore allows in a group that is passed through.
 const HARMLESS: [&str; 2] = ["pci-stub", "pcieport"];
 
-/// Where the kernel shows its devices, and is told what to do with them.
+/// The kernel interfaces for PCI devices, replaceable in tests.
 #[derive(Debug)]
 pub struct Tree {
     /// `/sys`.
     pub sys: PathBuf,
     /// `/dev`.
     pub dev: PathBuf,
-    /// A folder below `/run` for marks.
+    /// A directory under `/run` for marks.
     pub marks: PathBuf,
-    /// Writes to a file of sysfs. The kernel does what it says before that returns.
+    /// Writes to a sysfs file. The kernel acts before the write returns.
     pub write: fn(&Path, &str) -> io::Result<()>,
 }
 
@@ -51,31 +48,30 @@ impl Default for Tree {
     }
 }
 
-/// Makes no file: what sysfs does not have is not there.
+/// Never creates the file.
 fn write(file: &Path, text: &str) -> io::Result<()> {
     File::options().write(true).open(file)?.write_all(text.as_bytes())
 }
 
-/// Devices by vfio-pci.
+/// Implements `Devices` with vfio-pci.
 #[derive(Debug, Clone, Default)]
 pub struct VfioDevices(Arc<Tree>);
 
 impl VfioDevices {
-    /// Those of this tree.
     #[must_use]
     pub fn new(tree: Tree) -> Self {
         Self(Arc::new(tree))
     }
 
-    /// Runs one piece of work beside the runtime: a driver may take seconds to let go of its device.
-    fn beside<T: Send + 'static>(
+    /// Runs `work` on a blocking thread, because unbinding a driver can take seconds.
+    fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Tree) -> Result<T, DeviceError> + Send + 'static,
     ) -> BoxFuture<'_, Result<T, DeviceError>> {
         let tree = Arc::clone(&self.0);
         Box::pin(async move {
             let done = tokio::task::spawn_blocking(move || work(&tree)).await;
-            done.unwrap_or_else(|panic| Err(refused("work on", Path::new("/sys"))(io::Error::other(panic))))
+            done.unwrap_or_else(|panic| Err(refused("update", Path::new("/sys"))(io::Error::other(panic))))
         })
     }
 }
@@ -87,11 +83,11 @@ impl Devices for VfioDevices {
         account: Option<Account>,
         devices: Vec<String>,
     ) -> BoxFuture<'_, Result<Vec<String>, DeviceError>> {
-        self.beside(move |tree| tree.prepare(&vm, account.as_ref(), &devices))
+        self.run_blocking(move |tree| tree.prepare(&vm, account.as_ref(), &devices))
     }
 
     fn release(&self, vm: VmId) -> BoxFuture<'_, Result<(), DeviceError>> {
-        self.beside(move |tree| tree.release(&vm))
+        self.run_blocking(move |tree| tree.release(&vm))
     }
 }
 
@@ -103,7 +99,7 @@ impl Tree {
         devices: &[String],
     ) -> Result<Vec<String>, DeviceError> {
         let mut groups = BTreeMap::new();
-        // All is looked at before anything is taken from the host.
+        // Check all devices before taking any from the host.
         for device in devices {
             let group = self.group_of(device)?;
             self.check(vm, device, &group, devices)?;
@@ -118,7 +114,7 @@ impl Tree {
         devices.iter().try_for_each(|device| self.bind(device))?;
         let mut opened = vec![self.node("vfio").display().to_string()];
         for node in groups.keys().map(|group| self.node(group)) {
-            chown(&node, Some(owner.0), Some(owner.1)).map_err(refused("give away", &node))?;
+            chown(&node, Some(owner.0), Some(owner.1)).map_err(refused("change the owner of", &node))?;
             opened.push(node.display().to_string());
         }
         Ok(opened)
@@ -138,7 +134,7 @@ impl Tree {
             match chown(&node, Some(0), Some(0)) {
                 // Its devices were unplugged.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                taken => taken.map_err(refused("take back", &node))?,
+                taken => taken.map_err(refused("restore the owner of", &node))?,
             }
             fs::remove_file(&mark).map_err(refused("remove", &mark))?;
         }
@@ -150,10 +146,10 @@ impl Tree {
         if !dir.exists() {
             return Err(DeviceError::NotThere { device });
         }
-        behind(&dir.join("iommu_group")).ok_or(DeviceError::NoIommu { device })
+        link_target(&dir.join("iommu_group")).ok_or(DeviceError::NoIommu { device })
     }
 
-    /// Whether a vm can have the group of a device, if it gets these.
+    /// Checks that the VM can claim the device's group, given that it also gets `devices`.
     fn check(&self, vm: &VmId, device: &str, group: &str, devices: &[String]) -> Result<(), DeviceError> {
         let device = device.to_owned();
         if let Some(owner) = self.owner_of(group).filter(|owner| owner != vm) {
@@ -163,8 +159,8 @@ impl Tree {
         for member in fs::read_dir(&members).map_err(refused("list", &members))? {
             let member = member.map_err(refused("list", &members))?;
             let other = member.file_name().to_string_lossy().into_owned();
-            let uses = |driver: &String| !driver.contains(HANDS_OVER) && !HARMLESS.contains(&driver.as_str());
-            let driver = behind(&member.path().join("driver")).filter(uses);
+            let uses = |driver: &String| !driver.contains(VFIO_NAME) && !HARMLESS.contains(&driver.as_str());
+            let driver = link_target(&member.path().join("driver")).filter(uses);
             if let Some(driver) = driver.filter(|_| !devices.contains(&other)) {
                 return Err(DeviceError::InUse { device, other, driver });
             }
@@ -172,29 +168,29 @@ impl Tree {
         Ok(())
     }
 
-    /// Hands a device from its driver to vfio-pci, where it stays.
+    /// Binds a device to vfio-pci. It is never bound back.
     fn bind(&self, device: &str) -> Result<(), DeviceError> {
         let (dir, bus) = (self.dir(device), self.sys.join("bus/pci"));
-        let is_bound = || behind(&dir.join("driver")).is_some_and(|driver| driver.contains(HANDS_OVER));
+        let is_bound = || link_target(&dir.join("driver")).is_some_and(|driver| driver.contains(VFIO_NAME));
         if is_bound() {
             return Ok(());
         }
-        // No device loses its driver for one that is not there.
+        // Do not unbind the current driver if vfio-pci is not loaded.
         if bus.join("drivers").join(DRIVER).exists() {
-            self.tell(&dir.join("driver_override"), DRIVER)?;
+            self.write_sysfs(&dir.join("driver_override"), DRIVER)?;
             if dir.join("driver").exists() {
-                self.tell(&dir.join("driver/unbind"), device)?;
+                self.write_sysfs(&dir.join("driver/unbind"), device)?;
             }
-            self.tell(&bus.join("drivers_probe"), device)?;
+            self.write_sysfs(&bus.join("drivers_probe"), device)?;
         }
         if !is_bound() {
             return Err(DeviceError::NotBound { device: device.to_owned() });
         }
-        tracing::info!(device, "vfio-pci has it from now on, for vms");
+        tracing::info!(device, "bound device to vfio-pci");
         Ok(())
     }
 
-    /// Makes a group the vm's, unless another one was faster.
+    /// Atomically claims a group for the VM.
     fn mark(&self, vm: &VmId, group: &str, device: &str) -> Result<(), DeviceError> {
         let mark = self.marks.join(group);
         fs::create_dir_all(&self.marks).map_err(refused("make", &self.marks))?;
@@ -204,11 +200,11 @@ impl Tree {
         })
     }
 
-    fn tell(&self, file: &Path, text: &str) -> Result<(), DeviceError> {
+    fn write_sysfs(&self, file: &Path, text: &str) -> Result<(), DeviceError> {
         (self.write)(file, text).map_err(refused("write to", file))
     }
 
-    /// The vm that has a group.
+    /// Returns the VM that has claimed a group.
     fn owner_of(&self, group: &str) -> Option<VmId> {
         fs::read_link(self.marks.join(group)).ok()?.to_str()?.parse().ok()
     }
@@ -222,14 +218,14 @@ impl Tree {
     }
 }
 
-/// The name of what a link of sysfs leads to.
-fn behind(link: &Path) -> Option<String> {
+/// Returns the file name of a sysfs symlink's target.
+fn link_target(link: &Path) -> Option<String> {
     Some(fs::read_link(link).ok()?.file_name()?.to_str()?.to_owned())
 }
 
-/// The numbers of an account.
+/// Returns an account's UID and GID.
 fn numbers(account: &Account) -> Result<(u32, u32), DeviceError> {
-    // What cannot be read names nobody.
+    // An unreadable file is treated as empty.
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| fs::read_to_string(file).unwrap_or_default());
     Ok(account.numbers(&users, &groups)?)

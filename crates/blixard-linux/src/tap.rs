@@ -1,13 +1,9 @@
-//! The host's network behind the ports: taps of vms, by the program `ip`.
-//!
-//! Owns: how taps are made, marked, put on bridges and removed. Refuses to know: which vm should run, and
-//! addresses and routes, which are the host's configuration.
+//! Creates and removes the tap interfaces of VMs with `ip`. Addresses and routes are left to the host's configuration.
 //!
 //! ```text
-//! list ─▶ anyone else's? refuse ─▶ remove what this vm has ─▶ each tap: add as `blixard-new` ─▶ mark ─▶ name ─▶ up
+//! list ─▶ reject foreign names ─▶ remove this VM's taps ─▶ for each tap: add as `blixard-new` ─▶ mark ─▶ rename ─▶ up
 //! ```
-//! A tap gets its own name only once it is marked, so that a daemon that dies in between leaves nothing
-//! that the next one would take for somebody else's.
+//! A tap gets its final name only after it is marked, so that a crash never leaves a tap that looks foreign.
 
 mod command;
 mod link;
@@ -24,10 +20,10 @@ use tokio::sync::Mutex;
 use command::Ip;
 use link::Link;
 
-/// What a tap is called until it is marked.
+/// Temporary name of a tap until it is marked.
 const UNMARKED: &str = "blixard-new";
 
-/// The host's network, by the program `ip`. Clones share one lock: changes are made one at a time.
+/// Implements `Networks` with `ip`. Clones share a lock, which serializes changes.
 #[derive(Debug, Clone)]
 pub struct IpNetworks {
     ip: Ip,
@@ -37,8 +33,8 @@ pub struct IpNetworks {
 #[derive(Debug)]
 struct Network {
     ip: Ip,
-    /// The vms that may have interfaces, once that was looked for. A vm without is the usual one, and would cost a
-    /// process each time it starts.
+    /// Cache of the VMs that may have interfaces. Avoids running `ip` on every start of a VM without any, the common
+    /// case.
     owners: Option<BTreeSet<VmId>>,
 }
 
@@ -56,7 +52,7 @@ impl Network {
 }
 
 impl IpNetworks {
-    /// Does nothing yet: the program is looked for when it is used, in `PATH` if it has no slash.
+    /// `program` is resolved on use, in `PATH` if it has no slash.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         let ip = Ip::new(program.into());
@@ -89,7 +85,7 @@ impl Networks for IpNetworks {
 
     fn remove(&self, vm: VmId) -> BoxFuture<'_, Result<(), NetworkError>> {
         Box::pin(async move {
-            // What has stopped may have been somebody else's run of this vm, with interfaces that nobody has seen yet.
+            // Bypass the cache: another process may have started this VM and created interfaces.
             let mut network = self.network.lock().await;
             for link in network.look().await?.iter().filter(|link| link.vm() == Some(&vm)) {
                 network.ip.delete(&link.name).await?;
@@ -110,7 +106,7 @@ impl Networks for IpNetworks {
     }
 }
 
-/// Whether these taps can be made without touching what is not the vm's.
+/// Checks that the taps can be created without touching foreign interfaces.
 fn check(links: &[Link], vm: &VmId, taps: &[Tap]) -> Result<(), NetworkError> {
     let find = |name: &str| links.iter().find(|link| link.name == name);
     for tap in taps {

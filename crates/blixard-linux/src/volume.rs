@@ -1,17 +1,16 @@
-//! The host's disk behind the ports: images of volumes, and the register of their lives.
+//! Volume images on the host's disk, and the register that records their instances.
 //!
-//! Owns: how an image is made, grown, set aside and removed, so that a power cut leaves it whole or not there.
-//! Refuses to know: which vm should run, and which volume is whose: that is told with each call.
+//! Images are created, grown, set aside and removed atomically, also across a power cut.
 //!
 //! ```text
-//! <state>/vms/<tenant>/<vm>/<image>            the image; the runner's directory, which its account writes
-//! <state>/vms/<tenant>/<vm>/<volume>.life-<n>  one that was given up, and set aside for another
-//! <state>/vms/<tenant>/<vm>/<volume>.import    an imported disk, which becomes the image at the next start
-//! <state>/vms/<tenant>/<vm>/<volume>.replaced-<n>  the file whose place an imported disk took
-//! <state>/volumes/<tenant>/<vm>/<volume>.json  what it is: image, kind, life; root's alone
+//! <state>/vms/<tenant>/<vm>/<image>                the image, in the runner's directory, which its account can write
+//! <state>/vms/<tenant>/<vm>/<volume>.life-<n>      abandoned instance n, set aside for a newer one
+//! <state>/vms/<tenant>/<vm>/<volume>.import        an imported disk, which becomes the image at the next start
+//! <state>/vms/<tenant>/<vm>/<volume>.replaced-<n>  the file that an imported disk replaced
+//! <state>/volumes/<tenant>/<vm>/<volume>.json      register entry: image, kind and instance; root only
 //! ```
-//! The register is written before the image is made. An image without an entry is somebody else's; an entry
-//! without an image is one that was about to be made, unless the cluster knows that it was.
+//! The entry is written before the image is created, so an image without an entry is foreign. An entry without an image
+//! is an interrupted creation, unless the cluster has recorded the volume as created.
 
 mod format;
 mod image;
@@ -34,38 +33,38 @@ use format::Formatter;
 use image::{Owner, VmDir};
 use register::{Entry, Kind, Register};
 
-/// Volumes below a state directory. Clones share their locks: one thing at a time is done to a vm's images. What
-/// hangs on the images of one holds up no other.
+/// Volumes below a state directory. Operations are serialized per VM, also across clones, so a hung operation does not
+/// block other VMs.
 #[derive(Debug, Clone)]
 pub struct DiskVolumes {
     state_dir: PathBuf,
     formatter: Formatter,
-    /// Of the vms that something is done to, or waits to be.
+    /// Locks of the VMs with running or queued operations.
     locks: Arc<std::sync::Mutex<BTreeMap<VmId, Arc<Mutex<()>>>>>,
 }
 
 impl DiskVolumes {
-    /// Does nothing yet: directories are made when there is something to be put into them.
+    /// Does no I/O. Directories are created on demand.
     #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>) -> Self {
         Self { state_dir: state_dir.into(), formatter: Formatter::default(), locks: Arc::default() }
     }
 
-    /// File systems are made by the programs in this folder, and have to be within so long.
+    /// Uses the `mkfs` programs in `dir`, with the given timeout.
     #[must_use]
     pub fn formatting_by(self, dir: impl Into<PathBuf>, limit: Duration) -> Self {
         Self { formatter: Formatter::new(dir.into(), limit), ..self }
     }
 
     fn lock_of(&self, vm: &VmId) -> Arc<Mutex<()>> {
-        // Who panicked here has left a whole map.
+        // A panic cannot leave the map inconsistent.
         let mut locks = self.locks.lock().unwrap_or_else(PoisonError::into_inner);
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry(vm.clone()).or_default())
     }
 
-    /// Runs one piece of work beside the runtime, and alone with the images of the vm.
-    fn alone<T: Send + 'static>(
+    /// Runs `work` on a blocking thread while holding the VM's lock.
+    fn with_vm_lock<T: Send + 'static>(
         &self,
         vm: &VmId,
         work: impl FnOnce(&Path) -> Result<T, VolumeError> + Send + 'static,
@@ -75,12 +74,12 @@ impl DiskVolumes {
             let guard = lock.lock_owned().await;
             let state_dir = self.state_dir.clone();
             let done = tokio::task::spawn_blocking(move || {
-                let _alone = guard;
+                let _guard = guard;
                 work(&state_dir)
             });
             done.await.unwrap_or_else(|panic| {
                 let path = self.state_dir.display().to_string();
-                Err(VolumeError::Disk { action: "work on", path, cause: std::io::Error::other(panic) })
+                Err(VolumeError::Disk { action: "update", path, cause: std::io::Error::other(panic) })
             })
         })
     }
@@ -97,15 +96,15 @@ impl Volumes for DiskVolumes {
             return Box::pin(async move { self.end(vm).await.map(|()| Vec::new()) });
         }
         let formatter = self.formatter.clone();
-        self.alone(&vm.clone(), move |state_dir| {
+        self.with_vm_lock(&vm.clone(), move |state_dir| {
             let owner = account.map(|account| ids(&account)).transpose()?;
             let vm_dir = VmDir::make(state_dir, &vm, formatter)?;
             let mut work = Work { vm_dir, register: Register::read(state_dir, &vm)?, owner, vm };
-            work.make_way(&images)?;
+            work.clear_conflicts(&images)?;
             let (imported, others) = work.split_imported(images)?;
             let made = work.prepare(&others)?;
             // Last, so that no later failure leaves an imported disk with a placement that the cluster forgets.
-            work.adopt_imports(&imported).inspect_err(|_| work.take_back(&made))?;
+            work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
             Ok(made)
         })
     }
@@ -116,7 +115,7 @@ impl Volumes for DiskVolumes {
 
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
         let formatter = self.formatter.clone();
-        self.alone(&vm.clone(), move |state_dir| {
+        self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
             if register.entries().all(|(_, entry)| entry.kind != Kind::Ephemeral) {
                 return Ok(());
@@ -139,13 +138,13 @@ impl Volumes for DiskVolumes {
         instance: Epoch,
     ) -> BoxFuture<'_, Result<(), VolumeError>> {
         let formatter = self.formatter.clone();
-        self.alone(&vm.clone(), move |state_dir| {
+        self.with_vm_lock(&vm.clone(), move |state_dir| {
             let mut register = Register::read(state_dir, &vm)?;
             let entry =
                 register.get(&volume).filter(|entry| entry.instance == instance && entry.kind == Kind::Local);
             let known = entry.is_some();
             let image = entry.map_or_else(|| aside(&volume, instance), |entry| entry.image.clone());
-            // What is called as if it was set aside may be the image of another volume.
+            // Another volume's image may have the same name as a set-aside instance.
             if !known && register.entries().any(|(_, other)| other.image == image) {
                 return Ok(());
             }
@@ -153,22 +152,22 @@ impl Volumes for DiskVolumes {
             if known {
                 register.drop_entry(&volume)?;
             }
-            tracing::info!(%vm, %volume, image, "a volume is removed, as was asked");
+            tracing::info!(%vm, %volume, image, "deleted volume");
             Ok(())
         })
     }
 
     fn forget(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
-        self.alone(&vm.clone(), move |state_dir| Register::read(state_dir, &vm)?.remove())
+        self.with_vm_lock(&vm.clone(), move |state_dir| Register::read(state_dir, &vm)?.remove())
     }
 }
 
-/// How the image of a volume is called in its vm's directory once it is in the way of another life.
+/// File name of an instance that has been set aside.
 fn aside(volume: &VolumeName, instance: Epoch) -> String {
     format!("{volume}.life-{instance}")
 }
 
-/// One vm, of which nothing runs.
+/// An operation on the volumes of one stopped VM.
 struct Work {
     vm: VmId,
     vm_dir: VmDir,
@@ -177,9 +176,9 @@ struct Work {
 }
 
 impl Work {
-    /// What is in the way of these images, and is none of them: ephemeral ones of other placements go, and those that are
-    /// larger than is asked now; local ones of other lives are set aside.
-    fn make_way(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
+    /// Clears conflicting images. Removes ephemeral ones that belong to another placement or are too large, and sets
+    /// aside other instances of local volumes.
+    fn clear_conflicts(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
         for (name, entry) in self.register.all() {
             let wanted = images.iter().find(|image| image.name == name);
             let same = wanted.filter(|image| Entry::of(image).as_ref() == Some(&entry));
@@ -201,15 +200,15 @@ impl Work {
         Ok(())
     }
 
-    /// Whether an image was made for a generation that asked for more. Its host has room for what the next one asks for
-    /// (docs/adr/0093-what-a-vm-takes-of-its-host.md).
+    /// Whether an ephemeral image is larger than requested. The scheduler only reserves the requested size
+    /// (docs/design/scheduling.md).
     fn is_too_large(&self, entry: &Entry, wanted: &VolumeImage) -> Result<bool, VolumeError> {
         let ephemeral = entry.kind == Kind::Ephemeral;
         Ok(ephemeral && self.vm_dir.size_of(&entry.image)? > Some(wanted.size_mib << 20))
     }
 
-    /// Has all of them there, and gives those that it has made. Where one cannot be had, those go again: nobody would know
-    /// of them.
+    /// Prepares all images and returns the newly created ones. On failure, removes those again, because the cluster
+    /// would not know about them.
     fn prepare(&mut self, images: &[VolumeImage]) -> Result<Vec<VolumeName>, VolumeError> {
         let mut made = Vec::new();
         for image in images {
@@ -217,7 +216,7 @@ impl Work {
                 Ok(true) => made.push(image.name.clone()),
                 Ok(false) => {}
                 Err(error) => {
-                    self.take_back(&made);
+                    self.roll_back(&made);
                     return Err(error);
                 }
             }
@@ -225,17 +224,17 @@ impl Work {
         Ok(made)
     }
 
-    fn take_back(&mut self, made: &[VolumeName]) {
+    fn roll_back(&mut self, made: &[VolumeName]) {
         for name in made {
             let Some(image) = self.register.get(name).map(|entry| entry.image.clone()) else { continue };
             let gone = self.vm_dir.remove(&image).and_then(|()| self.register.drop_entry(name));
             if let Err(error) = gone {
-                tracing::error!(image, error = chain(&error), "a new image stays, which nothing uses");
+                tracing::error!(image, error = chain(&error), "cannot remove an unused new image");
             }
         }
     }
 
-    /// Whether it was made now.
+    /// Returns whether the image was created.
     fn prepare_one(&mut self, wanted: &VolumeImage) -> Result<bool, VolumeError> {
         let made = match &wanted.origin {
             ImageOrigin::Shared { path } => {
@@ -246,7 +245,7 @@ impl Work {
         };
         let known = self.register.get(&wanted.name).is_some();
         if !known && made == Creation::Reserved {
-            // It has led to a shared volume. No image of ours is a link.
+            // A symlink is left over from a shared volume. Blixard's own images are never symlinks.
             self.vm_dir.remove_link(&wanted.image)?;
         }
         match (self.vm_dir.is_there(&wanted.image)?, known) {
@@ -269,7 +268,7 @@ impl Work {
                 }
                 let created = self.vm_dir.create(wanted, self.owner);
                 if created.is_err() && !known {
-                    self.take_back(std::slice::from_ref(&wanted.name));
+                    self.roll_back(std::slice::from_ref(&wanted.name));
                 }
                 created.map(|()| true)
             }
@@ -277,9 +276,9 @@ impl Work {
     }
 }
 
-/// The numbers of an account.
+/// Returns an account's UID and GID.
 fn ids(account: &Account) -> Result<Owner, VolumeError> {
-    // What cannot be read names nobody.
+    // An unreadable file is treated as empty.
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| std::fs::read_to_string(file).unwrap_or_default());
     let (user, group) = account.numbers(&users, &groups)?;

@@ -54,7 +54,7 @@ enum RunError {
 }
 
 impl RunError {
-    fn into_message(self) -> SandboxError {
+    fn into_sandbox_error(self) -> SandboxError {
         match self {
             Self::Bus(reason) => SandboxError::Lost { reason: format!("systemd is unreachable: {reason}") },
             Self::Other(error) => error,
@@ -121,7 +121,7 @@ impl SystemdSandbox {
                     // The loss of the connection may not have been detected yet.
                     tokio::time::sleep(PAUSE).await;
                 }
-                ended => return ended.map_err(RunError::into_message),
+                ended => return ended.map_err(RunError::into_sandbox_error),
             }
         }
     }

@@ -1,12 +1,12 @@
-//! The D-Bus object path of a unit and the unit's name in it.
+//! Decodes a unit's name from its D-Bus object path.
 //!
-//! Owns: the escaping of `sd_bus_path_encode(3)`: every byte but `A-Z a-z 0-9` (and a digit that
-//! comes first) becomes `_` and two hex digits. Refuses to know: what a unit is for.
+//! As in `sd_bus_path_encode(3)`, a leading digit and every byte outside `A-Z a-z 0-9` is escaped as `_` and two hex
+//! digits.
 
-/// Where systemd has its units on the bus.
+/// Parent of all unit object paths.
 pub(crate) const UNITS: &str = "/org/freedesktop/systemd1/unit";
 
-/// The name of the unit at this object path; `None` if it is no unit's path.
+/// Returns `None` if `path` is not a unit's object path.
 pub(crate) fn unit_at(path: &str) -> Option<String> {
     let label = path.strip_prefix(UNITS)?.strip_prefix('/')?;
     let mut name = Vec::with_capacity(label.len());
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_escaped_path_leads_back_to_the_units_name() {
+    fn escaped_path_decodes_to_unit_name() {
         for (label, name) in [
             ("dbus_2eservice", "dbus.service"),
             ("_31a_5f", "1a_"),

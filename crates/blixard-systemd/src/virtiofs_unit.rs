@@ -1,23 +1,21 @@
-//! The unit that serves a vm directories of its host, beside the unit that runs it.
-//!
-//! Owns: its properties, and how systemd ties the two together. Pure. Refuses to know: virtiofs.
+//! The auxiliary unit that shares host directories with a VM through virtiofsd.
 //!
 //! ```text
-//! StartTransientUnit makes both ─▶ files ready ─▶ run starts
-//! run is started again     files stay
-//! files fail               both are started again: a guest does not get over it (a task, which runs once, is stopped)
-//! run is stopped           files are not needed any more, and stopped
+//! StartTransientUnit creates both ─▶ virtiofsd ready ─▶ run starts
+//! run restarts       virtiofsd keeps running
+//! virtiofsd fails    both restart, because a guest cannot recover (a task is stopped instead)
+//! run is stopped     virtiofsd is no longer needed and stops
 //! ```
 
 use blixard_core::ports::units::{FilesUnit, RestartPolicy, TransientUnit};
 
 use crate::settings::{BadUnit, Setting, execution, lifecycle, order, resources, restart};
 
-/// Open files: a guest has one open for each file that it knows of (`virtiofsd --rlimit-nofile`).
+/// virtiofsd keeps a descriptor for every file that the guest has looked up (`virtiofsd --rlimit-nofile`).
 const OPEN_FILES: u64 = 1 << 20;
 
-/// The capabilities of virtiofsd (capabilities(7)): to act as any owner of a file, to change its root to the directory, and to
-/// give up what it does not need for that. Neither device nodes nor programs with capabilities are made for a guest.
+/// The capabilities that virtiofsd needs to act as any file owner, change its root and drop the rest (capabilities(7)).
+/// A guest cannot create device nodes or set file capabilities.
 const CAPABILITIES: [u32; 8] = [
     0,  // CAP_CHOWN
     1,  // CAP_DAC_OVERRIDE
@@ -29,35 +27,35 @@ const CAPABILITIES: [u32; 8] = [
     21, // CAP_SYS_ADMIN
 ];
 
-/// `CAP_SYS_PTRACE`, with which `blixard-lease serve` looks at the descriptors of virtiofsd. virtiofsd does not get it.
+/// `CAP_SYS_PTRACE`, which `blixard-lease serve` needs to inspect virtiofsd's descriptors. virtiofsd does not get it.
 const TRACE_CAPABILITY: u64 = 1 << 19;
 
-/// What ties a run unit to the one that serves it files.
+/// Returns the run unit's dependencies on its virtiofsd unit.
 pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     let Some(files) = &unit.files else { return Vec::new() };
     let needs = match unit.restart {
         RestartPolicy::Always { .. } => "Requires",
-        // Nothing would start it again.
+        // virtiofsd would not be restarted, so stop the task with it.
         RestartPolicy::Never => "BindsTo",
     };
     [needs, "After"].map(|word| (word, vec![files.name.to_string()].into())).into()
 }
 
-/// All properties of the unit that serves files.
+/// Returns all properties of the virtiofsd unit.
 pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Setting>, BadUnit> {
     let path = files.argv.first().ok_or(BadUnit::NoProgram)?;
-    let description = format!("serves directories to {}", unit.name);
+    let description = format!("Shared directories of {}", unit.name);
     let mut all = execution(description, unit.slice.clone(), path, files.argv.clone(), &unit.environment);
     all.extend(order(unit));
     all.extend(lifecycle(unit).into_iter().filter(|(name, _)| !matches!(*name, "Type" | "NotifyAccess")));
-    // What runs once is looked at when it has ended; this is not.
+    // Only the run unit's exit needs to stay observable.
     all.extend(restart(unit.restart).into_iter().filter(|(name, _)| *name != "RemainAfterExit"));
     all.extend(resources(unit));
-    // One that is not there is told of by the program, and not by a namespace that cannot be set up.
+    // With `-`, a missing directory is reported by the program instead of failing the namespace setup.
     let writable = files.writable.iter().map(|directory| format!("-{directory}"));
     let writable = std::iter::once(unit.working_directory.clone()).chain(writable);
     let capabilities = CAPABILITIES.iter().fold(0_u64, |all, capability| all | 1 << capability);
-    // `RestrictSUIDSGID=` also refuses setgid directories. For writable shares, `blixard-lease serve` replaces it with a
+    // `RestrictSUIDSGID=` also blocks setgid directories. For writable shares, `blixard-lease serve` replaces it with a
     // filter that allows only those (blixard-lease/src/setgid.rs).
     let has_own_filter = cfg!(target_arch = "x86_64") && !files.writable.is_empty();
     let capabilities = if has_own_filter { capabilities | TRACE_CAPABILITY } else { capabilities };
@@ -67,23 +65,23 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
         ("NotifyAccess", "main".into()),
         ("StopWhenUnneeded", true.into()),
         ("WorkingDirectory", unit.working_directory.clone().into()),
-        // Whoever may enter the directory of the vm may connect: its hypervisor, whatever its account.
+        // The VM's directory restricts access to the socket, so the hypervisor can connect under any account.
         ("UMask", 0_u32.into()),
         ("LimitNOFILE", OPEN_FILES.into()),
         ("DevicePolicy", "closed".into()),
         ("NoNewPrivileges", true.into()),
         ("CapabilityBoundingSet", capabilities.into()),
         ("ProtectSystem", "strict".into()),
-        // That leaves the homes of users writable.
+        // `ProtectSystem=strict` leaves home directories writable.
         ("ProtectHome", "read-only".into()),
         ("ReadWritePaths", writable.collect::<Vec<_>>().into()),
         ("PrivateNetwork", true.into()),
         ("ProtectKernelTunables", true.into()),
         ("ProtectKernelModules", true.into()),
         ("ProtectControlGroups", true.into()),
-        // What a guest writes is no program that makes others of the host root.
+        // A guest must not create setuid programs on the host.
         ("RestrictSUIDSGID", (!has_own_filter).into()),
-        // That filter knows only the native system calls.
+        // The filter only covers native system calls.
         ("SystemCallArchitectures", vec!["native".to_owned()].into()),
     ]);
     Ok(all)
@@ -98,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_serves_files_writes_only_where_guests_may_and_takes_no_more_than_its_vm() {
+    fn virtiofsd_has_vm_limits_and_restricted_writes() {
         let argv = |program: &str| vec![program.to_owned()];
         let fixture = Fixture {
             state_dir: "/state".to_owned(),
@@ -113,10 +111,10 @@ mod tests {
         let writable = vec!["/home/films".to_owned()];
         let files = FilesUnit { name: FilesUnitName::of(&vm), argv: argv("/bin/serves"), writable };
         let all = settings(&fixture.unit(&vm, &fixture.runs), &files).unwrap();
-        let told = ["ProtectSystem", "ProtectHome", "ReadWritePaths", "MemoryMax", "CPUQuotaPerSecUSec"];
-        let told = all.iter().filter(|(name, _)| told.contains(name));
-        let told: Vec<String> = told.map(|(name, value)| format!("{name} = {value}")).collect();
-        insta::assert_snapshot!(told.join("\n"), @r#"
+        let shown = ["ProtectSystem", "ProtectHome", "ReadWritePaths", "MemoryMax", "CPUQuotaPerSecUSec"];
+        let shown = all.iter().filter(|(name, _)| shown.contains(name));
+        let shown: Vec<String> = shown.map(|(name, value)| format!("{name} = {value}")).collect();
+        insta::assert_snapshot!(shown.join("\n"), @r#"
         MemoryMax = uint64 67108864
         CPUQuotaPerSecUSec = uint64 1000000
         ProtectSystem = "strict"

@@ -1,6 +1,4 @@
-//! The one place that starts `ip`.
-//!
-//! Owns: the commands, word by word, and what a failed one is called. Refuses to know: when they are due.
+//! Runs `ip` commands.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -14,7 +12,6 @@ use blixard_types::{STORE_DIR, VmId};
 use crate::tap::UNMARKED;
 use crate::tap::link::{self, Link};
 
-/// The program.
 #[derive(Debug, Clone)]
 pub(crate) struct Ip {
     program: PathBuf,
@@ -25,8 +22,7 @@ impl Ip {
         Self { program }
     }
 
-    /// All interfaces of the host. Where there is no such program none of ours can be: vms without
-    /// interfaces do not need it.
+    /// Lists all interfaces. Returns none if `ip` is not installed, because VMs without interfaces do not need it.
     pub(crate) async fn links(&self) -> Result<Vec<Link>, NetworkError> {
         match self.run(&["-json", "-details", "link", "show"]).await {
             Ok(listed) => link::parse(&listed),
@@ -35,7 +31,7 @@ impl Ip {
         }
     }
 
-    /// Makes a tap, whose name and bridge have been checked.
+    /// Creates a tap. The caller has checked its name and bridge.
     pub(crate) async fn make(&self, vm: &VmId, tap: &Tap) -> Result<(), NetworkError> {
         let refused = |action| move |failure| refusal(action, &tap.id, &failure);
         let command = add(tap);
@@ -55,7 +51,6 @@ impl Ip {
         self.run(&up).await.map_err(refused("start")).map(drop)
     }
 
-    /// Removes an interface.
     pub(crate) async fn delete(&self, name: &str) -> Result<(), NetworkError> {
         let deleted = self.run(&["link", "delete", "dev", name]).await;
         deleted.map_err(|failure| refusal("remove", name, &failure))?;
@@ -63,15 +58,15 @@ impl Ip {
         Ok(())
     }
 
-    /// The command by which another process removes a tap.
+    /// Returns the command with which another process removes the tap.
     pub(crate) fn removal(&self, tap: &Tap) -> Vec<String> {
-        // A path of the store may be collected while a guest runs: the system's own program of that name does it then.
+        // A store path may be garbage-collected while the VM runs, so use the system's program of that name.
         let name = self.program.file_name().filter(|_| self.program.starts_with(STORE_DIR));
         let program = name.unwrap_or(self.program.as_os_str()).to_string_lossy();
         [&*program, "link", "delete", "dev", &second_name(tap)].map(str::to_owned).into()
     }
 
-    /// Runs the program; gives its output.
+    /// Runs `ip` and returns its output.
     #[allow(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around processes")]
     async fn run(&self, arguments: &[&str]) -> Result<String, Failure> {
         let mut command = tokio::process::Command::new(&self.program);
@@ -83,18 +78,16 @@ impl Ip {
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        let text = format!("`ip {}` failed ({}): {}", arguments.join(" "), output.status, said.trim());
+        let message = String::from_utf8_lossy(&output.stderr);
+        let text = format!("`ip {}` failed ({}): {}", arguments.join(" "), output.status, message.trim());
         Err(Failure::Other(text))
     }
 }
 
-/// Why a command has no output.
 #[derive(Debug)]
 enum Failure {
-    /// There is no such program.
+    /// `ip` is not installed.
     NoProgram(String),
-    /// Anything else.
     Other(String),
 }
 
@@ -105,7 +98,8 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What only a tap of ours is called: it is too long for a first name, and `ip` cannot select by a mark.
+/// An alternative name that only Blixard's taps have. It is too long for a primary name, and `ip` cannot select by
+/// alias.
 fn second_name(tap: &Tap) -> String {
     format!("blixard-vm-tap.{}", tap.id)
 }
@@ -114,12 +108,12 @@ fn refusal(action: &'static str, id: &str, failure: &Failure) -> NetworkError {
     NetworkError::Refused { action, id: id.to_owned(), reason: failure.to_string() }
 }
 
-/// As microvm.nix's `tap-up` does: the frames have headers of virtio-net, and the tap belongs to the user
-/// that opens it. Of a group the kernel would ask besides, not instead.
+/// Matches microvm.nix's `tap-up`: virtio-net headers, and owned by the user that opens it. No group is set, because
+/// the kernel would require both.
 fn add(tap: &Tap) -> Vec<String> {
     let mut add = ["tuntap", "add", "dev", UNMARKED, "mode", "tap"].map(str::to_owned).to_vec();
     if let Some(account) = &tap.account {
-        // By its number it need not be looked up.
+        // A numeric UID needs no lookup.
         let own = OwnNumber::of(account).map(|own| own.uid().to_string());
         add.extend(["user".to_owned(), own.unwrap_or_else(|| account.user.clone())]);
     }

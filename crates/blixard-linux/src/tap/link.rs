@@ -1,12 +1,10 @@
-//! What `ip -json -details link show` prints of an interface.
-//!
-//! Owns: the mark, which is the interface's alias. Refuses to know: processes.
+//! Parses the output of `ip -json -details link show`. An interface's alias marks the VM that owns it.
 
 use blixard_core::ports::networks::NetworkError;
 use blixard_types::VmId;
 use serde::Deserialize;
 
-/// What the alias of an interface of ours begins with; the vm follows.
+/// Alias prefix, followed by the VM's ID.
 const MARK: &str = "blixard:";
 
 /// An interface of the host.
@@ -30,7 +28,7 @@ struct Info {
 }
 
 impl Link {
-    /// The vm that it was made for.
+    /// The VM that owns the interface.
     pub(crate) fn vm(&self) -> Option<&VmId> {
         self.vm.as_ref()
     }
@@ -40,12 +38,12 @@ impl Link {
     }
 }
 
-/// The mark of a vm's interfaces.
+/// Returns the alias for a VM's interfaces.
 pub(crate) fn mark(vm: &VmId) -> String {
     format!("{MARK}{vm}")
 }
 
-/// Reads what was printed. A host without any interface prints nothing, or empty objects.
+/// On a host without interfaces, `ip` prints nothing or empty objects.
 pub(crate) fn parse(json: &str) -> Result<Vec<Link>, NetworkError> {
     let json = if json.trim().is_empty() { "[]" } else { json };
     let printed: Vec<Printed> =
@@ -71,7 +69,7 @@ mod tests {
     ]"#;
 
     #[test]
-    fn an_interface_is_ours_by_its_alias_alone() {
+    fn alias_determines_owner() {
         let links = parse(PRINTED).unwrap();
         let seen: Vec<_> = links
             .iter()
@@ -87,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_interfaces_has_none_and_nonsense_is_an_error() {
+    fn empty_output_is_valid_and_garbage_is_not() {
         assert_eq!(parse("").unwrap(), []);
         assert!(parse("nonsense").is_err());
     }

@@ -1,5 +1,4 @@
-//! The one place that starts `mkfs`: on an image that has just been made and that nobody has opened. Owns: how long
-//! that may take.
+//! Runs `mkfs`, with a timeout, on a newly created image that no other process has opened.
 
 use std::io::Read as _;
 use std::os::fd::AsRawFd as _;
@@ -11,20 +10,19 @@ use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_types::spec::FileSystem;
 use rustix::fd::OwnedFd;
 
-/// How long a file system may take to be made: a sparse image has one within a second, whatever its size. A disk
-/// that hangs holds up its own vm, and that no longer than this.
+/// A sparse image of any size is formatted within a second. This bounds how long a hung disk blocks its VM.
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// How long a program that was killed may take to go. One that the kernel does not let go is left.
+/// How long to wait for a killed `mkfs`. If it is stuck in the kernel, it is left behind.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
 
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(50);
 
-/// How file systems are made.
+/// Creates file systems.
 #[derive(Debug, Clone)]
 pub(crate) struct Formatter {
-    /// Where the programs are; in `PATH` without.
+    /// Directory of the `mkfs` programs. `PATH` is searched if `None`.
     dir: Option<PathBuf>,
     limit: Duration,
 }
@@ -40,8 +38,7 @@ impl Formatter {
         Self { dir: Some(dir), limit }
     }
 
-    /// Makes the file system that is wanted, if one is. The program gets the open file, not a name that somebody
-    /// could put something else at.
+    /// Creates the requested file system, if any. `mkfs` gets the open descriptor, because a path could be replaced.
     #[allow(clippy::disallowed_methods, reason = "this is the adapter's one wrapper around processes")]
     pub(crate) fn format(&self, wanted: &VolumeImage, file: &OwnedFd) -> Result<(), VolumeError> {
         let Some(fs_type) = wanted.fs_type else { return Ok(()) };
@@ -59,25 +56,25 @@ impl Formatter {
         let Some(status) = ended(&mut child, self.limit).map_err(|cause| cannot("wait for", cause))? else {
             let _ = child.kill();
             let gone = ended(&mut child, KILL_LIMIT).is_ok_and(|status| status.is_some());
-            let left = if gone { "" } else { ", and cannot be ended" };
+            let left = if gone { "" } else { ", and cannot be killed" };
             return Err(failed(format!(
-                "{program} has not ended within {} ms{left}",
+                "{program} timed out after {} ms{left}",
                 self.limit.as_millis()
             )));
         };
         if status.success() {
             return Ok(());
         }
-        let mut said = String::new();
+        let mut message = String::new();
         if let Some(mut stderr) = child.stderr.take() {
-            let _ = stderr.read_to_string(&mut said);
+            let _ = stderr.read_to_string(&mut message);
         }
-        let last = said.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
-        Err(failed(format!("{program} ended with {status}: {last}")))
+        let last = message.lines().rfind(|line| !line.trim().is_empty()).unwrap_or_default();
+        Err(failed(format!("{program} failed with {status}: {last}")))
     }
 }
 
-/// How a program has ended; none if it has not within so long. Runs on a thread that may wait.
+/// Blocks until the child exits. Returns `None` on timeout.
 fn ended(child: &mut Child, within: Duration) -> std::io::Result<Option<ExitStatus>> {
     let (mut waited, mut pause) = (Duration::ZERO, FIRST_PAUSE);
     loop {
@@ -93,7 +90,7 @@ fn ended(child: &mut Child, within: Duration) -> std::io::Result<Option<ExitStat
     }
 }
 
-/// Quiet, without questions, and with a label that is one word.
+/// Returns quiet, non-interactive flags, and the label as a single argument.
 fn arguments(fs_type: FileSystem, label: Option<&str>) -> Vec<String> {
     let (flags, of_label): (&[&str], _) = match fs_type {
         FileSystem::Ext2 | FileSystem::Ext3 | FileSystem::Ext4 => (&["-q", "-F"], "-L"),

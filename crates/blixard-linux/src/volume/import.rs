@@ -33,7 +33,7 @@ pub(crate) async fn begin(
     import: Import,
 ) -> Result<Box<dyn ImportWriter>, VolumeError> {
     let (formatter, checked) = (volumes.formatter.clone(), import.clone());
-    let created = volumes.alone(&import.volume.vm, move |state_dir| {
+    let created = volumes.with_vm_lock(&import.volume.vm, move |state_dir| {
         let vm_dir = VmDir::make(state_dir, &checked.volume.vm, formatter)?;
         check_vacant(state_dir, &vm_dir, &checked)?;
         Ok((vm_dir.create_unnamed(checked.size)?, vm_dir.path_of("")))
@@ -115,7 +115,7 @@ impl ImportWriter for Writer {
             self.with_file(File::sync_all).await?;
             let Self { volumes, import, file, .. } = *self;
             let (vm, formatter) = (import.volume.vm.clone(), volumes.formatter.clone());
-            let linked = volumes.alone(&vm, move |state_dir| {
+            let linked = volumes.with_vm_lock(&vm, move |state_dir| {
                 // Opened again: the agent removes the directory of an unknown VM while it looks empty.
                 let vm_dir = VmDir::make(state_dir, &import.volume.vm, formatter)?;
                 check_vacant(state_dir, &vm_dir, &import)?;

@@ -22,7 +22,7 @@ fn program() -> SandboxedProgram {
     }
 }
 
-fn into_message(result: &str, status: i32) -> String {
+fn describe_result(result: &str, status: i32) -> String {
     match (Outcome { result: result.to_owned(), status }).end(&program()) {
         Ok(end) => format!("{end:?}"),
         Err(error) => error.to_string(),
@@ -31,18 +31,18 @@ fn into_message(result: &str, status: i32) -> String {
 
 #[test]
 fn unit_results_map_to_exits_and_limits() {
-    assert_eq!(into_message("success", 0), "Exited(0)");
-    assert_eq!(into_message("exit-code", 1), "Exited(1)");
-    assert_eq!(into_message("signal", 6), "Killed(6)");
-    assert_eq!(into_message("core-dump", 11), "Killed(11)");
-    assert_eq!(into_message("timeout", 9), "it took longer than 60 s");
-    assert_eq!(into_message("oom-kill", 9), "it needed more than 512 MiB of memory");
-    assert_eq!(into_message("exit-code", 203), "/usr/bin/nix cannot be executed");
+    assert_eq!(describe_result("success", 0), "Exited(0)");
+    assert_eq!(describe_result("exit-code", 1), "Exited(1)");
+    assert_eq!(describe_result("signal", 6), "Killed(6)");
+    assert_eq!(describe_result("core-dump", 11), "Killed(11)");
+    assert_eq!(describe_result("timeout", 9), "it took longer than 60 s");
+    assert_eq!(describe_result("oom-kill", 9), "it needed more than 512 MiB of memory");
+    assert_eq!(describe_result("exit-code", 203), "/usr/bin/nix cannot be executed");
     assert_eq!(
-        into_message("exit-code", 226),
+        describe_result("exit-code", 226),
         "systemd could not prepare /usr/bin/nix: exit status 226, see systemd.exec(5)"
     );
-    assert_eq!(into_message("resources", 0), "its unit ended with `resources`");
+    assert_eq!(describe_result("resources", 0), "its unit ended with `resources`");
 }
 
 fn written(program: &SandboxedProgram, options: &SandboxOptions) -> String {

@@ -1,4 +1,4 @@
-//! Accounts of vms: systemd finds them, and runs units under them.
+//! Per-VM accounts with a real systemd.
 
 use std::path::Path;
 
@@ -14,8 +14,8 @@ use crate::machine::{Machine, run, vm};
 use crate::units::written;
 
 #[tokio::test]
-async fn the_user_database_of_systemd_keeps_the_contract_of_accounts() -> Result<()> {
-    let Some(machine) = Machine::get("the contract of accounts").await? else {
+async fn user_database_passes_accounts_contract() -> Result<()> {
+    let Some(machine) = Machine::get("accounts contract").await? else {
         return Ok(());
     };
     let accounts = UserRecords::new(&machine.fixture.state_dir);
@@ -24,13 +24,13 @@ async fn the_user_database_of_systemd_keeps_the_contract_of_accounts() -> Result
 }
 
 #[tokio::test]
-async fn a_unit_runs_under_an_account_of_its_vms_own_and_reads_its_secrets() -> Result<()> {
-    let Some(machine) = Machine::get("a unit under an account of its vm's own").await? else {
+async fn unit_runs_under_own_account_with_credentials() -> Result<()> {
+    let Some(machine) = Machine::get("per-VM account").await? else {
         return Ok(());
     };
-    let (accounts, vm) = (UserRecords::new(&machine.fixture.state_dir), vm("somebody")?);
+    let (accounts, vm) = (UserRecords::new(&machine.fixture.state_dir), vm("own-account")?);
     let account = accounts.open(vm.clone()).await?;
-    let uid = OwnNumber::of(&account).context("no account of its own")?.uid();
+    let uid = OwnNumber::of(&account).context("not a per-VM account")?.uid();
     let secret = tempfile::NamedTempFile::new_in("/root")?;
     std::fs::write(secret.path(), "secret")?;
     let credential = Credential { name: "key".to_owned(), file: secret.path().display().to_string() };
@@ -44,6 +44,6 @@ async fn a_unit_runs_under_an_account_of_its_vms_own_and_reads_its_secrets() -> 
     ensure!(text == format!("{uid} {uid} secret\n"), "{text}");
     ensure!(run(&["getent", "passwd", &account.user]).await?.contains(&uid.to_string()));
     accounts.close(vm).await?;
-    ensure!(run(&["getent", "passwd", &account.user]).await.is_err(), "it is known for ever");
+    ensure!(run(&["getent", "passwd", &account.user]).await.is_err(), "the account still resolves after it was closed");
     Ok(())
 }

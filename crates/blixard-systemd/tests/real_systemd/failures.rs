@@ -1,4 +1,4 @@
-//! Units while systemd and the bus have trouble.
+//! Units during reloads, re-executions and bus failures.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::future::{join, try_join_all};
 use tokio::time::timeout;
 
-use crate::machine::{Machine, run, say, vm};
+use crate::machine::{Machine, run, print_notice, vm};
 
 async fn start_and_stop(machine: &Machine, rounds: usize, name: &str) -> Result<()> {
     let vms: Vec<VmId> = (0..8).map(|number| vm(&format!("{name}-{number}"))).collect::<Result<_>>()?;
@@ -30,7 +30,7 @@ async fn start_and_stop(machine: &Machine, rounds: usize, name: &str) -> Result<
 }
 
 #[tokio::test]
-async fn starts_and_stops_go_on_while_systemd_reloads_again_and_again() -> Result<()> {
+async fn starts_and_stops_survive_repeated_reloads() -> Result<()> {
     let Some(machine) = Machine::get("reloads").await? else {
         return Ok(());
     };
@@ -47,7 +47,7 @@ async fn starts_and_stops_go_on_while_systemd_reloads_again_and_again() -> Resul
 }
 
 #[tokio::test]
-async fn a_unit_and_its_watcher_outlive_a_re_execution_of_systemd() -> Result<()> {
+async fn unit_and_subscription_survive_reexec() -> Result<()> {
     let Some(machine) = Machine::get("a re-execution").await? else {
         return Ok(());
     };
@@ -63,7 +63,7 @@ async fn a_unit_and_its_watcher_outlive_a_re_execution_of_systemd() -> Result<()
 }
 
 #[tokio::test]
-async fn a_start_that_is_under_way_outlives_a_re_execution_of_systemd() -> Result<()> {
+async fn pending_start_survives_reexec() -> Result<()> {
     let Some(machine) = Machine::get("a start during a re-execution").await? else {
         return Ok(());
     };
@@ -82,13 +82,13 @@ async fn a_start_that_is_under_way_outlives_a_re_execution_of_systemd() -> Resul
     orders?;
     start?;
     std::fs::remove_file(&go)?;
-    let unit = seen(&machine.systemd, &vm).await?.context("it is gone")?;
+    let unit = seen(&machine.systemd, &vm).await?.context("the unit is gone")?;
     ensure!(unit.state == UnitState::Active, "{unit:?}");
     Ok(machine.systemd.stop(RunUnitName::of(&vm)).await?)
 }
 
 #[tokio::test]
-async fn a_start_whose_connection_is_lost_says_that_systemd_is_unreachable() -> Result<()> {
+async fn start_reports_unreachable_when_bus_is_lost() -> Result<()> {
     let Some(machine) = Machine::get("a start without a bus").await? else {
         return Ok(());
     };
@@ -102,7 +102,7 @@ async fn a_start_whose_connection_is_lost_says_that_systemd_is_unreachable() -> 
     orders?;
     ensure!(matches!(start, Err(UnitError::Unreachable { .. })), "{start:?}");
     any(&mut after).await?;
-    let left = seen(&machine.systemd, &vm).await?.context("it is gone")?;
+    let left = seen(&machine.systemd, &vm).await?.context("the unit is gone")?;
     ensure!(left.state == UnitState::Activating, "{left:?}");
     machine.systemd.stop(RunUnitName::of(&vm)).await?;
     ensure!(seen(&machine.systemd, &vm).await?.is_none());
@@ -110,7 +110,7 @@ async fn a_start_whose_connection_is_lost_says_that_systemd_is_unreachable() -> 
 }
 
 #[tokio::test]
-async fn every_start_has_an_answer_when_systemd_is_re_executed_meanwhile() -> Result<()> {
+async fn every_start_completes_during_reexec() -> Result<()> {
     let Some(machine) = Machine::get("starts during a re-execution").await? else {
         return Ok(());
     };
@@ -118,10 +118,10 @@ async fn every_start_has_an_answer_when_systemd_is_re_executed_meanwhile() -> Re
     let starts = vms.iter().map(|vm| machine.systemd.start(machine.unit(vm)));
     let starting = timeout(TIMEOUT * 2, futures_util::future::join_all(starts));
     let (results, reexec) = join(starting, run(&["systemctl", "daemon-reexec"])).await;
-    let results = results.context("a start has no answer")?;
+    let results = results.context("a start did not return")?;
     reexec?;
     let failed: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
-    say(&format!("FIGURE {} of 40 starts were cut off by a re-execution", failed.len()));
+    print_notice(&format!("FIGURE {} of 40 starts were interrupted by a re-execution", failed.len()));
     for error in failed {
         ensure!(matches!(error, UnitError::Unreachable { .. }), "{error}");
     }
@@ -131,7 +131,7 @@ async fn every_start_has_an_answer_when_systemd_is_re_executed_meanwhile() -> Re
 }
 
 #[tokio::test]
-async fn the_connection_comes_back_after_the_bus_was_killed() -> Result<()> {
+async fn connection_is_restored_after_bus_is_killed() -> Result<()> {
     let Some(machine) = Machine::get("a killed bus").await? else {
         return Ok(());
     };
@@ -147,7 +147,7 @@ async fn the_connection_comes_back_after_the_bus_was_killed() -> Result<()> {
 }
 
 #[tokio::test]
-async fn without_a_bus_every_operation_says_that_systemd_is_unreachable() -> Result<()> {
+async fn operations_report_unreachable_without_bus() -> Result<()> {
     let Some(machine) = Machine::get("no bus").await? else {
         return Ok(());
     };
@@ -175,7 +175,7 @@ fn is_activating(unit: Option<&ObservedUnit>) -> bool {
     unit.is_some_and(|unit| unit.state == UnitState::Activating && unit.main_pid.is_some())
 }
 
-/// Waits for the change that says "look at everything".
+/// Waits for `UnitChange::Any`.
 async fn any(changes: &mut (impl futures_util::Stream<Item = UnitChange> + Unpin)) -> Result<()> {
     let waiting = async {
         while let Some(change) = changes.next().await {
@@ -185,5 +185,5 @@ async fn any(changes: &mut (impl futures_util::Stream<Item = UnitChange> + Unpin
         }
         bail!("the stream of changes has ended")
     };
-    timeout(TIMEOUT, waiting).await.context("no such change")?
+    timeout(TIMEOUT, waiting).await.context("timed out waiting for UnitChange::Any")?
 }

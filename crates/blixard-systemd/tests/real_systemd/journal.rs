@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::machine::{Machine, vm};
 
 #[tokio::test]
-async fn a_console_is_followed_and_holds_only_what_the_unit_printed() -> Result<()> {
+async fn followed_console_has_only_unit_output() -> Result<()> {
     let Some(machine) = Machine::get("a console").await? else {
         return Ok(());
     };
@@ -21,7 +21,7 @@ async fn a_console_is_followed_and_holds_only_what_the_unit_printed() -> Result<
     let journal = Journalctl::new("journalctl");
     let (tail, follow) = (None, true);
     let mut followed = journal.lines(name.clone(), LogQuery { tail, follow }).await?;
-    // Each round has its own words: the journal of an earlier run may be there still.
+    // Unique text, because the journal may contain an earlier run.
     let round = std::process::id();
     let script =
         format!(r"printf 'one {round}\r\n\377 two\n'; echo three >&2; echo last {round}; exec sleep 1000");
@@ -39,7 +39,7 @@ async fn a_console_is_followed_and_holds_only_what_the_unit_printed() -> Result<
 }
 
 #[tokio::test]
-async fn a_unit_that_has_printed_nothing_has_no_lines_and_no_error() -> Result<()> {
+async fn silent_unit_has_empty_log() -> Result<()> {
     let Some(_machine) = Machine::get("an empty console").await? else {
         return Ok(());
     };

@@ -1,4 +1,4 @@
-//! The holder that a real systemd starts. Needs `blixard-lease` and its units, installed.
+//! The lease watchdog with a real systemd. Requires `blixard-lease` and its units to be installed.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use blixard_core::ports::{BootMillis, Clock, RawMillis, UnixMillis};
 use blixard_fakes::lease_watchdog::contract;
 use blixard_systemd::SystemdWatchdog;
 
-use crate::machine::{Machine, say};
+use crate::machine::{Machine, print_notice};
 
 struct BootClock;
 
@@ -28,12 +28,12 @@ impl Clock for BootClock {
 }
 
 #[tokio::test]
-async fn the_holder_keeps_the_contract() -> Result<()> {
-    let Some(machine) = Machine::get("the holder").await? else {
+async fn lease_watchdog_passes_contract() -> Result<()> {
+    let Some(machine) = Machine::get("lease watchdog").await? else {
         return Ok(());
     };
     if !std::path::Path::new("/etc/systemd/system/blixard-lease.service").exists() {
-        say("SKIPPED the holder: blixard-lease.service is not installed");
+        print_notice("SKIPPED lease watchdog: blixard-lease.service is not installed");
         return Ok(());
     }
     crate::machine::run(&["systemctl", "stop", "blixardd", "blixard-lease"]).await.ok();

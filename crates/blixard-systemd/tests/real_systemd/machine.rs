@@ -1,6 +1,4 @@
-//! The machine that the tests may disturb: one test at a time.
-//!
-//! Owns: whether there is such a machine, the lock on it, commands. Refuses to know: what is tested.
+//! Exclusive access to the disposable test machine.
 
 use std::fs::File;
 use std::process::{Command, Stdio};
@@ -11,7 +9,7 @@ use blixard_fakes::units::contract::Fixture;
 use blixard_systemd::Systemd;
 use blixard_types::VmId;
 
-/// The machine, held by one test.
+/// The machine, locked by one test.
 pub(crate) struct Machine {
     pub(crate) systemd: Systemd,
     pub(crate) fixture: Fixture,
@@ -19,10 +17,10 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// `None`, with a word on standard error, where there is no machine for such tests.
+    /// Prints a notice and returns `None` unless these tests are enabled.
     pub(crate) async fn get(test: &str) -> Result<Option<Self>> {
         if std::env::var("BLIXARD_REAL_SYSTEMD").as_deref() != Ok("1") {
-            say(&format!("SKIPPED {test}: BLIXARD_REAL_SYSTEMD=1 is not set"));
+            print_notice(&format!("SKIPPED {test}: BLIXARD_REAL_SYSTEMD=1 is not set"));
             return Ok(None);
         }
         let first = std::fs::read_to_string("/proc/1/comm")?;
@@ -55,9 +53,9 @@ impl Machine {
     }
 }
 
-/// Says something to whoever runs the tests.
-#[expect(clippy::print_stderr, reason = "tests speak to the one who runs them")]
-pub(crate) fn say(text: &str) {
+/// Prints a line to standard error.
+#[expect(clippy::print_stderr, reason = "reports skipped tests and measurements")]
+pub(crate) fn print_notice(text: &str) {
     eprintln!("{text}");
 }
 
@@ -65,12 +63,11 @@ fn argv(words: &[&str]) -> Vec<String> {
     words.iter().map(|&word| word.to_owned()).collect()
 }
 
-/// The vm of a test.
 pub(crate) fn vm(name: &str) -> Result<VmId> {
     Ok(format!("real/{name}").parse()?)
 }
 
-/// Runs a command and waits for its end.
+/// Runs a command and returns its output.
 pub(crate) async fn run(words: &[&str]) -> Result<String> {
     let words = argv(words);
     tokio::task::spawn_blocking(move || blocking(&words)).await?
@@ -81,7 +78,7 @@ fn blocking(words: &[String]) -> Result<String> {
     #[expect(clippy::disallowed_methods, reason = "tests act on the machine as an operator does")]
     let mut command = Command::new(program);
     let output = command.args(arguments).stdin(Stdio::null()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "{words:?}: {said}");
+    let stderr_text = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "{words:?}: {stderr_text}");
     Ok(String::from_utf8(output.stdout)?)
 }

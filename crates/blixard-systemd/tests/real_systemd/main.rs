@@ -1,8 +1,8 @@
-//! The adapter against a real systemd: the contract of the ports, and what a contract cannot ask for.
+//! Tests the adapter against a real systemd: the port contracts, and systemd-specific behaviour.
 //!
-//! Runs as root on a machine that may be thrown away, with systemd as process 1 and a system bus,
-//! when `BLIXARD_REAL_SYSTEMD=1` says so: it starts units, reloads and re-executes systemd and kills
-//! the bus. Everywhere else each test says that it was skipped.
+//! Set `BLIXARD_REAL_SYSTEMD=1` and run as root on a disposable machine with systemd as PID 1 and a system bus. The
+//! tests start units, reload and re-execute systemd, and kill the bus. Without the variable, each test reports that it
+//! was skipped.
 
 mod accounts;
 mod failures;

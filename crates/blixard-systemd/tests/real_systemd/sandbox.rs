@@ -1,4 +1,4 @@
-//! Confinement by a real systemd: the contract, and the walls.
+//! The sandbox with a real systemd: the contract and its isolation.
 
 use std::path::PathBuf;
 
@@ -17,7 +17,7 @@ fn sandbox(machine: &Machine) -> SystemdSandbox {
     SystemdSandbox::new(&machine.systemd, SandboxOptions { user: None, hidden })
 }
 
-/// Waits until no unit of ours is loaded.
+/// Waits until no sandbox unit is loaded.
 async fn no_unit_is_left() -> Result<()> {
     loop {
         let left = run(&["systemctl", "list-units", "--all", "--plain", "--no-legend", UNITS]).await?;
@@ -29,16 +29,16 @@ async fn no_unit_is_left() -> Result<()> {
 }
 
 #[tokio::test]
-async fn systemd_keeps_the_contract_and_no_unit_is_left() -> Result<()> {
-    let Some(machine) = Machine::get("confinement contract").await? else { return Ok(()) };
+async fn sandbox_passes_contract_and_leaves_no_units() -> Result<()> {
+    let Some(machine) = Machine::get("sandbox contract").await? else { return Ok(()) };
     let sandbox = sandbox(&machine);
     sandbox_contract(&sandbox).await?;
     no_unit_is_left().await
 }
 
 #[tokio::test]
-async fn a_confined_program_is_nobody_and_sees_and_changes_nothing_of_ours() -> Result<()> {
-    let Some(machine) = Machine::get("confinement walls").await? else { return Ok(()) };
+async fn sandboxed_program_is_unprivileged_and_isolated() -> Result<()> {
+    let Some(machine) = Machine::get("sandbox isolation").await? else { return Ok(()) };
     std::fs::create_dir_all(HIDDEN)?;
     std::fs::write(format!("{HIDDEN}/open"), "secret")?;
     let sandbox = sandbox(&machine);
@@ -70,8 +70,8 @@ async fn a_confined_program_is_nobody_and_sees_and_changes_nothing_of_ours() -> 
 }
 
 #[tokio::test]
-async fn children_that_outlive_their_program_are_killed_with_it() -> Result<()> {
-    let Some(machine) = Machine::get("confinement children").await? else { return Ok(()) };
+async fn orphaned_children_are_killed() -> Result<()> {
+    let Some(machine) = Machine::get("sandbox children").await? else { return Ok(()) };
     let program = shell("setsid sleep 4321 > /dev/null 2>&1 & echo $!");
     let (result, _) = run_sandboxed(&sandbox(&machine), program).await;
     let pid = String::from_utf8(result?.stdout)?;
@@ -84,9 +84,9 @@ async fn children_that_outlive_their_program_are_killed_with_it() -> Result<()> 
 }
 
 #[tokio::test]
-async fn a_program_cannot_have_more_processes_than_it_may() -> Result<()> {
-    let Some(machine) = Machine::get("confinement processes").await? else { return Ok(()) };
-    // No bomb: if the limit did not hold, the machine would have to.
+async fn process_limit_is_enforced() -> Result<()> {
+    let Some(machine) = Machine::get("sandbox processes").await? else { return Ok(()) };
+    // Bounded, so that a broken limit does not take down the machine.
     let program = shell("i=0; while [ $i -lt 100 ]; do sleep 1000 & i=$((i+1)); done");
     let (result, stderr) = run_sandboxed(&sandbox(&machine), program).await;
     ensure!(!matches!(&result, Ok(output) if output.end == ProgramEnd::Exited(0)), "{result:?}");
@@ -95,8 +95,8 @@ async fn a_program_cannot_have_more_processes_than_it_may() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_daemon_stops_what_one_before_it_has_left() -> Result<()> {
-    let Some(machine) = Machine::get("confinement left behind").await? else { return Ok(()) };
+async fn units_of_previous_daemon_are_stopped() -> Result<()> {
+    let Some(machine) = Machine::get("sandbox leftovers").await? else { return Ok(()) };
     let unit = "blixard-confined-evaluate-0-0";
     run(&["systemd-run", "--unit", unit, "--slice=blixardbuild.slice", "sleep", "1000"]).await?;
     let _sandbox = sandbox(&machine);

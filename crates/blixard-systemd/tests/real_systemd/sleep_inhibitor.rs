@@ -1,4 +1,4 @@
-//! A lock of logind, as logind tells of it.
+//! The sleep inhibitor with a real logind.
 
 use anyhow::{Result, ensure};
 use blixard_core::ports::sleep_inhibitor::SleepInhibitor as _;
@@ -13,21 +13,21 @@ async fn locks() -> Result<String> {
 }
 
 #[tokio::test]
-async fn a_machine_is_kept_awake_until_that_is_let_go() -> Result<()> {
-    let Some(machine) = Machine::get("what keeps a machine awake").await? else {
+async fn sleep_is_inhibited_until_guard_is_dropped() -> Result<()> {
+    let Some(machine) = Machine::get("sleep inhibitor").await? else {
         return Ok(());
     };
-    // Other tests kill the bus, which a logind that runs does not get over.
+    // Other tests kill the bus, and logind does not recover from that.
     run(&["systemctl", "restart", "systemd-logind"]).await?;
     let awake = Logind::new(&machine.systemd).keep().await?;
     let held = locks().await?;
     ensure!(held.contains(r#""sleep" "Blixard""#) && held.contains(r#""block""#), "{held}");
     drop(awake);
-    // logind sees that the file is closed a moment later; it is asked until it has.
+    // logind notices the closed descriptor asynchronously.
     for _ in 0..100 {
         if !locks().await?.contains("Blixard") {
             return Ok(());
         }
     }
-    anyhow::bail!("it is held still: {}", locks().await?)
+    anyhow::bail!("the inhibitor is still held: {}", locks().await?)
 }

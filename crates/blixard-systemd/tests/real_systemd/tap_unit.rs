@@ -1,4 +1,4 @@
-//! A unit that has the taps of another. Files stand for them.
+//! The tap unit, with plain files in place of taps.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::units::always;
 const TAP: &str = "/run/blixard-test-tap";
 
 #[tokio::test]
-async fn taps_outlive_a_restart_and_are_gone_when_their_unit_is_stopped() -> Result<()> {
+async fn taps_survive_restart_and_are_removed_on_stop() -> Result<()> {
     let Some(machine) = Machine::get("a unit with taps").await? else {
         return Ok(());
     };
@@ -21,7 +21,7 @@ async fn taps_outlive_a_restart_and_are_gone_when_their_unit_is_stopped() -> Res
     let tap_removals = ["/run/gone-already", TAP].map(|tap| vec!["rm".to_owned(), tap.to_owned()]).into();
     let unit = TransientUnit { restart: always(5), tap_removals, ..machine.unit(&vm) };
     let mut changes = machine.systemd.changes();
-    // Twice: nothing of the first run is in the way of the second.
+    // The second round checks that the first left nothing behind.
     for _ in 0..2 {
         run(&["touch", TAP]).await?;
         machine.systemd.start(unit.clone()).await?;
@@ -32,9 +32,9 @@ async fn taps_outlive_a_restart_and_are_gone_when_their_unit_is_stopped() -> Res
             unit.state == UnitState::Active && unit.main_pid.is_some_and(|pid| pid != first)
         };
         until(&machine.systemd, &mut changes, &vm, |unit| unit.is_some_and(is_new)).await?;
-        ensure!(Path::new(TAP).exists(), "the tap went with a process that was started again");
+        ensure!(Path::new(TAP).exists(), "the tap was removed during a restart");
         machine.systemd.stop(RunUnitName::of(&vm)).await?;
-        ensure!(!Path::new(TAP).exists(), "the tap is left");
+        ensure!(!Path::new(TAP).exists(), "the tap was not removed");
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Units in good times.
+//! Units during normal operation.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,24 +14,24 @@ use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use crate::machine::{Machine, run, say, vm};
+use crate::machine::{Machine, run, print_notice, vm};
 
 #[tokio::test]
-async fn systemd_keeps_the_contract_of_unit_managers() -> Result<()> {
-    let Some(machine) = Machine::get("the contract of unit managers").await? else {
+async fn systemd_passes_unit_manager_contract() -> Result<()> {
+    let Some(machine) = Machine::get("unit manager contract").await? else {
         return Ok(());
     };
     unit_manager_contract(&machine.systemd, &machine.fixture).await
 }
 
 #[tokio::test]
-async fn two_hundred_units_start_and_stop_at_once_on_one_connection() -> Result<()> {
+async fn two_hundred_units_start_and_stop_concurrently() -> Result<()> {
     let Some(machine) = Machine::get("two hundred units at once").await? else {
         return Ok(());
     };
-    // More calls than the bus lets a connection have under way.
+    // More than the bus's limit of pending calls per connection.
     let vms: Vec<VmId> = (0..200).map(|number| vm(&format!("many-{number}"))).collect::<Result<_>>()?;
-    // Nobody reads this stream: it must not hold up anything.
+    // An unread stream must not block anything.
     let _unread = machine.systemd.changes();
     let begin = Instant::now();
     try_join_all(vms.iter().map(|vm| machine.systemd.start(machine.unit(vm)))).await?;
@@ -43,14 +43,14 @@ async fn two_hundred_units_start_and_stop_at_once_on_one_connection() -> Result<
     let begin = Instant::now();
     try_join_all(vms.iter().map(|vm| machine.systemd.stop(RunUnitName::of(vm)))).await?;
     let stopped = begin.elapsed();
-    say(&format!("FIGURE 200 units: start {started:?}, observe {observed:?}, stop {stopped:?}"));
+    print_notice(&format!("FIGURE 200 units: start {started:?}, observe {observed:?}, stop {stopped:?}"));
     ensure!(active == 200, "{active} of 200 are active");
     ensure!(machine.systemd.observe().await?.is_empty());
     Ok(())
 }
 
 #[tokio::test]
-async fn a_unit_whose_process_is_killed_is_started_again_and_announced() -> Result<()> {
+async fn killed_unit_restarts_and_emits_change() -> Result<()> {
     let Some(machine) = Machine::get("a killed process").await? else {
         return Ok(());
     };
@@ -70,7 +70,7 @@ async fn a_unit_whose_process_is_killed_is_started_again_and_announced() -> Resu
 }
 
 #[tokio::test]
-async fn a_unit_that_crashes_again_and_again_is_gone_after_its_start_limit() -> Result<()> {
+async fn crashing_unit_is_unloaded_at_start_limit() -> Result<()> {
     let Some(machine) = Machine::get("a crash loop").await? else {
         return Ok(());
     };
@@ -84,7 +84,7 @@ async fn a_unit_that_crashes_again_and_again_is_gone_after_its_start_limit() -> 
 }
 
 #[tokio::test]
-async fn a_unit_that_is_never_ready_is_not_left_behind() -> Result<()> {
+async fn unit_is_removed_after_readiness_timeout() -> Result<()> {
     let Some(machine) = Machine::get("a unit that is never ready").await? else {
         return Ok(());
     };
@@ -102,15 +102,15 @@ async fn a_unit_that_is_never_ready_is_not_left_behind() -> Result<()> {
 }
 
 #[tokio::test]
-async fn what_is_left_of_a_failed_unit_does_not_keep_the_next_from_starting() -> Result<()> {
-    let Some(machine) = Machine::get("what is left of a failed unit").await? else {
+async fn failed_unit_does_not_block_next_start() -> Result<()> {
+    let Some(machine) = Machine::get("a leftover failed unit").await? else {
         return Ok(());
     };
     let vm = vm("remnant")?;
     let name = RunUnitName::of(&vm);
     // Without `CollectMode=`, systemd keeps it.
     run(&["systemd-run", "--wait", "--unit", name.as_str(), "/bin/false"]).await.unwrap_err();
-    let left = seen(&machine.systemd, &vm).await?.context("nothing is left")?;
+    let left = seen(&machine.systemd, &vm).await?.context("the failed unit is not loaded")?;
     let failed = UnitState::Ended { result: "exit-code".to_owned() };
     ensure!(left.state == failed && left.epoch.is_none(), "{left:?}");
     machine.systemd.start(machine.unit(&vm)).await?;
@@ -118,8 +118,8 @@ async fn what_is_left_of_a_failed_unit_does_not_keep_the_next_from_starting() ->
 }
 
 #[tokio::test]
-async fn arguments_and_environment_reach_the_program_as_they_are() -> Result<()> {
-    let Some(machine) = Machine::get("arguments as they are").await? else {
+async fn arguments_and_environment_are_not_expanded() -> Result<()> {
+    let Some(machine) = Machine::get("literal arguments").await? else {
         return Ok(());
     };
     let vm = vm("literal-args")?;
@@ -135,7 +135,7 @@ async fn arguments_and_environment_reach_the_program_as_they_are() -> Result<()>
 }
 
 #[tokio::test]
-async fn a_unit_writes_to_its_own_directories_and_nowhere_else() -> Result<()> {
+async fn unit_writes_only_to_own_directories() -> Result<()> {
     let Some(machine) = Machine::get("own directories").await? else {
         return Ok(());
     };
@@ -159,13 +159,13 @@ async fn a_unit_writes_to_its_own_directories_and_nowhere_else() -> Result<()> {
     ensure!(text.starts_with("run\nro\n"), "{text}");
     ensure!(Path::new(&runtime).is_dir(), "no runtime directory");
     machine.systemd.stop(RunUnitName::of(&vm)).await?;
-    ensure!(!Path::new(&runtime).exists(), "the runtime directory is left");
+    ensure!(!Path::new(&runtime).exists(), "the runtime directory was not removed");
     ensure!(Path::new(&state).is_dir(), "the working directory is gone");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_stop_returns_when_no_process_is_left() -> Result<()> {
+async fn stop_waits_for_all_processes() -> Result<()> {
     let Some(machine) = Machine::get("no process is left").await? else {
         return Ok(());
     };
@@ -174,13 +174,13 @@ async fn a_stop_returns_when_no_process_is_left() -> Result<()> {
     machine.systemd.start(machine.script(&vm, script)).await?;
     let begin = Instant::now();
     machine.systemd.stop(RunUnitName::of(&vm)).await?;
-    say(&format!("FIGURE stop of five processes: {:?}", begin.elapsed()));
+    print_notice(&format!("FIGURE stop of five processes: {:?}", begin.elapsed()));
     ensure!(run(&["pgrep", "-f", "sleep 4321"]).await.is_err());
     Ok(())
 }
 
 #[tokio::test]
-async fn a_unit_does_not_start_beside_a_process_of_its_last_run() -> Result<()> {
+async fn leftover_process_blocks_start() -> Result<()> {
     let Some(machine) = Machine::get("a process of the last run").await? else {
         return Ok(());
     };
@@ -189,7 +189,7 @@ async fn a_unit_does_not_start_beside_a_process_of_its_last_run() -> Result<()> 
     let group =
         Path::new("/sys/fs/cgroup").join(groups.first().context("no cgroup")?.trim_start_matches('/'));
     std::fs::create_dir_all(&group)?;
-    // As one that is stuck in the kernel: systemd knows nothing of it.
+    // Imitates a process stuck in the kernel, which systemd no longer tracks.
     let stuck = format!("sleep 1000 >/dev/null 2>&1 & echo $! > {}/cgroup.procs; echo $!", group.display());
     let stuck = run(&["sh", "-c", &stuck]).await?;
     let stuck = stuck.trim();
@@ -202,8 +202,8 @@ async fn a_unit_does_not_start_beside_a_process_of_its_last_run() -> Result<()> 
 }
 
 #[tokio::test]
-async fn a_look_at_a_vm_that_is_not_there_is_no_change() -> Result<()> {
-    let Some(machine) = Machine::get("a look at a vm that is not there").await? else {
+async fn observing_missing_unit_emits_no_change() -> Result<()> {
+    let Some(machine) = Machine::get("observing a missing unit").await? else {
         return Ok(());
     };
     let (absent, present) = (vm("absent")?, vm("present")?);
@@ -211,10 +211,10 @@ async fn a_look_at_a_vm_that_is_not_there_is_no_change() -> Result<()> {
     for _ in 0..3 {
         ensure!(machine.systemd.look([absent.clone()].into()).await?.is_empty());
     }
-    // Everything that was announced before this one's start comes before it.
+    // Changes arrive in order, so this start marks the end of earlier ones.
     machine.systemd.start(machine.unit(&present)).await?;
     while let Some(change) = changes.next().await {
-        ensure!(change != UnitChange::Unit(absent.clone()), "it was loaded by being looked at");
+        ensure!(change != UnitChange::Unit(absent.clone()), "observing the unit loaded it");
         if change == UnitChange::Unit(present.clone()) {
             break;
         }
@@ -226,7 +226,7 @@ pub(crate) fn always(burst: u32) -> RestartPolicy {
     RestartPolicy::Always { delay_ms: 100, burst, within_ms: 60_000 }
 }
 
-/// The content of a file, once there is one.
+/// Waits for a file to be non-empty and returns its contents.
 pub(crate) async fn written(path: &Path) -> Result<String> {
     let reading = async {
         loop {

@@ -1,4 +1,4 @@
-//! A unit that serves files to another: systemd ties the two together.
+//! Dependencies between a run unit and its virtiofsd unit.
 
 use anyhow::{Context, Result, ensure};
 use blixard_core::ports::units::{FilesUnit, TransientUnit, UnitError, UnitManager, UnitState};
@@ -9,17 +9,17 @@ use blixard_types::unit::{FilesUnitName, RunUnitName};
 use crate::machine::{Machine, run, vm};
 use crate::units::always;
 
-/// Runs this, and says first that it is ready.
+/// Command prefix that signals readiness and then executes the rest.
 const READY: [&str; 4] = ["/usr/bin/systemd-notify", "--ready", "--exec", ";"];
 
-/// A unit that is served files by this program.
+/// A unit with `program` in place of virtiofsd.
 fn served(machine: &Machine, vm: &VmId, program: &[&str]) -> TransientUnit {
     let argv = program.iter().map(|&word| word.to_owned()).collect();
     let files = FilesUnit { name: FilesUnitName::of(vm), argv, writable: vec!["/nowhere".to_owned()] };
     TransientUnit { files: Some(files), ..machine.unit(vm) }
 }
 
-/// The process that serves a vm.
+/// Returns the PID of the VM's file server.
 async fn server(vm: &VmId) -> Result<String> {
     let unit = FilesUnitName::of(vm).to_string();
     let pid = run(&["systemctl", "show", "--value", "--property=MainPID", &unit]).await?;
@@ -27,7 +27,7 @@ async fn server(vm: &VmId) -> Result<String> {
 }
 
 #[tokio::test]
-async fn what_serves_files_comes_before_its_unit_and_goes_with_it() -> Result<()> {
+async fn file_server_starts_before_and_stops_with_unit() -> Result<()> {
     let Some(machine) = Machine::get("a unit with files").await? else {
         return Ok(());
     };
@@ -37,7 +37,7 @@ async fn what_serves_files_comes_before_its_unit_and_goes_with_it() -> Result<()
     machine.systemd.start(TransientUnit { restart: always(5), ..served(&machine, &vm, &serve) }).await?;
     let first = seen(&machine.systemd, &vm).await?.context("not started")?;
     let serving = server(&vm).await?;
-    ensure!(serving != "0", "nothing serves");
+    ensure!(serving != "0", "the file server is not running");
 
     run(&["kill", "-KILL", &first.main_pid.context("no process")?.to_string()]).await?;
     let is_new = |than: Option<u32>| {
@@ -48,7 +48,7 @@ async fn what_serves_files_comes_before_its_unit_and_goes_with_it() -> Result<()
         }
     };
     let second = until(&machine.systemd, &mut changes, &vm, is_new(first.main_pid)).await?;
-    ensure!(server(&vm).await? == serving, "the server went with the process that it serves");
+    ensure!(server(&vm).await? == serving, "the file server restarted with the run unit");
 
     run(&["kill", "-KILL", &serving]).await?;
     let second = second.and_then(|unit| unit.main_pid);
@@ -57,13 +57,13 @@ async fn what_serves_files_comes_before_its_unit_and_goes_with_it() -> Result<()
     ensure!(third.is_some_and(|unit| unit.epoch == first.epoch));
 
     machine.systemd.stop(RunUnitName::of(&vm)).await?;
-    ensure!(run(&["pgrep", "-f", "sleep 4322"]).await.is_err(), "what serves is left");
+    ensure!(run(&["pgrep", "-f", "sleep 4322"]).await.is_err(), "the file server is still running");
     Ok(())
 }
 
 #[tokio::test]
-async fn a_unit_does_not_start_without_what_serves_it_and_nothing_is_left() -> Result<()> {
-    let Some(machine) = Machine::get("files that nobody serves").await? else {
+async fn failed_file_server_fails_start_cleanly() -> Result<()> {
+    let Some(machine) = Machine::get("a failing file server").await? else {
         return Ok(());
     };
     let vm = vm("unserved")?;
@@ -75,14 +75,14 @@ async fn a_unit_does_not_start_without_what_serves_it_and_nothing_is_left() -> R
         machine.systemd.stop(RunUnitName::of(&vm)).await?;
         ensure!(seen(&machine.systemd, &vm).await?.is_none());
     }
-    // And what is left of it does not keep the next from starting.
+    // The failure must not block the next start.
     let serve = [&READY[..], &["/bin/sleep", "4323"]].concat();
     machine.systemd.start(served(&machine, &vm, &serve)).await?;
-    // It runs once: systemd starts neither again.
+    // Neither unit restarts, because this is a task.
     let mut changes = machine.systemd.changes();
     run(&["kill", "-KILL", &server(&vm).await?]).await?;
     until(&machine.systemd, &mut changes, &vm, |unit| unit.is_none_or(|unit| !unit.is_up())).await?;
     machine.systemd.stop(RunUnitName::of(&vm)).await?;
-    ensure!(run(&["pgrep", "-f", "sleep 4323"]).await.is_err(), "what serves is left");
+    ensure!(run(&["pgrep", "-f", "sleep 4323"]).await.is_err(), "the file server is still running");
     Ok(())
 }
