@@ -1,7 +1,5 @@
-//! Repositories of others, brought to a test host: nixpkgs' library with what stands in for the rest of it,
-//! and microvm.nix, unmodified.
-//!
-//! Owns: how they lie on the host (`/root/beside`). Refuses to know: where they come from; the scenario says.
+//! Copies third-party checkouts to a test host: the nixpkgs library with a stand-in for the rest of nixpkgs, and an
+//! unmodified microvm.nix.
 
 use std::path::Path;
 
@@ -11,22 +9,19 @@ use crate::Workspace;
 use crate::host::Host;
 use crate::process;
 
-/// Where they are on the host.
+/// Their directory on the host.
 pub const DIR: &str = "/root/beside";
 
-/// Modules of the kernel that the guests of the stand-in load.
+/// Kernel modules that the stand-in's guests load.
 const MODULES: [&str; 4] = ["failover", "net_failover", "virtio_net", "virtio_blk"];
 
-/// Brings both repositories to the host: `nixpkgs` and `microvm.nix` in [`DIR`].
-///
-/// # Errors
-/// When one cannot be read, or is not what it should be.
+/// Copies both checkouts to `nixpkgs` and `microvm.nix` in [`DIR`].
 pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::Result<()> {
     let lib = nixpkgs_lib.join("lib");
     for (file, what) in
         [(lib.join("default.nix"), "nixpkgs.lib"), (microvm_nix.join("flake.nix"), "microvm.nix")]
     {
-        anyhow::ensure!(file.exists(), "{} is not there: this is no checkout of {what}", file.display());
+        anyhow::ensure!(file.exists(), "{} does not exist; expected a checkout of {what}", file.display());
     }
     host.run_ok(&["rm", "-rf", &format!("{DIR}/nixpkgs"), &format!("{DIR}/microvm.nix")])?;
     host.run_ok(&["mkdir", "-p", DIR])?;
@@ -43,7 +38,7 @@ pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::R
     Ok(())
 }
 
-/// What of our own checkout is part of the flake.
+/// The parts of this repository that belong to the flake.
 const OURS: [&str; 17] = [
     ".cargo",
     "Cargo.lock",
@@ -64,10 +59,7 @@ const OURS: [&str; 17] = [
     "vm-profiles",
 ];
 
-/// Brings our own flake to the host: `blixard` in [`DIR`].
-///
-/// # Errors
-/// When it cannot be read.
+/// Copies Blixard's flake to `blixard` in [`DIR`].
 pub fn prepare_ours(host: &Host) -> anyhow::Result<()> {
     let (workspace, there) = (Workspace::here()?, format!("{DIR}/blixard"));
     host.run_ok(&["rm", "-rf", &there])?;
@@ -75,19 +67,16 @@ pub fn prepare_ours(host: &Host) -> anyhow::Result<()> {
     OURS.iter().try_for_each(|name| copy_tree(host, &workspace.root().join(name), &format!("{there}/{name}")))
 }
 
-/// Brings the flake of the cases: `cases` in [`DIR`].
-///
-/// # Errors
-/// When it cannot be read.
+/// Copies the flake of test cases to `cases` in [`DIR`].
 pub fn prepare_cases(host: &Host) -> anyhow::Result<()> {
     let there = format!("{DIR}/cases");
     host.run_ok(&["rm", "-rf", &there])?;
     copy_tree(host, &Workspace::here()?.root().join("checks/offline"), &there)?;
-    // The stand-in lies beside it, with what belongs to it.
+    // The stand-in is copied separately, and the snapshots are not needed.
     host.run_ok(&["rm", "-rf", &format!("{there}/nixpkgs"), &format!("{there}/snapshots")]).map(drop)
 }
 
-/// The words that give our flake the inputs that are beside it, for this one command.
+/// Returns the `--override-input` arguments that point Blixard's flake at the copied checkouts.
 #[must_use]
 pub fn overridden() -> Vec<String> {
     let inputs = [("nixpkgs", "nixpkgs"), ("microvm", "microvm.nix")];
@@ -97,10 +86,7 @@ pub fn overridden() -> Vec<String> {
     inputs.iter().flat_map(words).collect()
 }
 
-/// Gives our flake on the host those inputs for good, and locks them.
-///
-/// # Errors
-/// When it cannot be locked.
+/// Rewrites and locks the inputs of Blixard's flake on the host, so that it uses the copied checkouts.
 pub fn settle_inputs(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!(
         "cd {DIR}/blixard; \
@@ -111,10 +97,7 @@ pub fn settle_inputs(host: &Host) -> anyhow::Result<()> {
     .map(drop)
 }
 
-/// The account that guests of microvm.nix run under, and what it may open: as the modules do it.
-///
-/// # Errors
-/// When it cannot be made.
+/// Creates the `microvm` account and grants it device access, as the NixOS modules do.
 pub fn make_account(host: &Host) -> anyhow::Result<()> {
     host.shell(
         "getent group kvm >/dev/null || groupadd --system kvm; \
@@ -124,10 +107,7 @@ pub fn make_account(host: &Host) -> anyhow::Result<()> {
     .map(drop)
 }
 
-/// Copies a folder or file of this machine to a host, as root's, without what git keeps for itself.
-///
-/// # Errors
-/// When it cannot be read or written.
+/// Copies a local directory or file to a host, owned by root and without `.git`.
 pub fn copy_tree(host: &Host, from: &Path, to: &str) -> anyhow::Result<()> {
     let to = host.see(to)?;
     let (from, to) = (from.display().to_string(), to.display().to_string());

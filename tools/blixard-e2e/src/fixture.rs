@@ -1,7 +1,7 @@
-//! Flakes to deploy on test hosts: no inputs, no nixpkgs, no network.
+//! Flakes to deploy on test hosts. They need no inputs, nixpkgs or network.
 //!
-//! Each is a folder of `checks/fixtures/`; preparing one copies it to the host, and gives it the drivers
-//! that its guests load, so that its evaluation stays pure.
+//! Each is a directory in `checks/fixtures/`. Preparing one copies it to the host, together with the drivers that its
+//! guests load, so that evaluation stays pure.
 
 use std::fs;
 use std::path::Path;
@@ -14,38 +14,38 @@ use crate::host::Host;
 /// A flake to deploy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fixture {
-    /// Two real guests under QEMU, `hello` and `test_cluster`; each says one line on its console.
+    /// Two real QEMU guests, `hello` and `world`. Each prints one line on its console.
     Guests,
-    /// Three of those, `one`, `two` and `three`: one for each host of a cluster.
+    /// Three such guests, `one`, `two` and `three`: one per host of a cluster.
     ThreeGuests,
-    /// Guests to stop, restart and replace: `steady` obeys, `stubborn` does not, `crasher` only exits.
-    /// What `steady` greets with is in `greeting.nix`.
+    /// Guests to stop, restart and replace: `steady` shuts down on request, `stubborn` does not, and `crasher` exits
+    /// immediately. The greeting of `steady` is in `greeting.nix`.
     Lifecycle,
-    /// A real guest, `supervisor`, that says what it finds on its disks. How large they are is in `sizes.nix`.
+    /// A real guest that prints the contents of its disks. Their sizes are in `sizes.nix`.
     Volumes,
-    /// A real guest, `clerk`, that reads the store and writes to `/srv/work`; and `thief`, which asks for `/etc`.
+    /// A real guest, `clerk`, that reads the store and writes to `/srv/work`, and `thief`, which requests `/etc`.
     Shares,
-    /// A real guest, `watchdog`, that says the hashes of the secrets it is handed.
+    /// A real guest that prints the hashes of its credentials.
     Credentials,
-    /// Real guests that are tasks: `once` powers off, `broken` panics, `long` waits to be told.
+    /// Real guests that are tasks: `once` powers off, `broken` panics, and `long` waits for a shutdown request.
     Tasks,
-    /// This many runners (`sleeper-1` …) that only sleep: placing and starting without guests.
+    /// This many runners (`sleeper-1` …) that only sleep, to test placement and starts without guests.
     Sleepers(u32),
-    /// One vm, `broken`, whose build fails after it has said `the fixture fails on purpose`.
+    /// One VM, `broken`, whose build prints `the fixture fails on purpose` and fails.
     FailingBuild,
-    /// One vm, `broken`, whose evaluation throws `the fixture throws on purpose`.
+    /// One VM, `broken`, whose evaluation throws `the fixture throws on purpose`.
     EvaluationError,
-    /// Vms that try more than they may, by name, and one called `good`.
+    /// VMs that try to exceed their limits, and one called `good`.
     Hostile,
-    /// Guests of microvm.nix, which needs what [`crate::checkouts`] brings.
+    /// microvm.nix guests. Requires [`crate::checkouts`].
     PlainMicrovmNix,
-    /// Each profile of Blixard, which needs what [`crate::checkouts`] brings.
+    /// Each Blixard profile. Requires [`crate::checkouts`].
     Profiles,
     /// `web`, a guest with real systemd and nginx. [`crate::web_guest`] prepares a host for it.
     RealGuest,
-    /// Tasks that run the worker profile's unit under real systemd. Needs what [`crate::checkouts`] brings.
+    /// Tasks that run the worker profile's unit under real systemd. Requires [`crate::checkouts`].
     GuestUnits,
-    /// A flake without microVMs.
+    /// A flake without VMs.
     Empty,
 }
 
@@ -73,27 +73,24 @@ impl Fixture {
 }
 
 /// Copies the fixture to the host, and returns its path there: `/root/fixtures/<name>`.
-///
-/// # Errors
-/// When it cannot be read here or written there.
 pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
     let here = Workspace::here()?.fixtures().join(fixture.dir());
     let there = format!("/root/fixtures/{}", fixture.dir());
     host.run_ok(&["rm", "-rf", &there])?;
     copy(host, &here, &there)?;
     match fixture {
-        Fixture::ThreeGuests | Fixture::Lifecycle | Fixture::Shares => guest_of_its_own(host, &there)?,
+        Fixture::ThreeGuests | Fixture::Lifecycle | Fixture::Shares => copy_guest_nix(host, &there)?,
         Fixture::Volumes => {
-            guest_of_its_own(host, &there)?;
+            copy_guest_nix(host, &there)?;
             module(host, &there, "virtio_blk")?;
         }
         Fixture::Tasks => {
-            guest_of_its_own(host, &there)?;
+            copy_guest_nix(host, &there)?;
             module(host, &there, "pvpanic")?;
             module(host, &there, "pvpanic-pci")?;
         }
         Fixture::Credentials => {
-            guest_of_its_own(host, &there)?;
+            copy_guest_nix(host, &there)?;
             module(host, &there, "qemu_fw_cfg")?;
         }
         Fixture::Sleepers(count) => host.write(&format!("{there}/count.nix"), format!("{count}\n"), 0o644)?,
@@ -110,22 +107,19 @@ pub fn prepare(host: &Host, fixture: Fixture) -> anyhow::Result<String> {
     Ok(there)
 }
 
-/// Writes a flake that makes real guests by `import ./guest.nix` into this folder of the host.
-///
-/// # Errors
-/// When it cannot be written there.
+/// Writes a flake that defines real guests with `import ./guest.nix` to a directory on the host.
 pub fn write_guests(host: &Host, dir: &str, flake: &str) -> anyhow::Result<()> {
     host.write(&format!("{dir}/flake.nix"), flake, 0o644)?;
-    guest_of_its_own(host, dir)
+    copy_guest_nix(host, dir)
 }
 
-/// What a flake needs that makes its guests by `guest.nix`.
-fn guest_of_its_own(host: &Host, there: &str) -> anyhow::Result<()> {
+/// Copies `guest.nix` next to a flake.
+fn copy_guest_nix(host: &Host, there: &str) -> anyhow::Result<()> {
     let guest = Workspace::here()?.fixtures().join("guests/guest.nix");
     host.copy_in(&guest, &format!("{there}/guest.nix"), 0o644)
 }
 
-/// A driver of the host's kernel, which is the guests' too.
+/// Copies a module of the host's kernel, which the guests also run.
 fn module(host: &Host, there: &str, name: &str) -> anyhow::Result<()> {
     host.shell(&format!("xz -dc $(find /lib/modules -name {name}.ko.xz) > {there}/{name}.ko")).map(drop)
 }

@@ -1,7 +1,7 @@
-//! The images of one vm, in the directory that its runner writes.
+//! File operations on one VM's images, in the directory that its runner can write.
 //!
-//! Whatever runs there can put links and files of its own into it, and we are root: every step goes through an
-//! open directory, follows no link, and touches plain files with one name only.
+//! The runner may plant symlinks there, and the daemon runs as root. Every step therefore goes through an open
+//! directory, follows no symlink, and only touches regular files with a single link.
 
 use std::fs::{DirBuilder, File, metadata};
 use std::io::{Error, ErrorKind};
@@ -22,16 +22,16 @@ use rustix::io::Errno;
 
 use crate::volume::format::Formatter;
 
-/// Who may write an image.
+/// The owner of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) user: u32,
     pub(crate) group: u32,
-    /// Which of the accounts that are vms' own, if it is one.
+    /// Set if the owner is a per-VM account.
     pub(crate) own: Option<OwnNumber>,
 }
 
-/// The directory of a vm.
+/// A VM's state directory.
 #[derive(Debug)]
 pub(crate) struct VmDir {
     dir: OwnedFd,
@@ -46,7 +46,7 @@ const PRIVATE_DIR: Mode = Mode::RWXU;
 const PRIVATE_FILE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 impl VmDir {
-    /// Opens it, and makes it if it is not there, for root: who starts the vm gives it away.
+    /// Opens the directory, creating it as root if needed. It is chowned when the VM starts.
     pub(crate) fn make(state_dir: &Path, vm: &VmId, formatter: Formatter) -> Result<Self, VolumeError> {
         let path = state_dir.join("vms").join(vm.tenant().as_str()).join(vm.name().as_str());
         let shown = path.display().to_string();
@@ -54,11 +54,11 @@ impl VmDir {
         let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.is_dir()).collect();
         for dir in missing.into_iter().rev() {
             match DirBuilder::new().mode(0o700).create(dir) {
-                // Another vm of the tenant is prepared at the same time.
+                // Another VM of the tenant is being prepared concurrently.
                 Err(error) if error.kind() == ErrorKind::AlreadyExists && dir.is_dir() => {}
                 made => made.map_err(&refused)?,
             }
-            // Of the directories above: who may not list them may still pass through.
+            // Others may traverse the parents but not list them.
             let mode = if dir == path { 0o700 } else { 0o711 };
             let dir = openat(CWD, dir, DIR, Mode::empty()).map_err(|error| refused(error.into()))?;
             fchmod(&dir, Mode::from_raw_mode(mode)).map_err(|error| refused(error.into()))?;
@@ -75,7 +75,7 @@ impl VmDir {
         }
     }
 
-    /// The folder that an image is in, and its name there; no folder if there is none.
+    /// Opens the image's parent directory, if it exists, and returns it with the file name.
     fn place<'a>(&self, image: &'a str) -> Result<(Option<OwnedFd>, &'a str), VolumeError> {
         let (dirs, name) = image.rsplit_once('/').unwrap_or(("", image));
         let plain = |part: &str| !matches!(part, "" | "." | "..") && !part.contains('\0');
@@ -98,7 +98,7 @@ impl VmDir {
         Ok((Some(at), name))
     }
 
-    /// The same, with the folders made that are missing.
+    /// Like `place`, but creates missing directories.
     fn make_place<'a>(
         &self,
         image: &'a str,
@@ -117,7 +117,7 @@ impl VmDir {
             match mkdirat(&above, name, PRIVATE_DIR) {
                 Ok(()) => {
                     let dir = openat(&above, name, DIR, Mode::empty()).map_err(&refused)?;
-                    give(&dir, owner).map_err(&refused)?;
+                    set_owner(&dir, owner).map_err(&refused)?;
                     fsync(&above).map_err(&refused)?;
                 }
                 Err(Errno::EXIST) => {}
@@ -130,12 +130,12 @@ impl VmDir {
         }
     }
 
-    /// Whether there is a plain file at an image's place.
+    /// Whether the image exists as a regular file.
     pub(crate) fn is_there(&self, image: &str) -> Result<bool, VolumeError> {
         Ok(self.size_of(image)?.is_some())
     }
 
-    /// How large the plain file at an image's place is, in bytes; none if there is nothing.
+    /// Returns the image's size in bytes, or `None` if it does not exist.
     pub(crate) fn size_of(&self, image: &str) -> Result<Option<u64>, VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(None) };
         match statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW) {
@@ -144,30 +144,30 @@ impl VmDir {
             }
             Ok(_) => Err(VolumeError::NotPlain { image: format!("{}/{image}", self.path) }),
             Err(Errno::NOENT) => Ok(None),
-            Err(error) => Err(self.refused("look at", image)(error)),
+            Err(error) => Err(self.refused("inspect", image)(error)),
         }
     }
 
-    /// Takes an image that is there: its owner's, and as large as is wanted, or larger.
+    /// Chowns an existing image and grows it to the requested size. Never shrinks it.
     pub(crate) fn adopt(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let not_plain = || VolumeError::NotPlain { image: format!("{}/{image}", self.path) };
         let (Some(dir), name) = self.place(image)? else { return Err(not_plain()) };
         let file = openat(&dir, name, IMAGE, Mode::empty()).map_err(self.refused("open", image))?;
-        let found = fstat(&file).map_err(self.refused("look at", image))?;
+        let found = fstat(&file).map_err(self.refused("inspect", image))?;
         if FileType::from_raw_mode(found.st_mode) != FileType::RegularFile || found.st_nlink != 1 {
             return Err(not_plain());
         }
-        give(&file, owner).map_err(self.refused("give away", image))?;
+        set_owner(&file, owner).map_err(self.refused("change the owner of", image))?;
         if u64::try_from(found.st_size).unwrap_or_default() < wanted.size_mib << 20 {
             ftruncate(&file, wanted.size_mib << 20).map_err(self.refused("grow", image))?;
             fsync(&file).map_err(self.refused("grow", image))?;
-            tracing::info!(image = format!("{}/{image}", self.path), size_mib = wanted.size_mib, "grown");
+            tracing::info!(image = format!("{}/{image}", self.path), size_mib = wanted.size_mib, "grew image");
         }
         Ok(())
     }
 
-    /// Makes an image: sparse, with its file system, on the disk, and only then under its name.
+    /// Creates a sparse image. It is formatted and synced before it gets its final name.
     pub(crate) fn create(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
         let refused = self.refused("make", image);
@@ -176,42 +176,42 @@ impl VmDir {
         unlink(&dir, &new).map_err(&refused)?;
         let file = openat(&dir, new.as_str(), IMAGE | OFlags::CREATE | OFlags::EXCL, PRIVATE_FILE);
         let file = file.map_err(&refused)?;
-        without_copies(&file);
+        disable_copy_on_write(&file);
         ftruncate(&file, wanted.size_mib << 20).map_err(&refused)?;
         self.formatter.format(wanted, &file).inspect_err(|_| {
-            // It goes with the next attempt, if not now.
+            // If this fails, the next attempt removes the file.
             let _ = unlink(&dir, &new);
         })?;
-        give(&file, owner).map_err(&refused)?;
+        set_owner(&file, owner).map_err(&refused)?;
         fsync(&file).map_err(&refused)?;
         renameat_with(&dir, new.as_str(), &dir, name, RenameFlags::NOREPLACE).map_err(&refused)?;
         fsync(&dir).map_err(&refused)?;
         fsync(&self.dir).map_err(&refused)?;
-        tracing::info!(image = format!("{}/{image}", self.path), size_mib = wanted.size_mib, "made");
+        tracing::info!(image = format!("{}/{image}", self.path), size_mib = wanted.size_mib, "created image");
         Ok(())
     }
 
-    /// Removes an image; none there is no error. A name that leads elsewhere goes, and what it leads to stays.
+    /// Removes an image if it exists. Of a symlink, only the link is removed.
     pub(crate) fn remove(&self, image: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         unlink(&dir, name).and_then(|()| fsync(&dir)).map_err(self.refused("remove", image))
     }
 
-    /// Removes what is at an image's place if it is a link. What it leads to stays.
+    /// Removes the image's name if it is a symlink. The target stays.
     pub(crate) fn remove_link(&self, image: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         let Ok(target) = readlinkat(&dir, name, Vec::new()) else { return Ok(()) };
-        tracing::warn!(image, ?target, "a link gives way to a local volume; what it led to stays");
+        tracing::warn!(image, ?target, "replacing a symlink with a local volume; its target is kept");
         unlink(&dir, name).map_err(self.refused("remove", image))
     }
 
-    /// Keeps an image of another life under another name, directly in the vm's directory.
+    /// Moves another instance's image to `aside`, directly in the VM's directory.
     pub(crate) fn set_aside(&self, image: &str, aside: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         match renameat_with(&dir, name, &self.dir, aside, RenameFlags::NOREPLACE) {
             Ok(()) => {
                 let kept = format!("{}/{aside}", self.path);
-                tracing::warn!(kept, "an image of a volume that was given up is kept under another name");
+                tracing::warn!(kept, "renamed the image of an abandoned volume");
                 let written = fsync(&self.dir).and_then(|()| fsync(&dir));
                 written.map_err(self.refused("set aside", image))
             }
@@ -237,7 +237,7 @@ impl VmDir {
         let refused = self.refused("create a file in", "");
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = openat(&self.dir, ".", flags, PRIVATE_FILE).map_err(&refused)?;
-        without_copies(&file);
+        disable_copy_on_write(&file);
         ftruncate(&file, size).map_err(&refused)?;
         Ok(file.into())
     }
@@ -265,7 +265,7 @@ impl VmDir {
         fsync(&dir).and_then(|()| fsync(&old_dir)).map_err(&refused)
     }
 
-    /// Has an image's name lead to what whoever runs the host has put elsewhere.
+    /// Symlinks the image's name to a shared volume that the operator provides.
     pub(crate) fn link(
         &self,
         wanted: &VolumeImage,
@@ -277,7 +277,7 @@ impl VmDir {
             return Err(not_there());
         }
         lend(path, owner, may_run).map_err(|cause| VolumeError::Disk {
-            action: "give away",
+            action: "change the owner of",
             path: path.to_owned(),
             cause,
         })?;
@@ -306,8 +306,8 @@ fn unlink(dir: &OwnedFd, name: &str) -> Result<(), Errno> {
     }
 }
 
-/// Who runs the host cannot know an account that a vm gets by itself, and so could not give it a shared file. Devices
-/// have groups for that. A file stays with a vm that may run, whose hypervisor could not open it again.
+/// Chowns a shared file to a per-VM account, whose UID the operator cannot know in advance. Devices use groups instead.
+/// A file is not taken from a VM that may be running, because its hypervisor could not reopen it.
 fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -> Result<(), Error> {
     let Some(own) = owner.and_then(|owner| owner.own) else { return Ok(()) };
     let found = metadata(path)?;
@@ -316,49 +316,50 @@ fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -
         return Ok(());
     }
     if OwnNumber::of_uid(found.uid()).is_some_and(may_run) {
-        let taken = "another vm that runs here has it: `chmod a+rw` lets several vms have a file at once";
+        let taken = "another VM on this host owns the file; run `chmod a+rw` on it to share it between VMs";
         if !open_to_all(0o004) {
             return Err(Error::other(taken));
         }
-        // Who only reads needs no more. Who writes is refused by the hypervisor, which does not say why.
-        tracing::warn!(path, "{taken}; as it is, this one can only read it");
+        // Enough for read-only use. A hypervisor that needs to write fails without a clear reason.
+        tracing::warn!(path, "{taken}; until then this VM can only read it");
         return Ok(());
     }
     let file = openat(CWD, path, LENT, Mode::empty()).map_err(|error| match error {
-        Errno::LOOP => Error::other("it is a link: name the file itself in `shared_volumes`"),
+        Errno::LOOP => Error::other("the path is a symlink; list its target in `shared_volumes`"),
         error => error.into(),
     })?;
-    fchown(&file, Some(Uid::from_raw(own.uid())), None).map_err(|error| kept_from(path, error))
+    fchown(&file, Some(Uid::from_raw(own.uid())), None).map_err(|error| chown_error(path, error))
 }
 
-/// What systemd lets the daemon write to is settled when the daemon starts, and of files only for those that are there.
-fn kept_from(path: &str, error: Errno) -> Error {
+/// systemd sets up the daemon's writable paths at its start, and skips files that do not exist then.
+fn chown_error(path: &str, error: Errno) -> Error {
     match error {
         Errno::ROFS => Error::other(format!(
-            "blixardd may not write there: restart it now that the file is there; its unit needs ReadWritePaths=-{path}"
+            "the file is read-only for blixardd; restart blixardd now that the file exists, and check that \
+             its unit has ReadWritePaths=-{path}"
         )),
         error => error.into(),
     }
 }
 
-/// Whether the vm with this account may run here: only then the host knows the account.
+/// Whether the VM with this account may be running. Only then does its user record exist.
 fn may_run(account: OwnNumber) -> bool {
     Path::new(OwnNumber::RECORDS).join(format!("{}.user", account.uid())).exists()
 }
 
-/// Without an owner it is root's.
-fn give(file: &OwnedFd, owner: Option<Owner>) -> Result<(), Errno> {
+/// Without an owner, the file stays root's.
+fn set_owner(file: &OwnedFd, owner: Option<Owner>) -> Result<(), Errno> {
     let Some(Owner { user, group, .. }) = owner else { return Ok(()) };
     fchown(file, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))
 }
 
-/// As microvm.nix does it: on btrfs an image that is copied on each write falls to pieces. Elsewhere there is no such
-/// flag, and no need.
-fn without_copies(file: &OwnedFd) {
+/// Disables copy-on-write, as microvm.nix does, because it fragments images on btrfs. Other file systems do not need
+/// it.
+fn disable_copy_on_write(file: &OwnedFd) {
     let set =
         ioctl_getflags(file.as_fd()).and_then(|flags| ioctl_setflags(file.as_fd(), flags | IFlags::NOCOW));
     if let Err(error) = set {
-        tracing::debug!(%error, "the file system has no flag against copies on write");
+        tracing::debug!(%error, "cannot disable copy-on-write");
     }
 }
 
@@ -370,14 +371,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_came_after_the_daemon_is_refused_with_the_cure() {
-        let told = |error| kept_from("/srv/media.img", error).to_string();
-        assert!(told(Errno::ROFS).ends_with("ReadWritePaths=-/srv/media.img"), "{}", told(Errno::ROFS));
-        assert!(!told(Errno::PERM).contains("ReadWritePaths"));
+    fn read_only_error_suggests_read_write_paths() {
+        let message = |error| chown_error("/srv/media.img", error).to_string();
+        assert!(message(Errno::ROFS).ends_with("ReadWritePaths=-/srv/media.img"), "{}", message(Errno::ROFS));
+        assert!(!message(Errno::PERM).contains("ReadWritePaths"));
     }
 
     #[test]
-    fn a_shared_file_stays_with_a_vm_that_runs_and_no_link_is_given_away() {
+    fn shared_file_is_not_taken_from_running_vm() {
         let dir = tempfile::tempdir().unwrap();
         let [file, link] = ["media.img", "link.img"].map(|name| dir.path().join(name));
         write(&file, "films").unwrap();
@@ -392,14 +393,14 @@ mod tests {
         };
         set_permissions(&file, Permissions::from_mode(0o600)).unwrap();
         symlink(&file, &link).unwrap();
-        assert!(lend(&link, first, false).unwrap_err().starts_with("it is a link"));
+        assert!(lend(&link, first, false).unwrap_err().starts_with("the path is a symlink"));
         assert_eq!(uid(), 0);
         lend(&file, first, true).unwrap();
         assert_eq!(uid(), first.uid());
-        assert!(lend(&file, second, true).unwrap_err().starts_with("another vm that runs here has it"));
+        assert!(lend(&file, second, true).unwrap_err().starts_with("another VM on this host owns"));
         set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
         lend(&file, second, true).unwrap();
-        assert_eq!(uid(), first.uid(), "it may read the file as it is");
+        assert_eq!(uid(), first.uid(), "a readable file keeps its owner");
         lend(&file, second, false).unwrap();
         assert_eq!(uid(), second.uid());
     }

@@ -42,7 +42,7 @@ pub(crate) async fn begin(
     Ok(Box::new(Writer { volumes, import, file: Arc::new(file), directory }))
 }
 
-/// Refuses to take the place of the volume's image or of an earlier import, unless the caller asked for that.
+/// Fails if the volume has an image or an earlier import, unless the caller asked to replace it.
 fn check_vacant(state_dir: &Path, vm_dir: &VmDir, import: &Import) -> Result<(), VolumeError> {
     if import.replace {
         return Ok(());

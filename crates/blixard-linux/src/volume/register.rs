@@ -1,4 +1,4 @@
-//! What each image is: a file for each volume, which only root can write.
+//! The volume register: one root-only file per volume that identifies its image.
 
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
@@ -12,7 +12,7 @@ use blixard_types::spec::FileSystem;
 use blixard_types::{Epoch, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-/// What an image is.
+/// A register entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Entry {
@@ -20,7 +20,7 @@ pub(crate) struct Entry {
     pub(crate) kind: Kind,
     #[serde(rename = "life")]
     pub(crate) instance: Epoch,
-    /// The file system and the label of an ephemeral one: with others it is made anew.
+    /// The file system and label of an ephemeral volume. It is recreated if they change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) format: Option<(FileSystem, Option<String>)>,
 }
@@ -52,7 +52,7 @@ impl Entry {
         }
     }
 
-    /// That of an image that is ours.
+    /// Returns the entry for an image, or `None` for a shared volume.
     pub(crate) fn of(image: &VolumeImage) -> Option<Self> {
         let (kind, instance) = match image.origin {
             ImageOrigin::Local { instance, .. } => (Kind::Local, instance),
@@ -64,7 +64,7 @@ impl Entry {
     }
 }
 
-/// The entries of a vm.
+/// The entries of one VM.
 #[derive(Debug)]
 pub(crate) struct Register {
     dir: PathBuf,
@@ -77,8 +77,7 @@ fn refused(action: &'static str, path: &Path) -> impl FnOnce(Error) -> VolumeErr
 }
 
 impl Register {
-    /// What is known of a vm's images. An entry that cannot be read is an error: its image would be taken for
-    /// somebody else's.
+    /// An unreadable entry is an error, because its image would otherwise look foreign.
     pub(crate) fn read(state_dir: &Path, vm: &VmId) -> Result<Self, VolumeError> {
         let dir = state_dir.join("volumes").join(vm.tenant().as_str()).join(vm.name().as_str());
         let mut entries = BTreeMap::new();
@@ -90,7 +89,7 @@ impl Register {
         for file in files {
             let path = file.map_err(refused("read", &dir))?.path();
             let name = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".json")?.parse().ok());
-            // A file that was being written when the power went.
+            // Skips temporary files left by a crash.
             let Some(name) = name else { continue };
             let text = fs::read_to_string(&path).map_err(refused("read", &path))?;
             let entry = Entry::parse(&text).map_err(refused("read", &path))?;
@@ -107,12 +106,12 @@ impl Register {
         self.entries.iter()
     }
 
-    /// A copy of all entries, for who changes them meanwhile.
+    /// Copies the entries, so that the caller can modify the register while iterating.
     pub(crate) fn all(&self) -> Vec<(VolumeName, Entry)> {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.clone())).collect()
     }
 
-    /// Adds an entry, which is on the disk afterwards.
+    /// Adds an entry durably.
     pub(crate) fn add(&mut self, name: &VolumeName, entry: Entry) -> Result<(), VolumeError> {
         DirBuilder::new()
             .recursive(true)
@@ -136,13 +135,13 @@ impl Register {
         self.sync()?;
         self.entries.remove(name);
         if self.entries.is_empty() {
-            // What is left of it is somebody else's, and no harm.
+            // Fails harmlessly if foreign files remain.
             let _ = fs::remove_dir(&self.dir);
         }
         Ok(())
     }
 
-    /// Removes all of it.
+    /// Removes all entries.
     pub(crate) fn remove(self) -> Result<(), VolumeError> {
         gone(fs::remove_dir_all(&self.dir)).map_err(refused("remove", &self.dir))
     }
@@ -151,7 +150,7 @@ impl Register {
         self.dir.join(format!("{name}.json"))
     }
 
-    /// The names in a folder are on the disk once the folder is; so are those of the folders above.
+    /// Syncs the directory and its parents, which may also be new.
     fn sync(&self) -> Result<(), VolumeError> {
         for dir in self.dir.ancestors().take(4) {
             File::open(dir).and_then(|dir| dir.sync_all()).map_err(refused("write", dir))?;

@@ -1,4 +1,4 @@
-//! The contract of the port, kept on files that are laid out as sysfs is, with a function in place of the kernel.
+//! Runs the devices contract on a fake sysfs tree, with a function in place of the kernel.
 
 #[cfg(test)]
 mod like_sysfs {
@@ -13,7 +13,7 @@ mod like_sysfs {
     use blixard_types::VmId;
     use blixard_types::spec::OwnNumber;
 
-    /// Does what the kernel does when one of these files is written to.
+    /// Imitates the kernel's reaction to a sysfs write.
     fn kernel(file: &Path, text: &str) -> io::Result<()> {
         fs::write(file, text)?;
         let sys = file.ancestors().find(|dir| dir.ends_with("sys")).unwrap();
@@ -30,7 +30,7 @@ mod like_sysfs {
         fs::write(sys.with_file_name("dev/vfio").join(group.file_name().unwrap()), "")
     }
 
-    /// A machine with the devices of the contract.
+    /// Creates the tree with the contract's devices.
     fn machine(root: &Path) -> VfioDevices {
         let (sys, vfio) = (root.join("sys"), root.join("dev/vfio"));
         let bus = sys.join("bus/pci");
@@ -54,7 +54,7 @@ mod like_sysfs {
         daemon(root)
     }
 
-    /// One that finds what is there.
+    /// An adapter for an existing tree, as after a daemon restart.
     fn daemon(root: &Path) -> VfioDevices {
         let [sys, dev, marks] = ["sys", "dev", "run/devices"].map(|name| root.join(name));
         VfioDevices::new(Tree { sys, dev, marks, write: kernel })
@@ -64,17 +64,17 @@ mod like_sysfs {
         fs::canonicalize(root.join("sys/bus/pci/devices").join(device).join("driver")).unwrap()
     }
 
-    /// Files are given away by root alone.
+    /// Only root can change owners.
     fn is_root() -> bool {
         let root = rustix::process::geteuid().is_root();
         if !root {
-            eprintln!("skipped: giving files away needs root");
+            eprintln!("skipped: changing owners needs root");
         }
         root
     }
 
     #[tokio::test]
-    async fn devices_are_handed_over_by_groups_as_the_contract_says() {
+    async fn vfio_devices_pass_contract() {
         if !is_root() {
             return;
         }
@@ -85,7 +85,7 @@ mod like_sysfs {
     }
 
     #[tokio::test]
-    async fn a_group_is_the_vms_until_it_is_released_also_by_another_daemon() {
+    async fn restarted_daemon_releases_group() {
         if !is_root() {
             return;
         }
@@ -100,7 +100,7 @@ mod like_sysfs {
     }
 
     #[tokio::test]
-    async fn a_host_without_vfio_pci_keeps_its_device() {
+    async fn device_keeps_driver_without_vfio_pci() {
         let dir = tempfile::tempdir().unwrap();
         let devices = machine(dir.path());
         fs::remove_dir(dir.path().join("sys/bus/pci/drivers/vfio-pci")).unwrap();

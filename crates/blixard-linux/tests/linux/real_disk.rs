@@ -1,4 +1,4 @@
-//! Images on a real file system: the contract, and what only files can do.
+//! Volume images on a real file system: the contract and file-specific behaviour.
 
 #[cfg(test)]
 mod real_disk {
@@ -73,18 +73,18 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn the_disk_keeps_the_contract() {
+    async fn disk_volumes_pass_contract() {
         let scene = scene();
         contract::keeps(&scene.volumes, &scene.disk).await.unwrap();
     }
 
     #[tokio::test]
-    async fn an_image_is_sparse_private_and_leaves_nothing_beside_it() {
+    async fn image_is_sparse_and_private() {
         let scene = scene();
         scene.prepare(local("data.img", Creation::Reserved)).await.unwrap();
         let image = scene.disk.path(&scene.vm, "data.img");
         let found = image.metadata().unwrap();
-        // ZFS counts its own node of the file.
+        // ZFS also counts the file's metadata.
         assert!(found.len() == 4 << 20 && found.blocks() < 8, "{found:?}");
         assert_eq!(found.permissions().mode() & 0o7777, 0o600);
         let state_dir = image.parent().unwrap();
@@ -95,7 +95,7 @@ mod real_disk {
         assert_eq!(register.metadata().unwrap().permissions().mode() & 0o7777, 0o700);
     }
 
-    /// A folder with a `mkfs.ext4` that does this.
+    /// Returns a directory with `script` as `mkfs.ext4`.
     fn mkfs(dir: &Path, script: &str) -> PathBuf {
         let programs = dir.join("programs");
         fs::create_dir_all(&programs).unwrap();
@@ -110,7 +110,7 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn a_file_system_that_is_not_made_in_time_is_an_error_and_made_again() {
+    async fn mkfs_timeout_fails_and_can_be_retried() {
         let scene = scene();
         let limit = Duration::from_millis(50);
         let hangs = mkfs(scene.dir.path(), "exec sleep 1000");
@@ -118,7 +118,7 @@ mod real_disk {
         let refused = volumes.prepare(scene.vm.clone(), None, vec![with_file_system()]).await.unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "cannot make a file system on volume data: mkfs.ext4 has not ended within 50 ms"
+            "cannot make a file system on volume data: mkfs.ext4 timed out after 50 ms"
         );
         assert!(!scene.disk.path(&scene.vm, "data.img").exists());
         let works = mkfs(scene.dir.path(), "exit 0");
@@ -128,7 +128,7 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn a_file_system_that_takes_its_time_holds_up_no_other_vm() {
+    async fn slow_mkfs_does_not_block_other_vms() {
         let scene = scene();
         let gate = scene.dir.path().join("gate");
         rustix::fs::mknodat(CWD, &gate, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
@@ -137,7 +137,7 @@ mod real_disk {
         let (slow, vm) = (volumes.clone(), scene.vm.clone());
         let mut first = JoinSet::new();
         first.spawn(async move { slow.prepare(vm, None, vec![with_file_system()]).await });
-        // It is being made as soon as somebody reads there.
+        // Opening the FIFO returns once the fake mkfs is reading it.
         let mut word = tokio::task::spawn_blocking(move || File::options().write(true).open(gate).unwrap())
             .await
             .unwrap();
@@ -150,7 +150,7 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn what_a_power_cut_has_left_half_made_is_made_again() {
+    async fn interrupted_creation_is_repeated() {
         let scene = scene();
         let wanted = local("data.img", Creation::Reserved);
         scene.prepare(wanted.clone()).await.unwrap();
@@ -162,7 +162,7 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn no_link_of_a_guest_leads_out_of_its_directory() {
+    async fn planted_links_cannot_escape_vm_directory() {
         let scene = scene();
         let outside = scene.dir.path().join("outside");
         fs::create_dir(&outside).unwrap();
@@ -175,7 +175,7 @@ mod real_disk {
         scene.prepare(wanted.clone()).await.unwrap();
         let (image, disks) =
             (scene.disk.path(&scene.vm, "disks/data.img"), scene.disk.path(&scene.vm, "disks"));
-        // The image is a link, or another name of a file; the folder is a link.
+        // In turn: the image is a symlink, the image is a hard link, its directory is a symlink.
         fs::remove_file(&image).unwrap();
         symlink(outside.join("data.img"), &image).unwrap();
         let refused = scene.prepare(wanted.clone()).await;
@@ -202,12 +202,12 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn an_image_belongs_to_the_account_of_its_vm() {
+    async fn image_is_owned_by_vm_account() {
         let scene = scene();
         let account = |user: &str| Some(Account { user: user.to_owned(), group: "daemon".to_owned() });
         let wanted = || vec![local("disks/data.img", Creation::Reserved)];
-        let nobody = scene.volumes.prepare(scene.vm.clone(), account("no-such-user"), wanted()).await;
-        assert!(matches!(nobody, Err(VolumeError::NoAccount(_))), "{nobody:?}");
+        let missing = scene.volumes.prepare(scene.vm.clone(), account("no-such-user"), wanted()).await;
+        assert!(matches!(missing, Err(VolumeError::NoAccount(_))), "{nobody:?}");
         if fs::metadata("/proc/self").unwrap().uid() != 0 {
             return;
         }
@@ -219,7 +219,7 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn a_shared_volume_is_led_to_and_never_made() {
+    async fn shared_volume_is_linked_and_never_created() {
         let scene = scene();
         let media = scene.dir.path().join("media.img");
         let path = media.to_str().unwrap().to_owned();
@@ -245,7 +245,7 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn a_shared_file_is_given_to_an_account_that_nobody_could_give_it_to() {
+    async fn shared_file_is_chowned_to_per_vm_account() {
         let scene = scene();
         if fs::metadata("/proc/self").unwrap().uid() != 0 {
             return;
@@ -259,16 +259,16 @@ mod real_disk {
         let (own, owner) = (OwnNumber::after(6), |path: &Path| path.metadata().unwrap().uid());
         let named = Account { user: "daemon".to_owned(), group: "daemon".to_owned() };
         scene.volumes.prepare(scene.vm.clone(), Some(named), wanted()).await.unwrap();
-        assert_eq!(owner(&media), 0, "whoever names an account gives it the file");
+        assert_eq!(owner(&media), 0, "the operator sets the owner for a named account");
         scene.volumes.prepare(scene.vm.clone(), Some(own.account()), wanted()).await.unwrap();
         assert_eq!(owner(&media), own.uid());
         fs::set_permissions(&media, fs::Permissions::from_mode(0o666)).unwrap();
         scene.volumes.prepare(scene.vm.clone(), Some(own.next().account()), wanted()).await.unwrap();
-        assert_eq!(owner(&media), own.uid(), "it may open the file as it is");
+        assert_eq!(owner(&media), own.uid(), "a world-writable file keeps its owner");
     }
 
     #[tokio::test]
-    async fn a_new_image_has_its_file_system_and_one_that_fails_is_not_there() {
+    async fn new_image_is_formatted_or_removed() {
         let scene = scene();
         let wanted = |fs_type| VolumeImage {
             fs_type: Some(fs_type),
@@ -277,7 +277,7 @@ mod real_disk {
             ..local("data.img", Creation::Reserved)
         };
         let image = scene.disk.path(&scene.vm, "data.img");
-        // No machine of ours has it.
+        // A missing mkfs.xfs provokes the failure.
         if !Path::new("/usr/sbin/mkfs.xfs").exists() {
             let refused = scene.prepare(wanted(FileSystem::Xfs)).await;
             assert!(matches!(refused, Err(VolumeError::Format { .. })), "{refused:?}");
@@ -308,16 +308,16 @@ mod real_disk {
     }
 
     #[tokio::test]
-    async fn a_volume_that_was_shared_and_is_local_now_does_not_lead_to_the_shared_one() {
+    async fn local_volume_replaces_shared_symlink() {
         let scene = scene();
         let elsewhere = scene.dir.path().join("shared.img");
-        fs::write(&elsewhere, "everybody's").unwrap();
+        fs::write(&elsewhere, "shared data").unwrap();
         let path = elsewhere.to_str().unwrap().to_owned();
         let local = local("data.img", Creation::Reserved);
         let shared = VolumeImage { origin: ImageOrigin::Shared { path }, ..local.clone() };
         scene.prepare(shared).await.unwrap();
         scene.prepare(local).await.unwrap();
         assert!(fs::symlink_metadata(scene.disk.path(&scene.vm, "data.img")).unwrap().is_file());
-        assert_eq!(fs::read(elsewhere).unwrap(), b"everybody's");
+        assert_eq!(fs::read(elsewhere).unwrap(), b"shared data");
     }
 }

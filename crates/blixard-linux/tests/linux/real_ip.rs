@@ -1,4 +1,4 @@
-//! The contract of the port, kept by the real `ip` in a network namespace of its own.
+//! Runs the networks contract with the real `ip` in a separate network namespace.
 
 #[cfg(test)]
 mod real_ip {
@@ -9,7 +9,7 @@ mod real_ip {
     use blixard_fakes::networks::contract::{self, Fixture};
     use blixard_linux::tap::IpNetworks;
 
-    /// A network namespace, for as long as a process of it runs.
+    /// A network namespace, kept alive by a process.
     struct Namespace {
         holder: Child,
         ip: PathBuf,
@@ -22,9 +22,9 @@ mod real_ip {
         }
     }
 
-    #[allow(clippy::disallowed_methods, reason = "the test makes the ground that the adapter stands on")]
+    #[allow(clippy::disallowed_methods, reason = "sets up the environment for the adapter")]
     impl Namespace {
-        /// `None` where this machine cannot have one, with the reason printed.
+        /// Prints the reason and returns `None` if the namespace cannot be created.
         fn new(dir: &Path) -> Option<Self> {
             let skip = |why: &str| {
                 eprintln!("skipped: {why}");
@@ -33,16 +33,16 @@ mod real_ip {
             if !rustix::process::geteuid().is_root() || !Path::new("/dev/net/tun").exists() {
                 return skip("taps need root and /dev/net/tun");
             }
-            // It says a line when it is in its namespace.
+            // The process prints a line once it is in the namespace.
             let mut unshare = Command::new("unshare");
             unshare.args(["--net", "sh", "-c", "echo; exec sleep 600"]).stdout(Stdio::piped());
-            let Ok(mut holder) = unshare.spawn() else { return skip("there is no unshare") };
+            let Ok(mut holder) = unshare.spawn() else { return skip("unshare is not installed") };
             let mut line = String::new();
-            let said = holder.stdout.take().map(|out| {
+            let bytes_read = holder.stdout.take().map(|out| {
                 std::io::BufRead::read_line(&mut std::io::BufReader::new(out), &mut line).unwrap_or_default()
             });
-            if said != Some(1) {
-                return skip("there is no network namespace to be had");
+            if bytes_read != Some(1) {
+                return skip("cannot create a network namespace");
             }
             let ip = dir.join("ip");
             let script = format!("#!/bin/sh\nexec nsenter --target {} --net ip \"$@\"\n", holder.id());
@@ -59,12 +59,12 @@ mod real_ip {
     }
 
     #[tokio::test]
-    async fn real_taps_are_made_marked_and_removed() {
+    async fn ip_networks_pass_contract() {
         let dir = tempfile::tempdir().unwrap();
         let Some(namespace) = Namespace::new(dir.path()) else { return };
         namespace.ip("link add br-test type bridge");
         namespace.ip("tuntap add dev other mode tap");
-        // What a daemon leaves that died between making a tap and marking it.
+        // Left by a daemon that died between creating and marking a tap.
         namespace.ip("tuntap add dev blixard-new mode tap");
         let networks = IpNetworks::new(&namespace.ip);
         let fixture = Fixture { bridge: "br-test".to_owned(), foreign: "other".to_owned() };
@@ -74,8 +74,8 @@ mod real_ip {
     }
 
     #[tokio::test]
-    #[allow(clippy::disallowed_methods, reason = "the test stands for the unit that runs the command")]
-    async fn the_removal_of_a_tap_spares_another_interface_of_its_name() {
+    #[allow(clippy::disallowed_methods, reason = "runs the command in place of the tap unit")]
+    async fn removal_command_spares_foreign_interface() {
         use blixard_core::ports::networks::{Networks as _, Tap};
         let dir = tempfile::tempdir().unwrap();
         let Some(namespace) = Namespace::new(dir.path()) else { return };
@@ -92,7 +92,7 @@ mod real_ip {
     }
 
     #[tokio::test]
-    async fn a_tap_is_what_its_runner_expects() {
+    async fn tap_has_settings_that_runner_expects() {
         use blixard_core::ports::networks::{Networks as _, Tap};
         use blixard_types::spec::Account;
         let dir = tempfile::tempdir().unwrap();
@@ -117,11 +117,11 @@ mod real_ip {
             Tap { id: "vm-own".to_owned(), account: Some(own.account()), multi_queue: false, bridge: None };
         IpNetworks::new(&namespace.ip).prepare("db".parse().unwrap(), vec![tap]).await.unwrap();
         let shown = namespace.ip("-details link show dev vm-own");
-        assert!(shown.contains(&format!("user {}", own.uid())), "of a user that need not be known: {shown}");
+        assert!(shown.contains(&format!("user {}", own.uid())), "the UID should need no lookup: {shown}");
     }
 
     #[tokio::test]
-    async fn what_others_have_made_since_the_last_look_goes_too() {
+    async fn remove_finds_interfaces_missing_from_cache() {
         use blixard_core::ports::networks::Networks as _;
         let dir = tempfile::tempdir().unwrap();
         let Some(namespace) = Namespace::new(dir.path()) else { return };
@@ -133,14 +133,14 @@ mod real_ip {
         networks.prepare(vm.clone(), Vec::new()).await.unwrap();
         assert!(
             namespace.ip("-oneline link show").contains("stray"),
-            "a start without interfaces looks for none"
+            "a start without taps should not list interfaces"
         );
         networks.remove(vm).await.unwrap();
         assert!(!namespace.ip("-oneline link show").contains("stray"));
     }
 
     #[tokio::test]
-    async fn without_the_program_only_taps_cannot_be_had() {
+    async fn missing_ip_only_affects_taps() {
         use blixard_core::ports::networks::{Networks as _, Tap};
         let networks = IpNetworks::new("/nowhere/ip");
         let vm: blixard_types::VmId = "web".parse().unwrap();
