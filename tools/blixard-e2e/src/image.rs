@@ -1,8 +1,7 @@
-//! The root file system that every test host boots from: built once, cached by its recipe.
+//! The root file system of test hosts, cached in `target/testhost/image-<hash of the recipe>`.
 //!
-//! Owns `target/testhost/image-<hash>`. An image is built under another name and renamed when it is
-//! whole, under a lock, so that there is never half of one and never two builders. Hosts see it as the
-//! read-only lower layer of an overlay.
+//! An image is built under a lock and renamed into place when complete. Hosts use it as the read-only lower layer of an
+//! overlay.
 
 mod machine;
 mod recipe;
@@ -23,37 +22,36 @@ pub struct Image {
 }
 
 impl Image {
-    /// The image of the present recipe; built if there is none yet, which takes about a minute and a Debian
-    /// mirror. Installs the Debian packages that this machine lacks for it, and says so through `say`.
+    /// Returns the image for the current recipe. Building it takes about a minute and needs a Debian mirror. Missing
+    /// Debian packages are installed, and progress goes to `log_line`.
     ///
     /// # Errors
-    /// When this machine cannot have test hosts (not root, not Debian), or when the build fails.
-    pub fn ready(workspace: &Workspace, say: &mut dyn FnMut(&str)) -> anyhow::Result<Self> {
+    /// If not run as root on Debian, or if the build fails.
+    pub fn ready(workspace: &Workspace, log_line: &mut dyn FnMut(&str)) -> anyhow::Result<Self> {
         machine::require()?;
-        machine::install_missing(say)?;
+        machine::install_missing(log_line)?;
         let testhost = workspace.testhost();
-        fs::create_dir_all(&testhost).with_context(|| format!("cannot make {}", testhost.display()))?;
-        let lock = File::create(testhost.join("image.lock")).context("cannot make the image lock")?;
+        fs::create_dir_all(&testhost).with_context(|| format!("cannot create {}", testhost.display()))?;
+        let lock = File::create(testhost.join("image.lock")).context("cannot create the image lock")?;
         rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("cannot lock the image")?;
         let dir = testhost.join(format!("image-{}", recipe::digest()));
         if !dir.exists() {
             remove_others(&testhost)?;
-            build(&dir, say)?;
+            build(&dir, log_line)?;
         }
         Ok(Self { dir })
     }
 
-    /// Where it lies.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 }
 
-fn build(dir: &Path, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
+fn build(dir: &Path, log_line: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     let unfinished = dir.with_extension("unfinished");
     let log = dir.with_extension("log");
-    say(&format!("building the test host image (about a minute; log: {})", log.display()));
+    log_line(&format!("building the test host image (about a minute; log: {})", log.display()));
     let mirror = machine::debian_mirror()?;
     let expiry = machine::expiry_option()?;
     let mut log = File::create(&log).with_context(|| format!("cannot create {}", log.display()))?;
@@ -72,12 +70,12 @@ fn build(dir: &Path, say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
         recipe::finish(&unfinished)
     });
     built?;
-    fs::rename(&unfinished, dir).context("cannot put the finished image in its place")?;
-    say(&format!("built the image in {:.0} s", elapsed.as_secs_f64()));
+    fs::rename(&unfinished, dir).context("cannot rename the finished image")?;
+    log_line(&format!("built the image in {:.0} s", elapsed.as_secs_f64()));
     Ok(())
 }
 
-/// Removes images of other recipes, and unfinished ones, unless a world may stand on them.
+/// Removes unfinished images, and those of other recipes unless a test cluster may be using them.
 fn remove_others(testhost: &Path) -> anyhow::Result<()> {
     let worlds = testhost.join("worlds");
     let in_use = worlds.exists() && fs::read_dir(&worlds)?.flatten().any(|entry| entry.path().is_dir());

@@ -1,20 +1,19 @@
-//! What the tests of Blixard stand on: real hosts, a fixture flake, end-to-end scenarios.
+//! End-to-end test infrastructure: test hosts, fixture flakes and scenarios.
 //!
-//! A test host is systemd as process 1 in a container of its own, with D-Bus, Nix and QEMU, on a Debian
-//! machine and as root; a world is a few of them on one bridge. Nothing here is part of a shipped
-//! binary, and a check keeps it so (`cargo xtask tidy`).
+//! A test host is a container with systemd as PID 1, D-Bus, Nix and QEMU. It needs root on a Debian machine. A test
+//! cluster is several hosts on one bridge. No shipped binary depends on this crate, which `cargo xtask tidy` checks.
 //!
-//! | module | owns |
+//! | module | contents |
 //! |---|---|
 //! | [`image`] | the root file system of a host: its recipe and its cache |
-//! | [`test_cluster`] | hosts on one bridge, in namespaces that die with the test |
-//! | [`host`] | what one can do to a host: run, write, read its journal, crash it, install Blixard |
-//! | [`fixture`] | flakes whose microVMs need neither nixpkgs nor a network |
-//! | [`beside`] | repositories of others on a host, and what stands in for nixpkgs |
+//! | [`test_cluster`] | hosts on one bridge, in namespaces that end with the test |
+//! | [`host`] | operations on a host: run commands, write files, read the journal, crash it, install Blixard |
+//! | [`fixture`] | flakes whose VMs need neither nixpkgs nor a network |
+//! | [`checkouts`] | third-party repositories on a host, and a stand-in for nixpkgs |
 //! | [`package`] | the Debian package |
 //! | [`scenario`] | the end-to-end scenarios and their runner |
 //!
-//! Everything blocks: a scenario reads from top to bottom, and waits by polling with a deadline.
+//! All calls block. A scenario reads from top to bottom, and waits by polling with a deadline.
 
 pub mod checkouts;
 pub mod fixture;

@@ -41,10 +41,7 @@ impl Profile {
     }
 }
 
-/// Builds the package in `target/debian`, and returns its path.
-///
-/// # Errors
-/// When the programs are not compiled, or cargo-deb cannot be installed or fails.
+/// Builds the package in `target/debian` from the compiled programs, and returns its path.
 pub fn build(workspace: &Workspace, profile: Profile, log: &mut dyn FnMut(&str)) -> anyhow::Result<PathBuf> {
     let cargo_deb = cargo_deb(workspace, log)?;
     let programs = workspace.target().join(profile.directory());
@@ -60,7 +57,7 @@ pub fn build(workspace: &Workspace, profile: Profile, log: &mut dyn FnMut(&str))
     let common = [text(&cargo_deb)?, "--manifest-path", text(&manifest)?, "--no-build", "--strip"];
     // The system's compressors are much faster than those of an unoptimized cargo-deb.
     let printed = process::run(&[&common[..], &["--compress-system"], profile.cargo_deb_flags()].concat())?;
-    printed.lines().last().map(PathBuf::from).context("cargo-deb printed no path of a package")
+    printed.lines().last().map(PathBuf::from).context("cargo-deb did not print the package's path")
 }
 
 /// The pinned version of cargo-deb, installed if it is missing.

@@ -1,8 +1,6 @@
-//! Running programs of this machine and keeping what they said.
-//!
-//! Owns the text of a failed command's error; decides nothing about what is run.
+//! Runs local programs and captures their output.
 
-#![allow(clippy::disallowed_methods, reason = "driving programs of the machine is what the test kit is for")]
+#![allow(clippy::disallowed_methods, reason = "this crate exists to drive external programs")]
 
 use std::ffi::OsStr;
 use std::io::Write as _;
@@ -10,36 +8,29 @@ use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::Context as _;
 
-/// What a command gave.
+/// The result of a command.
 #[derive(Debug)]
 pub struct Output {
     /// The command, for messages.
     pub command: String,
-    /// How it ended.
     pub status: ExitStatus,
-    /// Its standard output; bytes that are no UTF-8 are replaced.
+    /// Standard output, with invalid UTF-8 replaced.
     pub stdout: String,
-    /// Its standard error, likewise.
+    /// Standard error, with invalid UTF-8 replaced.
     pub stderr: String,
 }
 
 impl Output {
-    /// The standard output of a command that succeeded.
-    ///
-    /// # Errors
-    /// When it failed, with everything it said.
+    /// Returns standard output, or an error with all output if the command failed.
     pub fn ok(self) -> anyhow::Result<String> {
         if self.status.success() { Ok(self.stdout) } else { Err(self.unexpected("failed")) }
     }
 
-    /// The standard error of a command that exited with a code other than 0.
-    ///
-    /// # Errors
-    /// When it succeeded, or was killed (a limit on its time kills it).
+    /// Returns standard error of a command that exited with an error code. Success, a signal or a timeout is an error.
     pub fn refused(self) -> anyhow::Result<String> {
         match self.status.code() {
             Some(1..=123) => Ok(self.stderr),
-            _ => Err(self.unexpected("should have failed by itself")),
+            _ => Err(self.unexpected("should have exited with an error code")),
         }
     }
 
@@ -56,16 +47,13 @@ impl Output {
     }
 }
 
-/// Has the kernel kill this process when the thread that started it is gone, and with it its worlds.
-///
-/// # Errors
-/// When the kernel refuses.
+/// Has the kernel kill this process, and thus its test clusters, when the thread that started it exits.
 pub fn die_with_parent() -> anyhow::Result<()> {
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .context("cannot follow the process that started this one")
+        .context("cannot set the parent death signal")
 }
 
-/// Runs a command to its end; `input` is its standard input.
+/// Runs a command to completion with `input` as its standard input.
 pub(crate) fn capture<A: AsRef<OsStr>>(argv: &[A], shown: &str, input: &[u8]) -> anyhow::Result<Output> {
     let mut child = command(argv)?
         .stdin(Stdio::piped())
@@ -73,9 +61,9 @@ pub(crate) fn capture<A: AsRef<OsStr>>(argv: &[A], shown: &str, input: &[u8]) ->
         .stderr(Stdio::piped())
         .spawn()
         .with_context(|| format!("cannot start `{shown}`"))?;
-    let mut stdin = child.stdin.take().context("a piped child has a standard input")?;
+    let mut stdin = child.stdin.take().context("the child has no standard input")?;
     let output = std::thread::scope(|scope| {
-        // A child that does not read all of its input is its own affair: its exit code tells.
+        // The child may not read all of its input. Its exit code reports any problem.
         scope.spawn(move || drop(stdin.write_all(input)));
         child.wait_with_output()
     })
@@ -88,7 +76,7 @@ pub(crate) fn capture<A: AsRef<OsStr>>(argv: &[A], shown: &str, input: &[u8]) ->
     })
 }
 
-/// Runs a program of this machine and returns its standard output.
+/// Runs a local program and returns its standard output.
 pub(crate) fn run(argv: &[&str]) -> anyhow::Result<String> {
     capture(argv, &argv.join(" "), &[])?.ok()
 }
@@ -98,9 +86,8 @@ pub(crate) fn attach<A: AsRef<OsStr>>(argv: &[A], shown: &str) -> anyhow::Result
     command(argv)?.status().with_context(|| format!("cannot start `{shown}`"))
 }
 
-/// A command of this argument vector.
 pub(crate) fn command<A: AsRef<OsStr>>(argv: &[A]) -> anyhow::Result<Command> {
-    let (program, arguments) = argv.split_first().context("a command has at least a program")?;
+    let (program, arguments) = argv.split_first().context("empty command")?;
     let mut command = Command::new(program);
     command.args(arguments);
     Ok(command)
@@ -111,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_command_shows_everything_it_said() {
+    fn error_includes_all_output() {
         let argv = ["sh", "-c", "cat; echo why >&2; exit 3"];
         let error = capture(&argv, "the tool", b"what").unwrap().ok().unwrap_err();
         assert_eq!(
@@ -121,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_neither_a_success_nor_a_death() {
+    fn refused_rejects_success_and_signals() {
         let run = |script: &str| capture(&["sh", "-c", script], script, &[]).unwrap().refused();
         assert_eq!(run("echo no >&2; exit 1").unwrap(), "no\n");
         assert!(run("exit 0").is_err());

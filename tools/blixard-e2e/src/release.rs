@@ -1,6 +1,6 @@
 //! The last release of Blixard, built from this repository's history for upgrade tests.
 //!
-//! Owns `target/release-<commit>`, which caches the source and the programs.
+//! The source and the programs are cached in `target/release-<commit>`.
 
 use std::fs;
 use std::path::PathBuf;

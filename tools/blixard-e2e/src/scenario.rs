@@ -1,7 +1,7 @@
-//! End-to-end scenarios: what a user does, on real hosts, from top to bottom.
+//! End-to-end scenarios: user workflows on real test hosts.
 //!
-//! One file each under `scenario/`, named in [`all`]. A scenario gets its hosts from its [`Context`],
-//! fails by returning an error (or by a panic), and cleans nothing up: its worlds go with the context.
+//! Each has a file under `scenario/` and is listed in [`all`]. A scenario gets its hosts from its [`Context`], and
+//! fails by returning an error or panicking. It needs no cleanup, because the context owns its test clusters.
 
 mod accounts;
 mod bad_input;
@@ -54,27 +54,25 @@ pub use runner::{Skipped, Tally, Verdict, run};
 pub struct Scenario {
     /// As in `cargo xtask e2e NAME`.
     pub name: &'static str,
-    /// What it shows, in one line.
+    /// A one-line description of what the scenario verifies.
     pub shows: &'static str,
-    /// Whether it needs the programs of Blixard, or only test hosts.
     pub needs: Needs,
-    /// The scenario itself.
     pub run: fn(&mut Context) -> anyhow::Result<()>,
 }
 
-/// What must be there before a scenario can run.
+/// What must be built before a scenario can run. Each variant includes the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
-    /// The image of the test hosts.
+    /// The test host image.
     TestHosts,
-    /// That, and the programs of Blixard and the tests of its adapters, built.
+    /// Blixard's programs and the adapters' test binaries.
     Blixard,
-    /// That, and the programs of the last release, built.
+    /// The programs of the last release.
     Release,
 }
 
-/// Those that share nothing, cheapest first.
-const ONE_BY_ONE: &[Scenario] = &[
+/// Scenarios that belong to no group, cheapest first.
+const UNGROUPED: &[Scenario] = &[
     testhost_boots::SCENARIO,
     single_host_deploy::SCENARIO,
     second_deploy_is_free::SCENARIO,
@@ -109,10 +107,10 @@ const ONE_BY_ONE: &[Scenario] = &[
     closures::transfer_limits::SCENARIO,
 ];
 
-/// Every scenario. One that is in no list is dead code, which the compiler reports.
+/// Returns all scenarios. The compiler reports an unlisted one as dead code.
 pub fn all() -> impl Iterator<Item = Scenario> {
     let groups = [
-        ONE_BY_ONE,
+        UNGROUPED,
         flakes::SCENARIOS,
         migration::SCENARIOS,
         installation::SCENARIOS,
@@ -122,10 +120,7 @@ pub fn all() -> impl Iterator<Item = Scenario> {
     groups.into_iter().flatten().copied()
 }
 
-/// The scenarios of these names; all of them if there are no names.
-///
-/// # Errors
-/// When a name is unknown, with those that there are.
+/// Returns the named scenarios, or all of them if `names` is empty.
 pub fn select(names: &[String]) -> anyhow::Result<Vec<Scenario>> {
     if names.is_empty() {
         return Ok(all().collect());
@@ -136,94 +131,76 @@ pub fn select(names: &[String]) -> anyhow::Result<Vec<Scenario>> {
         .map(|name| {
             find(name).with_context(|| {
                 let known: Vec<&str> = all().map(|scenario| scenario.name).collect();
-                format!("there is no scenario {name:?}; there is {}", known.join(", "))
+                format!("unknown scenario {name:?}; available: {}", known.join(", "))
             })
         })
         .collect()
 }
 
-/// What a scenario works with.
+/// The resources of a running scenario.
 #[derive(Debug)]
 pub struct Context {
     workspace: Workspace,
     image: Image,
-    worlds: Vec<TestCluster>,
+    clusters: Vec<TestCluster>,
     built: Built,
 }
 
-/// Which programs are installed.
+/// Which build is installed on the hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Built {
-    /// Those that are being worked on.
     ToTest,
-    /// Those that ship.
     ToShip,
 }
 
 impl Context {
     fn new(workspace: &Workspace, image: &Image) -> Self {
-        Self { workspace: workspace.clone(), image: image.clone(), worlds: Vec::new(), built: Built::ToTest }
+        Self { workspace: workspace.clone(), image: image.clone(), clusters: Vec::new(), built: Built::ToTest }
     }
 
-    /// For a benchmark, which measures what ships.
+    /// A context that installs the release build, for benchmarks.
     #[must_use]
     pub fn released(workspace: &Workspace, image: &Image) -> Self {
         Self { built: Built::ToShip, ..Self::new(workspace, image) }
     }
 
-    /// A new world of this many hosts, which are up.
-    ///
-    /// # Errors
-    /// When one does not boot.
+    /// Boots a new test cluster with this many hosts.
     pub fn test_cluster(&mut self, hosts: usize) -> anyhow::Result<&TestCluster> {
         let test_cluster = TestCluster::start(&self.workspace, &self.image, hosts, Lifetime::Attached)?;
-        self.worlds.push(test_cluster);
-        self.worlds.last().context("a world was just made")
+        self.clusters.push(test_cluster);
+        self.clusters.last().context("the new test cluster is missing")
     }
 
-    /// The world that was made last.
-    ///
-    /// # Errors
-    /// When none was made.
+    /// Returns the most recently created test cluster.
     pub fn last_cluster(&self) -> anyhow::Result<&TestCluster> {
-        self.worlds.last().context("no world was made")
+        self.clusters.last().context("no test cluster was created")
     }
 
-    /// A new world of one host.
-    ///
-    /// # Errors
-    /// As [`Context::test_cluster`].
+    /// Boots a new test cluster with one host.
     pub fn host(&mut self) -> anyhow::Result<Host> {
         Ok(self.test_cluster(1)?.host(0)?.clone())
     }
 
-    /// Ends all worlds made so far.
-    ///
-    /// # Errors
-    /// When one does not end.
-    pub fn end_worlds(&mut self) -> anyhow::Result<()> {
-        self.worlds.drain(..).try_for_each(TestCluster::end)
+    /// Destroys all test clusters created so far.
+    pub fn end_clusters(&mut self) -> anyhow::Result<()> {
+        self.clusters.drain(..).try_for_each(TestCluster::end)
     }
 
-    /// The folder with this checkout of somebody else's repository. It stands beside ours and never in it,
-    /// and a variable says where.
+    /// Returns the directory of a third-party checkout, which `variable` names. Checkouts live outside this repository.
     ///
     /// # Errors
-    /// [`Skipped`] when the variable is not set; another error when it names no folder.
+    /// [`Skipped`] if the variable is not set, and another error if it is not a directory.
     pub fn beside(&self, variable: &str, repository: &str) -> anyhow::Result<PathBuf> {
         let Some(dir) = std::env::var_os(variable).filter(|value| !value.is_empty()) else {
-            let why = format!("needs a checkout of {repository}; {variable} says where it is");
+            let why = format!("set {variable} to a checkout of {repository}");
             return Err(Skipped(why).into());
         };
         let dir = PathBuf::from(dir);
-        anyhow::ensure!(dir.is_dir(), "{variable} is {}, which is no folder", dir.display());
+        anyhow::ensure!(dir.is_dir(), "{variable} is {}, which is not a directory", dir.display());
         Ok(dir)
     }
 
-    /// The programs to install.
-    ///
-    /// # Errors
-    /// When they are not built.
+    /// Returns the programs to install. They must have been built.
     pub fn binaries(&self) -> anyhow::Result<Binaries> {
         match self.built {
             Built::ToTest => Binaries::built(&self.workspace),
@@ -231,11 +208,11 @@ impl Context {
         }
     }
 
-    /// The program with the tests of this name that was built last: `cargo test --no-run` leaves old ones.
+    /// Returns the newest test binary with this name. `cargo test --no-run` leaves old ones behind.
     fn tests(&self, name: &str) -> anyhow::Result<PathBuf> {
         let dir = self.workspace.target().join("debug/deps");
         let mut newest: Option<(SystemTime, PathBuf)> = None;
-        for entry in std::fs::read_dir(&dir).with_context(|| format!("no folder {}", dir.display()))? {
+        for entry in std::fs::read_dir(&dir).with_context(|| format!("cannot read {}", dir.display()))? {
             let path = entry?.path();
             let file = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             if file.starts_with(&format!("{name}-")) && path.extension().is_none() {
@@ -243,7 +220,7 @@ impl Context {
                 newest = newest.into_iter().chain([(made, path)]).max();
             }
         }
-        newest.map(|(_, path)| path).with_context(|| format!("the tests {name} are not built"))
+        newest.map(|(_, path)| path).with_context(|| format!("the test binary {name} is not built"))
     }
 }
 
@@ -252,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scenarios_have_names_of_their_own() {
+    fn scenario_names_are_unique() {
         let mut names: Vec<&str> = all().map(|scenario| scenario.name).collect();
         names.sort_unstable();
         names.dedup();
@@ -260,8 +237,8 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_scenario_is_refused_with_those_that_there_are() {
+    fn unknown_scenario_error_lists_available_ones() {
         let error = select(&["nothing".to_owned()]).unwrap_err().to_string();
-        assert!(error.starts_with("there is no scenario \"nothing\"; there is testhost_boots, "), "{error}");
+        assert!(error.starts_with("unknown scenario \"nothing\"; available: testhost_boots, "), "{error}");
     }
 }

@@ -1,6 +1,6 @@
-//! Installing Blixard on a host: the three programs, a configuration, their units.
+//! Installs Blixard on a test host: the three programs, a configuration and the units.
 //!
-//! Does by hand what `modules/` does on NixOS.
+//! Equivalent to what `modules/` does on NixOS.
 
 use std::path::PathBuf;
 
@@ -9,34 +9,26 @@ use anyhow::Context as _;
 use super::Host;
 use crate::Workspace;
 
-/// The programs to install, as built.
+/// Paths of the built programs.
 #[derive(Debug, Clone)]
 pub struct Binaries {
-    /// The daemon.
     pub blixardd: PathBuf,
-    /// The command line.
     pub blixard: PathBuf,
-    /// The holder of the host's lease.
+    /// The lease watchdog.
     pub lease: PathBuf,
-    /// The writers of scenarios, which are no part of Blixard. May not be built.
+    /// `blixard-bench`, which generates write load for scenarios. May not be built.
     pub writers: PathBuf,
-    /// The workbench for closures, likewise.
+    /// `blixard-closure-lab`. May not be built.
     pub closure_lab: PathBuf,
 }
 
 impl Binaries {
-    /// What `cargo build -p blixardd -p blixard-cli -p blixard-lease` leaves.
-    ///
-    /// # Errors
-    /// When a program is not there.
+    /// The debug build of `cargo build -p blixardd -p blixard-cli -p blixard-lease`.
     pub fn built(workspace: &Workspace) -> anyhow::Result<Self> {
         Self::of(workspace, "debug")
     }
 
-    /// What the same with `--release` leaves: what ships.
-    ///
-    /// # Errors
-    /// When a program is not there.
+    /// The release build of the same programs.
     pub fn released(workspace: &Workspace) -> anyhow::Result<Self> {
         Self::of(workspace, "release")
     }
@@ -46,7 +38,8 @@ impl Binaries {
             let path = workspace.target().join(profile).join(name);
             anyhow::ensure!(
                 path.exists(),
-                "{} is not built; `cargo build -p blixardd -p blixard-cli -p blixard-lease` does, for benchmarks with `--release`",
+                "{} is not built; run `cargo build -p blixardd -p blixard-cli -p blixard-lease` (with \
+                 `--release` for benchmarks)",
                 path.display()
             );
             Ok(path)
@@ -62,11 +55,10 @@ impl Binaries {
     }
 }
 
-/// The daemon's unit as the NixOS module makes it, with all that it closes: what a scenario needs of the machine, it
-/// needs there, too.
+/// The daemon's unit as the NixOS module generates it, so that scenarios run with the same hardening.
 const UNIT: &str = include_str!("../../../../checks/offline/snapshots/blixardd.service");
 
-/// Text of the module with the programs where this host has them.
+/// Rewrites the store paths in the module's output to the paths on a test host.
 pub(crate) fn with_programs_of_debian(text: &str) -> String {
     let mut here = text.replace("/run/current-system/sw/", "/usr/local/");
     for (package, dir) in [("blixard", "/usr/local"), ("iproute2", "/usr"), ("nix", "/usr")] {
@@ -75,7 +67,7 @@ pub(crate) fn with_programs_of_debian(text: &str) -> String {
     here
 }
 
-/// What fences the host, and what shuts guests down with it, as they are shipped.
+/// The shipped units for fencing and for guest shutdown.
 const UNITS: [(&str, &str); 3] = [
     ("blixard-lease.service", include_str!("../../../../crates/blixard-lease/systemd/blixard-lease.service")),
     ("blixard-fence.service", include_str!("../../../../crates/blixard-lease/systemd/blixard-fence.service")),
@@ -83,32 +75,23 @@ const UNITS: [(&str, &str); 3] = [
 ];
 
 impl Host {
-    /// Installs Blixard as a cluster of one, and starts it.
-    ///
-    /// # Errors
-    /// When the daemon does not report that it is ready, with the end of its journal.
+    /// Installs and starts a single-node cluster. If the daemon does not become ready, the error quotes its journal.
     pub fn install_blixard(&self, binaries: &Binaries) -> anyhow::Result<()> {
         self.install_blixard_with(binaries, &format!("[node]\nname = \"{}\"\n", self.name()))
     }
 
-    /// Installs Blixard with this configuration, and starts it.
-    ///
-    /// # Errors
-    /// As [`Host::install_blixard`].
+    /// Installs Blixard with the given configuration and starts it.
     pub fn install_blixard_with(&self, binaries: &Binaries, config: &str) -> anyhow::Result<()> {
         self.place_blixard(binaries, config)?;
         self.run_ok(&["systemctl", "enable", "--now", "blixardd.service", "blixard-drain.service"])
             .map(drop)
             .with_context(|| {
                 let journal = self.run_ok(&["journalctl", "--no-pager", "--lines=30", "--unit=blixardd"]);
-                format!("blixardd does not start; it said:\n{}", journal.unwrap_or_default())
+                format!("blixardd failed to start:\n{}", journal.unwrap_or_default())
             })
     }
 
-    /// The same without starting it.
-    ///
-    /// # Errors
-    /// When a file cannot be written.
+    /// Installs Blixard without starting it.
     pub fn place_blixard(&self, binaries: &Binaries, config: &str) -> anyhow::Result<()> {
         self.copy_in(&binaries.blixardd, "/usr/local/bin/blixardd", 0o755)?;
         self.copy_in(&binaries.blixard, "/usr/local/bin/blixard", 0o755)?;
@@ -128,8 +111,8 @@ mod tests {
 
     use super::*;
 
-    /// What a unit says to systemd, whatever the order of its lines and however lists are broken. Keys that begin
-    /// with `X-` are for what switches NixOS to another configuration.
+    /// Returns a unit's settings, independent of line order and list formatting. `X-` keys are only for NixOS
+    /// activation.
     fn words(unit: &str) -> BTreeSet<(String, String, String)> {
         let mut section = "";
         let mut words = BTreeSet::new();
@@ -150,9 +133,9 @@ mod tests {
         words
     }
 
-    /// When this fails, `crates/*/systemd` is to be changed as the module was.
+    /// If this fails, apply the module's change to `crates/*/systemd`.
     #[test]
-    fn machines_without_nixos_get_the_units_of_the_module() {
+    fn shipped_units_match_nixos_module() {
         let workspace = Workspace::here().unwrap();
         let read = |path: String| std::fs::read_to_string(workspace.root().join(path)).unwrap();
         for (package, name) in [

@@ -1,4 +1,4 @@
-//! What test hosts need of the machine they run on: root, Debian, a few packages.
+//! Requirements of the machine that runs test hosts: root, Debian and a few packages.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use anyhow::Context as _;
 
 use crate::process;
 
-/// Programs that are needed, and the Debian packages that bring them.
+/// Required programs and their Debian packages.
 const PROGRAMS: [(&str, &str); 6] = [
     ("mmdebstrap", "mmdebstrap"),
     ("systemd-nspawn", "systemd-container"),
@@ -17,15 +17,15 @@ const PROGRAMS: [(&str, &str); 6] = [
     ("flock", "util-linux"),
 ];
 
-/// Refuses, in words, a machine that cannot have test hosts.
+/// Fails with an explanation if this machine cannot run test hosts.
 pub(super) fn require() -> anyhow::Result<()> {
     if !rustix::process::geteuid().is_root() {
-        anyhow::bail!("test hosts need root, for namespaces and mounts: run this as root");
+        anyhow::bail!("test hosts need namespaces and mounts; run this as root");
     }
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     if !is_debian(&release) {
         anyhow::bail!(
-            "test hosts are made from Debian packages, and /etc/os-release names no Debian 12 or newer"
+            "test hosts need Debian 12 or newer, but /etc/os-release names another system"
         );
     }
     Ok(())
@@ -43,15 +43,15 @@ fn is_debian(release: &str) -> bool {
     field("ID") == Some("debian") && version.is_some_and(|version| version >= 12)
 }
 
-/// Installs the packages of the programs that are not there.
-pub(super) fn install_missing(say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
+/// Installs the packages of missing programs.
+pub(super) fn install_missing(log_line: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     let mut missing: Vec<&str> =
         PROGRAMS.iter().filter(|(program, _)| !is_installed(program)).map(|(_, package)| *package).collect();
     missing.dedup();
     if missing.is_empty() {
         return Ok(());
     }
-    say(&format!("installing Debian packages: {}", missing.join(" ")));
+    log_line(&format!("installing Debian packages: {}", missing.join(" ")));
     let install = [
         &["env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "install", "--yes", "--no-install-recommends"],
         &*missing,
@@ -60,7 +60,7 @@ pub(super) fn install_missing(say: &mut dyn FnMut(&str)) -> anyhow::Result<()> {
     if process::run(&install).is_err() {
         // A fresh machine has no package lists, or old ones.
         process::run(&["apt-get", "update"]).context("cannot fetch Debian's package lists")?;
-        process::run(&install).context("cannot install what test hosts need")?;
+        process::run(&install).context("cannot install the packages for test hosts")?;
     }
     Ok(())
 }
@@ -79,8 +79,8 @@ pub(super) fn debian_mirror() -> anyhow::Result<String> {
     lookup()?.context("apt has no source for Debian's main archive; add one to /etc/apt/sources.list")
 }
 
-/// The machine's own setting for expired release files, as an option of mmdebstrap. It belongs to the mirror: snapshots and
-/// caches serve old release files. Without a setting, apt's default applies and they are refused.
+/// Returns the machine's apt setting for expired release files as an mmdebstrap option. Snapshot mirrors and caches
+/// serve old release files, which apt rejects by default.
 pub(super) fn expiry_option() -> anyhow::Result<Option<String>> {
     let setting = process::run(&["apt-config", "dump", "Acquire::Check-Valid-Until"])?;
     Ok(setting.lines().next().map(|line| format!("--aptopt={line}")))
@@ -103,7 +103,7 @@ mod tests {
     use super::{first_mirror, is_debian};
 
     #[test]
-    fn mirror_is_the_first_uri_that_apt_prints() {
+    fn mirror_is_first_uri_from_apt() {
         let mirror = |uris| first_mirror(uris).unwrap();
         assert_eq!(mirror("http://a.example/debian/\nhttp://b.example/debian/\n"), "http://a.example/debian");
         assert_eq!(mirror("mirror+file:/etc/apt/debian.list/\n"), "mirror+file:///etc/apt/debian.list");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_recent_debian_will_do() {
+    fn only_debian_12_or_newer_is_accepted() {
         for (release, expected) in [
             ("ID=debian\nVERSION_ID=\"12\"\n", true),
             ("ID=debian\nVERSION_ID=\"13\"\n", true),

@@ -1,6 +1,6 @@
-//! The recipe of an image: Debian packages and a few files, and the hash that names the result.
+//! The image recipe: Debian packages and a few files.
 //!
-//! Everything that goes into an image is in this file, so that a change of it makes another image.
+//! The image's name is a hash of the recipe, so every input must be defined in this file.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -10,7 +10,7 @@ use anyhow::Context as _;
 use sha2::{Digest as _, Sha256};
 
 const SUITE: &str = "trixie";
-/// Names another release of Debian: `sid` has a Nix and a systemd about as new as those of NixOS.
+/// Selects another Debian release. `sid` has a Nix and a systemd about as new as those of NixOS.
 const SUITE_VARIABLE: &str = "BLIXARD_TESTHOST_SUITE";
 
 const PACKAGES: [&str; 25] = [
@@ -18,7 +18,7 @@ const PACKAGES: [&str; 25] = [
     "systemd-sysv",
     "dbus",
     "udev",
-    // Finds the accounts that vms get.
+    // Resolves per-VM accounts.
     "libnss-systemd",
     // Nix with its daemon and the build users.
     "nix-bin",
@@ -31,11 +31,11 @@ const PACKAGES: [&str; 25] = [
     "kmod",
     "procps",
     "curl",
-    // What the file systems of volumes are made with.
+    // Formats volumes.
     "e2fsprogs",
-    // What microvm.nix asks a guest of QEMU with.
+    // microvm.nix uses it to shut down QEMU guests.
     "socat",
-    // What a guest is made of.
+    // Used to build and run guests.
     "busybox-static",
     "bash-static",
     "cpio",
@@ -43,18 +43,18 @@ const PACKAGES: [&str; 25] = [
     "linux-image-cloud-amd64",
     "zstd",
     "erofs-utils",
-    // What serves directories of a host to guests.
+    // Shares host directories with guests.
     "virtiofsd",
 ];
 
-/// Files of the image, besides those of the packages.
+/// Files added on top of the packages.
 const FILES: [(&str, &str); 3] = [
     ("etc/nix/nix.conf", NIX_CONF),
     ("etc/systemd/system/testhost-network.service", NETWORK_UNIT),
     ("etc/machine-id", ""),
 ];
 
-/// No substituters: there is no network. The tools of derivations are the host's own.
+/// No substituters, because there is no network. Derivations use the host's own tools.
 const NIX_CONF: &str = "\
 experimental-features = nix-command flakes
 substituters =
@@ -63,7 +63,7 @@ sandbox = true
 sandbox-paths = /usr /bin /lib /lib64
 ";
 
-/// Gives the host the address that its world wrote to `/etc/testhost-address`.
+/// Assigns the address that the test cluster wrote to `/etc/testhost-address`.
 const NETWORK_UNIT: &str = "\
 [Unit]
 Description=The address of this test host
@@ -77,7 +77,7 @@ RemainAfterExit=yes
 ExecStart=/bin/sh -euc 'ip address replace \"$(cat /etc/testhost-address)\" dev host0; ip link set host0 up'
 ";
 
-/// Symbolic links: a unit that is wanted, and timers that only disturb.
+/// Symlinks that enable one unit and mask others that would disturb tests.
 const LINKS: [(&str, &str); 5] = [
     ("etc/systemd/system/sysinit.target.wants/testhost-network.service", "../testhost-network.service"),
     ("etc/systemd/system/apt-daily.timer", "/dev/null"),
@@ -86,12 +86,12 @@ const LINKS: [(&str, &str); 5] = [
     ("etc/systemd/system/console-getty.service", "/dev/null"),
 ];
 
-/// Programs run on the image's root (`$1`) when its packages are in.
+/// Commands run on the image's root (`$1`) after the packages are installed.
 const HOOKS: [&str; 2] = ["chroot \"$1\" groupadd --system blixard", UNPACK_KERNEL];
 
-/// An emulated guest takes as long to unpack its kernel as to boot it. The numbers are the places of `setup_sects`,
-/// `payload_offset` and `payload_length` in the kernel's Documentation/arch/x86/boot.rst; the last four bytes of the
-/// payload are its unpacked size.
+/// Decompresses the kernel in advance, because that takes an emulated guest as long as booting. The numbers are the
+/// offsets of `setup_sects`, `payload_offset` and `payload_length` in the kernel's Documentation/arch/x86/boot.rst. The
+/// payload's last four bytes are its uncompressed size.
 const UNPACK_KERNEL: &str = r#"chroot "$1" sh -euc '
 kernel=$(echo /boot/vmlinuz-*)
 field() { od -An -j $1 -N $2 -t u$2 $kernel; }
@@ -99,7 +99,8 @@ dd if=$kernel bs=1M iflag=skip_bytes,count_bytes status=none \
   skip=$(( ($(field 497 1) + 1) * 512 + $(field 584 4) )) count=$(( $(field 588 4) - 4 )) | zstd -d > /usr/lib/vmlinux
 chmod 644 /usr/lib/vmlinux'"#;
 
-/// Where the image has the root file system of guests with systemd: `checks/fixtures/real-guest` makes their disks of it.
+/// Path in the image of the root file system for guests with systemd. `checks/fixtures/real-guest` builds their disks
+/// from it.
 pub(super) const GUEST_ROOT: &str = "usr/lib/testhost/guest-root.tar";
 
 const GUEST_PACKAGES: &str = "systemd,systemd-sysv,udev,dbus,nginx-light,iproute2";
@@ -123,7 +124,7 @@ pub(super) fn mmdebstrap_guest() -> Vec<String> {
     ]
 }
 
-/// The command that makes the image, but for its last arguments: folder and mirror.
+/// The command that builds the image, without its last two arguments: the directory and the mirror.
 pub(super) fn mmdebstrap() -> Vec<String> {
     let mut argv = vec![
         "mmdebstrap".to_owned(),
@@ -135,7 +136,7 @@ pub(super) fn mmdebstrap() -> Vec<String> {
     argv
 }
 
-/// Adds the files to an image that has its packages.
+/// Adds the files and symlinks after the packages are installed.
 pub(super) fn finish(root: &Path) -> anyhow::Result<()> {
     for (path, text) in FILES {
         fs::write(root.join(path), text).with_context(|| format!("cannot write {path} of the image"))?;
@@ -153,7 +154,7 @@ pub(super) fn finish(root: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What names the image: sixteen hex digits of the hash of all of the above.
+/// Returns the first 16 hex digits of the recipe's hash.
 pub(super) fn digest() -> String {
     let recipe = format!("{:?} {:?} {FILES:?} {LINKS:?}", mmdebstrap(), mmdebstrap_guest());
     let mut name = data_encoding::HEXLOWER.encode(&Sha256::digest(recipe));

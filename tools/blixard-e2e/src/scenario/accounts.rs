@@ -1,4 +1,4 @@
-//! What scenarios ask of vms' accounts: that each runs under its own, and that none may look at another's files.
+//! Shared checks that each VM runs under its own account and cannot read another VM's files.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,23 +9,22 @@ use super::guest::Guest;
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-/// Where the host knows the accounts of vms from.
+/// The directory of user records.
 const RECORDS: &str = "/run/userdb";
-/// Whom the host asks for accounts.
 const NSSWITCH: &str = "/etc/nsswitch.conf";
 const LIMIT: Duration = Duration::from_mins(2);
-/// Of ten, as systemd rates units; in tenths.
+/// Maximum exposure level of `systemd-analyze security`, in tenths: 3.0 out of 10.
 const EXPOSURE: &str = "--threshold=30";
 
-/// Each of these, which run, is somebody else, and nobody reads what is another's.
-pub(super) fn are_apart(guests: &[Guest<'_>]) -> anyhow::Result<()> {
+/// Checks that the running guests have different users and cannot read each other's files.
+pub(super) fn check_isolated(guests: &[Guest<'_>]) -> anyhow::Result<()> {
     let users = guests.iter().map(|guest| user_of(*guest)).collect::<anyhow::Result<Vec<_>>>()?;
     let different: BTreeSet<_> = users.iter().collect();
-    ensure!(different.len() == guests.len() && !users.contains(&"0".to_owned()), "they run under {users:?}");
+    ensure!(different.len() == guests.len() && !users.contains(&"0".to_owned()), "expected distinct non-root users, got {users:?}");
     for owner in guests {
         let (host, name) = (owner.host, owner.name);
         let disk = format!("/var/lib/blixard/vms/default/{name}/disk.img");
-        // Open to all, so that what closes it is the directory.
+        // World-readable, so that only the directory protects it.
         host.run_ok(&["install", "-m", "644", "/dev/null", &disk])?;
         for path in [disk.clone(), format!("/run/blixard-vms/default/{name}/.")] {
             for (guest, user) in guests.iter().zip(&users) {
@@ -33,13 +32,13 @@ pub(super) fn are_apart(guests: &[Guest<'_>]) -> anyhow::Result<()> {
                 let is_own = guest.name == name;
                 ensure!(
                     read.status.success() == is_own,
-                    "{} may or may not read {path}: {read:?}",
+                    "wrong read access of {} to {path}: {read:?}",
                     guest.name
                 );
             }
         }
         host.run_ok(&["rm", &disk])?;
-        // What is left open has its reason where the unit is written; nothing more is.
+        // The remaining exposure is justified where the unit's settings are defined.
         host.run_ok(&["systemd-analyze", "security", "--no-pager", EXPOSURE, &owner.unit()])?;
     }
     Ok(())
@@ -49,14 +48,14 @@ fn as_user<'a>(user: &'a str, command: [&'a str; 3]) -> Vec<&'a str> {
     ["setpriv", "--reuid", user, "--regid", user, "--clear-groups"].into_iter().chain(command).collect()
 }
 
-/// The number of the user that the hypervisor runs under.
+/// Returns the hypervisor's UID.
 fn user_of(guest: Guest<'_>) -> anyhow::Result<String> {
     let pid = guest.property("MainPID")?;
     Ok(guest.host.run_ok(&["ps", "-o", "uid=", "-p", &pid])?.trim().to_owned())
 }
 
-/// A vm does not run as somebody else where the host does not find its account, says why, and runs when it does.
-pub(super) fn are_missed(guest: Guest<'_>) -> anyhow::Result<()> {
+/// Checks that a VM does not start while its account is unresolvable, reports why, and starts once it resolves.
+pub(super) fn check_unresolvable_account(guest: Guest<'_>) -> anyhow::Result<()> {
     let (host, boots) = (guest.host, guest.boots()?.len());
     let known = host.run_ok(&["cat", NSSWITCH])?;
     host.write(NSSWITCH, known.replace(" systemd", ""), 0o644)?;
@@ -66,14 +65,14 @@ pub(super) fn are_missed(guest: Guest<'_>) -> anyhow::Result<()> {
     guest.await_reason("install libnss-systemd")?;
     guest.await_no_unit()?;
     host.write(NSSWITCH, known, 0o644)?;
-    // A guest hears nothing before it has booted, and this one is told to shut down soon.
+    // Wait for the boot, or the guest would miss the shutdown request that follows.
     guest.await_boot_after(boots)?;
     guest.healthy().map(drop)
 }
 
-/// The host knows the accounts of these vms, and of no other.
-pub(super) fn are_known_of(host: &Host, count: usize) -> anyhow::Result<()> {
-    wait::until("the accounts of vms that are gone to go", LIMIT, || {
+/// Waits until the host has exactly `count` per-VM accounts.
+pub(super) fn await_account_count(host: &Host, count: usize) -> anyhow::Result<()> {
+    wait::until("the accounts of deleted VMs to be removed", LIMIT, || {
         let listed = host.shell(&format!("ls {RECORDS}"))?;
         let known = listed
             .lines()

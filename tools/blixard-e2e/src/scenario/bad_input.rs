@@ -1,8 +1,6 @@
-//! Everything that people get wrong: each is refused with one error, a hint and a code of its own, and
-//! changes nothing.
+//! User errors. Each must produce one error, a hint and the right exit code, and must change nothing.
 //!
-//! The cases are tables: `flakes` for what a flake may say, `words` for what is typed and what surrounds
-//! it. All of them run before the scenario fails, so that one run tells all that is wrong.
+//! The cases are tables in the submodules. All of them run before the scenario fails, so one run reports every problem.
 
 mod arguments;
 mod baseline;
@@ -17,22 +15,21 @@ use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::process::Output;
 
-pub(super) use baseline::Standing;
+pub(super) use baseline::Baseline;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "bad_input",
-    shows: "bad flakes, specs, names, configurations and callers are refused clearly and change nothing",
+    shows: "invalid flakes, specs, names, configurations and callers get clear errors and change nothing",
     needs: Needs::Blixard,
     run,
 };
 
-/// How a mistake is answered.
+/// The expected response to a user error.
 pub(super) struct Expected<'a> {
-    /// The exit code.
     pub(in crate::scenario) code: i32,
-    /// What standard error says, whole.
+    /// Substrings of standard error.
     pub(in crate::scenario) says: &'a [&'a str],
-    /// What a hint says; empty where none is owed.
+    /// A substring of a hint. Empty if no hint is required.
     pub(in crate::scenario) hint: &'a str,
 }
 
@@ -41,7 +38,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.install_blixard(&context.binaries()?)?;
     let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;
     host.run_ok(&["blixard", "deploy", &sleeper])?;
-    let mut before = Standing::of(host)?;
+    let mut before = Baseline::of(host)?;
 
     let mut wrong = Vec::new();
     let mut case = |name: &str, checked: anyhow::Result<()>| {
@@ -49,9 +46,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
             wrong.push(format!("{name}: {error:#}"));
         }
         if let Err(error) = before.is_kept(host) {
-            wrong.push(format!("{name} changes something: {error:#}"));
-            // The next one is not to blame.
-            match Standing::of(host) {
+            wrong.push(format!("{name} changed the host: {error:#}"));
+            // Take a new baseline, so that the next case does not fail too.
+            match Baseline::of(host) {
                 Ok(now) => before = now,
                 Err(error) => wrong.push(format!("after {name}: {error:#}")),
             }
@@ -61,29 +58,29 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     arguments::each(host, &mut case);
     kinds::each(host, &mut case);
     surroundings::each(host, &mut case);
-    ensure!(wrong.is_empty(), "{} cases are not as they should be:\n{}", wrong.len(), wrong.join("\n\n"));
+    ensure!(wrong.is_empty(), "failed cases: {}\n{}", wrong.len(), wrong.join("\n\n"));
     Ok(())
 }
 
-/// Checks that a command has failed as it should: by itself, with one error.
+/// Checks that a command failed as expected, with exactly one error.
 pub(super) fn check(output: &Output, expected: &Expected<'_>) -> anyhow::Result<()> {
     let wrong = |what: String| output.unexpected(&what);
     let code = output.status.code();
     ensure!(code == Some(expected.code), wrong(format!("should have exited with {}", expected.code)));
     let stderr = &output.stderr;
     let errors = stderr.lines().filter(|line| line.starts_with("error")).count();
-    ensure!(errors == 1, wrong(format!("{errors} lines begin with \"error\", not one")));
+    ensure!(errors == 1, wrong(format!("printed {errors} error lines instead of one")));
     for words in expected.says {
-        ensure!(stderr.contains(words), wrong(format!("does not say {words:?}")));
+        ensure!(stderr.contains(words), wrong(format!("did not print {words:?}")));
     }
     let mut hints = stderr.lines().filter_map(|line| line.strip_prefix("hint: "));
     let hinted = expected.hint.is_empty() || hints.any(|hint| hint.contains(expected.hint));
-    ensure!(hinted, wrong(format!("no hint says {:?}", expected.hint)));
+    ensure!(hinted, wrong(format!("printed no hint with {:?}", expected.hint)));
     ensure!(!stderr.contains("panicked"), wrong("panicked".to_owned()));
     Ok(())
 }
 
-/// Runs `blixard` and checks that it is refused.
+/// Runs `blixard` and checks that it fails as expected.
 pub(super) fn refused(host: &Host, words: &[&str], expected: &Expected<'_>) -> anyhow::Result<()> {
     check(&host.run(&[&["blixard"], words].concat())?, expected)
 }

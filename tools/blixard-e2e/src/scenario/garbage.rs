@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::bad_input::Standing;
+use super::bad_input::Baseline;
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -46,7 +46,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.install_blixard(&context.binaries()?)?;
     let sleeper = fixture::prepare(host, Fixture::Sleepers(1))?;
     host.run_ok(&["blixard", "deploy", &sleeper])?;
-    let before = Standing::of(host)?;
+    let before = Baseline::of(host)?;
     let daemon = main_process(host)?;
     let at_rest = memory_kib(host, &daemon)?;
 

@@ -51,7 +51,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
             stand_in(host, machine, test, &context.binaries()?)?;
         }
         drive(&hosts, test).with_context(|| format!("checks/nixos/{}/test.py", test.name))?;
-        context.end_worlds()?;
+        context.end_clusters()?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::bad_input::Standing;
+use super::bad_input::Baseline;
 use super::guest::Guest;
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
@@ -28,7 +28,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "deploy", &format!("{flake}#hello")])?;
     Guest { host, name: "hello" }.await_boot_after(0)?;
     somebody_elses(host)?;
-    let before = Standing::of(host)?;
+    let before = Baseline::of(host)?;
 
     // The daemon runs: systemd tells it of units, and it looks for the rest from time to time.
     orphan(host, "ghost", 7)?;

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::bad_input::{Expected, Standing, refused};
+use super::bad_input::{Expected, Baseline, refused};
 use super::guest::{Guest, field};
 use super::{Context, Needs, Scenario};
 use crate::checkouts;
@@ -127,7 +127,7 @@ fn await_answer(host: &Host) -> anyhow::Result<()> {
 }
 
 fn what_cannot_be_is_refused(host: &Host) -> anyhow::Result<()> {
-    let before = Standing::of(host)?;
+    let before = Baseline::of(host)?;
     let cases = [
         (
             "twin",

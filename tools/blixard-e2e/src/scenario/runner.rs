@@ -91,9 +91,9 @@ fn run_one(workspace: &Workspace, image: &Image, scenario: &Scenario) -> anyhow:
     let result = catch_unwind(AssertUnwindSafe(|| (scenario.run)(&mut context)))
         .unwrap_or_else(|panic| Err(anyhow::anyhow!("it panicked: {}", message(&*panic))));
     if result.as_ref().is_err_and(|error| !error.is::<Skipped>()) {
-        context.worlds.iter().flat_map(super::TestCluster::hosts).for_each(dump);
+        context.clusters.iter().flat_map(super::TestCluster::hosts).for_each(dump);
     }
-    result.and(context.end_worlds())
+    result.and(context.end_clusters())
 }
 
 fn message(panic: &(dyn std::any::Any + Send)) -> &str {

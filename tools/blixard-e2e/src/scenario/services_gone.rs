@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::bad_input::{Expected, Standing, check};
+use super::bad_input::{Expected, Baseline, check};
 use super::{Context, Needs, Scenario};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
@@ -26,7 +26,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shell(&format!("mkdir -p {DATA}; mount -t tmpfs -o size=12M,mode=755 tmpfs {DATA}"))?;
     host.install_blixard(&context.binaries()?)?;
     deploys(host, 1)?;
-    let guests = Standing::without_daemon(host)?;
+    let guests = Baseline::without_daemon(host)?;
 
     for (name, scene) in [
         ("no Nix daemon", without_nix_daemon as fn(&Host) -> anyhow::Result<()>),
@@ -43,7 +43,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 }
 
 /// The first sleeper is never touched.
-fn guests_go_on(before: &Standing, host: &Host) -> anyhow::Result<()> {
+fn guests_go_on(before: &Baseline, host: &Host) -> anyhow::Result<()> {
     before.runs_on(host)?;
     deploys(host, 2).context("a deploy afterwards")?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-2"]).map(drop)
@@ -63,7 +63,7 @@ fn without_nix_daemon(host: &Host) -> anyhow::Result<()> {
     let deploy =
         ["runuser", "--user", "alice", "--", "blixard", "deploy", "/home/alice/flake", "--take-over"];
     host.run_ok(&deploy).context("a member of the group deploys")?;
-    let before = Standing::of(host)?;
+    let before = Baseline::of(host)?;
 
     host.run_ok(&["systemctl", "stop", "nix-daemon.socket", "nix-daemon.service"])?;
     let output = host.run(&deploy)?;
@@ -94,7 +94,7 @@ fn with_a_full_store(host: &Host) -> anyhow::Result<()> {
 
 /// Runs a builder on a store with four megabytes of room.
 fn overfills(host: &Host, script: &str, says: &[&str]) -> anyhow::Result<()> {
-    let before = Standing::of(host)?;
+    let before = Baseline::of(host)?;
     let big = r#"{ outputs = { self }: {
       microvms.big = derivation { name = "microvm-big"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-euc" "SCRIPT" ]; }
         // { blixard = { schema = 1; resources = { vcpus = 1; memoryMib = 16; }; }; };

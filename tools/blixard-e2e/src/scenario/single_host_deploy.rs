@@ -36,7 +36,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     both_run_and_are_listed(host)?;
     the_unit_and_the_root_are_there(host)?;
     let [hello, test_cluster] = ["hello", "world"].map(|name| Guest { host, name });
-    accounts::are_apart(&[hello, test_cluster])?;
+    accounts::check_isolated(&[hello, test_cluster])?;
     let first_boot = boot_of(host, "hello", &[])?;
     boot_of(host, "world", &[])?;
 
@@ -46,8 +46,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     boot_of(host, "hello", &[&first_boot]).context("a started vm boots anew")?;
 
     delete_leaves_nothing(host)?;
-    accounts::are_known_of(host, 1)?;
-    accounts::are_missed(test_cluster)?;
+    accounts::await_account_count(host, 1)?;
+    accounts::check_unresolvable_account(test_cluster)?;
     a_bad_flake_is_refused(host, Fixture::FailingBuild, "broken")?;
     a_bad_flake_is_refused(host, Fixture::EvaluationError, "the fixture throws on purpose")?;
     a_bad_flake_is_refused(host, Fixture::Empty, "microvms")?;

@@ -42,7 +42,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(second.run(&["true"]).is_err(), "a host that is shut down still runs commands");
 
     let first = first.clone();
-    context.end_worlds()?;
+    context.end_clusters()?;
     ensure!(first.run(&["true"]).is_err(), "a host outlived its world");
     Ok(())
 }

@@ -50,7 +50,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for guest in [steady, stubborn, crasher] {
         guest.await_no_unit()?;
     }
-    accounts::are_known_of(host, 0)?;
+    accounts::await_account_count(host, 0)?;
     nothing_is_left(host)
 }
 

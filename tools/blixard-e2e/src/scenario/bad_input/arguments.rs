@@ -1,16 +1,16 @@
-//! What is typed wrongly.
+//! Invalid command lines.
 
 use super::{Expected, refused};
 use crate::host::Host;
 
-/// The command line cannot be understood.
+/// Exit code for invalid usage.
 const USAGE: i32 = 2;
-/// No such vm or node.
+/// Exit code for an unknown VM or node.
 const NOT_FOUND: i32 = 5;
 /// The flake could not be locked, evaluated or built.
 const FLAKE: i32 = 7;
 
-/// What stands for 300 characters.
+/// Placeholder for a 300-character argument.
 const LONG: &str = "{long}";
 
 const fn expected(code: i32, says: &'static [&'static str], hint: &'static str) -> Expected<'static> {
@@ -24,8 +24,8 @@ const CASES: &[(&[&str], Expected<'static>)] = &[
     (&["deploy", "/root/nowhere"], expected(FLAKE, &["/root/nowhere"], NO_FLAKE_HINT)),
     (&["deploy", "/root"], expected(FLAKE, &["flake.nix"], NO_FLAKE_HINT)),
     (
-        &["deploy", "/root/fixtures/sleepers#nobody"],
-        expected(FLAKE, &["no output `microvms.nobody`"], "nix flake show"),
+        &["deploy", "/root/fixtures/sleepers#missing"],
+        expected(FLAKE, &["no output `microvms.missing`"], "nix flake show"),
     ),
     (
         &["deploy", "nonsense:reference"],
@@ -34,11 +34,11 @@ const CASES: &[(&[&str], Expected<'static>)] = &[
     (&["deploy", "."], expected(FLAKE, &["flake.nix"], NO_FLAKE_HINT)),
     (&["deploy", ".#Bad"], expected(USAGE, NAMES_RULE, "")),
     (&["deploy", "--nonsense"], expected(USAGE, &["--nonsense"], "")),
-    (&["vm", "show", "nobody"], expected(NOT_FOUND, &["default/nobody"], "blixard vm list")),
-    (&["vm", "start", "nobody"], expected(NOT_FOUND, &["default/nobody"], "blixard vm list")),
-    (&["vm", "stop", "shop/nobody"], expected(NOT_FOUND, &["shop/nobody"], "blixard vm list")),
-    (&["vm", "delete", "nobody"], expected(NOT_FOUND, &["default/nobody"], "blixard vm list")),
-    (&["vm", "logs", "nobody"], expected(NOT_FOUND, &["default/nobody"], "blixard vm list")),
+    (&["vm", "show", "missing"], expected(NOT_FOUND, &["default/missing"], "blixard vm list")),
+    (&["vm", "start", "missing"], expected(NOT_FOUND, &["default/missing"], "blixard vm list")),
+    (&["vm", "stop", "shop/missing"], expected(NOT_FOUND, &["shop/missing"], "blixard vm list")),
+    (&["vm", "delete", "missing"], expected(NOT_FOUND, &["default/missing"], "blixard vm list")),
+    (&["vm", "logs", "missing"], expected(NOT_FOUND, &["default/missing"], "blixard vm list")),
     (&["vm", "show", "a/b/c"], expected(USAGE, &["expected `name` or `tenant/name`"], "")),
     (&["vm", "show", ".."], expected(USAGE, NAMES_RULE, "")),
     (&["vm", "show", "../etc"], expected(USAGE, NAMES_RULE, "")),
@@ -61,7 +61,7 @@ const CASES: &[(&[&str], Expected<'static>)] = &[
     (&["vm", "list", "-o", "xml"], expected(USAGE, &["xml"], "")),
 ];
 
-/// Tries every command line.
+/// Runs all cases.
 pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) {
     let long = "x".repeat(300);
     for (words, expected) in CASES {

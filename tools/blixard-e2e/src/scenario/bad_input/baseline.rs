@@ -1,4 +1,4 @@
-//! What a host is like, as far as a refused command could change it.
+//! A snapshot of the host state that a rejected command must not change.
 
 use std::time::Duration;
 
@@ -8,31 +8,31 @@ use serde_json::Value;
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-/// What was built for a refused deployment is let go in the background.
+/// The roots of a rejected deployment are released in the background.
 const SETTLE_LIMIT: Duration = Duration::from_mins(1);
 
-/// The vms with their generations, their processes, their roots.
+/// The VMs with their generations, processes and GC roots.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::scenario) struct Standing {
+pub(in crate::scenario) struct Baseline {
     vms: String,
     units: String,
     roots: String,
 }
 
-impl Standing {
-    /// Waits until the roots of what went before are gone: a command returns earlier than that.
+impl Baseline {
+    /// Takes a snapshot, after waiting for the roots of earlier commands to be released.
     pub(in crate::scenario) fn of(host: &Host) -> anyhow::Result<Self> {
-        wait::until("roots that nothing needs to be removed", SETTLE_LIMIT, || {
+        wait::until("unused GC roots to be removed", SETTLE_LIMIT, || {
             let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-            let list: Value = serde_json::from_str(&json).context("`vm list -o json` is no JSON")?;
-            let vms = list.get("vms").context("`vm list -o json` has no vms")?;
+            let list: Value = serde_json::from_str(&json).context("`vm list -o json` printed invalid JSON")?;
+            let vms = list.get("vms").context("`vm list -o json` has no key `vms`")?;
             let now = Self { vms: vms.to_string(), ..Self::without_daemon(host)? };
             let left = leftovers(&now.roots, vms).join(" ");
             Ok(if left.is_empty() { Seen::Done(now) } else { Seen::Instead(left) })
         })
     }
 
-    /// What can be seen while the daemon is away.
+    /// Takes the part of a snapshot that does not need the daemon.
     pub(in crate::scenario) fn without_daemon(host: &Host) -> anyhow::Result<Self> {
         let units = host.shell(
             "for unit in $(systemctl list-units --all --plain --no-legend 'blixard-vm-*' | cut -d' ' -f1); do \
@@ -42,23 +42,23 @@ impl Standing {
         Ok(Self { vms: String::new(), units, roots })
     }
 
-    /// Checks that the host is as it was.
+    /// Checks that the host is unchanged.
     pub(in crate::scenario) fn is_kept(&self, host: &Host) -> anyhow::Result<()> {
-        wait::until("the host to be as it was before", SETTLE_LIMIT, || {
+        wait::until("the host to return to its earlier state", SETTLE_LIMIT, || {
             let now = Self::of(host)?;
             Ok(if now == *self { Seen::Done(()) } else { Seen::Instead(format!("{now:#?}, not {self:#?}")) })
         })
     }
 
-    /// Checks that the same processes run.
+    /// Checks that the same processes are running.
     pub(in crate::scenario) fn runs_on(&self, host: &Host) -> anyhow::Result<()> {
         let now = Self::without_daemon(host)?.units;
-        anyhow::ensure!(now == self.units, "the guests were touched: {now}\nnot {}", self.units);
+        anyhow::ensure!(now == self.units, "the VM units changed: {now}\nexpected {}", self.units);
         Ok(())
     }
 }
 
-/// Those of the daemon's roots and their folders, each ending with `/`, that no generation of these vms accounts for.
+/// Returns the daemon's roots and root directories, each ending in `/`, that no generation of these VMs needs.
 fn leftovers<'r>(roots: &'r str, vms: &Value) -> Vec<&'r str> {
     let mut needed = Vec::new();
     for vm in vms.as_array().into_iter().flatten() {
@@ -75,7 +75,7 @@ fn leftovers<'r>(roots: &'r str, vms: &Value) -> Vec<&'r str> {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn roots_of_an_unchanged_deployment_of_an_upload_and_of_a_deleted_vm_are_litter() {
+    fn unneeded_build_upload_and_vm_roots_are_leftovers() {
         let vms = serde_json::json!([{ "vm": "t/a", "generations": [{ "number": 1, "deployment": "d" }] }]);
         let roots = "builds/\nbuilds/d/t/a/\nbuilds/e/\nuploads/\nvms/t/\nvms/t/a/1/\nvms/t/b/\nvms-of-mine/";
         assert_eq!(super::leftovers(roots, &vms), ["builds/e/", "uploads/", "vms/t/b/"]);

@@ -1,11 +1,11 @@
-//! What a flake may say wrongly.
+//! Invalid flakes.
 
 use anyhow::Context as _;
 
 use super::{Expected, refused};
 use crate::host::Host;
 
-/// A flake that is refused.
+/// A flake that must be rejected.
 struct Case {
     name: &'static str,
     /// The flake's outputs, in the scope of [`HEAD`].
@@ -13,8 +13,8 @@ struct Case {
     expected: Expected<'static>,
 }
 
-/// Names that cases use: `run` is a script that makes a good runner, `vm` makes a microVM of a script and
-/// a spec, `spec` adds to a good one.
+/// Definitions for the cases. `run` is a script that builds a valid runner, `vm` makes a VM from a script and a spec,
+/// and `spec` extends a valid spec.
 const HEAD: &str = r#"let
   run = ''
     mkdir -p $out/bin
@@ -48,7 +48,7 @@ const fn case(
 
 const CASES: &[Case] = &[
     case("no output", "{ }", &["the flake has no output `microvms`"], FIRST_HINT),
-    case("no vms", "{ microvms = { }; }", &["the flake's `microvms` is empty"], FIRST_HINT),
+    case("no VMs", "{ microvms = { }; }", &["the flake's `microvms` is empty"], FIRST_HINT),
     case("microvms is a list", "{ microvms = [ ]; }", &["microvms", "list"], TRACE_HINT),
     case(
         "a syntax error",
@@ -94,7 +94,7 @@ const CASES: &[Case] = &[
         RUNNER_HINT,
     ),
     case(
-        "a runner that is a folder",
+        "a runner that is a directory",
         "{ microvms.web = vm \"mkdir -p $out/bin/microvm-run\" { }; }",
         &["bin/microvm-run", "is no file"],
         RUNNER_HINT,
@@ -106,13 +106,13 @@ const CASES: &[Case] = &[
         RUNNER_HINT,
     ),
     case(
-        "a runner that leads out of the store",
+        "a runner that links out of the store",
         "{ microvms.web = vm \"mkdir -p $out/bin; ln -s /usr/bin/sleep $out/bin/microvm-run\" { }; }",
         &["bin/microvm-run", "leads out of the store"],
         RUNNER_HINT,
     ),
     case(
-        "a runner that leads nowhere",
+        "a runner that is a dangling link",
         "{ microvms.web = vm \"mkdir -p $out/bin; ln -s nothing $out/bin/microvm-run\" { }; }",
         &["bin/microvm-run is not there"],
         RUNNER_HINT,
@@ -203,7 +203,7 @@ const CASES: &[Case] = &[
         SCHEMA_HINT,
     ),
     case(
-        "two vms claiming one tap",
+        "two VMs claiming one tap",
         r#"{ microvms = let tapped = mac: vm run { interfaces = [ { kind = "tap"; id = "vm-a"; inherit mac; } ]; }; in {
           a = tapped "02:00:00:00:00:01";
           b = tapped "02:00:00:00:00:02";
@@ -224,14 +224,14 @@ const CASES: &[Case] = &[
         "",
     ),
     case(
-        "a path that is not its own",
+        "a foreign output path",
         "{ microvms.web = vm run { } // { outPath = \"/nix/store\"; }; }",
         &["microvms.web", "outPath"],
         "",
     ),
 ];
 
-/// Tries every flake.
+/// Runs all cases.
 pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) {
     for Case { name, outputs, expected } in CASES {
         case(name, deployed(host, name, outputs, expected));

@@ -1,4 +1,4 @@
-//! The exit codes that no wrong word leads to: a refusal of the cluster, a vm that does not come up, an
+//! Exit codes that invalid input does not cause: a rejection by the cluster, a VM that does not start, and an
 //! interruption.
 
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::wait::{self, Seen};
 
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// A good runner, but for what stands where `NAME`, `MEMORY`, `BUILD` and `MORE` are.
+/// A valid flake with the placeholders `NAME`, `MEMORY`, `BUILD` and `MORE`.
 const FLAKE: &str = r#"{
   outputs = { self }: {
     microvms.NAME = derivation {
@@ -28,12 +28,12 @@ const FLAKE: &str = r#"{
 }
 "#;
 
-/// Tries each.
+/// Runs all cases.
 pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) {
-    case("a vm of another flake", a_vm_of_another_flake(host));
-    case("a vm without room", a_vm_without_room(host));
-    case("a tap of another vm", a_tap_of_another_vm(host));
-    case("an interruption", an_interruption(host));
+    case("a VM of another flake", vm_of_another_flake(host));
+    case("a VM that exceeds the capacity", vm_exceeding_capacity(host));
+    case("a tap of another VM", tap_of_another_vm(host));
+    case("an interruption", interrupted_deploy(host));
 }
 
 fn flake(host: &Host, name: &str, memory: &str, build: &str) -> anyhow::Result<String> {
@@ -48,7 +48,7 @@ fn flake_with(host: &Host, name: &str, memory: &str, build: &str, more: &str) ->
     Ok(dir)
 }
 
-fn a_vm_of_another_flake(host: &Host) -> anyhow::Result<()> {
+fn vm_of_another_flake(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "sleeper-1", "16", "")?;
     let expected = Expected {
         code: 6,
@@ -58,21 +58,21 @@ fn a_vm_of_another_flake(host: &Host) -> anyhow::Result<()> {
     refused(host, &["deploy", &flake], &expected)
 }
 
-fn a_vm_without_room(host: &Host) -> anyhow::Result<()> {
+fn vm_exceeding_capacity(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "huge", "16000000", "")?;
     let expected = Expected {
         code: 8,
         says: &["1 of 1 vms has not come up", "\n  default/huge: failed: "],
         hint: "`blixard vm show`",
     };
-    let told = refused(host, &["deploy", &flake], &expected);
-    // It is accepted, and waits.
+    let result = refused(host, &["deploy", &flake], &expected);
+    // The VM was accepted and is pending.
     host.run_ok(&["blixard", "vm", "delete", "huge"])?;
-    told
+    result
 }
 
-/// Of another flake, so that only the cluster can know.
-fn a_tap_of_another_vm(host: &Host) -> anyhow::Result<()> {
+/// The conflict is between two flakes, so only the cluster can detect it.
+fn tap_of_another_vm(host: &Host) -> anyhow::Result<()> {
     let tap = |last: u8| {
         format!("interfaces = [ {{ kind = \"tap\"; id = \"vm-a\"; mac = \"02:00:00:00:00:0{last}\"; }} ];")
     };
@@ -86,15 +86,15 @@ fn a_tap_of_another_vm(host: &Host) -> anyhow::Result<()> {
         says: &["the interface vm-a, which vm default/envious claims, belongs to vm default/tapped"],
         hint: "`blixard vm delete`",
     };
-    let told = refused(host, &["deploy", &second], &expected);
+    let result = refused(host, &["deploy", &second], &expected);
     host.run_ok(&["blixard", "vm", "delete", "tapped"])?;
     let gone = !host.run(&["test", "-e", "/sys/class/net/vm-a"])?.status.success();
-    anyhow::ensure!(gone, "a deleted vm has left its tap");
-    told
+    anyhow::ensure!(gone, "the tap of a deleted VM still exists");
+    result
 }
 
-/// Before the cluster has accepted it, a deployment ends with its caller.
-fn an_interruption(host: &Host) -> anyhow::Result<()> {
+/// Until the cluster has accepted a deployment, interrupting the caller cancels it.
+fn interrupted_deploy(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "slow", "16", "sleep 54321")?;
     host.shell(&format!(
         "rm -f /root/said /root/ended; \
@@ -112,8 +112,8 @@ fn an_interruption(host: &Host) -> anyhow::Result<()> {
         Ok(if ended.is_empty() { Seen::Instead(String::new()) } else { Seen::Done(ended) })
     })?;
     let said = host.run_ok(&["cat", "/root/said"])?;
-    let is_told =
+    let is_reported =
         said.contains("error: interrupted\nhint: the cluster had not said that it accepted the deployment; `blixard vm list` shows whether it has\n");
-    anyhow::ensure!(is_told && ended.trim() == "exit 130", "{said}{ended}");
+    anyhow::ensure!(is_reported && ended.trim() == "exit 130", "{said}{ended}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What surrounds a command wrongly: who calls, the configuration, a daemon that is not there.
+//! Problems in a command's environment: the caller's permissions, the configuration, and a stopped daemon.
 
 use anyhow::ensure;
 
@@ -6,10 +6,10 @@ use super::{Expected, check, refused};
 use crate::host::Host;
 
 const CONFIG: &str = "/etc/blixard/blixardd.toml";
-/// The daemon's code for a configuration that it cannot use.
+/// The daemon's exit code for an invalid configuration.
 const BAD_CONFIG: i32 = 78;
 
-/// Configurations with the key that is wrong, and why.
+/// Invalid configurations, with the expected key and reason.
 const CONFIGS: &[(&str, &[&str])] = &[
     ("[node]\nnmae = \"a\"\n", &["node.nmae", "unknown field `nmae`"]),
     ("[nodes]\nname = \"a\"\n", &["nodes", "unknown field `nodes`"]),
@@ -23,20 +23,20 @@ const CONFIGS: &[(&str, &[&str])] = &[
     ("[node\n", &["line 1"]),
 ];
 
-/// Tries each.
+/// Runs all cases.
 pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) {
-    case("a stranger", a_stranger_may_not_call(host));
-    case("a member of the group", a_member_of_the_group_may(host));
+    case("an unauthorized user", unauthorized_user_is_rejected(host));
+    case("a member of the group", group_member_is_allowed(host));
     for (text, says) in CONFIGS {
-        case(&format!("the configuration {text:?}"), a_bad_configuration_is_named(host, text, says));
+        case(&format!("the configuration {text:?}"), invalid_config_is_reported(host, text, says));
     }
-    case("no configuration", no_configuration_is_named(host));
-    case("a daemon with a bad configuration", the_daemon_does_not_start_with_it(host));
-    case("no daemon", without_a_daemon_nothing_works(host));
+    case("no configuration", missing_config_is_reported(host));
+    case("a daemon with a bad configuration", invalid_config_stops_daemon(host));
+    case("no daemon", stopped_daemon_is_reported(host));
 }
 
-fn a_stranger_may_not_call(host: &Host) -> anyhow::Result<()> {
-    let as_nobody = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "blixard"];
+fn unauthorized_user_is_rejected(host: &Host) -> anyhow::Result<()> {
+    let unprivileged = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "blixard"];
     let expected = Expected {
         code: 4,
         says: &["cannot connect to blixardd at /run/blixard/blixardd.sock", "ermission denied"],
@@ -44,65 +44,65 @@ fn a_stranger_may_not_call(host: &Host) -> anyhow::Result<()> {
     };
     for words in [&["vm", "list"][..], &["vm", "delete", "sleeper-1"], &["deploy", "/root/fixtures/sleepers"]]
     {
-        check(&host.run(&[&as_nobody, words].concat())?, &expected)?;
+        check(&host.run(&[&unprivileged, words].concat())?, &expected)?;
     }
     Ok(())
 }
 
-fn a_member_of_the_group_may(host: &Host) -> anyhow::Result<()> {
+fn group_member_is_allowed(host: &Host) -> anyhow::Result<()> {
     host.shell("id alice 2>/dev/null || useradd --create-home --groups blixard alice")?;
     let list = host.run_ok(&["runuser", "--user", "alice", "--", "blixard", "vm", "list"])?;
-    ensure!(list.contains("default/sleeper-1"), "a member sees something else: {list}");
+    ensure!(list.contains("default/sleeper-1"), "a group member does not see the VM: {list}");
     Ok(())
 }
 
-fn a_bad_configuration_is_named(host: &Host, text: &str, says: &[&str]) -> anyhow::Result<()> {
+fn invalid_config_is_reported(host: &Host, text: &str, says: &[&str]) -> anyhow::Result<()> {
     let file = "/root/bad.toml";
     host.write(file, text, 0o644)?;
     let output = host.run(&["blixardd", "--check-config", "--config", file])?;
     let wrong = |what: &str| output.unexpected(what);
-    ensure!(output.status.code() == Some(BAD_CONFIG), wrong("has another code"));
+    ensure!(output.status.code() == Some(BAD_CONFIG), wrong("exited with the wrong code"));
     ensure!(
         output.stderr.starts_with(&format!("blixardd: error: {file}: ")),
         wrong("does not name the file")
     );
     for words in says {
-        ensure!(output.stderr.contains(words), wrong(&format!("does not say {words:?}")));
+        ensure!(output.stderr.contains(words), wrong(&format!("did not print {words:?}")));
     }
     Ok(())
 }
 
-fn no_configuration_is_named(host: &Host) -> anyhow::Result<()> {
+fn missing_config_is_reported(host: &Host) -> anyhow::Result<()> {
     let output = host.run(&["blixardd", "--config", "/root/no.toml"])?;
-    ensure!(output.status.code() == Some(BAD_CONFIG), output.unexpected("has another code"));
+    ensure!(output.status.code() == Some(BAD_CONFIG), output.unexpected("exited with the wrong code"));
     ensure!(
         output.stderr.contains("cannot read the configuration /root/no.toml"),
-        output.unexpected("is unclear")
+        output.unexpected("printed the wrong error")
     );
     host.run_ok(&["blixardd", "--check-config", "--config", CONFIG]).map(drop)
 }
 
-/// Guests go on meanwhile, and systemd does not try again and again.
-fn the_daemon_does_not_start_with_it(host: &Host) -> anyhow::Result<()> {
+/// Guests keep running, and systemd does not restart the daemon in a loop.
+fn invalid_config_stops_daemon(host: &Host) -> anyhow::Result<()> {
     let good = host.run_ok(&["cat", CONFIG])?;
     host.write(CONFIG, format!("{good}\n[api]\nsockett = 1\n"), 0o644)?;
     let restarted = host.run(&["systemctl", "restart", "blixardd.service"])?;
     let state =
         host.run_ok(&["systemctl", "show", "--property=ActiveState,ExecMainStatus", "blixardd.service"]);
-    // Of a process that has ended by the time its words are read, the journal does not know the unit.
+    // journald cannot attribute output to a unit if the process has already exited.
     let said =
         host.shell("journalctl --sync; journalctl --no-pager --output=cat --lines=20 --identifier=blixardd");
     host.write(CONFIG, good, 0o644)?;
     host.run_ok(&["systemctl", "reset-failed", "blixardd.service"])?;
     host.run_ok(&["systemctl", "restart", "blixardd.service"])?;
-    ensure!(!restarted.status.success(), "the daemon starts with a wrong key");
+    ensure!(!restarted.status.success(), "the daemon started with an unknown key");
     let (state, said) = (state?, said?);
-    ensure!(state.contains("=failed") && state.contains("=78"), "the unit is tried again: {state}");
-    ensure!(said.contains(&format!("{CONFIG}: api.sockett: unknown field `sockett`")), "it says: {said}");
+    ensure!(state.contains("=failed") && state.contains("=78"), "expected a failed unit with status 78: {state}");
+    ensure!(said.contains(&format!("{CONFIG}: api.sockett: unknown field `sockett`")), "unexpected journal: {said}");
     Ok(())
 }
 
-fn without_a_daemon_nothing_works(host: &Host) -> anyhow::Result<()> {
+fn stopped_daemon_is_reported(host: &Host) -> anyhow::Result<()> {
     let expected = Expected {
         code: 3,
         says: &["cannot connect to blixardd at /run/blixard/blixardd.sock"],

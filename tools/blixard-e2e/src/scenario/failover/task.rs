@@ -18,7 +18,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     on_one_machine(context)?;
-    context.end_worlds()?;
+    context.end_clusters()?;
     on_three(context)
 }
 
