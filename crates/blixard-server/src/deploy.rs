@@ -85,7 +85,7 @@ pub(crate) async fn run(
     server.linearize().await?;
     let base_revision = server.replica.read(|state| state.applied.revision());
     let Prepared { defined, configurations, memory } = prepare(server, deployment, &order, events).await?;
-    let deployed = accept(server.clone(), guard, (order, base_revision), (defined, configurations));
+    let deployed = accept(server.clone(), guard, order, base_revision, Built { defined, configurations });
     // The proposal may be committed even if the caller disconnects, so it must run to completion.
     let deployed = builds.run_detached(deployed).await;
     let (deployed, unlisted) =
@@ -99,12 +99,19 @@ pub(crate) async fn run(
     follow::follow(server, &deployed, events).await
 }
 
+/// The result of evaluating and building a flake.
+struct Built {
+    defined: Defined,
+    configurations: Option<Vec<String>>,
+}
+
 /// Proposes the built VMs. Their GC roots are kept until the outcome is known.
 async fn accept(
     server: Server,
     guard: BuildGuard,
-    (order, base_revision): (DeployOrder, Revision),
-    (defined, configurations): (Defined, Option<Vec<String>>),
+    order: DeployOrder,
+    base_revision: Revision,
+    Built { defined, configurations }: Built,
 ) -> Result<(Vec<DeployedVm>, Vec<UnlistedVm>), Status> {
     let (deployment, take_over) = (DeploymentId(order.request.0), order.take_over);
     let (vms, roots) = defined.into_parts();

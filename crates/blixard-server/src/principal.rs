@@ -32,7 +32,8 @@ impl Server {
     /// Proposes a command for a caller, under the call's request ID.
     pub(crate) async fn ask_for(
         &self,
-        (request, by): (RequestId, Option<Principal>),
+        request: RequestId,
+        by: Option<Principal>,
         command: Command,
     ) -> Result<Outcome, Status> {
         let proposed = self.proposer().by(by).propose(request, command).await;

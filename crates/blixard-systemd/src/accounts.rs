@@ -118,8 +118,8 @@ impl UserRecords {
                 .and_then(|()| fs::set_permissions(&self.records, Permissions::from_mode(0o755)))
                 .map_err(refused("make", &self.records))?;
         }
-        self.write("user", (name, uid), &user.to_string())?;
-        self.write("group", (name, uid), &group.to_string())?;
+        self.write("user", name, uid, &user.to_string())?;
+        self.write("group", name, uid, &group.to_string())?;
         let reason = match (self.look_up)(name) {
             Ok(Some(found)) if found == uid => return Ok(()),
             Ok(Some(other)) => format!("{name} has UID {other}, expected {uid}"),
@@ -130,7 +130,7 @@ impl UserRecords {
     }
 
     /// Writes one record under its name, and links it under its number.
-    fn write(&self, kind: &str, (name, uid): (&str, u32), text: &str) -> Result<(), AccountError> {
+    fn write(&self, kind: &str, name: &str, uid: u32, text: &str) -> Result<(), AccountError> {
         let path = self.records.join(format!("{name}.{kind}"));
         // World-readable, regardless of the daemon's umask.
         fs::write(&path, text)

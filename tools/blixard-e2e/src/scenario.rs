@@ -155,7 +155,12 @@ enum Built {
 
 impl Context {
     fn new(workspace: &Workspace, image: &Image) -> Self {
-        Self { workspace: workspace.clone(), image: image.clone(), clusters: Vec::new(), built: Built::ToTest }
+        Self {
+            workspace: workspace.clone(),
+            image: image.clone(),
+            clusters: Vec::new(),
+            built: Built::ToTest,
+        }
     }
 
     /// A context that installs the release build, for benchmarks.

@@ -72,7 +72,7 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     let number = u8::try_from(index.0).unwrap_or(u8::MAX);
     let pipe = session.pipe.clone();
     let worker = tokio::task::spawn_blocking(move || stream::run(pipe, number, lane));
-    let streamed = receive(session, index, parts, (wants, chunks)).await;
+    let streamed = receive(session, index, parts, wants, chunks).await;
     match worker.await {
         Ok(StreamEnd::Malformed { path, reason }) => Err(lied(session, path, &reason)),
         Ok(StreamEnd::Drained) => streamed,
@@ -94,7 +94,8 @@ async fn receive(
     session: &Session,
     index: PeerIndex,
     mut parts: Streaming<NarPart>,
-    (wants, chunks): (mpsc::Sender<FetchRequest>, mpsc::Sender<Chunk>),
+    wants: mpsc::Sender<FetchRequest>,
+    chunks: mpsc::Sender<Chunk>,
 ) -> Result<(), PeerFault> {
     let mut expected = Expected::default();
     let mut changes = session.changes();

@@ -104,7 +104,7 @@ fn import(
     places.take_leftovers().map_err(ImporterError::store("check the leftovers of an earlier import"))?;
     let space = place::space(&store).map_err(ImporterError::store("query the store's free space"))?;
     answer(output, &Answer::Missing { store: space, paths: places.open().collect() })?;
-    let received = receive(input, output, &mut places, (options, &mut locks));
+    let received = receive(input, output, &mut places, options, &mut locks);
     // The next import reuses complete trees, for example after a full disk. Partial trees only waste space.
     places.clean_up();
     drop(locks);
@@ -124,7 +124,8 @@ fn receive(
     input: &mut impl Read,
     output: &mut impl Write,
     places: &mut Places<'_>,
-    (options, locks): (&ImporterOptions, &mut Locks),
+    options: &ImporterOptions,
+    locks: &mut Locks,
 ) -> Result<(), ImporterError> {
     let mut buffer = Vec::new();
     while let Some((lane, order)) = frame::read(input, &mut buffer).map_err(ImporterError::Pipe)? {

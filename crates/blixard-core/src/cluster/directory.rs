@@ -54,7 +54,7 @@ impl Directory {
     #[must_use]
     pub fn raft_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
-        PeerStatus::of(certificates, (node, serial), (self.highest_node, self.highest_serial))
+        PeerStatus::of(certificates, node, serial, self.highest_node, self.highest_serial)
     }
 
     /// The servers that have an address.

@@ -47,6 +47,13 @@ pub enum PlannedAction {
     Done,
 }
 
+/// What a deployment may take over, and the VMs that it prunes.
+#[derive(Clone, Copy)]
+pub struct DryRunOptions<'a> {
+    pub take_over: TakeOver,
+    pub removed: &'a BTreeSet<VmId>,
+}
+
 /// Predicts the result of deploying `vms` now.
 ///
 /// A VM is unchanged if its runner path and its spec are unchanged. The VMs in `removed` count as deleted, which frees
@@ -57,7 +64,7 @@ pub enum PlannedAction {
 pub fn preview(
     state: &ClusterState,
     source: &SourceId,
-    (take_over, removed): (TakeOver, &BTreeSet<VmId>),
+    DryRunOptions { take_over, removed }: DryRunOptions<'_>,
     vms: Vec<ValidatedVm>,
     now: UnixMillis,
 ) -> Result<Vec<VmPreview>, Rejection> {
@@ -85,7 +92,7 @@ pub fn preview(
     after.vms.retain(|vm, _| !removed.contains(vm));
     let mut planner = Planner::of(&after);
     let plan = planner.plan(&after, now);
-    Ok(deployed.into_iter().filter_map(|one| forecast(state, &after, (&plan, &mut planner), one)).collect())
+    Ok(deployed.into_iter().filter_map(|one| forecast(state, &after, &plan, &mut planner, one)).collect())
 }
 
 /// Why a deployed VM is missing from its flake's current list.
@@ -105,12 +112,13 @@ pub enum Absence {
 #[must_use]
 pub fn unlisted(
     state: &ClusterState,
-    (source, by): (&SourceId, Option<Principal>),
+    source: &SourceId,
+    by: Option<Principal>,
     listed: &BTreeSet<VmId>,
     configurations: Option<&[String]>,
 ) -> Vec<(VmId, Absence)> {
     let is_left = |(id, vm): &(&VmId, &Vm)| {
-        let own = vm.source == *source && other_machine(state, vm, (source, by)).is_none();
+        let own = vm.source == *source && other_machine(state, vm, source, by).is_none();
         own && vm.deletion == Deletion::Keep && !listed.contains(id)
     };
     let absence = |id: &VmId, vm: &Vm| {
@@ -131,12 +139,13 @@ pub fn unlisted(
 /// Names the first VM that would be replaced and was deployed from another node.
 pub fn check_machine(
     state: &ClusterState,
-    (source, by): (&SourceId, Option<Principal>),
+    source: &SourceId,
+    by: Option<Principal>,
     vms: &[ValidatedVm],
 ) -> Result<(), Rejection> {
     for ValidatedVm { vm, out, spec, .. } in vms {
         let present = state.vms.get(vm);
-        let other = present.and_then(|vm| other_machine(state, vm, (source, by)));
+        let other = present.and_then(|vm| other_machine(state, vm, source, by));
         let Some((theirs, ours)) = other else { continue };
         let target = present.and_then(Vm::target_generation).filter(|target| target.closure.root == *out);
         if target.is_some_and(|target| state.specs.get(&target.spec) == Some(spec)) {
@@ -153,7 +162,8 @@ pub fn check_machine(
 fn other_machine(
     state: &ClusterState,
     vm: &Vm,
-    (source, by): (&SourceId, Option<Principal>),
+    source: &SourceId,
+    by: Option<Principal>,
 ) -> Option<(NodeId, NodeId)> {
     let (_, newest) = vm.generations.last_key_value()?;
     let (theirs, ours) = (newest.by?.node()?, by?.node()?);
@@ -179,7 +189,8 @@ fn definition(state: &ClusterState, vm: ValidatedVm) -> VmDefinition {
 fn forecast(
     before: &ClusterState,
     after: &ClusterState,
-    (plan, planner): (&SchedulePlan, &mut Planner),
+    plan: &SchedulePlan,
+    planner: &mut Planner,
     deployed: DeployedVm,
 ) -> Option<VmPreview> {
     let DeployedVm { vm: id, generation, change } = deployed;

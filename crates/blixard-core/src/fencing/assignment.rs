@@ -135,14 +135,14 @@ impl Index {
             if let Run::Placed { node, epoch, .. } = vm.run
                 && node == host
             {
-                let intent = self.intent(state, (id, vm), host);
+                let intent = self.intent(state, id, vm, host);
                 set.assignments.insert(id.clone(), Assignment { epoch, intent });
             }
         }
         set
     }
 
-    fn intent(&self, state: &ClusterState, (id, vm): (&VmId, &Vm), host: NodeId) -> Intent {
+    fn intent(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId) -> Intent {
         let run = vm.target_generation().zip(state.target_spec(vm)).filter(|_| vm.wanted_there());
         let run = run.filter(|(_, spec)| state.has_volumes(id, spec, host));
         run.map_or(Intent::Stop, |(generation, spec)| {

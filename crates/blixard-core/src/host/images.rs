@@ -24,13 +24,14 @@ pub enum NoImage {
 /// Fails if a volume is not available on this host.
 pub fn images(epoch: Epoch, run: &RunIntent, layout: &HostLayout) -> Result<Vec<VolumeImage>, NoImage> {
     let named = run.spec.volumes.iter().filter_map(|volume| Some((volume.volume_name()?, volume)));
-    named.map(|(name, volume)| image(name, volume, (epoch, run), layout)).collect()
+    named.map(|(name, volume)| image(name, volume, epoch, run, layout)).collect()
 }
 
 fn image(
     name: VolumeName,
     volume: &Volume,
-    (epoch, run): (Epoch, &RunIntent),
+    epoch: Epoch,
+    run: &RunIntent,
     layout: &HostLayout,
 ) -> Result<VolumeImage, NoImage> {
     let origin = match volume.kind {

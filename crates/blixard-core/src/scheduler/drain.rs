@@ -82,7 +82,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
         if let Some(deadline) = deadline.filter(|_| !forced) {
             plan.again_at = Some(plan.again_at.map_or(deadline, |at| at.min(deadline)));
         }
-        drain(state, &mut planner, (node, if forced { None } else { Some(max_parallel) }), &mut plan);
+        drain(state, &mut planner, node, if forced { None } else { Some(max_parallel) }, &mut plan);
     }
     plan
 }
@@ -91,7 +91,8 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
 fn drain(
     state: &ClusterState,
     planner: &mut Planner,
-    (node, at_a_time): (NodeId, Option<u32>),
+    node: NodeId,
+    at_a_time: Option<u32>,
     plan: &mut DrainPlan,
 ) {
     let on_the_way = state.vms.iter().filter(|(_, vm)| vm.moves_from == Some(node) && vm.wanted());

@@ -4,7 +4,7 @@ use blixard_types::{NodeId, NodeName, VmId};
 
 use super::choose::{Rank, comes_close};
 use super::filter::Gate;
-use super::planner::Planner;
+use super::planner::{Planner, Subject};
 use super::reason::{RefusalReason, WaitingOn};
 use super::score::Points;
 use crate::ports::UnixMillis;
@@ -57,7 +57,7 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
     let mut bad = Vec::new();
     for (&node, of) in &state.nodes {
         let name = of.name.clone();
-        match planner.score(state, gate, node, &requirements, (id, vm)) {
+        match planner.score(state, gate, node, &requirements, Subject { id, vm }) {
             Ok((rank, score)) => good.push((rank, Verdict { node, name, result: Ok(score) })),
             Err(reason) => bad.push(Verdict { node, name, result: Err(reason) }),
         }

@@ -78,6 +78,13 @@ enum Reasons {
     LeftOut,
 }
 
+/// The VM to score a host for.
+#[derive(Clone, Copy)]
+pub(super) struct Subject<'a> {
+    pub(super) id: &'a VmId,
+    pub(super) vm: &'a Vm,
+}
+
 impl Planner {
     /// Builds a planner for this state.
     #[must_use]
@@ -130,7 +137,7 @@ impl Planner {
                 let victims = victims.map(Vec::as_slice).unwrap_or_default();
                 let given = reasons == Reasons::Given;
                 let waiting = given.then(|| self.refusals_given(state, &id, victims)).flatten();
-                self.reserve_capacity(state, (&id, vm), victims);
+                self.reserve_capacity(state, &id, vm, victims);
                 waiting
             };
             if let Some(WaitingOn::Backoff { until, .. }) = waiting {
@@ -143,7 +150,7 @@ impl Planner {
 
     /// Reserves the host on which VMs are being preempted for this one. They do not stop at the same time, and no other
     /// VM may take the capacity meanwhile.
-    fn reserve_capacity(&mut self, state: &ClusterState, (id, vm): (&VmId, &Vm), victims: &[Victim<'_>]) {
+    fn reserve_capacity(&mut self, state: &ClusterState, id: &VmId, vm: &Vm, victims: &[Victim<'_>]) {
         let Some(&(_, node)) = victims.first() else { return };
         self.take(id, node, Tie::of(state, id, vm).new);
         self.tentative.push(id.clone());
@@ -322,7 +329,7 @@ impl Planner {
         gate: Gate,
         node: NodeId,
         requirements: &VmRequirements,
-        (id, vm): (&VmId, &Vm),
+        Subject { id, vm }: Subject<'_>,
     ) -> Result<(Rank, HostScore), RefusalReason> {
         self.verdict(state, gate, node, requirements, &Tie::of(state, id, vm))?;
         let host = self.hosts.get(&node).ok_or(RefusalReason::Role)?;

@@ -66,7 +66,9 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> Vec<Eviction> {
     let mut evictions = Vec::new();
     for (priority, id) in waits {
         let Some(vm) = state.vms.get(&id) else { continue };
-        let Some(victims) = room_for(state, &mut planner, &mut candidates, (&id, vm), priority) else {
+        let Some(victims) =
+            room_for(state, &mut planner, &mut candidates, PendingVm { id: &id, vm }, priority)
+        else {
             continue;
         };
         let gone = victims.into_iter().map(|(node, victim)| Eviction {
@@ -87,12 +89,19 @@ fn preempts(state: &ClusterState, vm: &Vm) -> Option<i32> {
     (placement.preempts && vm.tries() == 0).then_some(placement.priority)
 }
 
+/// The VM that needs capacity.
+#[derive(Clone, Copy)]
+struct PendingVm<'a> {
+    id: &'a VmId,
+    vm: &'a Vm,
+}
+
 /// Reserves capacity for a VM and returns its victims. Returns `None` if it needs no victims, or if none suffice.
 fn room_for(
     state: &ClusterState,
     planner: &mut Planner,
     candidates: &mut Candidates,
-    (id, vm): (&VmId, &Vm),
+    PendingVm { id, vm }: PendingVm<'_>,
     priority: i32,
 ) -> Option<Vec<(NodeId, Victim)>> {
     let gate = Gate::of(state);
@@ -107,7 +116,13 @@ fn room_for(
         // The candidates are sorted by ascending priority.
         let lower = there.partition_point(|victim| victim.priority < priority);
         let lower = there.get(..lower).unwrap_or_default();
-        let Some(victims) = victims(state, planner, gate, (node, &requirements, &tie), (takes, lower)) else {
+        let Some(victims) = victims(
+            state,
+            planner,
+            gate,
+            Target { node, requirements: &requirements, tie: &tie },
+            Demand { takes, lower },
+        ) else {
             continue;
         };
         let highest = victims.iter().map(|victim| victim.priority).max()?;
@@ -128,13 +143,28 @@ fn room_for(
     Some(victims.into_iter().map(|victim| (node, victim)).collect())
 }
 
+/// The host to free capacity on, and the VM that needs it.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    node: NodeId,
+    requirements: &'a VmRequirements,
+    tie: &'a Tie,
+}
+
+/// The resources that the VM needs, and the lower-priority VMs that could yield them.
+#[derive(Clone, Copy)]
+struct Demand<'a> {
+    takes: Usage,
+    lower: &'a [Victim],
+}
+
 /// A minimal set of low-priority victims on one host, or `None` if all of them together do not suffice.
 fn victims(
     state: &ClusterState,
     planner: &Planner,
     gate: Gate,
-    (node, requirements, tie): (NodeId, &VmRequirements, &Tie),
-    (takes, lower): (Usage, &[Victim]),
+    Target { node, requirements, tie }: Target<'_>,
+    Demand { takes, lower }: Demand<'_>,
 ) -> Option<Vec<Victim>> {
     let of = state.nodes.get(&node)?;
     tie.admits(state, node).ok()?;

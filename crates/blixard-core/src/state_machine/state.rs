@@ -186,12 +186,12 @@ impl ClusterState {
 
     /// A VM's usage on its host.
     pub(crate) fn taken_by(&self, id: &VmId, vm: &Vm) -> Usage {
-        self.taken_with((id, vm), self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
+        self.taken_with(id, vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
 
     /// A VM's usage if it is to run `next`: the maximum of both generations, because the running one keeps its memory
     /// and ephemeral volumes until it is replaced. New local volumes count if the VM's other volumes are on this host.
-    pub(crate) fn taken_with(&self, (id, vm): (&VmId, &Vm), next: Option<&Spec>) -> Usage {
+    pub(crate) fn taken_with(&self, id: &VmId, vm: &Vm, next: Option<&Spec>) -> Usage {
         let runs = self.spec_that_runs(vm).map(Usage::of).unwrap_or_default();
         let needs = |spec| match self.volumes_on(id, spec) {
             Some(node) if vm.run.host() == Some(node) => self.needs(id, spec),

@@ -57,10 +57,7 @@ impl Formatter {
             let _ = child.kill();
             let gone = ended(&mut child, KILL_LIMIT).is_ok_and(|status| status.is_some());
             let left = if gone { "" } else { ", and cannot be killed" };
-            return Err(failed(format!(
-                "{program} timed out after {} ms{left}",
-                self.limit.as_millis()
-            )));
+            return Err(failed(format!("{program} timed out after {} ms{left}", self.limit.as_millis())));
         };
         if status.success() {
             return Ok(());

@@ -162,7 +162,11 @@ impl VmDir {
         if u64::try_from(found.st_size).unwrap_or_default() < wanted.size_mib << 20 {
             ftruncate(&file, wanted.size_mib << 20).map_err(self.refused("grow", image))?;
             fsync(&file).map_err(self.refused("grow", image))?;
-            tracing::info!(image = format!("{}/{image}", self.path), size_mib = wanted.size_mib, "grew image");
+            tracing::info!(
+                image = format!("{}/{image}", self.path),
+                size_mib = wanted.size_mib,
+                "grew image"
+            );
         }
         Ok(())
     }

@@ -207,7 +207,7 @@ mod real_disk {
         let account = |user: &str| Some(Account { user: user.to_owned(), group: "daemon".to_owned() });
         let wanted = || vec![local("disks/data.img", Creation::Reserved)];
         let missing = scene.volumes.prepare(scene.vm.clone(), account("no-such-user"), wanted()).await;
-        assert!(matches!(missing, Err(VolumeError::NoAccount(_))), "{nobody:?}");
+        assert!(matches!(missing, Err(VolumeError::NoAccount(_))), "{missing:?}");
         if fs::metadata("/proc/self").unwrap().uid() != 0 {
             return;
         }

@@ -70,7 +70,7 @@ fn base_view(event: &Event) -> v1::Event {
             v1::Event { node: node.map(|node| node.0), ..vm("standby-set", id) }
         }
         EventKind::Prefetched { vm: id, node, generation, last_error } => {
-            prefetch_view(vm("copied", id), (*node, *generation), last_error.as_deref())
+            prefetch_view(vm("copied", id), *node, *generation, last_error.as_deref())
         }
         EventKind::PhaseReached { vm: id, epoch, phase } => {
             let (generation, detail) = phase_view(phase);
@@ -126,7 +126,8 @@ fn volume_event_view(event: v1::Event, volume: &VolumeName, node: NodeId) -> v1:
 
 fn prefetch_view(
     event: v1::Event,
-    (node, kept): (NodeId, GenerationNumber),
+    node: NodeId,
+    kept: GenerationNumber,
     last_error: Option<&str>,
 ) -> v1::Event {
     let detail = last_error.unwrap_or_default().to_owned();

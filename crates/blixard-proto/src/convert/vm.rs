@@ -44,7 +44,7 @@ pub fn vm_view(
     vm: &Vm,
     waiting: Option<&WaitingOn>,
 ) -> Result<v1::Vm, ConvertError> {
-    let (status, reason) = status(state, (id, vm), waiting);
+    let (status, reason) = status(state, id, vm, waiting);
     let node = vm.run.host().or(vm.last_host).and_then(|id| state.nodes.get(&id));
     let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
@@ -58,7 +58,11 @@ pub fn vm_view(
         running_generation: running_generation(vm).map(|generation| generation.0),
         reason,
         source: vm.source.to_string(),
-        generations: vm.generations.iter().map(|one| generation_view(state, one)).collect(),
+        generations: vm
+            .generations
+            .iter()
+            .map(|(number, generation)| generation_view(state, *number, generation))
+            .collect(),
         spec: state.target_spec(vm).map(spec_to).transpose()?.unwrap_or_default(),
         failures: vm.failures,
         wishes: vm.desired_state_requests,
@@ -82,7 +86,7 @@ pub fn explanation_view(
     let waiting = explanation.waiting.as_ref();
     v1::ExplainVmResponse {
         vm: id.to_string(),
-        status: status(state, (id, vm), waiting).0.into(),
+        status: status(state, id, vm, waiting).0.into(),
         node: name(explanation.host),
         waiting_on: waiting.map(ToString::to_string).unwrap_or_default(),
         best: name(explanation.best),
@@ -111,7 +115,8 @@ fn verdict_view(verdict: &Verdict) -> v1::NodeVerdict {
 
 fn generation_view(
     state: &ClusterState,
-    (number, generation): (&GenerationNumber, &Generation),
+    number: GenerationNumber,
+    generation: &Generation,
 ) -> v1::Generation {
     v1::Generation {
         number: number.0,
@@ -160,7 +165,7 @@ fn discard_reason(state: &ClusterState, id: &VmId, vm: &Vm) -> String {
     )
 }
 
-fn status(state: &ClusterState, (id, vm): (&VmId, &Vm), waiting: Option<&WaitingOn>) -> (VmStatus, String) {
+fn status(state: &ClusterState, id: &VmId, vm: &Vm, waiting: Option<&WaitingOn>) -> (VmStatus, String) {
     let nothing = String::new();
     if vm.deletion == Deletion::Requested {
         return (VmStatus::Deleting, discard_reason(state, id, vm));

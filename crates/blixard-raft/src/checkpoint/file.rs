@@ -47,7 +47,7 @@ pub(super) fn write(
     let temporary = path.with_extension(TEMPORARY);
     let write = || {
         let mut file = files.create(&temporary).map_err(failed)?;
-        guarded(|| fill(files.open_at_offsets(&temporary)?, (VERSION, &header), state))
+        guarded(|| fill(files.open_at_offsets(&temporary)?, VERSION, &header, state))
             .map_err(|source| CheckpointError::Database { path: path.to_owned(), source })?;
         file.sync().and_then(|()| files.rename(&temporary, path)).map_err(failed)
     };
@@ -59,7 +59,8 @@ pub(super) fn write(
 
 pub(super) fn fill(
     file: Box<dyn DiskFile>,
-    (version, header): (u8, &[u8]),
+    version: u8,
+    header: &[u8],
     state: &[u8],
 ) -> Result<(), redb::Error> {
     let database = database::open(file)?;

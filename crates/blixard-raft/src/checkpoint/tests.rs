@@ -84,7 +84,7 @@ fn unsupported_version_is_reported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.redb");
     fs::write(&path, b"").unwrap();
-    file::fill(RealFiles.open_at_offsets(&path).unwrap(), (2, b"{}"), b"state").unwrap();
+    file::fill(RealFiles.open_at_offsets(&path).unwrap(), 2, b"{}", b"state").unwrap();
     assert!(matches!(read(&path), Err(CheckpointError::Version { found: 2, .. })));
 
     let mut sent = encoded(&meta(2, 5), b"state");

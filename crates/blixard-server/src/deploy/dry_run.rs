@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use blixard_core::deploy::dry_run::preview;
+use blixard_core::deploy::dry_run::{DryRunOptions, preview};
 use blixard_proto::v1::deploy_event::{Event, Finished};
 use blixard_types::VmId;
 use tonic::Status;
@@ -29,7 +29,13 @@ pub(super) async fn run(server: &Server, order: DeployOrder, events: &Events) ->
         server.replica.read(|state| vms.iter().flat_map(|vm| state.kept_sizes(&vm.vm, &vm.spec)).collect());
     let planned = server.replica.read(|state| {
         check_machine(state, &order, &vms)?;
-        let seen = preview(state, &order.id, (order.take_over, &removed), vms, now);
+        let seen = preview(
+            state,
+            &order.id,
+            DryRunOptions { take_over: order.take_over, removed: &removed },
+            vms,
+            now,
+        );
         let seen = seen.map_err(|rejection| status::rejection(&rejection))?;
         Ok::<_, Status>(blixard_proto::planned(state, &seen, &builds))
     });

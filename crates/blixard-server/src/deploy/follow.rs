@@ -58,7 +58,7 @@ async fn until_final(
     loop {
         changes.mark_unchanged();
         let now = (server.clock.wall(), server.clock.boot());
-        let stages = current(server, vms, now, (hosts, &mut since));
+        let stages = current(server, vms, now, hosts, &mut since);
         for (vm, stage, event) in &stages {
             if told.get(vm) != Some(stage) {
                 send(events, event.clone()).await;
@@ -76,11 +76,19 @@ async fn until_final(
     }
 }
 
+/// The current time on both clocks.
+#[derive(Clone, Copy)]
+struct Now {
+    wall: UnixMillis,
+    now: BootMillis,
+}
+
 fn current(
     server: &Server,
     vms: &[DeployedVm],
-    (wall, now): (UnixMillis, BootMillis),
-    (hosts, since): (&UnresponsiveHosts, &mut Waiting),
+    Now { wall, now }: Now,
+    hosts: &UnresponsiveHosts,
+    since: &mut Waiting,
 ) -> Vec<(VmId, Stage, DeployEvent)> {
     server.replica.read(|state| {
         // Planning the whole cluster blocks log entries and grants, so plan only if a VM is unplaced.
@@ -97,8 +105,8 @@ fn current(
         let stages = stages(state, vms, &waiting);
         let mut told = Vec::with_capacity(stages.len());
         for (vm, stage) in stages {
-            let stage = fail_on_timeout(&vm, stage, (now, wait_limit), &mut since.unplaced);
-            let stage = hosts.fail_on_timeout(state, (&vm, stage), now, &mut since.still);
+            let stage = fail_on_timeout(&vm, stage, now, wait_limit, &mut since.unplaced);
+            let stage = hosts.fail_on_timeout(state, &vm, stage, now, &mut since.still);
             let event = blixard_proto::stage_reached(state, &vm, &stage);
             told.push((vm, stage, event));
         }
@@ -110,7 +118,8 @@ fn current(
 fn fail_on_timeout(
     vm: &VmId,
     stage: Stage,
-    (now, wait_limit): (BootMillis, u64),
+    now: BootMillis,
+    wait_limit: u64,
     unplaced_since: &mut BTreeMap<VmId, BootMillis>,
 ) -> Stage {
     let Stage::Placing(waiting) = stage else {

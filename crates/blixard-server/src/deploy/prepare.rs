@@ -119,7 +119,7 @@ pub(super) fn check_machine(
     if order.take_over == TakeOver::Allow {
         return Ok(());
     }
-    let checked = dry_run::check_machine(state, (&order.id, order.by), vms);
+    let checked = dry_run::check_machine(state, &order.id, order.by, vms);
     checked.map_err(|rejection| status::rejection(&rejection))
 }
 

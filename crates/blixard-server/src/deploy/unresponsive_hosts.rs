@@ -78,7 +78,8 @@ impl UnresponsiveHosts {
     pub(super) fn fail_on_timeout(
         &self,
         state: &ClusterState,
-        (vm, stage): (&VmId, Stage),
+        vm: &VmId,
+        stage: Stage,
         now: BootMillis,
         still: &mut StageSince,
     ) -> Stage {

@@ -20,11 +20,12 @@ pub struct PlacementApi {
 impl PlacementApi {
     async fn propose(
         &self,
-        (request_id, by): (&[u8], Option<Principal>),
+        request_id: &[u8],
+        by: Option<Principal>,
         command: PlacementCommand,
     ) -> Result<(), Status> {
         let id = RequestId(random_id("request_id", request_id)?);
-        self.server.ask_for((id, by), Command::Placement(command)).await.map(drop)
+        self.server.ask_for(id, by, Command::Placement(command)).await.map(drop)
     }
 
     async fn rebalance(
@@ -34,7 +35,7 @@ impl PlacementApi {
     ) -> Result<RebalanceResponse, Status> {
         self.server.linearize().await?;
         if request.stop {
-            self.propose((&request.request_id, by), PlacementCommand::EndRebalance).await?;
+            self.propose(&request.request_id, by, PlacementCommand::EndRebalance).await?;
             return Ok(self.server.replica.read(|state| rebalance_view(state, &RebalancePlan::default())));
         }
         // Planning for thousands of VMs is slow, so plan on a copy instead of blocking `apply`.
@@ -51,7 +52,7 @@ impl PlacementApi {
         }
         let moves: Vec<_> = plan.moves.iter().map(|one| (one.vm.clone(), one.epoch)).collect();
         let begin = PlacementCommand::Rebalance { moves, max_parallel: request.max_parallel.max(1) };
-        self.propose((&request.request_id, by), begin).await?;
+        self.propose(&request.request_id, by, begin).await?;
         self.server.wait(request.wait_ms, |state| unfinished(state, &plan.moves) == 0).await?;
         answer.unfinished = self.server.replica.read(|state| unfinished(state, &plan.moves));
         Ok(answer)
@@ -89,7 +90,7 @@ impl PlacementService for PlacementApi {
         let (SetPreemptionRequest { request_id, on }, by) = self.server.asked(request)?;
         self.server.linearize().await?;
         let set = PlacementCommand::SetPreemption { preemption: preemption(on) };
-        self.propose((&request_id, by), set).await?;
+        self.propose(&request_id, by, set).await?;
         let revision = self.server.replica.read(|state| state.applied.revision().0);
         Ok(Response::new(SetPreemptionResponse { on, revision }))
     }

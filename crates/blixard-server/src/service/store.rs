@@ -56,7 +56,7 @@ impl StoreService for StoreApi {
             (old.clone(), views(state, &old), roots_of(state, &old))
         });
         if let Some(keep) = keep.filter(|_| !dry_run && !old.is_empty()) {
-            self.server.ask_for((request, by), Command::ForgetGenerations { keep }).await?;
+            self.server.ask_for(request, by, Command::ForgetGenerations { keep }).await?;
         }
         let roots = roots.into_iter().map(|RootName(name)| name).collect();
         let stores = self.collect_on(nodes, &CollectStoreRequest { dry_run, roots }).await;

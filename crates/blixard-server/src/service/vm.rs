@@ -159,7 +159,7 @@ impl VmService for VmApi {
         let desired = blixard_proto::desired(request.desired)?;
         let id = RequestId(random_id("request_id", &request.request_id)?);
         let command = Command::SetDesired { vm: vm.clone(), desired };
-        self.server.ask_for((id, by), command).await?;
+        self.server.ask_for(id, by, command).await?;
         self.server
             .wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(|vm| settled(vm, desired)))
             .await?;
@@ -174,7 +174,7 @@ impl VmService for VmApi {
         let before = self.server.replica.read(epoch);
         let requested = self.server.replica.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
-        self.server.ask_for((id, by), command).await?;
+        self.server.ask_for(id, by, command).await?;
         // The restart ends the current epoch, so wait for the next one.
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
@@ -190,7 +190,7 @@ impl VmService for VmApi {
         let files = if request.discard_files { Files::Discard } else { Files::Keep };
         let kept_on = self.server.replica.read(|state| kept_on(state, &vm, files));
         let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
-        self.server.ask_for((id, by), command).await?;
+        self.server.ask_for(id, by, command).await?;
         self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm)).await?;
         let gone = self.server.replica.read(|state| !state.vms.contains_key(&vm));
         Ok(Response::new(DeleteVmResponse { gone, kept_on }))
@@ -212,7 +212,7 @@ impl VmService for VmApi {
             return Ok(Response::new(console));
         }
         let api = self.clone();
-        let lines = answers(LINES_QUEUED, move |outgoing| api.follow(vm, (host, console), request, outgoing));
+        let lines = answers(LINES_QUEUED, move |outgoing| api.follow(vm, host, console, request, outgoing));
         Ok(Response::new(lines))
     }
 }
@@ -285,7 +285,7 @@ mod tests {
             lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
             let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
             let (api, vm, request) = (api.clone(), vm.clone(), request.clone());
-            answers(8, move |outgoing| api.follow(vm, (NodeId(host), console), request, outgoing))
+            answers(8, move |outgoing| api.follow(vm, NodeId(host), console, request, outgoing))
         };
         let mut lines = follow(HOST);
         for text in [
@@ -341,7 +341,7 @@ mod tests {
         lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
         let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
-        let lines = answers(8, move |outgoing| api.follow(vm, (NodeId(OPEN), console), request, outgoing));
+        let lines = answers(8, move |outgoing| api.follow(vm, NodeId(OPEN), console, request, outgoing));
         let texts: Vec<String> = lines.map(|line| line.unwrap().text).collect().await;
         let waits = "-- n2 is not responding; waiting for it to return or for default/web to move --";
         assert_eq!(texts, [waits, "-- reconnected to n2 --", "next line"]);

@@ -23,15 +23,16 @@ pub struct VolumeApi {
 impl VolumeApi {
     async fn propose(
         &self,
-        (request_id, by): (&[u8], Option<Principal>),
+        request_id: &[u8],
+        by: Option<Principal>,
         command: VolumeCommand,
     ) -> Result<(), Status> {
         let id = RequestId(random_id("request_id", request_id)?);
-        self.server.ask_for((id, by), Command::Volume(command)).await.map(drop)
+        self.server.ask_for(id, by, Command::Volume(command)).await.map(drop)
     }
 }
 
-fn forgotten(state: &ClusterState, vm: &VmId, (name, node): (VolumeName, NodeId)) -> ForgottenVolume {
+fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) -> ForgottenVolume {
     let node = state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default();
     // Shared volumes have no record.
     let record = state.volumes_of(vm).find(|(known, _)| **known == name);
@@ -82,7 +83,8 @@ impl VolumeService for VolumeApi {
             return Ok(Response::new(DeleteVolumeResponse { volume: Some(volume), gone: false }));
         }
         self.propose(
-            (&request.request_id, by),
+            &request.request_id,
+            by,
             VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) },
         )
         .await?;
@@ -110,7 +112,7 @@ impl VolumeService for VolumeApi {
         });
         let volumes = found.map_err(|refused| status::rejection(&refused))?;
         if !request.dry_run {
-            self.propose((&request.request_id, by), VolumeCommand::Forget { vm, volume: name }).await?;
+            self.propose(&request.request_id, by, VolumeCommand::Forget { vm, volume: name }).await?;
         }
         Ok(Response::new(ForgetVolumesResponse { volumes }))
     }

@@ -44,6 +44,9 @@ async fn unit_runs_under_own_account_with_credentials() -> Result<()> {
     ensure!(text == format!("{uid} {uid} secret\n"), "{text}");
     ensure!(run(&["getent", "passwd", &account.user]).await?.contains(&uid.to_string()));
     accounts.close(vm).await?;
-    ensure!(run(&["getent", "passwd", &account.user]).await.is_err(), "the account still resolves after it was closed");
+    ensure!(
+        run(&["getent", "passwd", &account.user]).await.is_err(),
+        "the account still resolves after it was closed"
+    );
     Ok(())
 }

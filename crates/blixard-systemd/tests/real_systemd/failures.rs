@@ -13,7 +13,7 @@ use futures_util::StreamExt;
 use futures_util::future::{join, try_join_all};
 use tokio::time::timeout;
 
-use crate::machine::{Machine, run, print_notice, vm};
+use crate::machine::{Machine, print_notice, run, vm};
 
 async fn start_and_stop(machine: &Machine, rounds: usize, name: &str) -> Result<()> {
     let vms: Vec<VmId> = (0..8).map(|number| vm(&format!("{name}-{number}"))).collect::<Result<_>>()?;

@@ -14,7 +14,7 @@ use futures_util::StreamExt as _;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use crate::machine::{Machine, run, print_notice, vm};
+use crate::machine::{Machine, print_notice, run, vm};
 
 #[tokio::test]
 async fn systemd_passes_unit_manager_contract() -> Result<()> {

@@ -48,10 +48,16 @@ pub(super) async fn local(
     Ok(())
 }
 
+/// The gRPC services that other nodes can call.
+pub(super) struct Apis {
+    pub(super) services: Services,
+    pub(super) stores: StoreService,
+}
+
 /// Serves other nodes once this node has a certificate.
 pub(super) async fn cluster(
     server: Server,
-    (services, stores): (Services, StoreService),
+    Apis { services, stores }: Apis,
     closures: ClosureServer,
     raft: RaftNode,
     listen: Option<NodeAddress>,

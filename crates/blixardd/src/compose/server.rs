@@ -67,7 +67,14 @@ async fn serve(
     let node = member.as_ref().map_or(FIRST_NODE, |member| member.node);
     let (leases, asks) = LeaseManagerHandle::new();
     let signer = Arc::new(FileSigner::open(&config.storage.data_dir, &KernelEntropy)?);
-    let server = make_server(config, raft, replica, (node, &mesh), &nix, (&signer, leases))?;
+    let server = make_server(
+        config,
+        raft,
+        replica,
+        ThisNode { node, mesh: &mesh },
+        &nix,
+        Handles { signer: &signer, leases },
+    )?;
     let (name, roles) = (node_name(config.node.name.clone())?, config.node.roles.clone());
     // A single-node cluster is initialised before it serves. In a larger cluster, that could block on other servers.
     if log::is_alone(raft, node) {
@@ -91,7 +98,14 @@ async fn serve(
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let listen_on = config.cluster.listen.clone();
-    parts.spawn(api::cluster(server.clone(), (made, stores), closures, raft.clone(), listen_on, tls));
+    parts.spawn(api::cluster(
+        server.clone(),
+        Apis { services: made, stores },
+        closures,
+        raft.clone(),
+        listen_on,
+        tls,
+    ));
     if let Some(cache) = BinaryCache::of(config, name.as_str(), nix.clone(), signer) {
         parts.spawn(background(cache.serve()));
     }
@@ -120,13 +134,26 @@ async fn serve(
     }
 }
 
+/// The identity of this node, and its channels to the others.
+#[derive(Clone, Copy)]
+struct ThisNode<'a> {
+    node: NodeId,
+    mesh: &'a Mesh,
+}
+
+/// The node's signing key and its lease manager.
+struct Handles<'a> {
+    signer: &'a Arc<FileSigner>,
+    leases: LeaseManagerHandle,
+}
+
 fn make_server(
     config: &Config,
     raft: &RaftNode,
     replica: Arc<Replica>,
-    (node, mesh): (NodeId, &Mesh),
+    ThisNode { node, mesh }: ThisNode<'_>,
     nix: &Arc<NixCli>,
-    (signer, leases): (&Arc<FileSigner>, LeaseManagerHandle),
+    Handles { signer, leases }: Handles<'_>,
 ) -> Result<Server, RunError> {
     let (spool, evaluator, store) = (nix.clone(), nix.clone(), nix.clone());
     let builder = Builder { spool, evaluator, store, signer: signer.clone() };

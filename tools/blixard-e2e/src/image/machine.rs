@@ -24,9 +24,7 @@ pub(super) fn require() -> anyhow::Result<()> {
     }
     let release = fs::read_to_string("/etc/os-release").unwrap_or_default();
     if !is_debian(&release) {
-        anyhow::bail!(
-            "test hosts need Debian 12 or newer, but /etc/os-release names another system"
-        );
+        anyhow::bail!("test hosts need Debian 12 or newer, but /etc/os-release names another system");
     }
     Ok(())
 }

@@ -20,7 +20,10 @@ const EXPOSURE: &str = "--threshold=30";
 pub(super) fn check_isolated(guests: &[Guest<'_>]) -> anyhow::Result<()> {
     let users = guests.iter().map(|guest| user_of(*guest)).collect::<anyhow::Result<Vec<_>>>()?;
     let different: BTreeSet<_> = users.iter().collect();
-    ensure!(different.len() == guests.len() && !users.contains(&"0".to_owned()), "expected distinct non-root users, got {users:?}");
+    ensure!(
+        different.len() == guests.len() && !users.contains(&"0".to_owned()),
+        "expected distinct non-root users, got {users:?}"
+    );
     for owner in guests {
         let (host, name) = (owner.host, owner.name);
         let disk = format!("/var/lib/blixard/vms/default/{name}/disk.img");

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use super::bad_input::{Expected, Baseline, refused};
+use super::bad_input::{Baseline, Expected, refused};
 use super::guest::{Guest, field};
 use super::{Context, Needs, Scenario};
 use crate::checkouts;

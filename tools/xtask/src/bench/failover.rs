@@ -42,7 +42,7 @@ fn deaths(workspace: &Workspace) -> anyhow::Result<Outcome> {
     for (profile, must, goal) in PROFILES {
         let mut context = Context::released(workspace, &image);
         let times = figures::host_deaths(&mut context, profile, ROUNDS)?;
-        context.end_worlds()?;
+        context.end_clusters()?;
         step::say(&format!("{profile}: {times:.2?}"));
         let worst = times.iter().max().map_or(f64::NAN, Duration::as_secs_f64);
         let metric = format!("active elsewhere, {profile}, worst");
@@ -57,7 +57,7 @@ fn delays(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let image = Image::ready(workspace, &mut step::say)?;
     let mut context = Context::released(workspace, &image);
     let delays = figures::fence_delays(&mut context)?;
-    context.end_worlds()?;
+    context.end_clusters()?;
     let mut outcome = Outcome::new(FENCE.name, 1);
     for (name, delay) in delays {
         let limit = Limit { metric: name, unit: "ms", ours: delay.as_secs_f64() * 1000.0, must: GRACE_MS };

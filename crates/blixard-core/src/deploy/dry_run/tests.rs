@@ -24,7 +24,13 @@ fn without(
 ) -> Result<Vec<VmPreview>, Rejection> {
     let before = cluster.state.clone();
     let source = source.parse().unwrap();
-    let seen = preview(&cluster.state, &source, (TakeOver::Refuse, removed), vms, UnixMillis(0));
+    let seen = preview(
+        &cluster.state,
+        &source,
+        DryRunOptions { take_over: TakeOver::Refuse, removed },
+        vms,
+        UnixMillis(0),
+    );
     assert_eq!(cluster.state, before);
     seen
 }
@@ -56,7 +62,7 @@ fn names_left(
     asked: (&SourceId, Option<Principal>),
     listed: &BTreeSet<VmId>,
 ) -> Vec<VmId> {
-    unlisted(&cluster.state, asked, listed, Some(&[])).into_iter().map(|(vm, _)| vm).collect()
+    unlisted(&cluster.state, asked.0, asked.1, listed, Some(&[])).into_iter().map(|(vm, _)| vm).collect()
 }
 
 #[test]
@@ -112,7 +118,7 @@ fn unlisted_excludes_other_flakes_and_deleted_vms() {
     cluster.ok(delete("gone"));
     let listed = [vm("web"), vm("db")].into();
     let left = |source: &str, configurations: Option<&[String]>| {
-        unlisted(&cluster.state, (&source.parse().unwrap(), None), &listed, configurations)
+        unlisted(&cluster.state, &source.parse().unwrap(), None, &listed, configurations)
     };
     assert_eq!(left(SOURCE, Some(&[])), [(vm("old"), Absence::Gone)]);
     assert_eq!(left(SOURCE, Some(&["old".to_owned()])), [(vm("old"), Absence::Configuration)]);
@@ -136,7 +142,7 @@ fn same_path_on_another_node_is_another_flake() {
     assert!(left(&local, user(2)).is_empty());
     assert_eq!(left(&remote, user(2)), [vm("db")], "a URL means the same on every node");
     let replaced = |by, runner: &str, source: &SourceId| {
-        check_machine(&cluster.state, (source, by), &[admitted("web", runner, spec(100))])
+        check_machine(&cluster.state, source, by, &[admitted("web", runner, spec(100))])
     };
     replaced(user(1), "b", &local).unwrap();
     replaced(user(2), "a", &local).unwrap();
@@ -145,7 +151,7 @@ fn same_path_on_another_node_is_another_flake() {
     assert_eq!(refused, format!("VM default/web is defined by {path} on n1, not by {path} on n2"));
     // A node that has left the cluster is ignored.
     cluster.state.nodes.remove(&NodeId(1));
-    check_machine(&cluster.state, (&local, user(2)), &[admitted("web", "b", spec(100))]).unwrap();
+    check_machine(&cluster.state, &local, user(2), &[admitted("web", "b", spec(100))]).unwrap();
     assert_eq!(names_left(&cluster, (&local, user(2)), &BTreeSet::new()), [vm("web")]);
 }
 
@@ -157,9 +163,8 @@ fn take_over_of_local_flake_works_without_changes() {
         let Command::Deploy(web) = deploy(vec![definition("web", "a", spec(100))]) else { panic!() };
         Command::Deploy(Deploy { source: source.clone(), take_over, ..web })
     };
-    let replaced = |cluster: &Cluster, by| {
-        check_machine(&cluster.state, (&local, by), &[admitted("web", "b", spec(100))])
-    };
+    let replaced =
+        |cluster: &Cluster, by| check_machine(&cluster.state, &local, by, &[admitted("web", "b", spec(100))]);
     // From another flake, or from the same path on another node.
     for before in [SOURCE.parse().unwrap(), local.clone()] {
         let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
@@ -219,7 +224,7 @@ fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
     cluster.deploy("wiki", "a", blixard_types::Spec { labels, ..spec(100) });
     let left = |configuration: &str| {
         let (source, listed) = (SOURCE.parse().unwrap(), [vm("web")].into());
-        unlisted(&cluster.state, (&source, None), &listed, Some(&[configuration.to_owned()]))
+        unlisted(&cluster.state, &source, None, &listed, Some(&[configuration.to_owned()]))
     };
     assert_eq!(left("server"), [(vm("wiki"), Absence::Configuration)]);
     assert_eq!(left("laptop"), [(vm("wiki"), Absence::Gone)]);

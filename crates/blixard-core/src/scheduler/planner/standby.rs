@@ -96,7 +96,7 @@ impl Planner {
             let Run::Placed { node: host, epoch, phase } = &vm.run else { continue };
             let Some(requirements) = self.vms.get(id).map(|known| &*known.requirements) else { continue };
             let runs = matches!(phase, Phase::Running { .. }) && vm.wanted_there();
-            match self.need(state, (id, vm), requirements, runs) {
+            match self.need(state, id, vm, requirements, runs) {
                 Need::Nothing => {}
                 Need::Kept(node) => reserved.add(*host, node, requirements),
                 Need::Host => due.push((id, vm, requirements, Some(*host), *epoch)),
@@ -122,7 +122,8 @@ impl Planner {
     fn need(
         &self,
         state: &ClusterState,
-        (id, vm): (&VmId, &Vm),
+        id: &VmId,
+        vm: &Vm,
         requirements: &VmRequirements,
         runs: bool,
     ) -> Need {

@@ -184,8 +184,7 @@ impl<'a> Rebalancer<'a> {
         fullest.sort_by(|one, other| other.cmp(one));
         for (share, Reverse(from)) in fullest {
             let here = self.candidates().into_iter().filter(|(_, on)| *on == from);
-            let found: Vec<_> =
-                here.filter_map(|(id, _)| self.for_room(&shares, share, (id, from))).collect();
+            let found: Vec<_> = here.filter_map(|(id, _)| self.for_room(&shares, share, id, from)).collect();
             let best = found.into_iter().min_by(|(one, ..), (other, ..)| one.cmp(other));
             if let Some((_, id, to, reason)) = best {
                 return Some((id, to, reason));
@@ -199,7 +198,8 @@ impl<'a> Rebalancer<'a> {
         &mut self,
         shares: &BTreeMap<NodeId, Share>,
         share: Share,
-        (id, from): (VmId, NodeId),
+        id: VmId,
+        from: NodeId,
     ) -> Option<(Share, VmId, NodeId, MoveReason)> {
         let requirements = self.planner.requirements_of(&id)?;
         if requirements.requirement.strategy == Strategy::Binpack {

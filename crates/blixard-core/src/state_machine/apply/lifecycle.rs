@@ -75,9 +75,7 @@ impl ClusterState {
     fn check_policy(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
         let free = || match self.target_spec(vm) {
-            Some(spec) => {
-                self.check_devices(&BTreeMap::new(), node, (id, spec)).map_err(RefusalReason::Device)
-            }
+            Some(spec) => self.check_devices(&BTreeMap::new(), node, id, spec).map_err(RefusalReason::Device),
             None => Ok(()),
         };
         scheduler::meets(self, vm, host).and_then(|()| free()).map_err(|reason| {
@@ -99,13 +97,19 @@ impl ClusterState {
             return Err(Rejection::StaleSession { node });
         }
         if *report == VmReport::FilesGone {
-            return self.files_gone(id, (node, epoch), context);
+            return self.files_gone(id, node, epoch, context);
         }
         if let VmReport::VolumeGone { volume } = report {
-            return self.volume_gone(id, volume, (node, epoch), context);
+            return self.volume_gone(id, volume, node, epoch, context);
         }
         if let VmReport::Prefetched { generation, last_error } = report {
-            return self.copied(id, (node, epoch), (*generation, last_error.as_deref()), context);
+            return self.copied(
+                id,
+                node,
+                epoch,
+                super::standby::PrefetchResult { generation: *generation, last_error: last_error.as_deref() },
+                context,
+            );
         }
         let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
         let vm = self.known_vm(id)?;
@@ -251,7 +255,8 @@ impl ClusterState {
     fn files_gone(
         &mut self,
         id: &VmId,
-        (node, epoch): (NodeId, Epoch),
+        node: NodeId,
+        epoch: Epoch,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.known_vm(id)?;

@@ -17,7 +17,7 @@ use crate::state_machine::state::{ClusterState, EventKind, Restart, Usage, Vm};
 impl ClusterState {
     /// The VMs whose new definition cannot run on their current host.
     pub(super) fn leaving(&self, deploy: &Deploy, defined: &BTreeMap<&VmId, &Spec>) -> Vec<VmId> {
-        let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, (&one.system, &one.spec));
+        let leaves = |one: &&VmDefinition| !self.stays(defined, &one.vm, &one.system, &one.spec);
         deploy.vms.iter().filter(leaves).map(|one| one.vm.clone()).collect()
     }
 
@@ -26,7 +26,8 @@ impl ClusterState {
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
         id: &VmId,
-        (system, spec): (&str, &Spec),
+        system: &str,
+        spec: &Spec,
     ) -> bool {
         let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
         let Some((vm, node)) = placed else { return true };
@@ -38,7 +39,7 @@ impl ClusterState {
         let suits = host.is_none_or(|host| scheduler::suits(host, system, spec).is_ok());
         let had_volumes = self.target_spec(vm).is_none_or(|spec| self.has_volumes(id, spec, node));
         let has_volumes = !had_volumes || self.has_volumes(id, spec, node);
-        let has_devices = self.check_devices(defined, node, (id, spec)).is_ok();
+        let has_devices = self.check_devices(defined, node, id, spec).is_ok();
         suits && has_volumes && has_devices && self.check_growth_there(defined, id, spec).is_ok()
     }
 
@@ -102,7 +103,7 @@ impl ClusterState {
     ) -> Result<(), Rejection> {
         let placed = self.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)));
         let Some((vm, node)) = placed else { return Ok(()) };
-        let (takes, then) = (self.taken_by(id, vm), self.taken_with((id, vm), Some(spec)));
+        let (takes, then) = (self.taken_by(id, vm), self.taken_with(id, vm, Some(spec)));
         let volumes_grow = self.volumes_on(id, spec) == Some(node) && self.volumes_grow(id, spec);
         let more_disk = volumes_grow || then.disk_mib > takes.disk_mib;
         if !more_disk && takes.at_least(then) == takes {
@@ -129,7 +130,7 @@ impl ClusterState {
         let Some(session) = session else { return Ok(()) };
         let others = self.vms.iter().filter(|&(other, of)| other != id && of.run.host() == Some(node));
         let then = |(other, of): (&VmId, &Vm)| match defined.get(other) {
-            Some(spec) => self.taken_with((other, of), Some(spec)),
+            Some(spec) => self.taken_with(other, of, Some(spec)),
             None => self.taken_by(other, of),
         };
         let used = others.map(then).fold(Usage::default(), Usage::and);

@@ -50,8 +50,7 @@ impl ClusterState {
         let alike =
             spec.kind == VmKind::Service && then.kind == VmKind::Service && spec.volumes == then.volumes;
         let defined = BTreeMap::from([(id, then)]);
-        let fits =
-            alike && self.may_return(id, spec, then) && self.stays(&defined, id, (&before.system, then));
+        let fits = alike && self.may_return(id, spec, then) && self.stays(&defined, id, &before.system, then);
         fits.then(|| (to, Spec::keeps_in_partition(then)))
     }
 }

@@ -6,6 +6,13 @@ use super::{ApplyContext, Rejection};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, Deletion, EventKind, Role, Run, cut_reason};
 
+/// A host's report on one standby copy.
+#[derive(Clone, Copy)]
+pub(super) struct PrefetchResult<'a> {
+    pub(super) generation: GenerationNumber,
+    pub(super) last_error: Option<&'a str>,
+}
+
 impl ClusterState {
     /// Sets or clears the standby host of a placement.
     pub(super) fn set_standby(
@@ -51,8 +58,9 @@ impl ClusterState {
     pub(super) fn copied(
         &mut self,
         id: &VmId,
-        (node, epoch): (NodeId, Epoch),
-        (generation, last_error): (GenerationNumber, Option<&str>),
+        node: NodeId,
+        epoch: Epoch,
+        PrefetchResult { generation, last_error }: PrefetchResult<'_>,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let vm = self.vms.get_mut(id).ok_or_else(|| Rejection::UnknownVm { vm: id.clone() })?;

@@ -288,7 +288,8 @@ impl ClusterState {
         &mut self,
         id: &VmId,
         volume: &VolumeName,
-        (node, instance): (NodeId, Epoch),
+        node: NodeId,
+        instance: Epoch,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let told = |image: &Volume| {

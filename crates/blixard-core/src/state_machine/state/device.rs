@@ -54,7 +54,8 @@ impl ClusterState {
         &self,
         defined: &BTreeMap<&VmId, &Spec>,
         node: NodeId,
-        (id, spec): (&VmId, &Spec),
+        id: &VmId,
+        spec: &Spec,
     ) -> Result<(), NoDevice> {
         if spec.devices.is_empty() {
             return Ok(());

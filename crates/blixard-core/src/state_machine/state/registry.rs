@@ -91,8 +91,10 @@ impl PeerStatus {
     /// and serial.
     pub(crate) fn of(
         certificates: Option<&VecDeque<CertificateSerial>>,
-        (node, serial): (NodeId, CertificateSerial),
-        (highest_node, highest_serial): (NodeId, CertificateSerial),
+        node: NodeId,
+        serial: CertificateSerial,
+        highest_node: NodeId,
+        highest_serial: CertificateSerial,
     ) -> Self {
         match certificates {
             // A node that is newer than this copy cannot have an older certificate.
@@ -108,7 +110,6 @@ impl ClusterState {
     /// The status of a peer that presents this certificate.
     pub fn peer_status(&self, node: NodeId, serial: CertificateSerial) -> PeerStatus {
         let certificates = self.nodes.get(&node).map(|node| &node.certificates);
-        let highest = (self.registry.highest_node, self.registry.highest_serial);
-        PeerStatus::of(certificates, (node, serial), highest)
+        PeerStatus::of(certificates, node, serial, self.registry.highest_node, self.registry.highest_serial)
     }
 }

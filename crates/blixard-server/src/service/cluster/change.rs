@@ -59,7 +59,7 @@ impl ClusterApi {
         let secret = secret.map_err(|_| Status::internal("the token secret is not 32 bytes long"))?;
         let (token, ttl_ms) = (secret.hash(), request.ttl_ms);
         let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms };
-        self.server.ask_for((id, by), Command::Membership(create)).await?;
+        self.server.ask_for(id, by, Command::Membership(create)).await?;
         // A reused request ID creates no token for this secret. Return only a token that is in the state.
         let expires = self.server.replica.read(|state| Some(state.registry.tokens.get(&token)?.expires));
         let expires = expires
@@ -93,7 +93,7 @@ impl ClusterApi {
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
         let remove = Command::Membership(MembershipCommand::RemoveNode { node });
-        self.server.ask_for((id, by), remove).await?;
+        self.server.ask_for(id, by, remove).await?;
         self.wait_for_removal(request, node).await
     }
 

@@ -34,7 +34,7 @@ impl ClusterApi {
             }
             eligibility => FenceCommand::SetEligibility { node, eligibility },
         };
-        self.server.ask_for((id, by), Command::Fence(command)).await?;
+        self.server.ask_for(id, by, Command::Fence(command)).await?;
         if matches!(eligibility, state::Eligibility::Draining { .. }) {
             self.server.wait(request.wait_ms, |state| on(state, node) == 0).await?;
         }
@@ -68,7 +68,7 @@ impl ClusterApi {
             return Err(with_hint(refused, hint));
         }
         let command = Command::Fence(FenceCommand::DeclareLost { node });
-        self.server.ask_for((id, by), command).await?;
+        self.server.ask_for(id, by, command).await?;
         Ok(self.server.replica.read(response))
     }
 }

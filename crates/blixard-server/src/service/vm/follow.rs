@@ -32,7 +32,8 @@ impl VmApi {
     pub(super) async fn follow(
         self,
         vm: VmId,
-        (mut host, mut console): (NodeId, ResponseStream<LogLine>),
+        mut host: NodeId,
+        mut console: ResponseStream<LogLine>,
         request: LogsRequest,
         outgoing: mpsc::Sender<LogLine>,
     ) -> Result<(), Status> {
@@ -46,7 +47,7 @@ impl VmApi {
                         send(&outgoing, line).await?;
                         continue;
                     }
-                    Some(Err(lost)) => self.await_host((&vm, host), lost, &mut changes, &outgoing).await?,
+                    Some(Err(lost)) => self.await_host(&vm, host, lost, &mut changes, &outgoing).await?,
                     None => return Ok(()),
                 },
                 next = self.moved(&vm, host, &mut changes) => next?,
@@ -72,7 +73,8 @@ impl VmApi {
     /// same. A dead host is declared lost, and the VM starts elsewhere.
     async fn await_host(
         &self,
-        (vm, host): (&VmId, NodeId),
+        vm: &VmId,
+        host: NodeId,
         lost: Status,
         changes: &mut Changes,
         outgoing: &mpsc::Sender<LogLine>,

@@ -64,18 +64,19 @@ impl Mesh {
         hint: Option<NodeAddress>,
         change: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Channel {
-        self.lazy_channel((node, hint), None, change)
+        self.lazy_channel(node, hint, None, change)
     }
 
     /// Creates a channel for client streams. It has a dedicated connection, because unread data fills a connection's
     /// window and blocks its other streams.
     pub(crate) fn dial_bulk(&self, node: NodeId) -> Channel {
-        self.lazy_channel((node, None), Some(Arc::clone(&self.0.bulk_permits)), |endpoint| endpoint)
+        self.lazy_channel(node, None, Some(Arc::clone(&self.0.bulk_permits)), |endpoint| endpoint)
     }
 
     fn lazy_channel(
         &self,
-        (node, hint): (NodeId, Option<NodeAddress>),
+        node: NodeId,
+        hint: Option<NodeAddress>,
         permits: Option<Arc<Semaphore>>,
         change: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Channel {

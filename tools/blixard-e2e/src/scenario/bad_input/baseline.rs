@@ -24,7 +24,8 @@ impl Baseline {
     pub(in crate::scenario) fn of(host: &Host) -> anyhow::Result<Self> {
         wait::until("unused GC roots to be removed", SETTLE_LIMIT, || {
             let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-            let list: Value = serde_json::from_str(&json).context("`vm list -o json` printed invalid JSON")?;
+            let list: Value =
+                serde_json::from_str(&json).context("`vm list -o json` printed invalid JSON")?;
             let vms = list.get("vms").context("`vm list -o json` has no key `vms`")?;
             let now = Self { vms: vms.to_string(), ..Self::without_daemon(host)? };
             let left = leftovers(&now.roots, vms).join(" ");

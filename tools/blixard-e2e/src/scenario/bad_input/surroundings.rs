@@ -97,8 +97,14 @@ fn invalid_config_stops_daemon(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "restart", "blixardd.service"])?;
     ensure!(!restarted.status.success(), "the daemon started with an unknown key");
     let (state, said) = (state?, said?);
-    ensure!(state.contains("=failed") && state.contains("=78"), "expected a failed unit with status 78: {state}");
-    ensure!(said.contains(&format!("{CONFIG}: api.sockett: unknown field `sockett`")), "unexpected journal: {said}");
+    ensure!(
+        state.contains("=failed") && state.contains("=78"),
+        "expected a failed unit with status 78: {state}"
+    );
+    ensure!(
+        said.contains(&format!("{CONFIG}: api.sockett: unknown field `sockett`")),
+        "unexpected journal: {said}"
+    );
     Ok(())
 }
 
