@@ -149,8 +149,8 @@ pub struct Context {
 /// Which build is installed on the hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Built {
-    ToTest,
-    ToShip,
+    DebugBuild,
+    ReleaseBuild,
 }
 
 impl Context {
@@ -159,14 +159,14 @@ impl Context {
             workspace: workspace.clone(),
             image: image.clone(),
             clusters: Vec::new(),
-            built: Built::ToTest,
+            built: Built::DebugBuild,
         }
     }
 
     /// A context that installs the release build, for benchmarks.
     #[must_use]
     pub fn released(workspace: &Workspace, image: &Image) -> Self {
-        Self { built: Built::ToShip, ..Self::new(workspace, image) }
+        Self { built: Built::ReleaseBuild, ..Self::new(workspace, image) }
     }
 
     /// Boots a new test cluster with this many hosts.
@@ -208,8 +208,8 @@ impl Context {
     /// Returns the programs to install. They must have been built.
     pub fn binaries(&self) -> anyhow::Result<Binaries> {
         match self.built {
-            Built::ToTest => Binaries::built(&self.workspace),
-            Built::ToShip => Binaries::released(&self.workspace),
+            Built::DebugBuild => Binaries::built(&self.workspace),
+            Built::ReleaseBuild => Binaries::released(&self.workspace),
         }
     }
 

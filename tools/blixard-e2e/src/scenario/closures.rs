@@ -1,5 +1,5 @@
-//! Closures between hosts, by the workbench: the daemon's own server, fetcher and importer, peers by
-//! address. Each scenario of it is a file below.
+//! Shared setup for the closure transfer scenarios in the submodules. They use `blixard-closure-lab`, which runs the
+//! daemon's own server, fetcher and importer against peers given by address.
 
 pub(super) mod corrupt_peer;
 pub(super) mod daemon_killed_mid_import;
@@ -20,11 +20,11 @@ use crate::wait::{self, Seen};
 
 const LAB: &str = "/usr/local/bin/blixard-closure-lab";
 const ROOT: &str = "/nix/var/nix/gcroots/blixard/vms/default/lab/1";
-/// What the last fetch that was begun has said. A journal would come late, and have the fetches before it.
-const SAID: &str = "/run/fetch.said";
+/// Output of the latest background fetch. The journal would lag and would include earlier fetches.
+const FETCH_OUTPUT: &str = "/run/fetch.said";
 const SERVES_LIMIT: Duration = Duration::from_mins(1);
 
-/// Hosts with the workbench, and a closure that the first has.
+/// Hosts with `blixard-closure-lab`. All but the last have the closure.
 struct Lab {
     hosts: Vec<Host>,
     /// The closure's root and its reference.
@@ -32,28 +32,28 @@ struct Lab {
     reference: String,
 }
 
-/// The closure of a scenario.
-struct Made {
+/// The size of a generated closure.
+struct ClosureSize {
     paths: u32,
     bytes: u64,
 }
 
 impl Lab {
-    /// So many hosts; all but the last have the closure.
-    fn start(context: &mut Context, hosts: usize, made: &Made) -> anyhow::Result<Self> {
+    /// Boots the hosts and creates the closure on all but the last.
+    fn start(context: &mut Context, hosts: usize, made: &ClosureSize) -> anyhow::Result<Self> {
         let binaries = context.binaries()?;
         let hosts = context.test_cluster(hosts)?.hosts().to_vec();
-        let (_, sources) = hosts.split_last().context("a lab has hosts")?;
+        let (_, sources) = hosts.split_last().context("no hosts")?;
         for host in &hosts {
             host.copy_in(&binaries.closure_lab, LAB, 0o755)?;
         }
         let mut root = String::new();
         for host in sources {
-            let Made { paths, bytes } = made;
+            let ClosureSize { paths, bytes } = made;
             let make = format!("{LAB} make --name lab --paths {paths} --bytes {bytes} --root {ROOT}");
             host.shell(&make)?.trim().clone_into(&mut root);
         }
-        let first = sources.first().context("somebody has the closure")?;
+        let first = sources.first().context("no source host")?;
         let reference = first.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
         Ok(Self { hosts, root, reference })
     }
@@ -62,12 +62,12 @@ impl Lab {
         self.hosts.get(index).context("no such host")
     }
 
-    /// The host that has nothing.
+    /// The host that fetches the closure.
     fn target(&self) -> anyhow::Result<&Host> {
-        self.hosts.last().context("a lab has hosts")
+        self.hosts.last().context("no hosts")
     }
 
-    /// Serves in the background, as a unit of this name; gives the address.
+    /// Starts a server in the unit `lab-<port>` and returns its address.
     fn serve(host: &Host, port: u16, options: &str) -> anyhow::Result<String> {
         let address = format!("{}:{port}", host.address());
         let unit = format!("lab-{port}");
@@ -91,88 +91,88 @@ impl Lab {
         self.target()?.run(&["bash", "-c", &self.fetch_command(peers, options)])
     }
 
-    /// Begins a fetch in the background.
-    fn fetch_beside(&self, peers: &[&str], options: &str) -> anyhow::Result<()> {
+    /// Starts a fetch in the background.
+    fn start_fetch(&self, peers: &[&str], options: &str) -> anyhow::Result<()> {
         let command = self.fetch_command(peers, &format!("--progress {options}"));
         let run = format!(
             "systemctl stop fetch 2>/dev/null || true
-             : > {SAID}
-             systemd-run --quiet --collect --unit=fetch --property=StandardOutput=append:{SAID} {command}"
+             : > {FETCH_OUTPUT}
+             systemd-run --quiet --collect --unit=fetch --property=StandardOutput=append:{FETCH_OUTPUT} {command}"
         );
         self.target()?.shell(&run).map(drop)
     }
 
     fn said(&self) -> anyhow::Result<String> {
-        self.target()?.run_ok(&["cat", SAID])
+        self.target()?.run_ok(&["cat", FETCH_OUTPUT])
     }
 
-    /// Waits until the fetch that was begun has said such a line; gives all that it said.
+    /// Waits until the background fetch prints a matching line, and returns all of its output.
     fn await_line(&self, what: &str, wanted: impl Fn(&str) -> bool) -> anyhow::Result<String> {
         wait::until(what, Duration::from_mins(5), || {
             let said = self.said()?;
             if said.lines().any(&wanted) {
                 return Ok(Seen::Done(said));
             }
-            ensure!(!said.lines().any(is_the_end), "waited for {what}, and the fetch has ended: {said}");
+            ensure!(!said.lines().any(is_final_line), "the fetch ended while waiting for {what}: {said}");
             Ok(Seen::Instead(said))
         })
     }
 
-    /// Waits until so many paths have landed.
+    /// Waits until this many paths have been received.
     fn wait_for_paths(&self, paths: u32) -> anyhow::Result<()> {
         let landed = |line: &str| line.split_once(" of ")?.0.parse::<u32>().ok();
-        self.await_line(&format!("{paths} paths to land"), |line| landed(line) >= Some(paths)).map(drop)
+        self.await_line(&format!("{paths} paths to arrive"), |line| landed(line) >= Some(paths)).map(drop)
     }
 
-    /// Waits until the process of the fetch that was begun is gone; gives what it said.
+    /// Waits for the background fetch to exit and returns its output.
     fn fetched(&self) -> anyhow::Result<String> {
-        self.await_line("the fetch to end", is_the_end)?;
+        self.await_line("the fetch to end", is_final_line)?;
         self.await_no_process()?;
         self.said()
     }
 
-    /// An importer keeps its paths from collections for as long as it lives.
+    /// A running importer protects its paths from garbage collection.
     fn await_no_process(&self) -> anyhow::Result<()> {
-        wait::until("every process of the import to go", SERVES_LIMIT, || {
+        wait::until("the import's processes to exit", SERVES_LIMIT, || {
             let left = self.target()?.shell("pgrep blixard-closure || true")?;
             Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
         })
     }
 
-    /// The whole closure is valid on the target, with the right bytes.
-    fn is_whole(&self) -> anyhow::Result<()> {
+    /// Checks that the whole closure is valid on the target, with the right contents.
+    fn check_complete(&self) -> anyhow::Result<()> {
         let target = self.target()?;
         target.run_ok(&["nix-store", "--query", "--requisites", &self.root])?;
         let reference = target.run_ok(&[LAB, "reference", &self.root])?;
-        ensure!(reference.trim() == self.reference, "another closure arrived: {reference}");
-        self.is_clean()
+        ensure!(reference.trim() == self.reference, "a different closure arrived: {reference}");
+        self.check_clean()
     }
 
-    /// Nothing of the closure is registered.
-    fn is_absent(&self) -> anyhow::Result<()> {
+    /// Checks that no path of the closure is registered.
+    fn check_absent(&self) -> anyhow::Result<()> {
         let valid = self.target()?.shell("nix-store --dump-db | grep -c -- '-lab' || true")?;
-        ensure!(valid.trim() == "0", "{} lines of the database speak of the closure", valid.trim());
-        self.is_clean()
+        ensure!(valid.trim() == "0", "{} lines of the Nix database mention the closure", valid.trim());
+        self.check_clean()
     }
 
-    /// What is registered is there as it was registered, and no tree is left half made.
-    fn is_clean(&self) -> anyhow::Result<()> {
+    /// Checks that the store verifies and has no unfinished trees.
+    fn check_clean(&self) -> anyhow::Result<()> {
         let target = self.target()?;
         let verified = target.run(&["nix-store", "--verify", "--check-contents"])?;
-        ensure!(verified.status.success(), "{}", verified.unexpected("the store is not as it says"));
+        ensure!(verified.status.success(), "{}", verified.unexpected("found a corrupt store"));
         let unfinished = target.shell("ls /nix/store | grep -F .tmp- || true")?;
         ensure!(unfinished.is_empty(), "unfinished trees are left: {unfinished}");
         Ok(())
     }
 
-    /// Makes the target forget the closure, and what is left of it.
+    /// Deletes the closure and its leftovers from the target.
     fn forget(&self) -> anyhow::Result<()> {
         self.target()?.shell(&format!("rm -f {ROOT}; nix-store --gc >/dev/null 2>&1")).map(drop)
     }
 }
 
-/// Whether a fetch says by this line how it has ended.
-fn is_the_end(line: &str) -> bool {
+/// Whether this is the final line of a fetch.
+fn is_final_line(line: &str) -> bool {
     line.starts_with("fetched") || line.starts_with("not fetched")
 }
 

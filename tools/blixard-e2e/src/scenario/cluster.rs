@@ -1,4 +1,4 @@
-//! What scenarios of several nodes share: making a cluster, and asking every server how it is.
+//! Shared helpers for multi-node scenarios: creating a cluster and querying its servers.
 
 mod all_killed_under_load;
 mod leader_kill;
@@ -28,28 +28,28 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     server_disk_full::SCENARIO,
 ];
 
-/// How long anything may take on a machine that does much else.
+/// A generous timeout for a busy machine.
 pub(super) const LIMIT: Duration = Duration::from_mins(2);
 
-/// Which roles a node has.
+/// The roles of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// All of them.
-    Whole,
-    /// Only the log and the API.
+    /// Server, host and builder.
+    AllRoles,
+    /// Server only.
     Witness,
-    /// It builds, and runs nothing.
+    /// Server and builder.
     Builds,
-    /// It runs vms, and builds nothing.
+    /// Server and host.
     Runs,
-    /// It runs vms, and holds no log.
+    /// Host only.
     Host,
 }
 
 /// The configuration of a node of a cluster.
 pub(super) fn config(host: &Host, kind: Kind) -> String {
     let roles = match kind {
-        Kind::Whole => r#"["server", "host", "builder"]"#,
+        Kind::AllRoles => r#"["server", "host", "builder"]"#,
         Kind::Witness => r#"["server"]"#,
         Kind::Builds => r#"["server", "builder"]"#,
         Kind::Runs => r#"["server", "host"]"#,
@@ -63,30 +63,30 @@ pub(super) fn config(host: &Host, kind: Kind) -> String {
     )
 }
 
-/// The founder needs no token.
+/// The bootstrap node needs no join token.
 pub(super) fn bootstrap_config(host: &Host, kind: Kind) -> String {
     config(host, kind).replace("join_file = \"/etc/blixard/join\"\n", "")
 }
 
-/// A token for one machine.
+/// Creates a join token.
 pub(super) fn token(server: &Host, arguments: &[&str]) -> anyhow::Result<String> {
     let argv = [&["blixard", "cluster", "token", "create"], arguments].concat();
     Ok(server.run_ok(&argv)?.trim().to_owned())
 }
 
-/// Lets a machine join that has no Blixard yet.
+/// Installs Blixard on a machine and joins it to the cluster.
 pub(super) fn join(host: &Host, binaries: &Binaries, server: &Host, kind: Kind) -> anyhow::Result<()> {
     let allowed: &[&str] = if kind == Kind::Host { &["--role", "host"] } else { &[] };
     host.write("/etc/blixard/join", token(server, allowed)?, 0o600)?;
     host.install_blixard_with(binaries, &config(host, kind))
 }
 
-/// A cluster of three: the first has every role, the others are witnesses; all vote.
+/// Creates a cluster of three voters. The first has every role, and the others are only servers.
 pub(super) fn three(context: &mut Context) -> anyhow::Result<Vec<Host>> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::Whole))?;
+    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
+    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::AllRoles))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         join(other, &binaries, first, Kind::Witness)?;
@@ -95,11 +95,11 @@ pub(super) fn three(context: &mut Context) -> anyhow::Result<Vec<Host>> {
     Ok(hosts)
 }
 
-/// A field of `cluster status -o json`.
+/// Returns the output of `cluster status -o json`.
 pub(super) fn cluster_status(host: &Host, arguments: &[&str]) -> anyhow::Result<Value> {
     let argv = [&["blixard", "cluster", "status", "-o", "json"], arguments].concat();
     let json = host.run_ok(&argv)?;
-    serde_json::from_str(&json).with_context(|| format!("`cluster status -o json` is no JSON: {json}"))
+    serde_json::from_str(&json).with_context(|| format!("`cluster status -o json` printed invalid JSON: {json}"))
 }
 
 /// The members that a server knows.
@@ -111,9 +111,9 @@ pub(super) fn text<'a>(object: &'a Value, name: &str) -> &'a str {
     object.get(name).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Waits until a server knows so many voters, all of which answer.
+/// Waits until a server sees a leader and `count` reachable voters.
 pub(super) fn await_voters(host: &Host, count: usize) -> anyhow::Result<()> {
-    wait::until(&format!("{count} voters that answer"), LIMIT, || {
+    wait::until(&format!("{count} reachable voters"), LIMIT, || {
         // A daemon that was just started may not listen yet.
         let status = match cluster_status(host, &[]) {
             Ok(status) => status,
@@ -128,7 +128,7 @@ pub(super) fn await_voters(host: &Host, count: usize) -> anyhow::Result<()> {
     })
 }
 
-/// The host that leads, as one of these says.
+/// Returns the leader, according to `queried`.
 pub(super) fn leader<'a>(hosts: &'a [Host], asked: &Host) -> anyhow::Result<&'a Host> {
     let name = wait::until("a leader", LIMIT, || {
         let status = cluster_status(asked, &[])?;
@@ -138,18 +138,18 @@ pub(super) fn leader<'a>(hosts: &'a [Host], asked: &Host) -> anyhow::Result<&'a 
             None => Seen::Instead(status.to_string()),
         })
     })?;
-    hosts.iter().find(|host| host.name() == name).with_context(|| format!("{name} leads and is no host"))
+    hosts.iter().find(|host| host.name() == name).with_context(|| format!("the leader {name} is not a test host"))
 }
 
-/// Kills the daemon of the leader, which systemd starts again, and waits until there is a leader of a later term. It may be
-/// the same server.
+/// Kills the leader's daemon, which systemd restarts, and waits for a leader in a later term. It may be the same
+/// server.
 fn kill_leader(hosts: &[Host]) -> anyhow::Result<()> {
     let (leads, term) = leadership_after(hosts, 0)?;
     leads.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"])?;
     leadership_after(hosts, term).map(drop)
 }
 
-/// Waits for a server that says of itself that it leads in a later term than this, and gives both.
+/// Waits for a server that reports itself as leader in a term after `before`. Returns it and the term.
 fn leadership_after(hosts: &[Host], before: u64) -> anyhow::Result<(&Host, u64)> {
     wait::until(&format!("a leader after term {before}"), LIMIT, || {
         let leading = hosts.iter().find_map(|host| {
@@ -161,10 +161,10 @@ fn leadership_after(hosts: &[Host], before: u64) -> anyhow::Result<(&Host, u64)>
     })
 }
 
-/// Waits until every server has applied the same entries and has the same state, and gives its digest.
+/// Waits until all servers have the same applied index and state digest, and returns the digest.
 pub(super) fn await_equal_states(hosts: &[Host]) -> anyhow::Result<String> {
     let first = hosts.first().context("no hosts")?;
-    wait::until("all servers to have one state", LIMIT, || {
+    wait::until("all servers to have the same state", LIMIT, || {
         let status = cluster_status(first, &["--digest"])?;
         let states: Vec<(String, String)> = members(&status)
             .iter()
@@ -182,10 +182,10 @@ pub(super) fn await_equal_states(hosts: &[Host]) -> anyhow::Result<String> {
     })
 }
 
-/// One refusal: an error that says this, once, with a code that says the daemon could not answer.
-pub(super) fn refused_as_cut_off(host: &Host, argv: &[&str]) -> anyhow::Result<()> {
+/// Checks that a command fails with exactly one "no quorum" error and exit code 3.
+pub(super) fn check_no_quorum(host: &Host, argv: &[&str]) -> anyhow::Result<()> {
     let output = host.run(argv)?;
-    let (code, all) = (output.status.code(), output.unexpected("should have been refused"));
+    let (code, all) = (output.status.code(), output.unexpected("should have been rejected"));
     let stderr = output.refused()?;
     ensure!(stderr.contains("the majority of the servers does not answer"), "{all}");
     ensure!(code == Some(3), "{code:?}: {all}");

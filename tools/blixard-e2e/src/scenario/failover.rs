@@ -1,8 +1,8 @@
-//! What scenarios of hosts that fail share: three machines with every role, and a watch over what they execute.
+//! Shared setup for failover scenarios: three nodes with every role, and a monitor of the VMs that they execute.
 //!
-//! All test hosts have one kernel, so that what happens on them is seen on one clock.
+//! All test hosts share one kernel, so their events can be compared on one clock.
 
-#![allow(clippy::print_stdout, reason = "scenarios of failover print their figures, as the runner does")]
+#![allow(clippy::print_stdout, reason = "failover scenarios print their measurements")]
 
 mod builder_killed;
 mod crash_loop;
@@ -61,21 +61,20 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     upgrade_from_released::SCENARIO,
 ];
 
-/// How long anything may take on a machine that does much else: an emulated guest needs a minute to boot there, and some of
-/// this waits for two.
+/// A generous timeout. On a busy machine an emulated guest takes a minute to boot, and some steps wait for two boots.
 const LIMIT: Duration = Duration::from_mins(10);
 
-/// Those of [`Trio::with_guests`].
+/// The guests of [`Trio::with_guests`].
 const GUESTS: [&str; 3] = ["one", "two", "three"];
 
-/// Three machines of one cluster, each with every role.
+/// A cluster of three nodes, each with every role.
 struct Trio {
     hosts: Vec<Host>,
     watch: Watch,
 }
 
 impl Trio {
-    /// Makes them, with this profile of leases, deploys a fixture, and waits until its vms are healthy.
+    /// Creates the cluster with a fencing profile, deploys a fixture, and waits until its VMs are healthy.
     fn with(context: &mut Context, profile: &str, fixture: Fixture, vms: &[&str]) -> anyhow::Result<Self> {
         let fencing = format!("[fencing]\nprofile = \"{profile}\"\n");
         let hosts = cluster_of_three(context, |_, config| config + &fencing)?;
@@ -92,7 +91,7 @@ impl Trio {
         Ok(trio)
     }
 
-    /// With the default profile, and on each of them one of [`GUESTS`], which has booted.
+    /// Uses the default profile, and waits until one of [`GUESTS`] has booted on each host.
     fn with_guests(context: &mut Context) -> anyhow::Result<Self> {
         let trio = Self::with(context, "default", Fixture::ThreeGuests, &GUESTS)?;
         for name in GUESTS {
@@ -101,7 +100,7 @@ impl Trio {
         Ok(trio)
     }
 
-    /// Watches what these hosts run from now on, and these taps.
+    /// Starts monitoring the hosts' VMs and the given taps.
     fn watching(hosts: Vec<Host>, taps: &[&str]) -> anyhow::Result<Self> {
         let watch = Watch::over(&hosts, taps)?;
         Ok(Self { hosts, watch })
@@ -111,28 +110,27 @@ impl Trio {
         self.hosts.iter().find(|host| host.name() == name).with_context(|| format!("no host {name}"))
     }
 
-    /// A host that is not this one.
     fn other_than(&self, host: &Host) -> anyhow::Result<&Host> {
-        self.hosts.iter().find(|other| other.name() != host.name()).context("one host")
+        self.hosts.iter().find(|other| other.name() != host.name()).context("no other host")
     }
 
-    /// The run of a vm that goes on now.
+    /// Returns the current run of a VM.
     fn run_of(&self, vm: &str) -> anyhow::Result<Span> {
         let runs = self.watch.spans().into_iter().rev();
         let mut runs = runs.filter(|span| span.vm == vm && span.to.is_none());
-        runs.next().with_context(|| format!("{vm} does not run"))
+        runs.next().with_context(|| format!("{vm} is not running"))
     }
 
-    /// The same, of a vm that was just started: the watch may learn of it later than the cluster.
+    /// Like `run_of`, but waits: the monitor may see a new run later than the cluster.
     fn await_run(&self, vm: &str) -> anyhow::Result<Span> {
-        wait::until(&format!("{vm} to be seen"), LIMIT, || {
+        wait::until(&format!("{vm} to be seen running"), LIMIT, || {
             Ok(self.run_of(vm).map_or_else(|error| Seen::Instead(error.to_string()), Seen::Done))
         })
     }
 
-    /// Waits until a vm runs on another host than this one.
+    /// Waits until a VM runs on a host other than `than`.
     fn await_elsewhere(&self, vm: &str, than: &str) -> anyhow::Result<Span> {
-        wait::until(&format!("{vm} to run elsewhere than on {than}"), LIMIT, || {
+        wait::until(&format!("{vm} to run on a host other than {than}"), LIMIT, || {
             let spans = self.watch.spans();
             let there = spans.iter().find(|span| span.vm == vm && span.host != than && span.to.is_none());
             Ok(match there {
@@ -142,16 +140,16 @@ impl Trio {
         })
     }
 
-    /// A vm of these that runs on a host which leads, or on one that does not.
+    /// Returns the run of a VM on the leader, or on a follower if `leads` is false.
     fn vm_on(&self, leads: bool, vms: &[&str]) -> anyhow::Result<Span> {
         let asked = self.hosts.first().context("no hosts")?;
         let leader = super::cluster::leader(&self.hosts, asked)?.name().to_owned();
         let runs = vms.iter().map(|vm| self.run_of(vm)).collect::<anyhow::Result<Vec<_>>>()?;
-        let shown = format!("{leader} leads, {runs:?}");
+        let shown = format!("the leader is {leader}, runs: {runs:?}");
         runs.into_iter().find(|run| (run.host == leader) == leads).context(shown)
     }
 
-    /// At no instant did two hosts execute one vm.
+    /// Checks that no VM ever ran on two hosts at once.
     fn check_never_twice(&self) -> anyhow::Result<()> {
         let spans = self.watch.spans();
         for (at, one) in spans.iter().enumerate() {
@@ -164,26 +162,26 @@ impl Trio {
     }
 }
 
-/// Three machines of one cluster, each with every role, and with what is made of the usual configuration.
+/// Creates a cluster of three nodes with every role. `configured` adjusts each node's configuration.
 fn cluster_of_three(
     context: &mut Context,
     configured: impl Fn(&Host, String) -> String,
 ) -> anyhow::Result<Vec<Host>> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    let bootstrap_node = configured(first, bootstrap_config(first, Kind::Whole));
+    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
+    let bootstrap_node = configured(first, bootstrap_config(first, Kind::AllRoles));
     first.install_blixard_with(&binaries, &bootstrap_node)?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;
-        other.install_blixard_with(&binaries, &configured(other, config(other, Kind::Whole)))?;
+        other.install_blixard_with(&binaries, &configured(other, config(other, Kind::AllRoles)))?;
     }
     await_voters(first, 3)?;
     Ok(hosts)
 }
 
-/// Which lease a host holds.
+/// Returns the name of a host's current lease.
 fn lease_of(host: &Host) -> anyhow::Result<String> {
     let status = host.run_ok(&["cat", blixard_types::lease_watchdog::WATCHDOG_STATUS])?;
     Ok(status.split(' ').next().unwrap_or_default().to_owned())
@@ -197,7 +195,7 @@ fn await_healthy(asked: &Host, vm: &str) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until the log says that a host that was lost is back.
+/// Waits for the event that a lost host has returned.
 fn await_back(asked: &Host) -> anyhow::Result<()> {
     wait::until("the lost host to be back", LIMIT, || {
         let events = asked.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout;
@@ -205,8 +203,8 @@ fn await_back(asked: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// Has every host's own store hold what a fixture builds: the host that dies may be the only one that has
-/// a closure, and the figures are those of failover, not of a transfer.
+/// Builds a fixture in the host's own store. The killed host could otherwise hold the only copy, and the measurements
+/// should not include a transfer.
 fn build_everywhere(host: &Host, fixture: Fixture, vms: &[&str]) -> anyhow::Result<()> {
     let flake = fixture::prepare(host, fixture)?;
     for vm in vms {
@@ -216,12 +214,12 @@ fn build_everywhere(host: &Host, fixture: Fixture, vms: &[&str]) -> anyhow::Resu
     Ok(())
 }
 
-/// Prints how long something took, from one instant of the watch to another.
+/// Prints the time between two instants of the monitor.
 fn figure(scenario: &str, what: &str, from: Duration, to: Duration) {
     println!("     {scenario}: {what}: {:.2} s", to.saturating_sub(from).as_secs_f64());
 }
 
-/// Waits until a host takes vms: its daemon answers, and votes, before that.
+/// Waits until a host accepts VMs. Its daemon responds and votes earlier than that.
 fn await_ready(asked: &Host, host: &Host) -> anyhow::Result<()> {
     wait::until(&format!("{} to be ready", host.name()), LIMIT, || {
         let nodes = asked.run(&["blixard", "node", "list"])?;
@@ -231,7 +229,7 @@ fn await_ready(asked: &Host, host: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until each host was granted more time, so that the next fault meets a whole lease.
+/// Waits until every host's lease has been renewed, so that the next fault starts from a full lease.
 fn await_renewed(hosts: &[Host]) -> anyhow::Result<()> {
     let status = |host: &Host| host.run_ok(&["cat", blixard_types::lease_watchdog::WATCHDOG_STATUS]);
     let before = hosts.iter().map(status).collect::<anyhow::Result<Vec<_>>>()?;

@@ -27,7 +27,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [server, sharing @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::Whole))?;
+    server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::AllRoles))?;
     server.run_ok(&["blixard", "cluster", "init"])?;
     for host in sharing {
         host.shell(&format!("mkdir /srv/work; echo from-{} > /srv/work/notice", host.name()))?;

@@ -1,18 +1,18 @@
-//! A peer that lies is named and dropped, another is used, and nothing of the lie is ever registered.
+//! A peer that sends corrupt data is reported and dropped. None of its data is registered, and another peer is used.
 
 use anyhow::{Context as _, ensure};
 
-use super::{Lab, Made};
+use super::{Lab, ClosureSize};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "corrupt_peer",
-    shows: "whatever a lying peer sends is refused, with its name; nothing is registered, another is used",
+    shows: "corrupt data is rejected and its peer is named; nothing is registered, and another peer is used",
     needs: Needs::Blixard,
     run,
 };
 
-/// Every lie of the workbench, and a word of how it is found out.
+/// Each `--lie` mode, and a word that its error must contain.
 const LIES: [(&str, &str); 14] = [
     ("flip", ""),
     ("truncate", ""),
@@ -31,27 +31,27 @@ const LIES: [(&str, &str); 14] = [
 ];
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let lab = Lab::start(context, 2, &Made { paths: 12, bytes: 4 << 20 })?;
+    let lab = Lab::start(context, 2, &ClosureSize { paths: 12, bytes: 4 << 20 })?;
     let (source, target) = (lab.source(0)?, lab.target()?);
     let honest = Lab::serve(source, 7000, "")?;
     let etc = target.shell("find /etc /root | sort | sha256sum")?;
     for (number, (lie, word)) in (7001..).zip(LIES) {
         let liar = Lab::serve(source, number, &format!("--lie {lie}"))?;
         let alone = lab.fetch(&[&liar], "")?;
-        let said = alone.unexpected("was believed");
+        let said = alone.unexpected("accepted corrupt data");
         ensure!(!alone.status.success(), "{lie}: {said}");
         ensure!(alone.stdout.contains("node 1: sent something else"), "{lie}: the peer is not named: {said}");
-        ensure!(alone.stdout.contains(word), "{lie}: not for this reason: {said}");
-        lab.is_absent().with_context(|| format!("after {lie}"))?;
+        ensure!(alone.stdout.contains(word), "{lie}: wrong reason: {said}");
+        lab.check_absent().with_context(|| format!("after {lie}"))?;
 
-        // The honest one waits, or it might have sent everything before the liar is asked.
+        // Pause the honest peer, or it could send everything before the corrupt one is used.
         super::signal(source, "lab-7000", "STOP")?;
-        lab.fetch_beside(&[&liar, &honest], "")?;
-        lab.await_line("the liar to be named", |line| line.contains("sent something else")).context(lie)?;
+        lab.start_fetch(&[&liar, &honest], "")?;
+        lab.await_line("the corrupt peer to be reported", |line| line.contains("sent something else")).context(lie)?;
         super::signal(source, "lab-7000", "CONT")?;
         let said = lab.fetched()?;
-        ensure!(said.contains("\nfetched"), "{lie}: it was not fetched from the honest peer: {said}");
-        lab.is_whole().with_context(|| format!("after {lie} beside an honest peer"))?;
+        ensure!(said.contains("\nfetched"), "{lie}: the fetch from the honest peer failed: {said}");
+        lab.check_complete().with_context(|| format!("after {lie} with an honest peer"))?;
         lab.forget()?;
         source.run_ok(&["systemctl", "stop", &format!("lab-{number}")])?;
     }

@@ -1,4 +1,4 @@
-//! A vm is built on one node and runs on another, which has its closure from there.
+//! A VM is built on one node and runs on another, which fetches its closure.
 
 use anyhow::ensure;
 
@@ -9,50 +9,50 @@ use crate::scenario::{Context, Needs, Scenario};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
     name: "remote_host_fetches",
-    shows: "a vm is built on one node and runs on another, which fetches it and neither evaluates nor builds",
+    shows: "a VM is built on one node and runs on another, which fetches it and neither evaluates nor builds",
     needs: Needs::Blixard,
     run,
 };
 
-/// What evaluation and builds leave in a store.
+/// Counts derivations, which evaluations and builds leave in the store.
 const DERIVATIONS: &str = "find /nix/store -maxdepth 1 -name '*.drv' | wc -l";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
+    let [builder, host] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     let (builder, host) = (builder.clone(), host.clone());
     builder.install_blixard_with(&binaries, &bootstrap_config(&builder, Kind::Builds))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
     join(&host, &binaries, &builder, Kind::Runs)?;
     let before = host.shell(DERIVATIONS)?;
-    // As on NixOS; who imports has a view of its own.
+    // A read-only store, as on NixOS. The importer has its own mount namespace.
     host.shell("mount --bind /nix/store /nix/store; mount -o remount,bind,ro /nix/store")?;
 
     let flake = fixture::prepare(&builder, Fixture::Guests)?;
     builder.run_ok(&["blixard", "deploy", &flake])?;
     for vm in ["hello", "world"] {
         let shown = builder.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
-        ensure!(shown.contains("\"status\": \"healthy\""), "{vm} does not run: {shown}");
-        ensure!(shown.contains(&format!("\"{}\"", host.name())), "{vm} runs elsewhere: {shown}");
+        ensure!(shown.contains("\"status\": \"healthy\""), "{vm} is not healthy: {shown}");
+        ensure!(shown.contains(&format!("\"{}\"", host.name())), "{vm} runs on another host: {shown}");
     }
     has_fetched(&host)?;
     let written = host.run(&["touch", "/nix/store/written"])?;
     ensure!(
         !written.status.success(),
-        "the store is writable for everybody: {}",
-        written.unexpected("was written")
+        "the store is writable outside the importer: {}",
+        written.unexpected("succeeded")
     );
     let after = host.shell(DERIVATIONS)?;
-    ensure!(after == before, "derivations have come to the host: {before} before, {after} after");
-    ensure!(evaluations(&host)? == "0", "the host has evaluated");
-    the_next_generation_comes_before_this_one_goes(&builder, &host)?;
-    // The builder has, so what is looked for is what there would be.
-    ensure!(evaluations(&builder)? != "0", "an evaluation leaves no trace in the journal");
+    ensure!(after == before, "the host has new derivations: {before} before, {after} after");
+    ensure!(evaluations(&host)? == "0", "the host ran an evaluation");
+    next_generation_is_prefetched(&builder, &host)?;
+    // Positive control: the builder's evaluations must be visible.
+    ensure!(evaluations(&builder)? != "0", "the builder's evaluation is not in its journal");
     host.run_ok(&["nix-store", "--verify", "--check-contents"]).map(drop)
 }
 
-/// A guest is down for a stop and a start, and not for a transfer.
-fn the_next_generation_comes_before_this_one_goes(builder: &Host, host: &Host) -> anyhow::Result<()> {
+/// A guest's downtime covers a stop and a start, but not the transfer.
+fn next_generation_is_prefetched(builder: &Host, host: &Host) -> anyhow::Result<()> {
     let flake = fixture::prepare(builder, Fixture::Sleepers(1))?;
     builder.run_ok(&["blixard", "deploy", &flake])?;
     builder.write(&format!("{flake}/changed.nix"), "[ 1 ]\n", 0o644)?;
@@ -64,19 +64,19 @@ fn the_next_generation_comes_before_this_one_goes(builder: &Host, host: &Host) -
     let lines: Vec<&str> = journal.lines().filter(of_vm).collect();
     let at = |text: &str| lines.iter().rposition(|line| line.contains(text));
     let (ready, stopped, started) = (at("what may run next is here"), at("stopped"), at("started"));
-    ensure!(ready.is_some() && ready < stopped && stopped < started, "not in this order: {lines:#?}");
+    ensure!(ready.is_some() && ready < stopped && stopped < started, "expected prefetch, stop, start: {lines:#?}");
     let fetched = at("fetched");
-    ensure!(fetched < ready, "it was fetched after it was stopped: {lines:#?}");
+    ensure!(fetched < ready, "the closure was fetched after the VM stopped: {lines:#?}");
     Ok(())
 }
 
-/// How often the journal speaks of the units in which flakes are evaluated.
+/// Counts journal lines that mention a sandbox unit.
 fn evaluations(host: &Host) -> anyhow::Result<String> {
     let count = host.shell("journalctl --no-pager | grep --count blixard-confined || true")?;
     Ok(count.trim().to_owned())
 }
 
-/// Both runners came over the wire, are valid, and are kept by a root.
+/// Checks that both runners were fetched, are valid and have a GC root.
 fn has_fetched(host: &Host) -> anyhow::Result<()> {
     let journal = host.journal("blixardd")?;
     for vm in ["hello", "world"] {

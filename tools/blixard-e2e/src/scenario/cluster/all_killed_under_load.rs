@@ -1,10 +1,10 @@
-//! All daemons are killed at once under load, over and over.
+//! All daemons are repeatedly killed at once under load.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::writers::{self, Wishes};
+use super::writers::{self, WriteKind};
 use super::{await_equal_states, three};
 use crate::host::Host;
 use crate::scenario::{Context, Needs, Scenario};
@@ -12,18 +12,19 @@ use crate::wait;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "all_killed_under_load",
-    shows: "kill -9 of all three daemons under 64 writers, 30 rounds: nothing lost, nothing twice, one state, one log",
+    shows: "kill -9 of all three daemons under 64 writers, 30 rounds: no write is lost or duplicated; states \
+         and logs match",
     needs: Needs::Blixard,
     run,
 };
 
 const ROUNDS: usize = 30;
 const WRITERS: u32 = 64;
-/// Writes on each host before a kill: more than one of each writer there.
+/// Writes per host before each kill: more than one per writer.
 const WRITES: usize = 100;
-/// After so many rounds the logs are compared, too: what differs for a while is gone by the end.
+/// Logs are also compared at this interval, because compaction would hide an earlier divergence by the end.
 const COMPARED_EVERY: usize = 10;
-/// Entries that every log keeps before its newest checkpoint; each is compared with two others.
+/// Entries that each log keeps before its newest checkpoint. Each is compared with the two other logs.
 const KEPT: usize = 1000;
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
@@ -33,14 +34,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let vms = writers::define_sleepers(first, WRITERS)?;
     let shares = vms.chunks(vms.len().div_ceil(hosts.len()));
     for (host, share) in hosts.iter().zip(shares) {
-        writers::start(host, &binaries, Wishes::Stop, share)?;
+        writers::start(host, &binaries, WriteKind::Stop, share)?;
     }
     let mut times = Vec::new();
     for number in 1..=ROUNDS {
         let (round, took) = wait::timed(|| round(&hosts));
         round.with_context(|| format!("round {number}"))?;
         times.push(took);
-        // After the last one they are compared once all writers have ended.
+        // The last comparison happens after the writers have stopped.
         if number.is_multiple_of(COMPARED_EVERY) && number < ROUNDS {
             compare_logs(&hosts).with_context(|| format!("after round {number}"))?;
         }
@@ -56,7 +57,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     let compared = compare_logs(&hosts)?;
     let longest = times.iter().max().copied().unwrap_or_default();
-    tell(times.iter().sum(), longest, (written, compared));
+    print_figures(times.iter().sum(), longest, (written, compared));
     Ok(())
 }
 
@@ -66,8 +67,8 @@ fn compare_logs(hosts: &[Host]) -> anyhow::Result<usize> {
     Ok(compared)
 }
 
-#[expect(clippy::print_stdout, reason = "figures of a scenario, for whoever runs it")]
-fn tell(all: Duration, longest: Duration, (written, compared): (usize, usize)) {
+#[expect(clippy::print_stdout, reason = "prints the scenario's measurements")]
+fn print_figures(all: Duration, longest: Duration, (written, compared): (usize, usize)) {
     let (all, longest) = (all.as_secs_f64(), longest.as_secs_f64());
     println!(
         "    {written} writes, {compared} entries equal; {ROUNDS} rounds in {all:.0} s, the longest {longest:.1} s"
@@ -77,18 +78,19 @@ fn tell(all: Duration, longest: Duration, (written, compared): (usize, usize)) {
 /// Leaves the writers paused.
 fn round(hosts: &[Host]) -> anyhow::Result<()> {
     at_once(hosts, |host| writers::await_writes(host, WRITES))?;
-    // systemd starts them again.
+    // systemd restarts them.
     at_once(hosts, |host| host.run_ok(&["systemctl", "kill", "--signal=KILL", "blixardd"]).map(drop))?;
     at_once(hosts, |host| writers::await_writes(host, 1).and_then(|()| writers::pause(host)))?;
     await_equal_states(hosts).map(drop)
 }
 
-/// On all hosts at one moment. Also for waiting: what is written meanwhile is replayed in every round that follows.
+/// Runs `work` on all hosts concurrently. This also shortens waits, during which writes pile up that every later round
+/// replays.
 fn at_once(hosts: &[Host], work: impl Fn(&Host) -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| work(host))).collect();
         threads
             .into_iter()
-            .try_for_each(|thread| thread.join().unwrap_or_else(|_| anyhow::bail!("it has panicked")))
+            .try_for_each(|thread| thread.join().unwrap_or_else(|_| anyhow::bail!("the thread panicked")))
     })
 }

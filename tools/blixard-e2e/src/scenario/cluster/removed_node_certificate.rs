@@ -1,4 +1,4 @@
-//! A node that was removed keeps its keys, and they open nothing.
+//! The certificate of a removed node no longer grants access.
 
 use anyhow::{Context as _, ensure};
 
@@ -9,7 +9,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "removed_node_certificate",
-    shows: "a leader that is removed hands over first, of two servers too; what was removed is refused with its old certificate",
+    shows: "a removed leader transfers leadership first, even with two servers; its old certificate is \
+         rejected",
     needs: Needs::Blixard,
     run,
 };
@@ -17,33 +18,33 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = three(context)?;
     let [first, ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
-    // Node 1 runs the guests' role; a witness goes, after it was made to lead.
+    // Node 1 is the only host, so make another server the leader and remove that.
     let goes = leader_other_than(&hosts, first)?;
     first.run_ok(&["blixard", "node", "remove", goes.name()])?;
     let nodes = first.run_ok(&["blixard", "node", "list"])?;
-    ensure!(!nodes.contains(goes.name()), "it is still listed: {nodes}");
-    ensure!(leader(&hosts, first)?.name() != goes.name(), "it still leads");
+    ensure!(!nodes.contains(goes.name()), "the removed node is still listed: {nodes}");
+    ensure!(leader(&hosts, first)?.name() != goes.name(), "the removed node is still the leader");
     await_voters(first, 1)?;
 
     goes.run_ok(&["systemctl", "restart", "blixardd"])?;
-    wait::until("its certificate to be refused", super::LIMIT, || {
-        // It turns to the leader that it knew last, which may be either.
+    wait::until("the certificate to be rejected", super::LIMIT, || {
+        // The removed node contacts its last known leader, which may be either server.
         let left = hosts.iter().filter(|host| host.name() != goes.name());
         let journal = left.map(|host| host.journal("blixardd")).collect::<anyhow::Result<String>>()?;
         let refused = journal.contains("Revoked");
         Ok(if refused { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
-    wait::until("the removed server to say so", super::LIMIT, || {
+    wait::until("the removed server to log its removal", super::LIMIT, || {
         let journal = goes.journal("blixardd")?;
         let says = journal.contains("it was removed from the cluster");
         Ok(if says { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
-    super::refused_as_cut_off(goes, &["blixard", "vm", "list"])?;
+    super::check_no_quorum(goes, &["blixard", "vm", "list"])?;
     first.run_ok(&["blixard", "vm", "list"])?;
     leader_of_two(&hosts, goes)
 }
 
-/// Of the two servers that are left only one votes, and leads; it goes all the same, and the other goes on alone.
+/// Of the two remaining servers, only the leader votes. It can still be removed, and the other continues alone.
 fn leader_of_two(hosts: &[Host], gone: &Host) -> anyhow::Result<()> {
     let left: Vec<&Host> = hosts.iter().filter(|host| host.name() != gone.name()).collect();
     let asked = left.first().context("no hosts")?;
@@ -51,13 +52,13 @@ fn leader_of_two(hosts: &[Host], gone: &Host) -> anyhow::Result<()> {
     let stays = left.into_iter().find(|host| host.name() != leads.name()).context("no other server")?;
     stays.run_ok(&["blixard", "node", "remove", leads.name()])?;
     await_voters(stays, 1)?;
-    ensure!(leader(hosts, stays)?.name() == stays.name(), "another one leads");
+    ensure!(leader(hosts, stays)?.name() == stays.name(), "the remaining server is not the leader");
     let nodes = stays.run_ok(&["blixard", "node", "list"])?;
-    ensure!(!nodes.contains(leads.name()), "it is still listed: {nodes}");
+    ensure!(!nodes.contains(leads.name()), "the removed node is still listed: {nodes}");
     stays.run_ok(&["blixard", "vm", "list"]).map(drop)
 }
 
-/// Kills this server for as long as it leads, and gives who does then.
+/// Kills `first`'s daemon until another server leads, and returns that server.
 fn leader_other_than<'a>(hosts: &'a [Host], first: &Host) -> anyhow::Result<&'a Host> {
     wait::until("another leader", super::LIMIT, || {
         await_voters(first, hosts.len())?;

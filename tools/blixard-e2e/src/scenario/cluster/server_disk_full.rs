@@ -1,23 +1,24 @@
-//! A server's disk is full: that server stops, the others go on, and it returns when there is room.
+//! A server with a full disk stops, the others continue, and it rejoins once space is freed.
 
 use anyhow::{Context as _, ensure};
 
-use super::writers::{self, Wishes};
+use super::writers::{self, WriteKind};
 use super::{await_equal_states, await_voters, leader, three};
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "server_disk_full",
-    shows: "a server whose disk is full stops loudly, opens again, and loses nothing; the others go on; it returns",
+    shows: "a server with a full disk stops with an error, can reopen its log and loses nothing; the others \
+         continue",
     needs: Needs::Blixard,
     run,
 };
 
-/// Enough to fill, within the limit, the room that the log has when the disk is full.
+/// Enough to use up the log's preallocated space within the timeout.
 const WRITERS: u32 = 16;
 
-/// The log's own file system, small enough to be filled.
+/// Moves the log to a file system that is small enough to fill.
 const SMALL_DISK: &str = "
 systemctl stop blixardd
 mv /var/lib/blixard /var/lib/blixard.was; mkdir -m 700 /var/lib/blixard
@@ -26,7 +27,7 @@ cp -a /var/lib/blixard.was/. /var/lib/blixard/
 systemctl start blixardd
 ";
 
-/// It may have stopped before it was ready, which is no matter here.
+/// Does not wait, because the daemon may stop again before it is ready.
 const RESTART: &str =
     "systemctl stop blixardd; systemctl reset-failed blixardd || true; systemctl start --no-block blixardd";
 
@@ -37,24 +38,24 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let vms = writers::deploy_sleepers(first, WRITERS)?;
     last.shell(SMALL_DISK)?;
     await_voters(first, hosts.len())?;
-    writers::start(first, &binaries, Wishes::Toggle, &vms)?;
+    writers::start(first, &binaries, WriteKind::Toggle, &vms)?;
     last.shell("dd if=/dev/zero of=/var/lib/blixard/filler bs=1M 2>/dev/null || true")?;
     wait::until("the full server to stop", super::LIMIT, || {
         let journal = last.journal("blixardd")?;
         let stopped = journal.contains("the consensus node has stopped");
         Ok(if stopped { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
-    writers::await_writes(first, 3).context("the others go on")?;
+    writers::await_writes(first, 3).context("writing through the other servers")?;
     let openings = |journal: &str| journal.matches("the log is open").count();
     let before = openings(&last.journal("blixardd")?);
-    last.shell(RESTART).context("it is started on the full disk")?;
-    wait::until("the full server to open its log all the same", super::LIMIT, || {
+    last.shell(RESTART).context("restarting on the full disk")?;
+    wait::until("the full server to open its log", super::LIMIT, || {
         let journal = last.journal("blixardd")?;
         let opened = openings(&journal) > before;
         Ok(if opened { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
-    ensure!(leader(&hosts, first)?.name() != last.name(), "a server without a disk leads");
-    last.shell(&format!("rm /var/lib/blixard/filler; {RESTART}")).context("there is room again")?;
+    ensure!(leader(&hosts, first)?.name() != last.name(), "the server with the full disk is the leader");
+    last.shell(&format!("rm /var/lib/blixard/filler; {RESTART}")).context("restarting after freeing space")?;
     await_voters(first, hosts.len())?;
     let due = writers::stop(first)?;
     await_equal_states(&hosts)?;

@@ -1,8 +1,7 @@
-//! Writers that count what was acknowledged (`blixard-bench writers`), and what must then be there.
+//! Load generators that count acknowledged writes (`blixard-bench writers`), and checks of the resulting state.
 //!
-//! A write is a wish for a vm (to run, to stop), asked for again with the same request id until it is
-//! acknowledged. A vm counts its wishes: if one that was acknowledged is lost, or one is applied twice,
-//! the count differs.
+//! A write sets a VM's desired state, and is retried with the same request ID until it is acknowledged. Each VM counts
+//! these requests, so a lost or duplicated write changes its count.
 
 use std::collections::BTreeMap;
 
@@ -16,30 +15,30 @@ use crate::wait::{self, Seen};
 const PROGRAM: &str = "/usr/local/bin/blixard-bench";
 const DIR: &str = "/run/writers";
 
-/// What is written.
+/// The kind of writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wishes {
-    /// Start and stop by turns: its host has work, too.
+pub(super) enum WriteKind {
+    /// Alternate start and stop, which also loads the host.
     Toggle,
-    /// Stop, again and again: only the log has work.
+    /// Only stop, which only loads the log.
     Stop,
 }
 
-/// Deploys so many vms that only sleep, to write to, and gives their names.
+/// Deploys sleeper VMs to write to, and returns their names.
 pub(super) fn deploy_sleepers(host: &Host, count: u32) -> anyhow::Result<Vec<String>> {
     let flake = fixture::prepare(host, Fixture::Sleepers(count))?;
     host.run_ok(&["blixard", "deploy", &flake])?;
     Ok(names(count))
 }
 
-/// The same, of more than there is room for: those that find none are there, too, and can be written to.
+/// Like `deploy_sleepers`, but the VMs may exceed the capacity. Unplaced VMs still accept writes.
 pub(super) fn define_sleepers(host: &Host, count: u32) -> anyhow::Result<Vec<String>> {
     let flake = fixture::prepare(host, Fixture::Sleepers(count))?;
     let deployed = host.run(&["blixard", "deploy", &flake])?;
     let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
     let list: Value = serde_json::from_str(&json)?;
     let defined = list.get("vms").and_then(Value::as_array).map_or(0, Vec::len);
-    ensure!(defined == usize::try_from(count)?, "{}", deployed.unexpected("defines too few"));
+    ensure!(defined == usize::try_from(count)?, "{}", deployed.unexpected("defined too few VMs"));
     Ok(names(count))
 }
 
@@ -47,11 +46,11 @@ fn names(count: u32) -> Vec<String> {
     (1..=count).map(|number| format!("sleeper-{number}")).collect()
 }
 
-/// Starts a writer for each of these vms on a host. Vms of writers on other hosts are others.
-pub(super) fn start(host: &Host, binaries: &Binaries, wishes: Wishes, vms: &[String]) -> anyhow::Result<()> {
+/// Starts one writer per VM on a host. Different hosts must use different VMs.
+pub(super) fn start(host: &Host, binaries: &Binaries, wishes: WriteKind, vms: &[String]) -> anyhow::Result<()> {
     host.copy_in(&binaries.writers, PROGRAM, 0o755)?;
     let start = ["systemd-run", "--quiet", "--collect", "--unit=writers", PROGRAM, "writers", "--dir", DIR];
-    let how: &[&str] = if wishes == Wishes::Toggle { &["--toggle"] } else { &[] };
+    let how: &[&str] = if wishes == WriteKind::Toggle { &["--toggle"] } else { &[] };
     let vms: Vec<&str> = vms.iter().map(String::as_str).collect();
     host.run_ok(&[start.as_slice(), how, &vms].concat()).map(drop)
 }
@@ -62,7 +61,7 @@ pub(super) fn acknowledged(host: &Host) -> anyhow::Result<usize> {
     Ok(count.trim().parse()?)
 }
 
-/// Waits until this many writes more were acknowledged.
+/// Waits until `more` additional writes are acknowledged.
 pub(super) fn await_writes(host: &Host, more: usize) -> anyhow::Result<()> {
     let before = acknowledged(host)?;
     wait::until(&format!("{more} writes on {}", host.name()), super::LIMIT, || {
@@ -71,29 +70,28 @@ pub(super) fn await_writes(host: &Host, more: usize) -> anyhow::Result<()> {
     })
 }
 
-/// Lets the writers finish what they have begun, and begin nothing; waits for it.
+/// Pauses the writers and waits for their pending writes.
 pub(super) fn pause(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!("rm -f {DIR}/idle; touch {DIR}/pause"))?;
     wait::until("the writers to pause", super::LIMIT, || {
         let idle = host.run(&["test", "-e", &format!("{DIR}/idle")])?.status.success();
-        Ok(if idle { Seen::Done(()) } else { Seen::Instead("some still write".to_owned()) })
+        Ok(if idle { Seen::Done(()) } else { Seen::Instead("writes are pending".to_owned()) })
     })
 }
 
-/// Lets them go on.
 pub(super) fn resume(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!("rm {DIR}/pause")).map(drop)
 }
 
-/// What a vm must look like.
+/// The expected state of a VM.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Due {
+pub(super) struct ExpectedState {
     wishes: u64,
     desired: String,
 }
 
-/// Ends the writers, once all that they have begun is acknowledged; what must be there now, by vm.
-pub(super) fn stop(host: &Host) -> anyhow::Result<BTreeMap<String, Due>> {
+/// Stops the writers after their pending writes, and returns the expected state of each VM.
+pub(super) fn stop(host: &Host) -> anyhow::Result<BTreeMap<String, ExpectedState>> {
     host.run_ok(&["touch", &format!("{DIR}/end")])?;
     let result = wait::until("the writers to end", super::LIMIT, || {
         let result = host.run(&["cat", &format!("{DIR}/result")])?;
@@ -101,37 +99,36 @@ pub(super) fn stop(host: &Host) -> anyhow::Result<BTreeMap<String, Due>> {
     })?;
     let due = |line: &str| {
         let mut words = line.split(' ');
-        let mut word = || words.next().map(str::to_owned).with_context(|| format!("a short line: {line}"));
+        let mut word = || words.next().map(str::to_owned).with_context(|| format!("truncated line: {line}"));
         let (vm, wishes, wish) = (word()?, word()?.parse()?, word()?);
         let desired = wish.trim_start_matches("DESIRED_").to_lowercase();
-        Ok((format!("default/{vm}"), Due { wishes, desired }))
+        Ok((format!("default/{vm}"), ExpectedState { wishes, desired }))
     };
     result.lines().map(due).collect()
 }
 
-/// What was acknowledged is there, once: each vm counts as many wishes as its writer, and its wish is the
-/// writer's last.
-pub(super) fn check(due: &BTreeMap<String, Due>, asked: &Host) -> anyhow::Result<()> {
+/// Checks that each acknowledged write was applied exactly once: the request count and the last desired state match.
+pub(super) fn check(due: &BTreeMap<String, ExpectedState>, asked: &Host) -> anyhow::Result<()> {
     let json = asked.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
     let list: Value = serde_json::from_str(&json)?;
-    let vms = list.get("vms").and_then(Value::as_array).context("no vms")?;
+    let vms = list.get("vms").and_then(Value::as_array).context("no key `vms`")?;
     let mut checked = 0;
     for vm in vms {
         let Some(due) = due.get(super::text(vm, "vm")) else { continue };
-        let seen = Due {
-            wishes: vm.get("wishes").and_then(Value::as_u64).context("no count of wishes")?,
+        let seen = ExpectedState {
+            wishes: vm.get("wishes").and_then(Value::as_u64).context("no key `wishes`")?,
             desired: super::text(vm, "desired").to_owned(),
         };
         let lost = if seen.wishes < due.wishes { "lost" } else { "applied twice" };
-        ensure!(seen.wishes == due.wishes, "a write was {lost}: {vm} on {}, due {due:?}", asked.name());
-        ensure!(seen == *due, "the last write does not count: {vm} on {}, due {due:?}", asked.name());
+        ensure!(seen.wishes == due.wishes, "a write was {lost}: {vm} on {}, expected {due:?}", asked.name());
+        ensure!(seen == *due, "wrong desired state: {vm} on {}, expected {due:?}", asked.name());
         checked += 1;
     }
-    ensure!(checked == due.len(), "{checked} of {} vms are there", due.len());
+    ensure!(checked == due.len(), "only {checked} of {} VMs exist", due.len());
     Ok(())
 }
 
-/// Stops the daemons and compares their logs: where two have an entry of one index, it is the same one.
+/// Stops the daemons and checks that their logs agree at every shared index. Returns the number of comparisons.
 pub(super) fn compare_logs(hosts: &[Host]) -> anyhow::Result<usize> {
     let mut known: BTreeMap<String, (String, String)> = BTreeMap::new();
     let mut compared = 0;
@@ -142,7 +139,7 @@ pub(super) fn compare_logs(hosts: &[Host]) -> anyhow::Result<usize> {
         let log =
             host.shell(&format!("cp /var/lib/blixard/log /run/log.copy; {PROGRAM} log /run/log.copy"))?;
         for line in log.lines() {
-            let (index, digest) = line.split_once(' ').with_context(|| format!("a short line: {line}"))?;
+            let (index, digest) = line.split_once(' ').with_context(|| format!("truncated line: {line}"))?;
             let here = (host.name().to_owned(), digest.to_owned());
             if let Some((there, other)) = known.get(index) {
                 ensure!(other == digest, "entry {index} of {there} and {} differ", host.name());

@@ -1,4 +1,4 @@
-//! Machines that should not get in do not, and are told why.
+//! Machines with invalid join tokens are rejected with a reason.
 
 use anyhow::ensure;
 
@@ -9,7 +9,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "wrong_token",
-    shows: "a token that is wrong, used, over, too narrow or of another cluster lets nobody in, and says so",
+    shows: "a token that is wrong, used, expired, for other roles or for another cluster is rejected with a \
+         reason",
     needs: Needs::Blixard,
     run,
 };
@@ -17,16 +18,16 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, second, third] = hosts.as_slice() else { anyhow::bail!("not three hosts") };
+    let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     for bootstrap_node in [first, third] {
-        bootstrap_node.install_blixard_with(&binaries, &bootstrap_config(bootstrap_node, Kind::Whole))?;
+        bootstrap_node.install_blixard_with(&binaries, &bootstrap_config(bootstrap_node, Kind::AllRoles))?;
         bootstrap_node.run_ok(&["blixard", "cluster", "init"])?;
     }
     let good = token(first, &["--role", "server"])?;
     let Some((secret, rest)) = good.split_once('.').and_then(|(_, rest)| rest.split_once('.')) else {
-        anyhow::bail!("{good} is no token");
+        anyhow::bail!("malformed token {good}");
     };
-    // Two letters change places, none of them the last: not every letter can end a secret.
+    // Swap two characters, but not the last, which has a restricted alphabet.
     let mut letters: Vec<char> = secret.chars().collect();
     let other = letters.iter().position(|letter| Some(letter) != letters.first()).unwrap_or_default();
     letters.swap(0, other);
@@ -34,12 +35,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let unknown = format!("blixard1.{turned}.{rest}");
     refused(second, &binaries, Kind::Witness, &unknown, "the join token is unknown to this cluster")?;
     refused(second, &binaries, Kind::Witness, "swordfish", "this is no join token")?;
-    refused(second, &binaries, Kind::Whole, &good, "the join token allows server")?;
-    // The right secret, at the address of another cluster: the machine finds out, not the stranger.
+    refused(second, &binaries, Kind::AllRoles, &good, "the join token allows server")?;
+    // A valid secret with another cluster's address. The joining machine must detect this before it reveals the secret.
     let elsewhere = good.replace(first.address(), third.address());
     refused(second, &binaries, Kind::Witness, &elsewhere, "it is not of the cluster that made the token")?;
     let short = token(first, &["--ttl", "1s"])?;
-    wait::until("the short token to run out", super::LIMIT, || {
+    wait::until("the short-lived token to expire", super::LIMIT, || {
         let events = first.run_ok(&["date", "+%s"])?;
         let made = first.run_ok(&["blixard", "events", "-o", "json"])?;
         let last = made.lines().rfind(|line| line.contains("token-created")).unwrap_or_default();
@@ -53,8 +54,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     start(second, &binaries, Kind::Witness, &good)?;
     second.run_ok(&["systemctl", "start", "blixardd"])?;
     let nodes = first.run_ok(&["blixard", "node", "list"])?;
-    ensure!(nodes.lines().count() == 3, "one machine has joined, and the list is {nodes}");
-    // It is in: nobody gets in with the same token, and it needs none any more.
+    ensure!(nodes.lines().count() == 3, "expected exactly one joined node: {nodes}");
+    // After joining, the node needs no token, and the token cannot be reused.
     second.run_ok(&["rm", "/etc/blixard/join"])?;
     second.run_ok(&["systemctl", "restart", "blixardd"])?;
     second.run_ok(&["systemctl", "stop", "blixardd"])?;
@@ -64,21 +65,21 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 fn start(host: &Host, binaries: &Binaries, kind: Kind, token: &str) -> anyhow::Result<()> {
     host.write("/etc/blixard/join", token, 0o600)?;
-    // Refusals are final, and a unit that has failed may be started again.
+    // A rejection leaves the unit failed, so reset it first.
     let _ = host.run(&["systemctl", "reset-failed", "blixardd"])?;
     let _ = host.install_blixard_with(binaries, &config(host, kind));
     Ok(())
 }
 
-/// The daemon says why and stays down; nothing of a membership is kept.
+/// Checks that the daemon logs `why`, and stores no membership.
 fn refused(host: &Host, binaries: &Binaries, kind: Kind, token: &str, why: &str) -> anyhow::Result<()> {
     start(host, binaries, kind, token)?;
-    wait::until(&format!("the refusal {why:?}"), super::LIMIT, || {
+    wait::until(&format!("the rejection {why:?}"), super::LIMIT, || {
         let journal = host.journal("blixardd")?;
         Ok(if journal.contains(why) { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
-    ensure!(host.run(&["test", "-e", "/var/lib/blixard/node.json"])?.refused().is_ok(), "it thinks it is in");
+    ensure!(host.run(&["test", "-e", "/var/lib/blixard/node.json"])?.refused().is_ok(), "the rejected node stored an identity");
     let journal = host.journal("blixardd")?;
     ensure!(!journal.contains(token), "the token is in the journal: {journal}");
     Ok(())

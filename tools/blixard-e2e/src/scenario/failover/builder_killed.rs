@@ -1,4 +1,4 @@
-//! The machine dies that has built what it ran: the only one that had it, but for the copies.
+//! The host that built and runs the VMs dies. Only standby copies of their closures remain.
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -12,7 +12,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "builder_killed",
-    shows: "the host that built and ran guests is killed: they run elsewhere, once, and nobody deploys again",
+    shows: "the host that built and ran guests is killed: they restart once on another host, without a new \
+         deployment",
     needs: Needs::Blixard,
     run,
 };
@@ -35,20 +36,20 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for vm in VMS {
         await_copy(builder, vm)?;
     }
-    figure(SCENARIO.name, "another host has copies after there was one", begun, trio.watch.now());
+    figure(SCENARIO.name, "standby copies exist after a second host became eligible", begun, trio.watch.now());
     let killed = trio.watch.now();
     builder.kill()?;
     for vm in VMS {
         let moved = trio.await_elsewhere(vm, builder.name())?;
-        figure(SCENARIO.name, "a unit is active elsewhere after its builder's death", killed, moved.from);
+        figure(SCENARIO.name, "a unit is active on another host after the builder died", killed, moved.from);
         await_healthy(trio.host(&moved.host)?, vm)?;
         let runs = trio.watch.spans().into_iter().filter(|span| span.vm == vm).count();
-        ensure!(runs == 2, "{vm} was started more than once elsewhere: {:?}", trio.watch.spans());
+        ensure!(runs == 2, "{vm} was restarted more than once: {:?}", trio.watch.spans());
     }
     trio.check_never_twice()
 }
 
-/// Deploys at a host, which alone takes vms meanwhile, so that it runs what it has built.
+/// Deploys on a host while the others are cordoned, so that it runs what it builds.
 fn deploy_on(builder: &Host, others: &[Host]) -> anyhow::Result<()> {
     for other in others {
         builder.run_ok(&["blixard", "node", "cordon", other.name()])?;
@@ -66,12 +67,12 @@ fn deploy_on(builder: &Host, others: &[Host]) -> anyhow::Result<()> {
 
 fn shown(asked: &Host, vm: &str) -> anyhow::Result<Value> {
     let json = asked.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
-    serde_json::from_str(&json).context("`vm show` is no JSON")
+    serde_json::from_str(&json).context("`vm show` printed invalid JSON")
 }
 
-/// Waits until a second host has what a vm runs.
+/// Waits until a second host has the VM's closure.
 fn await_copy(asked: &Host, vm: &str) -> anyhow::Result<()> {
-    wait::until(&format!("a copy of {vm}"), LIMIT, || {
+    wait::until(&format!("a standby copy of {vm}"), LIMIT, || {
         let shown = shown(asked, vm)?;
         let copied = field(&shown, "closureOn").as_array().is_some_and(|nodes| nodes.len() == 2);
         Ok(if copied { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })

@@ -27,11 +27,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     hello.await_boot_after(0)?;
     let before = hello.healthy()?;
 
-    first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::Whole), 0o644)?;
+    first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::AllRoles), 0o644)?;
     first.run_ok(&["systemctl", "restart", "blixardd"])?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in [second, third] {
-        join(other, &binaries, first, Kind::Whole)?;
+        join(other, &binaries, first, Kind::AllRoles)?;
         build_everywhere(other, Fixture::Guests, &["hello"])?;
     }
     await_voters(first, 3)?;

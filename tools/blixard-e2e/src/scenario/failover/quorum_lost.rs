@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::super::cluster::{await_voters, cluster_status, members, refused_as_cut_off, token};
+use super::super::cluster::{await_voters, cluster_status, members, check_no_quorum, token};
 use super::{LIMIT, Trio, await_healthy, figure};
 use crate::fixture::Fixture;
 use crate::host::Host;
@@ -37,7 +37,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         let run = spans.iter().any(|span| span.to.is_none());
         Ok(if run { Seen::Instead(format!("{spans:?}")) } else { Seen::Done(()) })
     })?;
-    refused_as_cut_off(left, &["blixard", "vm", "list"])?;
+    check_no_quorum(left, &["blixard", "vm", "list"])?;
 
     let begun = recover(&trio, left)?;
     figure(SCENARIO.name, "leads alone after the loss", killed, begun);

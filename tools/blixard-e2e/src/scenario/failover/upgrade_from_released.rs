@@ -83,11 +83,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<Vec<Host>> {
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
-    release.install(first, &bootstrap_config(first, Kind::Whole))?;
+    release.install(first, &bootstrap_config(first, Kind::AllRoles))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
         other.write("/etc/blixard/join", token(first, &[])?, 0o600)?;
-        release.install(other, &config(other, Kind::Whole))?;
+        release.install(other, &config(other, Kind::AllRoles))?;
     }
     await_voters(first, 3)?;
     for host in &hosts {
