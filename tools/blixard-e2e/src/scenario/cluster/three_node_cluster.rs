@@ -24,7 +24,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let guests = fixture::prepare(first, Fixture::Guests)?;
     first.run_ok(&["blixard", "deploy", &guests])?;
-    let [hello, test_cluster] = ["hello", "world"].map(|name| Guest { host: first, name });
+    let [hello, world] = ["hello", "world"].map(|name| Guest { host: first, name });
     hello.await_boot_after(0)?;
     let before = hello.healthy()?;
 
@@ -49,7 +49,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         ensure!(said.contains("blixard-guest hello"), "no console on {}: {said}", host.name());
     }
     // Wait for the boot, or the guest would miss the shutdown request.
-    test_cluster.await_boot_after(0)?;
+    world.await_boot_after(0)?;
     third.run_ok(&["blixard", "vm", "stop", "world"]).context("a write to a follower")?;
     let shown = second.run_ok(&["blixard", "vm", "show", "world", "-o", "json"])?;
     ensure!(shown.contains("\"stopped\""), "{shown}");

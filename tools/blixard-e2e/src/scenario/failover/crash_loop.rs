@@ -1,4 +1,4 @@
-//! A guest that dies again and again: started again where it is, then elsewhere, ever more rarely, then not at all.
+//! A guest that keeps crashing is restarted in place, then placed elsewhere with backoff, and finally marked failed.
 
 use std::time::Duration;
 
@@ -14,18 +14,19 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "crash_loop",
-    shows: "a guest that dies is started again, placed elsewhere after growing pauses, then failed, with its last words",
+    shows: "a crashing guest is restarted, placed elsewhere with backoff, then marked failed with its console \
+         tail",
     needs: Needs::Blixard,
     run,
 };
 
 const VM: &str = "default/crasher";
-/// Starts on one host: what the flake says of bursts.
+/// Starts per placement: `restart.burst` in the flake.
 const BURST: usize = 2;
-/// The pauses before it is placed again.
+/// The backoff before each new placement.
 const PAUSES_S: [u64; 4] = [10, 20, 40, 80];
 
-/// A guest that says how often it was placed, tries to steer the reader's terminal, and dies; and one that lives.
+/// `crasher` prints its epoch and a terminal escape sequence, then dies. `steady` keeps running.
 const FLAKE: &str = r#"{
   outputs = { self }: {
     microvms.crasher = import ./guest.nix {
@@ -54,14 +55,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let said = asked.run(&["blixard", "deploy", "/root/crash#crasher"])?.refused()?;
     ensure!(said.contains("its unit has ended") && said.contains("panic: no disk at epoch 1"), "{said}");
     let crasher = Guest { host: asked, name: "crasher" };
-    waits_with_its_last_words(crasher)?;
-    let given_up = gives_up(crasher)?;
-    every_pause_was_twice_the_last(asked)?;
-    each_host_had_a_burst_of_starts(&hosts, given_up)?;
-    is_tried_again_when_asked(crasher, given_up)?;
-    nothing_is_left_of_it(&hosts)?;
+    shows_retry_and_console_tail(crasher)?;
+    let last_epoch = await_final_failure(crasher)?;
+    backoff_doubles(asked)?;
+    each_epoch_has_one_burst(&hosts, last_epoch)?;
+    vm_start_retries(crasher, last_epoch)?;
+    await_no_units(&hosts)?;
     await_healthy(asked, "steady")?;
-    ensure!(placed(asked, "default/steady")? == before, "another vm was placed anew");
+    ensure!(placed(asked, "default/steady")? == before, "another VM was placed again");
     Ok(())
 }
 
@@ -69,8 +70,8 @@ fn reason(shown: &Value) -> &str {
     field(shown, "reason").as_str().unwrap_or_default()
 }
 
-/// Between two tries people see that it is tried again, why it failed, and what it said.
-fn waits_with_its_last_words(guest: Guest<'_>) -> anyhow::Result<()> {
+/// Between attempts, the status shows the retry, the cause and the console tail.
+fn shows_retry_and_console_tail(guest: Guest<'_>) -> anyhow::Result<()> {
     let shown = guest.shown()?;
     ensure!(field(&shown, "status") == "failed", "{shown}");
     let told = reason(&shown);
@@ -78,15 +79,15 @@ fn waits_with_its_last_words(guest: Guest<'_>) -> anyhow::Result<()> {
     ensure!(told.contains("boots at epoch 1\n") && told.contains("panic: no disk at epoch 1"), "{shown}");
     let table = guest.host.run_ok(&["blixard", "vm", "show", guest.name])?;
     ensure!(table.contains("\n               panic: no disk at epoch 1\n"), "{table}");
-    ensure!(!table.contains('\u{1b}'), "a guest steers the terminal: {table}");
+    ensure!(!table.contains('\u{1b}'), "an escape sequence reached the terminal: {table}");
     let list = guest.host.run_ok(&["blixard", "vm", "list"])?;
     ensure!(list.lines().count() == 3 && !list.contains('\u{1b}'), "a reason breaks the table: {list}");
     Ok(())
 }
 
-/// Waits until nobody tries any more; gives its last epoch.
-fn gives_up(guest: Guest<'_>) -> anyhow::Result<u64> {
-    wait::until("the vm to be given up", LIMIT, || {
+/// Waits until the retries are exhausted, and returns the last epoch.
+fn await_final_failure(guest: Guest<'_>) -> anyhow::Result<u64> {
+    wait::until("the VM's retries to be exhausted", LIMIT, || {
         let shown = guest.shown()?;
         let over = "failed 5 times in a row; `blixard vm start` or a new generation tries again: its unit";
         let epoch = field(&shown, "epoch").as_u64().unwrap_or_default();
@@ -98,12 +99,12 @@ fn gives_up(guest: Guest<'_>) -> anyhow::Result<u64> {
 
 fn events(asked: &Host, vm: &str) -> anyhow::Result<Vec<Value>> {
     let lines = asked.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
-    let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).context("an event is no JSON"));
+    let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).context("an event is invalid JSON"));
     let events = events.collect::<anyhow::Result<Vec<_>>>()?;
     Ok(events.into_iter().filter(|event| field(event, "vm") == vm).collect())
 }
 
-/// The epochs of a vm, with the node and the time of each.
+/// Returns the epoch, node and time of each placement of a VM.
 fn placed(asked: &Host, vm: &str) -> anyhow::Result<Vec<(u64, u64, u64)>> {
     let number = |event: &Value, name: &str| field(event, name).as_u64().unwrap_or_default();
     let events = events(asked, vm)?;
@@ -111,12 +112,12 @@ fn placed(asked: &Host, vm: &str) -> anyhow::Result<Vec<(u64, u64, u64)>> {
     Ok(placed.map(|event| (number(event, "epoch"), number(event, "nodeId"), number(event, "atMs"))).collect())
 }
 
-fn every_pause_was_twice_the_last(asked: &Host) -> anyhow::Result<()> {
+fn backoff_doubles(asked: &Host) -> anyhow::Result<()> {
     let placed = placed(asked, VM)?;
     ensure!(placed.len() == PAUSES_S.len() + 1, "{placed:?}");
     let elsewhere =
         placed.windows(2).all(|pair| matches!(pair, [(_, one, _), (_, other, _)] if one != other));
-    ensure!(elsewhere, "it was placed again where it had failed: {placed:?}");
+    ensure!(elsewhere, "the VM was placed on the host where it had just failed: {placed:?}");
     let events = events(asked, VM)?;
     let failed = events.iter().filter(|event| field(event, "event") == "failed");
     let failed: Vec<u64> = failed.filter_map(|event| field(event, "atMs").as_u64()).collect();
@@ -126,14 +127,14 @@ fn every_pause_was_twice_the_last(asked: &Host) -> anyhow::Result<()> {
         figure(SCENARIO.name, &format!("epoch {epoch}, on node {node}, was placed after"), ended, at);
         ensure!(
             at >= ended + Duration::from_secs(pause),
-            "it was placed {:?} after it had failed",
+            "the VM was placed only {:?} after its failure",
             at.saturating_sub(ended)
         );
     }
     Ok(())
 }
 
-fn each_host_had_a_burst_of_starts(hosts: &[Host], last: u64) -> anyhow::Result<()> {
+fn each_epoch_has_one_burst(hosts: &[Host], last: u64) -> anyhow::Result<()> {
     let unit = Guest { host: hosts.first().context("no hosts")?, name: "crasher" }.unit();
     for epoch in 1..=last {
         let said = |host: &Host| {
@@ -147,7 +148,7 @@ fn each_host_had_a_burst_of_starts(hosts: &[Host], last: u64) -> anyhow::Result<
     Ok(())
 }
 
-fn is_tried_again_when_asked(guest: Guest<'_>, last: u64) -> anyhow::Result<()> {
+fn vm_start_retries(guest: Guest<'_>, last: u64) -> anyhow::Result<()> {
     let said = guest.host.run(&["blixard", "vm", "start", guest.name])?.refused()?;
     ensure!(said.contains(&format!("panic: no disk at epoch {}", last + 1)), "{said}");
     let shown = guest.shown()?;
@@ -155,6 +156,6 @@ fn is_tried_again_when_asked(guest: Guest<'_>, last: u64) -> anyhow::Result<()> 
     guest.host.run_ok(&["blixard", "vm", "delete", guest.name]).map(drop)
 }
 
-fn nothing_is_left_of_it(hosts: &[Host]) -> anyhow::Result<()> {
+fn await_no_units(hosts: &[Host]) -> anyhow::Result<()> {
     hosts.iter().try_for_each(|host| Guest { host, name: "crasher" }.await_no_unit())
 }

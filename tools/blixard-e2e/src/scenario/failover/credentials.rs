@@ -1,4 +1,4 @@
-//! A vm with secrets, which only one host of three has, one of them sealed to that machine.
+//! A VM with credentials that exist on only one of three hosts. One of them is encrypted for that host.
 
 use anyhow::{Context as _, ensure};
 
@@ -11,14 +11,15 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "credentials",
-    shows: "a guest reads secrets that only its host has, plain and sealed; hosts without them say so, and nothing else has them",
+    shows: "a guest reads plain and encrypted credentials from its host; other hosts report them missing, and \
+         nothing leaks",
     needs: Needs::Blixard,
     run,
 };
 
 const VM: &str = "holder";
 const DIR: &str = "/etc/blixard/credentials/default/holder";
-/// Each is found by itself, wherever it is written.
+/// Unique strings, so that a search finds every copy.
 const KEY: &str = "9c1f-secret-plain-54b7";
 const NEXT_KEY: &str = "1d0e-secret-rotated-77aa";
 const SEALED: &str = "e83a-secret-sealed-0f26";
@@ -30,63 +31,63 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let guest = Guest { host: asked, name: VM };
 
     let refused = asked.run(&["blixard", "deploy", &flake])?.refused()?;
-    tells_the_cure(&refused)?;
-    // Not the host that it was tried on first, nor the one after that: it comes to whoever has them all the same.
+    check_hint(&refused)?;
+    // Neither the first host tried nor the next one: the VM must still find the host with the credentials.
     let first = host_of(guest, &hosts)?;
-    let supervisor = hosts.iter().rfind(|host| host.name() != first.name()).context("one host")?;
-    provide(supervisor, KEY)?;
+    let provider = hosts.iter().rfind(|host| host.name() != first.name()).context("no other host")?;
+    provide(provider, KEY)?;
     guest.await_boot_after(0)?;
     let epoch = healthy_at(guest)?;
     ensure!(
-        host_of(guest, &hosts)?.name() == supervisor.name(),
-        "it runs on another host than {}",
-        supervisor.name()
+        host_of(guest, &hosts)?.name() == provider.name(),
+        "the VM is not running on {}",
+        provider.name()
     );
     guest_has(guest, KEY, epoch)?;
-    what_is_written_is_found(supervisor)?;
-    nothing_else_has_them(&hosts, &[KEY, SEALED])?;
+    search_finds_canary(provider)?;
+    check_no_leaks(&hosts, &[KEY, SEALED])?;
 
-    // A new start reads what is there then.
-    provide(supervisor, NEXT_KEY)?;
+    // A restart reads the current files.
+    provide(provider, NEXT_KEY)?;
     asked.run_ok(&["blixard", "vm", "restart", VM])?;
     guest.await_boot_after(1)?;
     guest_has(guest, NEXT_KEY, healthy_at(guest)?)?;
 
-    supervisor.run_ok(&["rm", "-r", DIR])?;
+    provider.run_ok(&["rm", "-r", DIR])?;
     let refused = asked.run(&["blixard", "vm", "restart", VM])?.refused()?;
-    tells_the_cure(&refused)?;
+    check_hint(&refused)?;
     let explained = asked.run_ok(&["blixard", "vm", "show", VM])?;
-    tells_the_cure(&explained)?;
-    nothing_else_has_them(&hosts, &[KEY, NEXT_KEY, SEALED])
+    check_hint(&explained)?;
+    check_no_leaks(&hosts, &[KEY, NEXT_KEY, SEALED])
 }
 
-fn tells_the_cure(said: &str) -> anyhow::Result<()> {
+fn check_hint(said: &str) -> anyhow::Result<()> {
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    let cure = format!(
+    let hint = format!(
         "this host has no credential key: put it into {DIR}/key, or sealed into {DIR}/key.cred by \
          `systemd-creds encrypt --name=key`"
     );
-    ensure!(said.contains(&cure), "no cure in {said}");
+    ensure!(said.contains(&hint), "the fix is missing from {said}");
     Ok(())
 }
 
-/// Waits until it is healthy; gives its epoch.
+/// Waits until the guest is healthy and returns its epoch.
 fn healthy_at(guest: Guest<'_>) -> anyhow::Result<u64> {
     let shown = guest.await_status("healthy")?;
     field(&shown, "epoch").as_u64().with_context(|| format!("no epoch in {shown}"))
 }
 
-/// The host of its last placement.
+/// Returns the host of the latest placement.
 fn host_of<'a>(guest: Guest<'_>, hosts: &'a [Host]) -> anyhow::Result<&'a Host> {
     let shown = guest.shown()?;
     let events = guest.host.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
-    let placed = events.lines().rfind(|line| line.contains("\"placed\"")).context("it was never placed")?;
+    let placed = events.lines().rfind(|line| line.contains("\"placed\"")).context("the VM was never placed")?;
     let event: serde_json::Value = serde_json::from_str(placed)?;
     let name = field(&event, "node").as_str().with_context(|| format!("no node in {event}"))?;
     hosts.iter().find(|host| host.name() == name).with_context(|| format!("no host {name} for {shown}"))
 }
 
-/// Gives a host the secrets, readable for root alone.
+/// Writes the credentials on a host, readable only by root.
 fn provide(host: &Host, key: &str) -> anyhow::Result<()> {
     host.run_ok(&["install", "-d", "-m", "700", "/etc/blixard/credentials"])?;
     host.run_ok(&["install", "-d", "-m", "700", DIR])?;
@@ -97,13 +98,13 @@ fn provide(host: &Host, key: &str) -> anyhow::Result<()> {
     host.run_within(LIMIT, &argv, SEALED.as_bytes())?.ok().map(drop)
 }
 
-/// The guest of this run has said the hashes of the secrets.
+/// Waits until the guest of this epoch has printed the credentials' hashes.
 fn guest_has(guest: Guest<'_>, key: &str, epoch: u64) -> anyhow::Result<()> {
     for (name, secret) in [("key", key), ("sealed", SEALED)] {
         let hash = guest.host.run_within(LIMIT, &["sha256sum"], secret.as_bytes())?.ok()?;
         let hash = hash.split_whitespace().next().unwrap_or_default().to_owned();
         let line = format!("blixard-secret {name} {hash} run 1.{epoch}");
-        wait::until(&format!("the guest to say {line}"), LIMIT, || {
+        wait::until(&format!("the guest to print {line}"), LIMIT, || {
             let console = guest.console()?;
             Ok(if console.contains(&line) { Seen::Done(()) } else { Seen::Instead(console) })
         })?;
@@ -111,23 +112,23 @@ fn guest_has(guest: Guest<'_>, key: &str, epoch: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// State, log, journals, store, units and command lines of all hosts have none of them; nor has anyone who asks.
-fn nothing_else_has_them(hosts: &[Host], secrets: &[&str]) -> anyhow::Result<()> {
+/// Checks that no secret appears in any host's state, log, journal, store, units, command lines or API responses.
+fn check_no_leaks(hosts: &[Host], secrets: &[&str]) -> anyhow::Result<()> {
     for host in hosts {
         for secret in secrets {
             let found = traces(host, secret)?;
             ensure!(found.is_empty(), "{} has {secret}: {found}", host.name());
         }
-        // What runs sees its own; who enters the host sees none.
+        // Credentials are only mounted inside the VM's unit.
         let shown = host.shell("ls -A /run/blixard-credentials 2>/dev/null || true")?;
-        ensure!(shown.is_empty(), "{} shows secrets to all: {shown}", host.name());
+        ensure!(shown.is_empty(), "{} exposes credentials: {shown}", host.name());
     }
     Ok(())
 }
 
-/// Where a text is found on a host, in files and in what is said to those who ask.
+/// Searches a host's files and command output for `text`.
 fn traces(host: &Host, text: &str) -> anyhow::Result<String> {
-    // The pattern goes in by a pipe, or the search would find itself.
+    // The pattern is passed on standard input, or the search would find its own command line.
     let search = "pattern=$(cat); \
          grep -rlaF -- \"$pattern\" /var/lib/blixard /var/log /run/log /run/blixard /run/systemd/transient /nix/store /nix/var/nix/db; \
          grep -laF -- \"$pattern\" /proc/[0-9]*/cmdline /proc/[0-9]*/environ 2>/dev/null; \
@@ -136,8 +137,8 @@ fn traces(host: &Host, text: &str) -> anyhow::Result<String> {
     Ok(host.run_within(LIMIT, &["bash", "-c", search], text.as_bytes())?.stdout)
 }
 
-/// The search finds what is there to be found.
-fn what_is_written_is_found(host: &Host) -> anyhow::Result<()> {
+/// Positive control for the search.
+fn search_finds_canary(host: &Host) -> anyhow::Result<()> {
     let canary = "77b2-canary-03ce";
     host.write("/var/lib/blixard/canary", format!("before{canary}after"), 0o600)?;
     host.run_within(LIMIT, &["systemd-cat"], format!("a line with {canary}\n").as_bytes())?.ok()?;

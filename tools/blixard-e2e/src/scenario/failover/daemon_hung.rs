@@ -1,4 +1,4 @@
-//! A daemon hangs: its host's lease runs out, and it has no say when it goes on.
+//! A daemon hangs. Its host's lease expires, and it does not restart the VM when it resumes.
 
 use anyhow::{Context as _, ensure};
 
@@ -7,7 +7,8 @@ use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "daemon_hung",
-    shows: "a daemon is stopped (SIGSTOP): its vm ends with the lease, runs elsewhere, and not again where it was",
+    shows: "a daemon gets SIGSTOP: its VM stops with the lease, runs elsewhere, and does not restart on the \
+         old host",
     needs: Needs::Blixard,
     run,
 };
@@ -21,16 +22,16 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
     let here = |span: &super::Span| span.vm == before.vm && span.host == before.host;
     let old = trio.watch.spans().into_iter().find(here).and_then(|span| span.to);
-    let old = old.context("the vm of the host whose daemon hangs runs although another does")?;
-    ensure!(old < after.from, "the old one ended at {old:?}, the new one began at {:?}", after.from);
-    figure(SCENARIO.name, "its vm is dead after the daemon's stop", stopped, old);
-    figure(SCENARIO.name, "the new one starts after the stop", stopped, after.from);
+    let old = old.context("the VM still runs on the hung host")?;
+    ensure!(old < after.from, "the old run ended at {old:?}, but the new one began at {:?}", after.from);
+    figure(SCENARIO.name, "from SIGSTOP until the VM is fenced", stopped, old);
+    figure(SCENARIO.name, "from SIGSTOP until the new run", stopped, after.from);
 
     host.run_ok(&["systemctl", "kill", "--signal=CONT", "blixardd"])?;
     let asked = trio.other_than(host)?;
     await_back(asked)?;
     await_healthy(asked, &before.vm)?;
     let runs = trio.watch.spans().into_iter().filter(here).count();
-    ensure!(runs == 1, "it has started again where it was: {:?}", trio.watch.spans());
+    ensure!(runs == 1, "the VM restarted on the old host: {:?}", trio.watch.spans());
     trio.check_never_twice()
 }

@@ -1,4 +1,4 @@
-//! A daemon is away for less than a lease: nobody notices.
+//! A daemon restart that is shorter than a lease has no effect on VMs.
 
 use super::{GUESTS, LIMIT, Trio, await_healthy, figure, lease_of};
 use crate::host::Host;
@@ -7,7 +7,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "daemon_restart_short",
-    shows: "every daemon of a cluster is restarted, one by one: no vm is touched and the leases are the same",
+    shows: "every daemon is restarted in turn: no VM is affected and no lease expires",
     needs: Needs::Blixard,
     run,
 };
@@ -24,7 +24,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
             super::super::cluster::await_voters(host, 3)?;
             figure(
                 SCENARIO.name,
-                &format!("{} after {how}: all answer again", host.name()),
+                &format!("{} after {how}: all servers respond", host.name()),
                 begun,
                 trio.watch.now(),
             );
@@ -38,15 +38,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         await_awake(host)?;
     }
     let after = leases()?;
-    anyhow::ensure!(before == after, "leases have lapsed: {before:?} {after:?}");
+    anyhow::ensure!(before == after, "a lease expired: {before:?} {after:?}");
     let spans = trio.watch.spans();
     anyhow::ensure!(spans.len() == GUESTS.len() && spans.iter().all(|span| span.to.is_none()), "{spans:?}");
     Ok(())
 }
 
-/// Whoever runs a vm under a lease is not suspended: the daemon that came last says so, too.
+/// A host that runs a VM under a lease must inhibit sleep, also after a daemon restart (lease rule R9).
 fn await_awake(host: &Host) -> anyhow::Result<()> {
-    wait::until("the host to be kept awake", LIMIT, || {
+    wait::until("the host to inhibit sleep", LIMIT, || {
         let locks = host.run_ok(&["systemd-inhibit", "--list", "--no-legend"])?;
         let kept =
             locks.lines().any(|lock| ["Blixard", "sleep", "block"].iter().all(|word| lock.contains(word)));

@@ -1,4 +1,4 @@
-//! People take hosts out of service: cordoned, drained, declared lost.
+//! An operator cordons hosts, drains them and declares them lost.
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -12,7 +12,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "drain",
-    shows: "a host is drained: its guests shut down and move, one when the other is healthy; cordoned and lost ones too",
+    shows: "a drained host's guests shut down and move one at a time; hosts are also cordoned and declared \
+         lost",
     needs: Needs::Blixard,
     run,
 };
@@ -21,18 +22,18 @@ const VMS: [&str; 2] = ["hello", "world"];
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Guests, &VMS)?;
-    let [first, second, third] = trio.hosts.as_slice() else { anyhow::bail!("not three hosts") };
+    let [first, second, third] = trio.hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     let before = gather(first, [second, third])?;
-    a_cordoned_host_is_given_nothing_new(second, first)?;
-    a_cordoned_host_takes_its_own_guests_back(first, &before)?;
-    trio_is_open(&trio)?;
-    a_drained_host_is_left_by_one_guest_after_another(&trio, first, second)?;
-    what_has_no_place_stays_until_the_deadline(&trio, second)?;
-    what_ran_on_a_host_that_is_declared_lost_runs_elsewhere(&trio)?;
+    cordoned_host_gets_no_new_vms(second, first)?;
+    cordoned_host_restarts_own_guests(first, &before)?;
+    uncordon_all(&trio)?;
+    drain_moves_guests_sequentially(&trio, first, second)?;
+    unplaceable_vm_stays_until_deadline(&trio, second)?;
+    vms_of_lost_host_move(&trio)?;
     trio.check_never_twice()
 }
 
-/// Both guests come to one host, because the others are cordoned; one that runs on those is not touched.
+/// Moves both guests to one host by cordoning the others and restarting the guests that run there.
 fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<Vec<GuestRun>> {
     let guests = VMS.map(|name| Guest { host: home, name });
     for other in others {
@@ -43,8 +44,8 @@ fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<Vec<GuestRun>> {
         let shown = guest.await_status("healthy")?;
         if field(&shown, "node") != home.name() {
             let host = others.into_iter().find(|other| field(&shown, "node") == other.name());
-            let there = Guest { host: host.context("it is on no host")?, ..guest };
-            // What it is told before it listens is lost on it.
+            let there = Guest { host: host.context("the VM has no host")?, ..guest };
+            // Wait for the boot, or the guest would miss the shutdown request.
             there.await_boot_after(0)?;
             home.run_ok(&["blixard", "vm", "restart", guest.name])?;
             await_on(guest, home)?;
@@ -54,8 +55,8 @@ fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<Vec<GuestRun>> {
     guests.into_iter().map(Guest::healthy).collect()
 }
 
-/// It is empty, and has built what is to run.
-fn a_cordoned_host_is_given_nothing_new(cordoned: &Host, open: &Host) -> anyhow::Result<()> {
+/// The cordoned host would otherwise be preferred: it is empty and has built the closure.
+fn cordoned_host_gets_no_new_vms(cordoned: &Host, open: &Host) -> anyhow::Result<()> {
     let new = Guest { host: cordoned, name: "sleeper-1" };
     let flake = fixture::prepare(cordoned, Fixture::Sleepers(1))?;
     cordoned.run_ok(&["blixard", "deploy", &flake])?;
@@ -64,27 +65,27 @@ fn a_cordoned_host_is_given_nothing_new(cordoned: &Host, open: &Host) -> anyhow:
     cordoned.run_ok(&["blixard", "vm", "delete", new.name]).map(drop)
 }
 
-fn a_cordoned_host_takes_its_own_guests_back(home: &Host, runs: &[GuestRun]) -> anyhow::Result<()> {
+fn cordoned_host_restarts_own_guests(home: &Host, runs: &[GuestRun]) -> anyhow::Result<()> {
     home.run_ok(&["blixard", "node", "cordon", home.name()])?;
-    let [hello, test_cluster] = VMS.map(|name| Guest { host: home, name });
+    let [hello, world] = VMS.map(|name| Guest { host: home, name });
     home.run_ok(&["blixard", "vm", "stop", hello.name])?;
     hello.await_status("stopped")?;
     home.run_ok(&["blixard", "vm", "start", "--no-wait", hello.name])?;
     await_on(hello, home)?;
-    ensure!(Some(&test_cluster.healthy()?) == runs.last(), "a guest on a cordoned host was touched");
+    ensure!(Some(&world.healthy()?) == runs.last(), "a guest on a cordoned host was restarted");
     home.run_ok(&["blixard", "node", "uncordon", home.name()])?;
     hello.await_boot_after(1)
 }
 
-fn trio_is_open(trio: &Trio) -> anyhow::Result<()> {
+fn uncordon_all(trio: &Trio) -> anyhow::Result<()> {
     for host in &trio.hosts {
         host.run_ok(&["blixard", "node", "uncordon", host.name()])?;
-        ensure!(state_of(host, host)? == "ready", "{} is not open", host.name());
+        ensure!(state_of(host, host)? == "ready", "{} is not ready", host.name());
     }
     Ok(())
 }
 
-fn a_drained_host_is_left_by_one_guest_after_another(
+fn drain_moves_guests_sequentially(
     trio: &Trio,
     host: &Host,
     asked: &Host,
@@ -95,7 +96,7 @@ fn a_drained_host_is_left_by_one_guest_after_another(
     let since = revision(asked)?;
     let begun = trio.watch.now();
     let said = asked.run_ok(&["blixard", "node", "drain", "--deadline", "10m", host.name()])?;
-    figure(SCENARIO.name, "both guests have left", begun, trio.watch.now());
+    figure(SCENARIO.name, "both guests have moved", begun, trio.watch.now());
     ensure!(said.contains("draining, 0 vms"), "{said}");
     ensure!(state_of(asked, host)? == "draining");
     for ((guest, before), downs) in guests.into_iter().zip(&before).zip(downs) {
@@ -104,10 +105,10 @@ fn a_drained_host_is_left_by_one_guest_after_another(
         ensure!(field(&shown, "epoch").as_u64() == Some(before.epoch + 1), "{shown} after {before:?}");
         let journal = host.journal(&guest.unit())?;
         let down = format!("blixard-guest {} down", guest.name);
-        ensure!(journal.matches(&down).count() == downs + 1, "it was not asked: {journal}");
+        ensure!(journal.matches(&down).count() == downs + 1, "the guest was not shut down gracefully: {journal}");
         guest.await_no_unit()?;
     }
-    // The second one was let go when the first one was healthy again.
+    // The second move must start only after the first VM is healthy.
     let events = events(asked, since)?;
     let at = |kind: &str, detail: &str, nth: usize| {
         let mut of = events.iter().enumerate().filter(|(_, event)| {
@@ -121,7 +122,7 @@ fn a_drained_host_is_left_by_one_guest_after_another(
     Ok(())
 }
 
-fn what_has_no_place_stays_until_the_deadline(trio: &Trio, asked: &Host) -> anyhow::Result<()> {
+fn unplaceable_vm_stays_until_deadline(trio: &Trio, asked: &Host) -> anyhow::Result<()> {
     let guest = Guest { host: asked, name: VMS[0] };
     let from = trio.run_of(guest.name)?.host;
     Guest { host: trio.host(&from)?, ..guest }.await_boot_after(0)?;
@@ -137,7 +138,7 @@ fn what_has_no_place_stays_until_the_deadline(trio: &Trio, asked: &Host) -> anyh
     ensure!(said.contains(&format!("default/{} stays", guest.name)), "{said}");
     let after = guest.await_status("healthy")?;
     ensure!(
-        trio.run_of(guest.name)?.host == from && but_copies(&after) == but_copies(&before),
+        trio.run_of(guest.name)?.host == from && without_closure_fields(&after) == without_closure_fields(&before),
         "{after} after {before}"
     );
     let began = trio.watch.now();
@@ -148,14 +149,14 @@ fn what_has_no_place_stays_until_the_deadline(trio: &Trio, asked: &Host) -> anyh
     let waits = guest.await_status("pending")?;
     let reason = field(&waits, "reason").as_str().unwrap_or_default();
     ensure!(reason.contains("takes no new vms"), "{waits}");
-    let other = others.last().context("one host")?;
+    let other = others.last().context("no other host")?;
     asked.run_ok(&["blixard", "node", "uncordon", other.name()])?;
     await_on(guest, other)?;
-    trio_is_open(trio)
+    uncordon_all(trio)
 }
 
-/// The host is there all the same: a person may err, and still nothing runs twice.
-fn what_ran_on_a_host_that_is_declared_lost_runs_elsewhere(trio: &Trio) -> anyhow::Result<()> {
+/// The host is actually still running. Even after this operator error, nothing may run twice.
+fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     let vm = VMS[1];
     let before = trio.await_run(vm)?;
     let host = trio.host(&before.host)?;
@@ -165,17 +166,17 @@ fn what_ran_on_a_host_that_is_declared_lost_runs_elsewhere(trio: &Trio) -> anyho
     let refused = asked.run(&["blixard", "node", "lost", host.name(), "--confirm"])?.refused()?;
     ensure!(refused.contains("its daemon answers, so it is not off"), "{refused}");
     ensure!(refused.contains("`blixard node drain`") && refused.contains("--force"), "{refused}");
-    ensure!(trio.run_of(vm)? == before, "a refused command has touched the vm");
+    ensure!(trio.run_of(vm)? == before, "a rejected command affected the VM");
     let declared = trio.watch.now();
     let said = asked.run_ok(&["blixard", "node", "lost", host.name(), "--confirm", "--force"])?;
     ensure!(said.contains("declared lost") && said.contains("warning: its daemon answers"), "{said}");
     let after = trio.await_elsewhere(vm, host.name())?;
     let here = |span: &super::Span| span.vm == vm && span.host == before.host;
     let old = trio.watch.spans().into_iter().rev().find(here).and_then(|span| span.to);
-    let old = old.context("it runs on although the host was declared lost")?;
-    ensure!(old < after.from, "the old one ended at {old:?}, the new one began at {:?}", after.from);
-    figure(SCENARIO.name, "a guest is dead after its host was declared lost", declared, old);
-    figure(SCENARIO.name, "it runs elsewhere after that", declared, after.from);
+    let old = old.context("the VM still runs on the lost host")?;
+    ensure!(old < after.from, "the old run ended at {old:?}, but the new one began at {:?}", after.from);
+    figure(SCENARIO.name, "from `node lost` until the guest is fenced", declared, old);
+    figure(SCENARIO.name, "from `node lost` until the new run", declared, after.from);
     await_back(asked)?;
     await_on(Guest { host: asked, name: vm }, trio.host(&after.host)?)
 }
@@ -188,10 +189,10 @@ fn await_on(guest: Guest<'_>, host: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// What the cluster calls a host.
+/// Returns a host's state from `node list`.
 fn state_of(asked: &Host, host: &Host) -> anyhow::Result<String> {
     let json = asked.run_ok(&["blixard", "node", "list", "-o", "json"])?;
-    let nodes: Value = serde_json::from_str(&json).context("`node list` is no JSON")?;
+    let nodes: Value = serde_json::from_str(&json).context("`node list` printed invalid JSON")?;
     let nodes = field(&nodes, "nodes").as_array().cloned().unwrap_or_default();
     let node = nodes.iter().find(|node| field(node, "node") == host.name());
     let state = node.and_then(|node| field(node, "state").as_str()).map(str::to_owned);
@@ -200,17 +201,17 @@ fn state_of(asked: &Host, host: &Host) -> anyhow::Result<String> {
 
 fn events(asked: &Host, since: u64) -> anyhow::Result<Vec<Value>> {
     let lines = asked.run_ok(&["blixard", "events", "-o", "json", "--after", &since.to_string()])?;
-    lines.lines().map(|line| serde_json::from_str(line).context("an event is no JSON")).collect()
+    lines.lines().map(|line| serde_json::from_str(line).context("an event is invalid JSON")).collect()
 }
 
-/// Where the state is now.
+/// Returns the current state revision.
 fn revision(asked: &Host) -> anyhow::Result<u64> {
     let json = asked.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-    let vms: Value = serde_json::from_str(&json).context("`vm list` is no JSON")?;
+    let vms: Value = serde_json::from_str(&json).context("`vm list` printed invalid JSON")?;
     field(&vms, "revision").as_u64().context("no revision")
 }
 
-/// What is shown of a vm, but for where its closure is: copies are made in the background.
-fn but_copies(shown: &Value) -> Vec<(&String, &Value)> {
+/// The fields of `vm show` without the closure locations, which change as standby copies are made.
+fn without_closure_fields(shown: &Value) -> Vec<(&String, &Value)> {
     shown.as_object().into_iter().flatten().filter(|(name, _)| !name.starts_with("closure")).collect()
 }

@@ -1,5 +1,5 @@
-//! The fence of a host under all that has been seen to delay one: whatever keeps the daemon, its holder or PID 1
-//! from their work, what runs there is gone within L + G of the last heartbeat that was granted.
+//! Fencing under every condition known to delay it. Even if the daemon, the lease watchdog or PID 1 is stalled, the
+//! host's VMs must be gone within L + G of the last granted heartbeat.
 
 use std::time::Duration;
 
@@ -14,30 +14,31 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "fence_under_load",
-    shows: "unit starts, reloads, a PID 1, a holder or a daemon that stands still: vms, helpers and taps end with L, and what is kept goes on",
+    shows: "VMs, helpers and taps are fenced in time despite unit starts, reloads and stalled processes; \
+         `keep` VMs survive",
     needs: Needs::Blixard,
     run,
 };
 
 const VMS: [&str; 2] = ["fenced-1", "fenced-2"];
 const TAPS: [&str; 2] = ["vm-fenced-1", "vm-fenced-2"];
-/// All that ends with the lease: besides, what serves the first vm the store.
+/// Everything that must end with the lease, including the first VM's virtiofsd.
 const FENCED: [&str; 5] = [VMS[0], VMS[1], "fenced-1-fs", TAPS[0], TAPS[1]];
-/// A vm that goes on, whatever becomes of the lease.
+/// A VM with `onPartition = "keep"`.
 const KEPT: &str = "kept";
 
-/// The default profile's L, G and W.
+/// The default profile's lease duration (L), grace period (G) and heartbeat timeout (W).
 const L: Duration = Duration::from_secs(6);
 const G: Duration = Duration::from_secs(1);
 const W: Duration = Duration::from_millis(7500);
 
 const LIMIT: Duration = Duration::from_mins(1);
 
-/// The host that has them.
+/// The host that runs the VMs.
 const VICTIM: &str = "n3";
 
-/// Hypervisors that hold a tap, with a helper that has left its session, on the one host that is labelled. One shares a
-/// directory, one is kept.
+/// Hypervisors that hold a tap and have a helper in a separate session, constrained to one labelled host. One has a
+/// shared directory, and one keeps running in a partition.
 const FLAKE: &str = r#"{
   outputs = { self }: let
     constraints = [ { label = "fenced"; operator = "in"; values = [ "yes" ]; } ];
@@ -76,49 +77,49 @@ const FLAKE: &str = r#"{
 }
 "#;
 
-/// What 200 of are started at once, again and again.
+/// The load unit, which is repeatedly started 200 times at once.
 const LOAD_UNIT: &str = "[Service]\nType=exec\nExecStart=/usr/bin/sleep infinity\n";
 const STARTS: &str = "systemctl start load@{1..200}.service; systemctl stop 'load@*.service'";
 const RELOADS: &str = "systemctl daemon-reload";
 
-/// Who stands still.
+/// The process that is stalled or killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
-    /// The daemon: nobody renews the lease.
+    /// The daemon is stopped, so the lease is not renewed.
     Daemon,
-    /// The holder, whose daemon goes on: nobody kills at the deadline.
+    /// The lease watchdog is stopped while the daemon runs, so it cannot kill at the deadline.
     Watchdog,
-    /// The holder is killed; its lease has not run out.
+    /// The lease watchdog is killed before the lease expires.
     WatchdogKilled,
 }
 
 struct Fault {
     name: &'static str,
     victim: Victim,
-    /// A shell command that is run again and again meanwhile.
+    /// A shell command that runs in a loop during the fault.
     load: Option<&'static str>,
-    pid1_stands_still: bool,
+    pid1_stalled: bool,
     watchdogs: &'static str,
 }
 
 impl Fault {
     const fn of(name: &'static str, victim: Victim) -> Self {
-        Self { name, victim, load: None, pid1_stands_still: false, watchdogs: "yes" }
+        Self { name, victim, load: None, pid1_stalled: false, watchdogs: "yes" }
     }
 }
 
 const FAULTS: [Fault; 8] = [
-    Fault::of("the daemon stands still", Victim::Daemon),
-    Fault { load: Some(STARTS), ..Fault::of("the daemon, while 200 units are started", Victim::Daemon) },
-    Fault { load: Some(RELOADS), ..Fault::of("the daemon, while systemd is reloaded", Victim::Daemon) },
+    Fault::of("daemon stalled", Victim::Daemon),
+    Fault { load: Some(STARTS), ..Fault::of("daemon stalled, 200 units starting", Victim::Daemon) },
+    Fault { load: Some(RELOADS), ..Fault::of("daemon stalled, systemd reloading", Victim::Daemon) },
     Fault {
-        pid1_stands_still: true,
-        ..Fault::of("the daemon, while PID 1 stands still for 3 s", Victim::Daemon)
+        pid1_stalled: true,
+        ..Fault::of("daemon stalled, PID 1 stalled for 3 s", Victim::Daemon)
     },
-    Fault { watchdogs: "no", ..Fault::of("the daemon, without service watchdogs", Victim::Daemon) },
-    Fault::of("the holder stands still", Victim::Watchdog),
-    Fault { watchdogs: "no", ..Fault::of("the holder, without service watchdogs", Victim::Watchdog) },
-    Fault::of("the holder is killed by systemctl", Victim::WatchdogKilled),
+    Fault { watchdogs: "no", ..Fault::of("daemon stalled, no service watchdogs", Victim::Daemon) },
+    Fault::of("lease watchdog stalled", Victim::Watchdog),
+    Fault { watchdogs: "no", ..Fault::of("lease watchdog stalled, no service watchdogs", Victim::Watchdog) },
+    Fault::of("lease watchdog killed", Victim::WatchdogKilled),
 ];
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
@@ -127,14 +128,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     restart_for_less_than_a_lease(&trio, host)
 }
 
-/// Lets all faults happen on one host, and gives how long after its lease's end, or its holder's, all was gone.
+/// Injects each fault on one host. Returns the delay from the lease's expiry, or the kill, until everything was gone.
 pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'static str, Duration)>)> {
     let hosts = cluster_of_three(context, |host, config| {
         let label = if host.name() == VICTIM { "labels = { fenced = \"yes\" }\n" } else { "" };
         config.replace("[node]\n", &format!("[node]\n{label}"))
     })?;
-    let [asked, _, host] = hosts.as_slice() else { anyhow::bail!("not three hosts") };
-    // The programs that derivations need are there.
+    let [asked, _, host] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
+    // Prepares the host for builds.
     fixture::prepare(asked, Fixture::Empty)?;
     asked.write("/root/fenced/flake.nix", FLAKE, 0o644)?;
     host.write("/etc/systemd/system/load@.service", LOAD_UNIT, 0o644)?;
@@ -143,38 +144,38 @@ pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'sta
     asked.run_ok(&["blixard", "deploy", "/root/fenced"])?;
     await_healthy(asked, KEPT)?;
     let kept = Guest { host, name: KEPT };
-    let process = kept.main_pid()?.context("what is kept does not run")?;
+    let process = kept.main_pid()?.context("the `keep` VM is not running")?;
     let mut delays = Vec::new();
     for fault in &FAULTS {
-        await_whole(&trio, asked)?;
-        delays.push((fault.name, endure(&trio, host, fault).with_context(|| fault.name)?));
+        await_all_running(&trio, asked)?;
+        delays.push((fault.name, inject(&trio, host, fault).with_context(|| fault.name)?));
         let now = kept.main_pid()?;
-        ensure!(now == Some(process), "{}: what is kept was process {process}, and is {now:?}", fault.name);
+        ensure!(now == Some(process), "{}: the `keep` VM's process changed from {process} to {now:?}", fault.name);
     }
-    await_whole(&trio, asked)?;
+    await_all_running(&trio, asked)?;
     Ok((trio, delays))
 }
 
-/// Everything that is watched is there.
-fn await_whole(trio: &Trio, asked: &Host) -> anyhow::Result<()> {
+/// Waits until all monitored VMs, helpers and taps exist.
+fn await_all_running(trio: &Trio, asked: &Host) -> anyhow::Result<()> {
     for vm in VMS {
         await_healthy(asked, vm)?;
     }
-    wait::until("all that ends with the lease to be there", LIMIT, || {
+    wait::until("everything in FENCED to be running", LIMIT, || {
         let whole = FENCED.iter().all(|name| trio.run_of(name).is_ok());
         Ok(if whole { Seen::Done(()) } else { Seen::Instead(format!("{:?}", trio.watch.spans())) })
     })
 }
 
-/// Lets the fault happen, and waits until all is gone; then all is as before.
-fn endure(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
+/// Injects the fault, waits for the fence, and restores the host.
+fn inject(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
     host.run_ok(&["systemctl", "service-watchdogs", fault.watchdogs])?;
     let unit = if fault.victim == Victim::Daemon { "blixardd" } else { "blixard-lease" };
     let process = host.run_ok(&["systemctl", "show", "--property=MainPID", "--value", unit])?;
     let process = process.trim();
     let load = fault.load.map(|load| Load::begin(host, load)).transpose()?;
     let begun = trio.watch.now();
-    // Past PID 1, which may be busy.
+    // Signal directly, because PID 1 may be busy.
     match fault.victim {
         Victim::Daemon | Victim::Watchdog => host.run_ok(&["kill", "-STOP", process])?,
         Victim::WatchdogKilled => host.run_ok(&["systemctl", "kill", "--signal=KILL", unit])?,
@@ -183,7 +184,7 @@ fn endure(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
         Victim::WatchdogKilled => begun,
         Victim::Daemon | Victim::Watchdog => deadline(trio, host)?,
     };
-    if fault.pid1_stands_still {
+    if fault.pid1_stalled {
         let stop = end.saturating_sub(Duration::from_secs(1));
         await_instant(trio, stop)?;
         host.signal_init("STOP")?;
@@ -198,26 +199,26 @@ fn endure(trio: &Trio, host: &Host, fault: &Fault) -> anyhow::Result<Duration> {
         await_no_taps(host)?;
         host.run_ok(&["kill", "-CONT", process])?;
     }
-    judge(fault, end, gone)?;
+    check_delay(fault, end, gone)?;
     Ok(gone.saturating_sub(end))
 }
 
-/// The taps that nobody holds any more are removed, though the daemon stands still; that of what is kept is not.
+/// The fenced VMs' taps must be removed although the daemon is stalled. The `keep` VM's tap must stay.
 fn await_no_taps(host: &Host) -> anyhow::Result<()> {
-    wait::until("the taps of what was fenced, and no other, to be removed", LIMIT, || {
+    wait::until("only the fenced VMs' taps to be removed", LIMIT, || {
         let links = host.run_ok(&["ip", "-brief", "link", "show"])?;
         let done = links.contains("vm-kept") && !TAPS.iter().any(|tap| links.contains(tap));
         Ok(if done { Seen::Done(()) } else { Seen::Instead(links) })
     })
 }
 
-/// When the lease that is held ends; nobody renews it any more.
+/// Returns the deadline of the current lease, which is no longer renewed.
 fn deadline(trio: &Trio, host: &Host) -> anyhow::Result<Duration> {
-    // An order that was on its way has come by then.
+    // Let a renewal that is in flight arrive.
     await_instant(trio, trio.watch.now() + Duration::from_millis(200))?;
     let status = std::fs::read_to_string(host.see(blixard_types::lease_watchdog::WATCHDOG_STATUS)?)?;
     let until = status.trim().rsplit(' ').next().and_then(|ms| ms.parse().ok());
-    let until = until.with_context(|| format!("the holder says {status:?}"))?;
+    let until = until.with_context(|| format!("invalid lease watchdog status {status:?}"))?;
     Ok(trio.watch.at_boot_time(Duration::from_millis(until)))
 }
 
@@ -228,7 +229,7 @@ fn await_instant(trio: &Trio, at: Duration) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until all that ran at an instant has ended, and gives when the last of it did.
+/// Waits until everything that ran at `begun` has ended, and returns the time of the last exit.
 fn gone(trio: &Trio, host: &Host, begun: Duration) -> anyhow::Result<Duration> {
     wait::until("everything to be gone", LIMIT, || {
         let spans = trio.watch.spans();
@@ -244,17 +245,17 @@ fn gone(trio: &Trio, host: &Host, begun: Duration) -> anyhow::Result<Duration> {
     })
 }
 
-fn judge(fault: &Fault, end: Duration, gone: Duration) -> anyhow::Result<()> {
+fn check_delay(fault: &Fault, end: Duration, gone: Duration) -> anyhow::Result<()> {
     let ms = |from: Duration, to: Duration| (to.as_secs_f64() - from.as_secs_f64()) * 1000.0;
     let from = if fault.victim == Victim::WatchdogKilled { "the kill" } else { "L" };
     println!("     {}: {}: all gone {:.0} ms after {from}", SCENARIO.name, fault.name, ms(end, gone));
-    ensure!(gone <= end + G, "the fence is later than G after {from}");
+    ensure!(gone <= end + G, "fencing took longer than G after {from}");
     let sent = end.saturating_sub(if fault.victim == Victim::WatchdogKilled { Duration::ZERO } else { L });
-    ensure!(gone < sent + W, "a leader could have given the host up before");
+    ensure!(gone < sent + W, "a leader could have declared the host lost before it was fenced");
     Ok(())
 }
 
-/// A command that is run again and again on a host.
+/// A command that runs in a loop on a host.
 struct Load {
     host: Host,
     thread: std::thread::JoinHandle<anyhow::Result<String>>,
@@ -280,10 +281,10 @@ fn restart_for_less_than_a_lease(trio: &Trio, host: &Host) -> anyhow::Result<()>
     let (before, lease) = (trio.watch.spans(), lease_of(host)?);
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
     super::super::cluster::await_voters(host, 3)?;
-    ensure!(lease_of(host)? == lease, "the lease has lapsed");
+    ensure!(lease_of(host)? == lease, "the lease expired");
     ensure!(
         trio.watch.spans() == before,
-        "a restart of the daemon has touched a vm: {:?}",
+        "a daemon restart affected a VM: {:?}",
         trio.watch.spans()
     );
     Ok(())

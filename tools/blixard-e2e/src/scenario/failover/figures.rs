@@ -1,4 +1,4 @@
-//! The times of failover, for benchmarks: what scenarios show once, measured again and again.
+//! Repeated failover measurements for benchmarks.
 
 use std::time::Duration;
 
@@ -13,10 +13,11 @@ use crate::wait::{self, Seen};
 
 const VM: &str = "sleeper-1";
 
-/// How long it took each time from the death of a vm's host, leader or not, until its unit was active elsewhere.
+/// Returns, per round, the time from killing a VM's host until its unit was active on another. The killed host may be
+/// the leader.
 ///
 /// # Errors
-/// When it does not happen, or the vm runs twice.
+/// If the VM does not move, or runs twice.
 pub fn host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow::Result<Vec<Duration>> {
     let trio = Trio::with(context, profile, Fixture::Sleepers(1), &[VM])?;
     let mut times = Vec::new();
@@ -30,7 +31,7 @@ pub fn host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow:
         times.push(moved.from.saturating_sub(killed));
         host.boot()?;
         await_voters(asked, 3)?;
-        wait::until("the host to be back", LIMIT, || {
+        wait::until("the host to return", LIMIT, || {
             let back = times_back(asked)?;
             Ok(if back > before { Seen::Done(()) } else { Seen::Instead(format!("{back} times")) })
         })?;
@@ -44,10 +45,10 @@ fn times_back(asked: &Host) -> anyhow::Result<usize> {
     Ok(events.matches("node-back").count())
 }
 
-/// What stood still, or was killed, and how long after the lease's end, or the holder's, all of a host was gone.
+/// Returns, per fault, the delay from the lease's expiry, or the lease watchdog's death, until the host was fenced.
 ///
 /// # Errors
-/// When something is not gone within the grace.
+/// If fencing exceeds the grace period.
 pub fn fence_delays(context: &mut Context) -> anyhow::Result<Vec<(&'static str, Duration)>> {
-    fence_under_load::measure(context).map(|(_, delays)| delays).context("the fence is late")
+    fence_under_load::measure(context).map(|(_, delays)| delays).context("fencing was late")
 }

@@ -1,4 +1,4 @@
-//! A machine dies: what ran there runs elsewhere.
+//! A host dies, and its VMs restart on other hosts.
 
 use super::{Trio, await_healthy, figure};
 use crate::fixture::Fixture;
@@ -6,7 +6,7 @@ use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_killed",
-    shows: "a host is killed: its guest runs on another, once, and the rest goes on untouched",
+    shows: "a host is killed: its guest restarts once on another, and other guests are unaffected",
     needs: Needs::Blixard,
     run,
 };
@@ -20,13 +20,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let killed = trio.watch.now();
     host.kill()?;
     let moved = trio.await_elsewhere(&victim.vm, &victim.host)?;
-    figure(SCENARIO.name, "its unit is active elsewhere after its host's death", killed, moved.from);
+    figure(SCENARIO.name, "from the kill until the unit is active elsewhere", killed, moved.from);
     let asked = trio.host(&moved.host)?;
     await_healthy(asked, &victim.vm)?;
-    figure(SCENARIO.name, "its guest is healthy after", killed, trio.watch.now());
+    figure(SCENARIO.name, "from the kill until the guest is healthy", killed, trio.watch.now());
     for vm in VMS.iter().filter(|&&vm| vm != victim.vm) {
         let runs = trio.watch.spans().into_iter().filter(|span| span.vm == *vm).count();
-        anyhow::ensure!(runs == 1, "{vm} was touched: {:?}", trio.watch.spans());
+        anyhow::ensure!(runs == 1, "{vm} was restarted: {:?}", trio.watch.spans());
     }
     trio.check_never_twice()
 }

@@ -1,4 +1,4 @@
-//! A machine is cut off: what runs there has ended before it runs elsewhere.
+//! A host is partitioned. Its VMs stop before they start elsewhere.
 
 use anyhow::{Context as _, ensure};
 
@@ -8,7 +8,8 @@ use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_partitioned",
-    shows: "a host is cut off: its guest is dead before the new one starts, by one clock, and stays so once it is back",
+    shows: "a host is partitioned: its guest is dead before the new one starts, and stays stopped when the \
+         host returns",
     needs: Needs::Blixard,
     run,
 };
@@ -24,17 +25,17 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
     let ended = |span: &super::Span| span.vm == before.vm && span.host == before.host;
     let old = trio.watch.spans().into_iter().find(ended).and_then(|span| span.to);
-    let old = old.context("the cut-off host's guest runs although another does")?;
+    let old = old.context("the guest still runs on the partitioned host")?;
     ensure!(old < after.from, "the old guest ended at {old:?}, the new one began at {:?}", after.from);
-    figure(SCENARIO.name, "its guest is dead after the cut", cut, old);
-    figure(SCENARIO.name, "the new one starts after the cut", cut, after.from);
-    figure(SCENARIO.name, "between the two", old, after.from);
+    figure(SCENARIO.name, "from the partition until the guest is fenced", cut, old);
+    figure(SCENARIO.name, "from the partition until the new run", cut, after.from);
+    figure(SCENARIO.name, "gap between the runs", old, after.from);
     await_healthy(trio.host(&after.host)?, &before.vm)?;
 
     context.last_cluster()?.mend(host)?;
     await_back(trio.other_than(host)?)?;
     await_healthy(host, &before.vm)?;
     let here = trio.watch.spans().into_iter().filter(ended).count();
-    ensure!(here == 1, "it has started again where it was: {:?}", trio.watch.spans());
+    ensure!(here == 1, "the VM restarted on the old host: {:?}", trio.watch.spans());
     trio.check_never_twice()
 }

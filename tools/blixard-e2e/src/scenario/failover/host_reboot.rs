@@ -1,4 +1,4 @@
-//! A machine comes back after its vms have moved.
+//! A host reboots after its VMs have moved.
 
 use anyhow::{Context as _, ensure};
 
@@ -9,7 +9,7 @@ use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_reboot",
-    shows: "a host crashes, its vm moves, the host boots: the vm does not start there again, and others may",
+    shows: "a host crashes and reboots after its VM has moved: the VM does not restart there, but new ones can",
     needs: Needs::Blixard,
     run,
 };
@@ -21,20 +21,20 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.kill()?;
     let killed = trio.watch.now();
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
-    figure(SCENARIO.name, "its unit is active elsewhere after the crash", killed, after.from);
+    figure(SCENARIO.name, "from the crash until the unit is active elsewhere", killed, after.from);
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
     let asked = trio.other_than(host)?;
     await_back(asked)?;
     await_healthy(host, &before.vm)?;
-    // It takes part again: a vm that is new is placed there.
+    // The moved VM must stay away. Below, a new VM checks that the host is eligible again.
     let spans = trio.watch.spans();
     let again = spans.iter().filter(|span| span.vm == before.vm && span.host == before.host).count();
-    ensure!(again == 1, "it has started again where it was: {spans:?}");
-    // A guest hears nothing before it has booted.
-    let name = GUESTS.into_iter().find(|vm| *vm == before.vm).context("an unknown vm")?;
+    ensure!(again == 1, "the VM restarted on the old host: {spans:?}");
+    // Wait for the boot, or the guest would miss the shutdown request.
+    let name = GUESTS.into_iter().find(|vm| *vm == before.vm).context("unknown VM")?;
     Guest { host: trio.host(&after.host)?, name }.await_boot_after(0)?;
-    // A vm that was anywhere goes back there; one that is new goes to the emptiest host.
+    // An existing VM prefers its previous host, while a new one goes to the emptiest.
     asked.run_ok(&["blixard", "vm", "delete", &before.vm])?;
     let flake = fixture::prepare(asked, Fixture::ThreeGuests)?;
     asked.run_ok(&["blixard", "deploy", &flake])?;

@@ -1,4 +1,4 @@
-//! A machine is shut down in good order: its guests are, too.
+//! A graceful host shutdown also shuts its guests down gracefully.
 
 use anyhow::{Context as _, ensure};
 
@@ -9,7 +9,8 @@ use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "host_shutdown",
-    shows: "a machine is shut down: its guest is asked first, while the lease is renewed, and runs elsewhere, once",
+    shows: "a host shuts down: its guest stops gracefully while the lease is still renewed, and restarts once \
+         elsewhere",
     needs: Needs::Blixard,
     run,
 };
@@ -20,12 +21,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Guests, &VMS)?;
     let before = trio.vm_on(false, &VMS)?;
     let host = trio.host(&before.host)?;
-    let name = VMS.into_iter().find(|vm| *vm == before.vm).context("an unknown vm")?;
+    let name = VMS.into_iter().find(|vm| *vm == before.vm).context("unknown VM")?;
     let guest = Guest { host, name };
-    // What it is told before it listens is lost on it.
+    // Wait for the boot, or the guest would miss the shutdown request.
     guest.await_boot_after(0)?;
-    // The unit that asks it has less time of its own than the guest takes, which is 15 s now, and asks for as much as the
-    // guest has. To begin and to ask takes some of it, too: seconds, on a busy machine.
+    // The guest now takes 15 s to shut down, longer than the drain unit's own timeout, so the unit must extend it. The
+    // timeout still has to cover the unit's startup, which takes seconds on a busy machine.
     host.shell(&format!("echo linger >/run/blixard-vms/default/{name}/orders.in"))?;
     let short = "[Service]\nTimeoutStopSec=10s\n";
     host.write("/etc/systemd/system/blixard-drain.service.d/short.conf", short, 0o644)?;
@@ -34,13 +35,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.shutdown()?;
     let here = |span: &super::Span| span.vm == before.vm && span.host == before.host;
     let ended = trio.watch.spans().into_iter().find(here).and_then(|span| span.to);
-    figure(SCENARIO.name, "its guest has ended", begun, ended.context("the guest runs on")?);
-    figure(SCENARIO.name, "the machine is off", begun, trio.watch.now());
+    figure(SCENARIO.name, "the guest has stopped", begun, ended.context("the guest is still running")?);
+    figure(SCENARIO.name, "the host is off", begun, trio.watch.now());
     let after = trio.await_elsewhere(&before.vm, &before.host)?;
-    figure(SCENARIO.name, "its guest runs elsewhere", begun, after.from);
+    figure(SCENARIO.name, "the guest runs elsewhere", begun, after.from);
     await_healthy(trio.host(&after.host)?, &before.vm)?;
 
-    // The end of a guest with its machine is no failure of it.
+    // Stopping with its host is not a failure of the guest.
     let events = trio.other_than(host)?.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
     ensure!(!events.contains(r#""event":"failed""#) && events.contains("host-lost"), "{events}");
 
@@ -49,10 +50,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     await_back(trio.other_than(host)?)?;
     let console = host.journal(&guest.unit())?;
     let down = format!("blixard-guest {name} down");
-    ensure!(console.matches(&down).count() == 1, "the guest was not asked once: {console}");
+    ensure!(console.matches(&down).count() == 1, "expected exactly one graceful shutdown: {console}");
     let said = host.journal("blixard-drain")?;
     ensure!(said.contains("the guest has shut down"), "{said}");
-    // In the order in which it all went away.
+    // Check the shutdown order.
     let order = host.run_ok(&[
         "journalctl",
         "--no-pager",
@@ -64,9 +65,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ])?;
     let at = |words: &str| order.rfind(words).with_context(|| format!("no {words:?} in {order}"));
     let asked = at("the guest has shut down")?;
-    ensure!(asked < at("Stopped blixard-lease.service")?, "the lease ended first: {order}");
-    ensure!(asked < at("Stopped blixardd.service")?, "the daemon ended first: {order}");
+    ensure!(asked < at("Stopped blixard-lease.service")?, "the lease watchdog stopped before the guest: {order}");
+    ensure!(asked < at("Stopped blixardd.service")?, "the daemon stopped before the guest: {order}");
     let runs = trio.watch.spans().into_iter().filter(here).count();
-    ensure!(runs == 1, "it has started again where it was: {:?}", trio.watch.spans());
+    ensure!(runs == 1, "the VM restarted on the old host: {:?}", trio.watch.spans());
     trio.check_never_twice()
 }

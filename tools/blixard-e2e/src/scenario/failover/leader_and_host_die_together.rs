@@ -1,11 +1,12 @@
-//! The machine that dies leads the cluster, too.
+//! The host that dies is also the leader.
 
 use super::{GUESTS, Trio, await_healthy, figure};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "leader_and_host_die_together",
-    shows: "the leader's machine is killed with a vm on it: the next leader waits anew, then moves the vm",
+    shows: "the leader is killed with a VM on it: the next leader waits a full heartbeat timeout, then moves \
+         the VM",
     needs: Needs::Blixard,
     run,
 };
@@ -16,11 +17,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let killed = trio.watch.now();
     trio.host(&victim.host)?.kill()?;
     let moved = trio.await_elsewhere(&victim.vm, &victim.host)?;
-    figure(SCENARIO.name, "its unit is active elsewhere after its host's death", killed, moved.from);
-    trio.tell(SCENARIO.name, killed)?;
+    figure(SCENARIO.name, "from the kill until the unit is active elsewhere", killed, moved.from);
+    trio.print_timeline(SCENARIO.name, killed)?;
     await_healthy(trio.host(&moved.host)?, &victim.vm)?;
-    // Hosts whose leader has died find the next one within their leases.
+    // The other hosts must find the new leader before their leases expire.
     let lapsed = trio.watch.spans().into_iter().find(|span| span.to.is_some() && span.vm != victim.vm);
-    anyhow::ensure!(lapsed.is_none(), "an election has ended the lease of another host: {lapsed:?}");
+    anyhow::ensure!(lapsed.is_none(), "another host's lease expired during the election: {lapsed:?}");
     trio.check_never_twice()
 }

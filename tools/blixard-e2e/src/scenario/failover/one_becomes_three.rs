@@ -1,4 +1,5 @@
-//! A machine with a guest gets others beside it, as the guide has it: the guest is not touched, and outlives its machine.
+//! A single node grows into a cluster, as in the manual. Its guest is not restarted, and later survives the node's
+//! death.
 
 use anyhow::ensure;
 
@@ -10,7 +11,8 @@ use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "one_becomes_three",
-    shows: "a guest that a machine ran when it was alone is not restarted when others join, and runs there when it dies",
+    shows: "a guest of a single node is not restarted when other nodes join, and moves to one of them when it \
+         dies",
     needs: Needs::Blixard,
     run,
 };
@@ -18,7 +20,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, second, third] = hosts.as_slice() else { anyhow::bail!("not three hosts") };
+    let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     first.install_blixard(&binaries)?;
     let trio = Trio::watching(hosts.clone(), &[])?;
     let flake = fixture::prepare(first, Fixture::Guests)?;
@@ -36,11 +38,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     await_voters(first, 3)?;
 
-    // Nothing is placed beside a host that runs what no lease ends.
+    // No VM is placed on other hosts while one host runs VMs without a lease deadline.
     first.run_ok(&["blixard", "node", "cordon", first.name()])?;
     first.run_ok(&["blixard", "deploy", &format!("{flake}#world")])?;
     ensure!(trio.run_of("world")?.host != first.name(), "world runs on a cordoned host");
-    ensure!(hello.healthy()? == before, "the guest was touched: {before:?}");
+    ensure!(hello.healthy()? == before, "the guest was restarted: {before:?}");
 
     first.kill()?;
     trio.await_elsewhere("hello", first.name())?;

@@ -1,4 +1,5 @@
-//! Two of three servers are lost for ever; the third goes on with its state, and machines join it anew.
+//! Two of three servers are lost permanently. The third recovers from its own state, and the others rejoin as new
+//! nodes.
 
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "quorum_lost",
-    shows: "two of three servers are lost: the third recovers the cluster, starts vms once no lease can be left, and the two join anew",
+    shows: "two of three servers are lost: the third recovers, starts VMs once all leases have expired, and \
+         the two rejoin",
     needs: Needs::Blixard,
     run,
 };
@@ -22,17 +24,17 @@ const VMS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
 const DATA: &str = "/var/lib/blixard";
 const RECOVER: [&str; 4] = ["blixardd", "--config", "/etc/blixard/blixardd.toml", "recover"];
 
-/// What a new incarnation waits for at least.
+/// The minimum quarantine of a new cluster incarnation.
 const QUARANTINE: Duration = Duration::from_secs(37);
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Sleepers(3), &VMS)?;
-    let [one, two, left] = trio.hosts.as_slice() else { anyhow::bail!("not three hosts") };
+    let [one, two, left] = trio.hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     let killed = trio.watch.now();
     one.kill()?;
     two.kill()?;
-    // What runs on the one that is left ends with its lease: nobody renews it.
-    wait::until("all vms to be gone", LIMIT, || {
+    // Without a quorum, the survivor's own lease expires too.
+    wait::until("all VMs to stop", LIMIT, || {
         let spans = trio.watch.spans();
         let run = spans.iter().any(|span| span.to.is_none());
         Ok(if run { Seen::Instead(format!("{spans:?}")) } else { Seen::Done(()) })
@@ -40,24 +42,24 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     check_no_quorum(left, &["blixard", "vm", "list"])?;
 
     let begun = recover(&trio, left)?;
-    figure(SCENARIO.name, "leads alone after the loss", killed, begun);
+    figure(SCENARIO.name, "from the loss until the recovery", killed, begun);
     await_voters(left, 1)?;
     for vm in VMS {
         await_healthy(left, vm)?;
         let run = trio.await_run(vm)?;
-        figure(SCENARIO.name, &format!("{vm} is active after its server was started"), begun, run.from);
-        ensure!(run.from >= begun + QUARANTINE, "a lease could still have been held: {run:?}");
+        figure(SCENARIO.name, &format!("from the recovery until {vm} is active"), begun, run.from);
+        ensure!(run.from >= begun + QUARANTINE, "an old lease could still have been valid: {run:?}");
     }
     trio.check_never_twice()?;
 
-    // One comes back as it was: nobody knows it any more, and it changes nothing.
+    // A lost server returns with its old state. It must be rejected and have no effect.
     one.boot()?;
-    wait::until("its certificate to be refused", LIMIT, || {
+    wait::until("the certificate to be rejected", LIMIT, || {
         let journal = left.journal("blixardd")?;
         Ok(if journal.contains("Revoked") { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     await_voters(left, 1)?;
-    // One after the other: both together are the majority of the cluster that was.
+    // One at a time, because together they would be a majority of the old cluster.
     join_again(left, one)?;
     two.boot()?;
     join_again(left, two)?;
@@ -68,13 +70,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     trio.check_never_twice()
 }
 
-/// Lets a server go on alone; gives the instant before its daemon was started.
+/// Recovers a cluster from one server. Returns the instant before its daemon was started.
 fn recover(trio: &Trio, left: &Host) -> anyhow::Result<Duration> {
-    let beside = left.run(&[RECOVER.as_slice(), &["--confirm"]].concat())?.refused()?;
-    ensure!(beside.contains("in use by another process"), "beside the daemon: {beside}");
+    let while_running = left.run(&[RECOVER.as_slice(), &["--confirm"]].concat())?.refused()?;
+    ensure!(while_running.contains("in use by another process"), "recovery while the daemon runs: {while_running}");
     left.run_ok(&["systemctl", "stop", "blixardd"])?;
     let asked = left.run(&RECOVER)?;
-    ensure!(asked.status.code() == Some(6), "{}", asked.unexpected("only says what it would do"));
+    ensure!(asked.status.code() == Some(6), "{}", asked.unexpected("should only have printed its plan"));
     for words in ["certificates void: n1, n2.", "placed anew: 3, none before 37 s", "Nothing was changed."] {
         ensure!(asked.stdout.contains(words), "no {words:?} in {}", asked.stdout);
     }
@@ -84,17 +86,17 @@ fn recover(trio: &Trio, left: &Host) -> anyhow::Result<Duration> {
     Ok(begun)
 }
 
-/// A machine that was cut off gives up what it knew, and is a new one.
+/// Wipes a lost server's state and joins it as a new node.
 fn join_again(left: &Host, lost: &Host) -> anyhow::Result<()> {
     let name = lost.name();
-    left.run_ok(&["blixard", "node", "remove", name]).context("a node that is cut off can be removed")?;
+    left.run_ok(&["blixard", "node", "remove", name]).context("removing a lost node")?;
     let status = cluster_status(left, &[])?;
     ensure!(members(&status).len() < 3, "{status}");
     lost.run_ok(&["systemctl", "stop", "blixardd"])?;
     lost.run_ok(&["mv", DATA, "/var/lib/blixard-before"])?;
     lost.run_ok(&["rm", "-r", "/nix/var/nix/gcroots/blixard"])?;
     lost.write("/etc/blixard/join", token(left, &[])?, 0o600)?;
-    // The founder had none.
+    // The bootstrap node has no `join_file`.
     let config = lost.run_ok(&["cat", "/etc/blixard/blixardd.toml"])?;
     if !config.contains("join_file") {
         let config = config.replace("[cluster]\n", "[cluster]\njoin_file = \"/etc/blixard/join\"\n");

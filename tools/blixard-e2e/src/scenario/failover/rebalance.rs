@@ -1,4 +1,4 @@
-//! Vms that are better placed elsewhere move there, one by one; and lower priorities make room for a higher one.
+//! Rebalancing moves VMs one at a time, and preemption frees capacity for a higher priority.
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -12,7 +12,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "rebalance",
-    shows: "guests that avoid each other part and full hosts give to empty ones, one by one; higher priorities get room",
+    shows: "rebalancing separates anti-affine guests and spreads load, one move at a time; higher priorities \
+         preempt",
     needs: Needs::Blixard,
     run,
 };
@@ -20,7 +21,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const SLEEPERS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
 const GUESTS: [&str; 2] = ["hello", "world"];
 
-/// Real guests that avoid each other, and runners that only sleep and want a quarter of a host each.
+/// Real guests with mutual anti-affinity, and sleepers that each request a quarter of a host.
 const FLAKE: &str = r#"{
   outputs = { self }: let
     mkGuest = import ./guest.nix;
@@ -71,13 +72,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         first.run_ok(&["blixard", "deploy", &format!("{flake}#{vm}")])?;
     }
     GUESTS.iter().try_for_each(|name| Guest { host: first, name }.await_boot_after(0))?;
-    nothing_is_better_while_there_is_no_other_host(first)?;
+    no_moves_with_one_host(first)?;
     for other in others {
         first.run_ok(&["blixard", "node", "uncordon", other.name()])?;
     }
-    let planned = what_would_move_is_told_and_not_done(&trio, first)?;
-    everything_moves_as_was_told(&trio, first, &planned)?;
-    lower_priorities_make_room(&trio, first, &flake)?;
+    let planned = dry_run_only_plans(&trio, first)?;
+    moves_match_plan(&trio, first, &planned)?;
+    preemption_frees_capacity(&trio, first, &flake)?;
     trio.check_never_twice()
 }
 
@@ -93,10 +94,10 @@ fn prepare(host: &Host) -> anyhow::Result<String> {
 
 fn json(host: &Host, argv: &[&str]) -> anyhow::Result<Value> {
     let text = host.run_ok(&[&["blixard", "-o", "json"], argv].concat())?;
-    serde_json::from_str(&text).with_context(|| format!("{argv:?} gives no JSON: {text}"))
+    serde_json::from_str(&text).with_context(|| format!("{argv:?} printed invalid JSON: {text}"))
 }
 
-/// Where each vm is.
+/// Returns each VM's node and epoch.
 fn places(host: &Host) -> anyhow::Result<Vec<(String, String, u64)>> {
     let list = json(host, &["vm", "list"])?;
     let vms = field(&list, "vms").as_array().cloned().unwrap_or_default();
@@ -107,14 +108,14 @@ fn places(host: &Host) -> anyhow::Result<Vec<(String, String, u64)>> {
         .collect())
 }
 
-fn nothing_is_better_while_there_is_no_other_host(host: &Host) -> anyhow::Result<()> {
+fn no_moves_with_one_host(host: &Host) -> anyhow::Result<()> {
     let said = host.run_ok(&["blixard", "rebalance"])?;
     ensure!(said.contains("every microVM is where it is placed best"), "{said}");
     Ok(())
 }
 
-/// The vms that would move, and where to.
-fn what_would_move_is_told_and_not_done(trio: &Trio, host: &Host) -> anyhow::Result<Vec<(String, String)>> {
+/// Returns the planned moves as (VM, target node).
+fn dry_run_only_plans(trio: &Trio, host: &Host) -> anyhow::Result<Vec<(String, String)>> {
     let before = places(host)?;
     ensure!(before.iter().all(|(_, node, _)| node == host.name()), "{before:?}");
     let plan = json(host, &["rebalance", "--dry-run"])?;
@@ -126,13 +127,13 @@ fn what_would_move_is_told_and_not_done(trio: &Trio, host: &Host) -> anyhow::Res
     ensure!(moves.len() == 3 && because("points by affinities") == 1 && because("% full") == 2, "{plan}");
     let table = host.run_ok(&["blixard", "rebalance", "--dry-run"])?;
     ensure!(table.contains("WOULD GO TO") && table.contains("default/sleeper-"), "{table}");
-    ensure!(places(host)? == before, "a dry run has moved something");
+    ensure!(places(host)? == before, "a dry run moved a VM");
     let text = |one: &Value, name: &str| field(one, name).as_str().unwrap_or_default().to_owned();
-    ensure!(trio.watch.spans().iter().all(|span| span.to.is_none()), "a dry run has stopped something");
+    ensure!(trio.watch.spans().iter().all(|span| span.to.is_none()), "a dry run stopped a VM");
     Ok(moves.iter().map(|one| (text(one, "vm"), text(one, "to"))).collect())
 }
 
-fn everything_moves_as_was_told(
+fn moves_match_plan(
     trio: &Trio,
     host: &Host,
     planned: &[(String, String)],
@@ -140,62 +141,62 @@ fn everything_moves_as_was_told(
     let before = places(host)?;
     let began = trio.watch.now();
     host.run_ok(&["blixard", "rebalance"])?;
-    figure(SCENARIO.name, "three moves, one after another", began, trio.watch.now());
+    figure(SCENARIO.name, "three sequential moves", began, trio.watch.now());
     for (vm, node, epoch) in places(host)? {
         let moved = planned.iter().find(|(moved, _)| *moved == vm).map(|(_, to)| to.as_str());
-        let old = before.iter().find(|(old, ..)| *old == vm).context("a vm has come")?;
+        let old = before.iter().find(|(old, ..)| *old == vm).context("an unexpected VM appeared")?;
         ensure!(node == moved.unwrap_or(host.name()), "{vm} is on {node}, not on {moved:?}");
         ensure!(epoch == old.2 + u64::from(moved.is_some()), "{vm} was placed {} times", epoch - old.2);
     }
     let guest = planned.iter().find_map(|(vm, _)| GUESTS.into_iter().find(|name| vm.ends_with(name)));
     let guest = Guest { host, name: guest.context("no guest has moved")? };
     let moved = guest.host.journal(&guest.unit())?;
-    ensure!(moved.contains(&format!("blixard-guest {} down", guest.name)), "it was not asked: {moved}");
+    ensure!(moved.contains(&format!("blixard-guest {} down", guest.name)), "the guest was not shut down gracefully: {moved}");
     one_after_another(host)?;
     let again = json(host, &["rebalance"])?;
     ensure!(field(&again, "moves").as_array().is_some_and(Vec::is_empty), "{again}");
     Ok(())
 }
 
-/// Each vm was told to move when the one before was healthy.
+/// Checks that each move started only after the previous VM was healthy.
 fn one_after_another(host: &Host) -> anyhow::Result<()> {
     let lines = host.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
-    let mut on_the_way = None;
+    let mut moving = None;
     let mut moves = 0;
     for line in lines.lines() {
-        let event: Value = serde_json::from_str(line).context("an event is no JSON")?;
+        let event: Value = serde_json::from_str(line).context("an event is invalid JSON")?;
         let vm = field(&event, "vm").as_str().unwrap_or_default().to_owned();
         match field(&event, "event").as_str().unwrap_or_default() {
             "move-requested" => {
-                ensure!(on_the_way.is_none(), "{vm} moves beside {on_the_way:?}: {lines}");
-                (on_the_way, moves) = (Some(vm), moves + 1);
+                ensure!(moving.is_none(), "{vm} moves concurrently with {moving:?}: {lines}");
+                (moving, moves) = (Some(vm), moves + 1);
             }
-            "phase-reached" if on_the_way.as_ref() == Some(&vm) && field(&event, "detail") == "healthy" => {
-                on_the_way = None;
+            "phase-reached" if moving.as_ref() == Some(&vm) && field(&event, "detail") == "healthy" => {
+                moving = None;
             }
             _ => {}
         }
     }
-    ensure!(moves == 3 && on_the_way.is_none(), "{moves} moves, {on_the_way:?} is on its way: {lines}");
+    ensure!(moves == 3 && moving.is_none(), "{moves} moves, {moving:?} still moving: {lines}");
     Ok(())
 }
 
-/// No host has room for it before somebody lets lower ones make it.
-fn lower_priorities_make_room(trio: &Trio, host: &Host, flake: &str) -> anyhow::Result<()> {
+/// No host has capacity for `vip` until preemption is enabled.
+fn preemption_frees_capacity(trio: &Trio, host: &Host, flake: &str) -> anyhow::Result<()> {
     let refused = host.run(&["blixard", "deploy", &format!("{flake}#vip")])?.refused()?;
     ensure!(refused.contains("MiB of memory"), "{refused}");
     let before = places(host)?;
     let began = trio.watch.now();
     host.run_ok(&["blixard", "cluster", "preemption", "on"])?;
     await_healthy(host, "vip")?;
-    figure(SCENARIO.name, "healthy after lower ones were told to make room", began, trio.watch.now());
+    figure(SCENARIO.name, "from enabling preemption until healthy", began, trio.watch.now());
     let lines = host.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
     let gone =
         lines.lines().filter(|line| line.contains("\"preempted\"") && line.contains("for default/vip"));
     let gone: Vec<Value> = gone.map(serde_json::from_str).collect::<Result<_, _>>()?;
-    ensure!(gone.len() == 1, "one quarter is in its way: {gone:?}");
+    ensure!(gone.len() == 1, "expected exactly one preemption: {gone:?}");
     let victim = gone.first().map(|event| field(event, "vm").to_string()).unwrap_or_default();
-    ensure!(victim.contains("default/sleeper-"), "{victim} has made room");
+    ensure!(victim.contains("default/sleeper-"), "the wrong VM was preempted: {victim}");
     wait::until("the others to run as before", LIMIT, || {
         let now = places(host)?;
         let others = before.iter().filter(|(vm, ..)| !victim.contains(vm.as_str()) && !vm.ends_with("vip"));

@@ -1,22 +1,22 @@
-//! What the daemons said while a host was away, on the watch's clock: where the time of a failover goes.
+//! Builds a failover timeline from the daemons' journals, on the monitor's clock.
 
 use std::time::Duration;
 
 use super::Trio;
 use crate::host::Host;
 
-/// The words of daemons that a failover consists of, and what each of them means.
+/// The log messages that mark the steps of a failover, and their labels.
 const STEPS: [(&str, &str); 5] = [
-    ("this server grants leases", "leads, and counts silence"),
-    ("the stream to the server is lost", "has lost its leader"),
-    ("the server does not answer", "has lost its leader"),
-    ("done duty=", "is in the log:"),
-    ("placed vm=", "is in the log:"),
+    ("this server grants leases", "leads, and starts the heartbeat timeout:"),
+    ("the stream to the server is lost", "lost its leader:"),
+    ("the server does not answer", "lost its leader:"),
+    ("done duty=", "committed:"),
+    ("placed vm=", "committed:"),
 ];
 
 impl Trio {
-    /// Prints what the hosts that are up did from this instant of the watch on.
-    pub(super) fn tell(&self, scenario: &str, from: Duration) -> anyhow::Result<()> {
+    /// Prints the steps of all running hosts since `from`.
+    pub(super) fn print_timeline(&self, scenario: &str, from: Duration) -> anyhow::Result<()> {
         let since = self.watch.wall(from);
         let mut steps = Vec::new();
         for host in self.hosts.iter().filter(|host| host.is_up()) {
@@ -30,7 +30,7 @@ impl Trio {
     }
 }
 
-/// The steps that a host's daemon has spoken of, with their distance from an instant of the wall clock.
+/// Returns the steps in a host's journal, with their offsets from a wall clock time.
 fn steps_of(host: &Host, since: Duration) -> anyhow::Result<Vec<(Duration, String)>> {
     let from = format!("--since=@{:.6}", since.as_secs_f64());
     let said = host.run_ok(&["journalctl", "--no-pager", "--output=short-unix", "--unit=blixardd", &from])?;
@@ -50,12 +50,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_step_is_told_with_its_distance_and_what_is_no_step_is_not() {
+    fn only_known_messages_become_steps() {
         let line = "1000.500000 n2 blixardd[7]:  INFO done duty=NodeLost { node: NodeId(1) }";
         let (at, words) = step("n2", line, Duration::from_secs(1000)).unwrap();
         assert_eq!(at, Duration::from_millis(500));
-        assert_eq!(words, "n2 is in the log: done duty=NodeLost { node: NodeId(1) }");
-        assert_eq!(step("n2", "1000.5 n2 blixardd[7]: a host attends", Duration::from_secs(1000)), None);
+        assert_eq!(words, "n2 committed: done duty=NodeLost { node: NodeId(1) }");
+        assert_eq!(step("n2", "1000.5 n2 blixardd[7]: another message", Duration::from_secs(1000)), None);
         assert_eq!(step("n2", line, Duration::from_secs(1001)), None);
     }
 }
