@@ -1,4 +1,4 @@
-//! `nix run .#deploy`: from the flake's app to a booted guest, under a daemon whose unit the module has made.
+//! `nix run .#deploy`, from the flake's app to a booted guest, with the daemon in the NixOS module's unit.
 
 use anyhow::ensure;
 
@@ -11,7 +11,7 @@ use crate::host::{Binaries, Host};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "flake_app_deploys",
-    shows: "`nix run .#deploy` reaches a daemon in the module's own unit, and the flake's microVM boots",
+    shows: "`nix run .#deploy` reaches a daemon in the module's unit, and the flake's VM boots",
     needs: Needs::Blixard,
     run,
 };
@@ -62,11 +62,11 @@ fn deploys_its_own_flake_from_anywhere(host: &Host) -> anyhow::Result<()> {
     }
     let below = format!("cd {DIR}/blixard/docs && nix run ..#deploy -- --dry-run 2>&1");
     let said = host.shell(&below)?;
-    ensure!(said.contains("locking .\n"), "its own folder is not deployed: {said}");
+    ensure!(said.contains("locking .\n"), "the app did not deploy its own directory: {said}");
     Ok(())
 }
 
-/// The unit and the configuration of the module, with the programs of this host.
+/// Starts the daemon with the module's unit and configuration.
 fn start_as_the_module_does(host: &Host, binaries: &Binaries) -> anyhow::Result<()> {
     let file = Workspace::here()?.root().join(CONFIGURATION);
     host.install_blixard_with(binaries, &with_programs_of_debian(&std::fs::read_to_string(file)?))?;

@@ -6,7 +6,7 @@ use super::{Context, Needs, Scenario};
 
 pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
     name: "real_flakes",
-    shows: "a flake gives the derivation that Nix gives, or an error with the cause and the way out",
+    shows: "a flake evaluates to the same derivation as with Nix, or fails with the cause and a hint",
     needs: Needs::Blixard,
     run,
 }];

@@ -1,4 +1,4 @@
-//! Callers that make no sense: the daemon goes on, costs no more than before, and serves the others.
+//! Misbehaving clients. The daemon must keep serving others, with bounded memory.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -15,20 +15,20 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "garbage",
-    shows: "noise, idle connections and a caller who never reads neither end the daemon nor keep it busy",
+    shows: "random bytes, idle connections and a client that never reads neither crash nor block the daemon",
     needs: Needs::Blixard,
     run,
 };
 
 const SOCKET: &str = "/run/blixard/blixardd.sock";
-/// How long a connection may say nothing, and a busy machine take to notice.
+/// The daemon's idle timeout, plus a margin for a busy machine.
 const IDLE_LIMIT: Duration = Duration::from_mins(2);
-/// What all of it may cost: an idle connection is some kilobytes of the daemon's memory.
+/// Allowed memory growth. An idle connection costs a few kilobytes.
 const MEMORY_KIB: u64 = 64 * 1024;
 const IDLE: usize = 1000;
-const BEGINNING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A flake whose build says a lot: 20 MB, which nobody reads.
+/// A flake whose build prints 20 MB.
 const CHATTY: &str = r#"{
   outputs = { self }: {
     microvms.chatty = derivation {
@@ -54,25 +54,25 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     before.is_kept(host).context("after noise")?;
     idle_connections(host).context("idle connections")?;
     before.is_kept(host).context("after idle connections")?;
-    a_caller_who_never_reads(host).context("a caller who never reads")?;
-    before.is_kept(host).context("after a caller who never reads")?;
+    client_that_never_reads(host).context("a client that never reads")?;
+    before.is_kept(host).context("after a client that never reads")?;
 
-    ensure!(main_process(host)? == daemon, "the daemon was started again");
+    ensure!(main_process(host)? == daemon, "the daemon was restarted");
     let at_end = memory_kib(host, &daemon)?;
     report(at_rest, at_end);
     ensure!(
         at_end < at_rest + MEMORY_KIB,
-        "the daemon had {at_rest} KiB and has {at_end} KiB: more than {MEMORY_KIB} KiB were added"
+        "the daemon grew from {at_rest} KiB to {at_end} KiB, by more than {MEMORY_KIB} KiB"
     );
     Ok(())
 }
 
 #[allow(clippy::print_stdout, reason = "a figure for the developer at the terminal")]
 fn report(at_rest: u64, at_end: u64) {
-    println!("memory of the daemon: {at_rest} KiB at rest, {at_end} KiB after all of it");
+    println!("daemon memory: {at_rest} KiB idle, {at_end} KiB at the end");
 }
 
-/// Random bytes, half a beginning, and a beginning with random bytes behind it.
+/// Sends random bytes, a partial HTTP/2 preface, and a preface followed by random bytes.
 fn noise(host: &Host) -> anyhow::Result<()> {
     let socket = host.see(SOCKET)?;
     let mut seed = 0x2545_f491_4f6c_dd1d_u64;
@@ -81,8 +81,8 @@ fn noise(host: &Host) -> anyhow::Result<()> {
         let mut bytes = Vec::with_capacity(4096);
         match round % 3 {
             0 => {}
-            1 => bytes.extend_from_slice(BEGINNING.get(..round % BEGINNING.len()).unwrap_or_default()),
-            _ => bytes.extend_from_slice(BEGINNING),
+            1 => bytes.extend_from_slice(HTTP2_PREFACE.get(..round % HTTP2_PREFACE.len()).unwrap_or_default()),
+            _ => bytes.extend_from_slice(HTTP2_PREFACE),
         }
         if round % 3 != 1 {
             bytes.resize_with(4096, || {
@@ -93,12 +93,12 @@ fn noise(host: &Host) -> anyhow::Result<()> {
             });
         }
         let mut stream = connect(&socket)?;
-        // The daemon may hang up at any byte.
+        // The daemon may close the connection at any point.
         let _ = stream.write_all(&bytes);
         open.push(stream);
     }
     served(host)?;
-    open.into_iter().try_for_each(|stream| is_closed(stream, "a connection that makes no sense"))
+    open.into_iter().try_for_each(|stream| is_closed(stream, "a connection with invalid data"))
 }
 
 fn idle_connections(host: &Host) -> anyhow::Result<()> {
@@ -119,35 +119,35 @@ fn idle_connections(host: &Host) -> anyhow::Result<()> {
     served(host)
 }
 
-/// The command line's own output is not read, so it stops reading what the daemon says.
-fn a_caller_who_never_reads(host: &Host) -> anyhow::Result<()> {
+/// The CLI's output is not read, so it blocks and stops reading from the daemon.
+fn client_that_never_reads(host: &Host) -> anyhow::Result<()> {
     host.write("/root/chatty/flake.nix", CHATTY, 0o644)?;
     let daemon = main_process(host)?;
     let before = memory_kib(host, &daemon)?;
     let deaf = "mkfifo -m 600 /root/deaf; sleep infinity < /root/deaf & reader=$!; \
         blixard deploy -L /root/chatty 2> /root/deaf & echo $! $reader";
     let processes = host.shell(&format!("{{ {deaf}; }} 2>/dev/null </dev/null | head -n 1"))?;
-    wait::until("the build that nobody reads to run", IDLE_LIMIT, || {
+    wait::until("the build to start", IDLE_LIMIT, || {
         let log = host.shell("ls /nix/var/log/nix/drvs/*/*chatty.drv* 2>/dev/null || true")?;
-        Ok(if log.is_empty() { Seen::Instead("no log of it".to_owned()) } else { Seen::Done(()) })
+        Ok(if log.is_empty() { Seen::Instead("no build log".to_owned()) } else { Seen::Done(()) })
     })?;
     (0..20).try_for_each(|_| served(host))?;
     let during = memory_kib(host, &daemon)?;
-    ensure!(during < before + MEMORY_KIB, "what nobody reads is kept: {before} KiB before, {during} KiB now");
+    ensure!(during < before + MEMORY_KIB, "the daemon buffers unread output: {before} KiB before, {during} KiB now");
     served(host)?;
-    // The build waits for its reader, and ends with it.
+    // The build is blocked on its reader, and is cancelled when that exits.
     host.shell(&format!("kill {}; rm /root/deaf", processes.trim()))?;
-    wait::until("the build that nobody waits for to end", IDLE_LIMIT, || {
+    wait::until("the cancelled build to stop", IDLE_LIMIT, || {
         let builds = host.shell("pgrep -x yes || true")?;
         Ok(if builds.is_empty() { Seen::Done(()) } else { Seen::Instead(builds) })
     })?;
     served(host)
 }
 
-/// Others are served meanwhile.
+/// Checks that the daemon still serves other clients.
 fn served(host: &Host) -> anyhow::Result<()> {
     let list = host.run_ok(&["blixard", "vm", "list"])?;
-    ensure!(list.contains("healthy"), "others see something else: {list}");
+    ensure!(list.contains("healthy"), "the VM is not listed as healthy: {list}");
     Ok(())
 }
 
@@ -155,7 +155,7 @@ fn connect(socket: &Path) -> anyhow::Result<UnixStream> {
     UnixStream::connect(socket).with_context(|| format!("cannot connect to {}", socket.display()))
 }
 
-/// Waits until the daemon has hung up.
+/// Waits until the daemon closes the connection.
 fn is_closed(mut stream: UnixStream, what: &str) -> anyhow::Result<()> {
     stream.set_read_timeout(Some(IDLE_LIMIT))?;
     let mut said = [0; 4096];
@@ -166,7 +166,7 @@ fn is_closed(mut stream: UnixStream, what: &str) -> anyhow::Result<()> {
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
                 anyhow::bail!("{what} stays open for more than {} s", IDLE_LIMIT.as_secs())
             }
-            // Hung up with bytes unread.
+            // Closed with unread data.
             Err(_) => return Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! `blixard gc`: what is kept, what goes, and that it is said before.
+//! `blixard gc`: which paths are kept or removed, and the dry run.
 
 use anyhow::{Context as _, ensure};
 
@@ -8,7 +8,8 @@ use crate::host::Host;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "gc",
-    shows: "gc removes what no generation needs, forgets old ones when asked, says so before with sizes, and leaves roots of users",
+    shows: "gc removes unneeded paths, drops old generations on request, previews sizes, and respects users' \
+         roots",
     needs: Needs::Blixard,
     run,
 };
@@ -20,7 +21,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.install_blixard(&context.binaries()?)?;
     for generation in 1..=GENERATIONS {
         let flake = fixture::prepare(host, Fixture::Sleepers(1))?;
-        // Another runner each time.
+        // A different runner each time.
         host.shell(&format!("sed -i 's/\"microvm-/\"microvm-v{generation}-/' {flake}/flake.nix"))?;
         host.run_ok(&["blixard", "deploy", &flake])?;
     }
@@ -30,35 +31,35 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let theirs = root_of_a_user(host)?;
 
-    let foreseen = collect(host, &["--dry-run", "--keep", "2"])?;
-    ensure!(count(&foreseen, "forgotten")? == GENERATIONS - 2, "{foreseen}");
+    let preview = collect(host, &["--dry-run", "--keep", "2"])?;
+    ensure!(count(&preview, "forgotten")? == GENERATIONS - 2, "{preview}");
     let paths = |report: &serde_json::Value| report.get("paths").and_then(serde_json::Value::as_u64);
-    ensure!(paths(&foreseen) >= Some(3), "nothing would go: {foreseen}");
+    ensure!(paths(&preview) >= Some(3), "the dry run found no garbage: {preview}");
     let keeping_all = collect(host, &["--dry-run"])?;
     ensure!(
-        paths(&foreseen) > paths(&keeping_all),
-        "the runners of dropped generations are not counted: {foreseen}, and without --keep {keeping_all}"
+        paths(&preview) > paths(&keeping_all),
+        "the runners of dropped generations are not counted: {preview}, and without --keep {keeping_all}"
     );
-    ensure!(runners.iter().all(|path| is_valid(host, path)), "a dry run has removed something");
+    ensure!(runners.iter().all(|path| is_valid(host, path)), "a dry run removed a path");
 
     collect(host, &[])?;
-    ensure!(!is_valid(host, &garbage), "garbage is still there");
+    ensure!(!is_valid(host, &garbage), "garbage was not collected");
     ensure!(runners.iter().all(|path| is_valid(host, path)), "a kept generation was collected");
 
-    ensure!(is_valid(host, &theirs), "what a user's `result` keeps was collected");
+    ensure!(is_valid(host, &theirs), "the target of a user's `result` link was collected");
 
     collect(host, &["--keep", "2"])?;
-    ensure!(is_valid(host, &theirs), "the user's root went with the first collection");
+    ensure!(is_valid(host, &theirs), "the first collection removed the user's root");
     let kept = self::runners(host)?;
     ensure!(kept.len() == 2, "{} runners are rooted: {kept:?}", kept.len());
     let gone = runners.iter().filter(|path| !is_valid(host, path)).count();
     ensure!(gone == GENERATIONS - 2, "{gone} runners are gone");
     let list = host.run_ok(&["blixard", "vm", "list"])?;
-    ensure!(list.contains("healthy"), "the vm does not run any more: {list}");
+    ensure!(list.contains("healthy"), "the VM is no longer healthy: {list}");
     Ok(())
 }
 
-/// A `result` as `nix build` leaves one, in a folder that the daemon's unit does not see.
+/// Creates a `result` link like `nix build`, in a directory that the daemon's unit cannot see.
 fn root_of_a_user(host: &Host) -> anyhow::Result<String> {
     let root = "echo kept > /tmp/kept; path=$(nix-store --add /tmp/kept); \
         nix-store --realise \"$path\" --add-root /root/result >/dev/null; echo \"$path\"";
@@ -67,7 +68,7 @@ fn root_of_a_user(host: &Host) -> anyhow::Result<String> {
 
 fn collect(host: &Host, options: &[&str]) -> anyhow::Result<serde_json::Value> {
     let said = host.run_ok(&[&["blixard", "gc", "-o", "json"], options].concat())?;
-    serde_json::from_str(&said).with_context(|| format!("no JSON: {said}"))
+    serde_json::from_str(&said).with_context(|| format!("invalid JSON: {said}"))
 }
 
 fn count(value: &serde_json::Value, key: &str) -> anyhow::Result<usize> {
@@ -82,7 +83,7 @@ fn is_valid(host: &Host, path: &str) -> bool {
     host.run(&["nix-store", "--check-validity", path]).is_ok_and(|output| output.status.success())
 }
 
-/// The runners that this host's roots keep.
+/// Returns the runners that have a GC root on this host.
 fn runners(host: &Host) -> anyhow::Result<Vec<String>> {
     let listed = host.shell("find /nix/var/nix/gcroots/blixard/vms -type l -exec readlink {} + | sort -u")?;
     Ok(listed.lines().map(str::to_owned).collect())

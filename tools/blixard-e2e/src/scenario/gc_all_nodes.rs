@@ -1,4 +1,4 @@
-//! `blixard gc` in a cluster: every store is collected, and who is not there is named.
+//! `blixard gc` in a cluster: every store is collected, and unreachable nodes are reported.
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -11,19 +11,19 @@ use crate::process::Output;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "gc_all_nodes",
-    shows: "gc collects the stores of all nodes, or of one; a node that is gone is named, and holds up no other",
+    shows: "gc collects the stores of all nodes or of one; an unreachable node is reported and blocks no other",
     needs: Needs::Blixard,
     run,
 };
 
 const GENERATIONS: usize = 3;
-/// Runners that roots of these folders keep on a host.
+/// Counts a host's GC roots for VMs and builds.
 const KEPT: &str = "{ find /nix/var/nix/gcroots/blixard/vms /nix/var/nix/gcroots/blixard/builds -type l \
     2>/dev/null || true; } | wc -l";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, runner, witness] = context.test_cluster(3)?.hosts() else { anyhow::bail!("three hosts") };
+    let [builder, runner, witness] = context.test_cluster(3)?.hosts() else { anyhow::bail!("expected three hosts") };
     let (builder, runner, witness) = (builder.clone(), runner.clone(), witness.clone());
     builder.install_blixard_with(&binaries, &bootstrap_config(&builder, Kind::Builds))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
@@ -38,44 +38,44 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let all = [&builder, &runner, &witness];
     let garbage = all.map(leftovers).into_iter().collect::<anyhow::Result<Vec<_>>>()?;
 
-    a_dry_run_names_every_store(&builder, &all)?;
+    dry_run_lists_every_store(&builder, &all)?;
     ensure!(
         all.iter().zip(&garbage).all(|(host, path)| is_valid(host, path)),
-        "a dry run has removed something"
+        "a dry run removed a path"
     );
-    only_the_named_one(&builder, &runner, &garbage)?;
+    collects_only_named_node(&builder, &runner, &garbage)?;
     everywhere(&witness, &all, &garbage)?;
-    one_is_gone(&builder, &runner, &witness)
+    unreachable_node_is_reported(&builder, &runner, &witness)
 }
 
-fn a_dry_run_names_every_store(asked: &Host, all: &[&Host]) -> anyhow::Result<()> {
+fn dry_run_lists_every_store(asked: &Host, all: &[&Host]) -> anyhow::Result<()> {
     let output = collect(asked, &["--dry-run", "--keep", "1"])?;
-    let foreseen = json(&output)?;
-    ensure!(output.status.success() && list(&foreseen, "forgotten").len() == GENERATIONS - 1, "{foreseen}");
+    let preview = json(&output)?;
+    ensure!(output.status.success() && list(&preview, "forgotten").len() == GENERATIONS - 1, "{preview}");
     for host in all {
-        let store = store(&foreseen, host)?;
-        ensure!(number(&store, "paths") > 0 && number(&store, "bytes") > 0, "nothing would go: {foreseen}");
+        let store = store(&preview, host)?;
+        ensure!(number(&store, "paths") > 0 && number(&store, "bytes") > 0, "the dry run found no garbage: {preview}");
     }
-    let sum: u64 = list(&foreseen, "stores").iter().map(|store| number(store, "bytes")).sum();
-    ensure!(number(&foreseen, "bytes") == sum, "{foreseen}");
+    let sum: u64 = list(&preview, "stores").iter().map(|store| number(store, "bytes")).sum();
+    ensure!(number(&preview, "bytes") == sum, "{preview}");
     Ok(())
 }
 
-fn only_the_named_one(asked: &Host, named: &Host, garbage: &[String]) -> anyhow::Result<()> {
-    let [on_asked, on_named, _] = garbage else { anyhow::bail!("garbage on three") };
+fn collects_only_named_node(asked: &Host, named: &Host, garbage: &[String]) -> anyhow::Result<()> {
+    let [on_asked, on_named, _] = garbage else { anyhow::bail!("expected three paths") };
     let output = collect(asked, &["--node", named.name()])?;
     let collected = json(&output)?;
     ensure!(output.status.success() && list(&collected, "stores").len() == 1, "{collected}");
-    ensure!(!is_valid(named, on_named), "garbage is still there: {collected}");
+    ensure!(!is_valid(named, on_named), "garbage was not collected: {collected}");
     ensure!(is_valid(asked, on_asked), "another node's store was collected: {collected}");
-    let nobody = asked.run(&["blixard", "gc", "--node", "nobody"])?;
-    ensure!(nobody.status.code() == Some(5), "{}", nobody.unexpected("an unknown node"));
-    ensure!(nobody.stderr.contains("blixard node list"), "{}", nobody.stderr);
-    asked.run_ok(&["blixard", "gc", "--dry-run", "--node", "1"]).context("a node by its number")?;
+    let unknown = asked.run(&["blixard", "gc", "--node", "nobody"])?;
+    ensure!(unknown.status.code() == Some(5), "{}", unknown.unexpected("should have rejected the unknown node"));
+    ensure!(unknown.stderr.contains("blixard node list"), "{}", unknown.stderr);
+    asked.run_ok(&["blixard", "gc", "--dry-run", "--node", "1"]).context("selecting a node by its ID")?;
     Ok(())
 }
 
-/// Asked of the one that neither builds nor runs anything.
+/// Runs `gc` on the node that neither builds nor runs VMs.
 fn everywhere(asked: &Host, all: &[&Host; 3], garbage: &[String]) -> anyhow::Result<()> {
     let [builder, runner, _] = all;
     for host in [builder, runner] {
@@ -83,7 +83,7 @@ fn everywhere(asked: &Host, all: &[&Host; 3], garbage: &[String]) -> anyhow::Res
         ensure!(before.trim() == GENERATIONS.to_string(), "{} roots on {}", before.trim(), host.name());
     }
     let output = collect(asked, &["--keep", "1"])?;
-    ensure!(output.status.success(), "{}", output.unexpected("not collected"));
+    ensure!(output.status.success(), "{}", output.unexpected("failed"));
     for (host, path) in all.iter().zip(garbage) {
         ensure!(!is_valid(host, path), "garbage is left on {}: {}", host.name(), output.stdout);
     }
@@ -94,15 +94,15 @@ fn everywhere(asked: &Host, all: &[&Host; 3], garbage: &[String]) -> anyhow::Res
         ensure!(runners.trim() == "1", "{} runners are left on {}", runners.trim(), host.name());
     }
     let list = builder.run_ok(&["blixard", "vm", "list"])?;
-    ensure!(list.contains("healthy"), "the vm does not run any more: {list}");
+    ensure!(list.contains("healthy"), "the VM is no longer healthy: {list}");
     Ok(())
 }
 
-fn one_is_gone(asked: &Host, other: &Host, gone: &Host) -> anyhow::Result<()> {
+fn unreachable_node_is_reported(asked: &Host, other: &Host, gone: &Host) -> anyhow::Result<()> {
     let garbage = [leftovers(asked)?, leftovers(other)?];
     gone.kill()?;
     let output = asked.run(&["blixard", "gc"])?;
-    let said = output.unexpected("who is gone must be named");
+    let said = output.unexpected("should have named the unreachable node");
     ensure!(output.status.code() == Some(3), "{:?}: {said}", output.status.code());
     ensure!(output.stderr.contains(&format!("not collected: {}", gone.name())), "{said}");
     ensure!(
@@ -115,7 +115,7 @@ fn one_is_gone(asked: &Host, other: &Host, gone: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A path that nothing needs.
+/// Adds an unreferenced path to the store.
 fn leftovers(host: &Host) -> anyhow::Result<String> {
     Ok(host.shell("date +%s%N > /tmp/garbage; nix-store --add /tmp/garbage")?.trim().to_owned())
 }
@@ -125,7 +125,7 @@ fn collect(host: &Host, options: &[&str]) -> anyhow::Result<Output> {
 }
 
 fn json(output: &Output) -> anyhow::Result<Value> {
-    serde_json::from_str(&output.stdout).with_context(|| output.unexpected("no JSON").to_string())
+    serde_json::from_str(&output.stdout).with_context(|| output.unexpected("printed invalid JSON").to_string())
 }
 
 fn list(value: &Value, key: &str) -> Vec<Value> {

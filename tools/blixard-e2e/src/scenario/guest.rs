@@ -1,4 +1,4 @@
-//! What scenarios ask of a vm: how the cluster, systemd and the guest itself say that it does.
+//! Helpers that inspect a VM through the cluster, systemd and the guest's console.
 
 use std::time::Duration;
 
@@ -8,23 +8,21 @@ use serde_json::Value;
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
-/// How long a guest may take to boot, or a vm to get somewhere, on a machine that does much else.
+/// A generous timeout for a boot or a status change on a busy machine.
 const LIMIT: Duration = Duration::from_mins(5);
 
-/// A run of a guest: what stays the same for as long as nobody touches it.
+/// Identifies one run of a guest. Any restart changes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct GuestRun {
-    /// The guest kernel's own id of its boot.
+    /// The guest kernel's boot ID.
     pub(super) boot: String,
-    /// The hypervisor.
+    /// The hypervisor's PID.
     pub(super) main_pid: u32,
-    /// Where and how often it was placed.
     pub(super) epoch: u64,
-    /// What runs.
     pub(super) generation: u64,
 }
 
-/// A vm of the tenant `default` whose guest says a line when it has booted.
+/// A VM of the tenant `default` whose guest prints a line when it has booted.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Guest<'a> {
     pub(super) host: &'a Host,
@@ -32,41 +30,41 @@ pub(super) struct Guest<'a> {
 }
 
 impl Guest<'_> {
-    /// The unit that runs it.
+    /// The name of the run unit.
     pub(super) fn unit(self) -> String {
         format!("blixard-vm-default-{}-run.service", self.name)
     }
 
-    /// The unit's property as systemd shows it.
+    /// Returns a property of the run unit.
     pub(super) fn property(self, name: &str) -> anyhow::Result<String> {
         let property = format!("--property={name}");
         let value = self.host.run_ok(&["systemctl", "show", "--value", &property, &self.unit()])?;
         Ok(value.trim().to_owned())
     }
 
-    /// The hypervisor's process; `None` if there is none.
+    /// Returns the hypervisor's PID, if it is running.
     pub(super) fn main_pid(self) -> anyhow::Result<Option<u32>> {
-        let pid: u32 = self.property("MainPID")?.parse().context("systemd shows no process id")?;
+        let pid: u32 = self.property("MainPID")?.parse().context("invalid MainPID")?;
         Ok(Some(pid).filter(|&pid| pid != 0))
     }
 
-    /// All that its console has said.
+    /// Returns the whole console output.
     pub(super) fn console(self) -> anyhow::Result<String> {
         self.host.run_ok(&["blixard", "vm", "logs", self.name])
     }
 
-    /// How often its console has said this.
+    /// Counts the occurrences of `words` on the console.
     pub(super) fn said(self, words: &str) -> anyhow::Result<usize> {
         self.host.sync_journal()?;
         Ok(self.console()?.matches(words).count())
     }
 
-    /// How often it has shut down in good order.
+    /// Counts the guest's graceful shutdowns.
     pub(super) fn shutdowns(self) -> anyhow::Result<usize> {
         self.said(&format!("blixard-guest {} down", self.name))
     }
 
-    /// The boots that its console tells of, oldest first.
+    /// Returns the boot IDs on the console, oldest first.
     pub(super) fn boots(self) -> anyhow::Result<Vec<String>> {
         let said = format!("blixard-guest {} generation ", self.name);
         let console = self.console()?;
@@ -74,7 +72,7 @@ impl Guest<'_> {
         Ok(lines.map(|(_, boot)| boot.trim().to_owned()).collect())
     }
 
-    /// Waits until it has booted more often than this.
+    /// Waits until the guest has booted more than `boots` times.
     pub(super) fn await_boot_after(self, boots: usize) -> anyhow::Result<()> {
         wait::until(&format!("{} to boot", self.name), LIMIT, || {
             let seen = self.boots()?;
@@ -82,13 +80,13 @@ impl Guest<'_> {
         })
     }
 
-    /// The vm as the cluster knows it.
+    /// Returns the output of `vm show -o json`.
     pub(super) fn shown(self) -> anyhow::Result<Value> {
         let json = self.host.run_ok(&["blixard", "vm", "show", "-o", "json", self.name])?;
-        serde_json::from_str(&json).with_context(|| format!("`vm show -o json` is no JSON: {json}"))
+        serde_json::from_str(&json).with_context(|| format!("`vm show -o json` printed invalid JSON: {json}"))
     }
 
-    /// Waits until the cluster knows it to be so.
+    /// Waits until the VM has this status.
     pub(super) fn await_status(self, status: &str) -> anyhow::Result<Value> {
         wait::until(&format!("{} to be {status}", self.name), LIMIT, || {
             let shown = self.shown()?;
@@ -97,32 +95,32 @@ impl Guest<'_> {
         })
     }
 
-    /// Waits until the cluster says this of why it does not run.
+    /// Waits until the VM's reason contains `words`.
     pub(super) fn await_reason(self, words: &str) -> anyhow::Result<()> {
-        wait::until(&format!("{} to say {words:?}", self.name), LIMIT, || {
+        wait::until(&format!("{} to report {words:?}", self.name), LIMIT, || {
             let shown = self.shown()?;
             let told = field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(words));
             Ok(if told { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
         })
     }
 
-    /// Waits until it is healthy, and tells which run it is.
+    /// Waits until the VM is healthy and returns its run.
     pub(super) fn healthy(self) -> anyhow::Result<GuestRun> {
         let shown = self.await_status("healthy")?;
         let number =
             |name: &str| field(&shown, name).as_u64().with_context(|| format!("no {name} in {shown}"));
         Ok(GuestRun {
-            boot: self.boots()?.pop().context("it is healthy and has not booted")?,
-            main_pid: self.main_pid()?.context("it is healthy and has no process")?,
+            boot: self.boots()?.pop().context("the VM is healthy but has not booted")?,
+            main_pid: self.main_pid()?.context("the VM is healthy but has no process")?,
             epoch: number("epoch")?,
             generation: number("runningGeneration")?,
         })
     }
 
-    /// Waits until nothing of its units is loaded.
+    /// Waits until none of the VM's units is loaded.
     pub(super) fn await_no_unit(self) -> anyhow::Result<()> {
         let pattern = format!("blixard-vm-default-{}-*", self.name);
-        wait::until(&format!("the units of {} to go", self.name), LIMIT, || {
+        wait::until(&format!("the units of {} to be unloaded", self.name), LIMIT, || {
             let list = ["systemctl", "list-units", "--all", "--plain", "--no-legend", &pattern];
             let units = self.host.run_ok(&list)?;
             Ok(if units.trim().is_empty() { Seen::Done(()) } else { Seen::Instead(units) })
@@ -130,15 +128,15 @@ impl Guest<'_> {
     }
 }
 
-/// A field of an object; `null` if it has none of that name.
+/// Returns a field of a JSON object, or `null`.
 pub(super) fn field<'a>(object: &'a Value, name: &str) -> &'a Value {
     object.get(name).unwrap_or(&Value::Null)
 }
 
-/// Waits until a guest runs anew, and tells how.
+/// Waits until a guest has restarted and returns the new run.
 pub(super) fn await_new_run(guest: Guest<'_>, before: &GuestRun, boots: usize) -> anyhow::Result<GuestRun> {
     guest.await_boot_after(boots)?;
     let run = guest.healthy()?;
-    ensure!(run.boot != before.boot && run.main_pid != before.main_pid, "{run:?} is no new run");
+    ensure!(run.boot != before.boot && run.main_pid != before.main_pid, "{run:?} is not a new run");
     Ok(run)
 }

@@ -1,4 +1,4 @@
-//! Flakes and builds that try more than they may: each is stopped, and the daemon does not notice.
+//! Flakes and builds that exceed their limits are stopped without affecting the daemon.
 
 #![allow(clippy::print_stdout, reason = "a scenario's figures are for the developer at the terminal")]
 
@@ -13,7 +13,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "hostile_evaluation",
-    shows: "flakes that loop, eat memory, print a gigabyte or pry are stopped; the daemon does not notice",
+    shows: "flakes that loop, exhaust memory, print a gigabyte or read host files are stopped; the daemon is \
+         unaffected",
     needs: Needs::Blixard,
     run,
 };
@@ -31,7 +32,7 @@ max_silent_s = 20
 log_max_mib = 4
 ";
 
-/// Each vm of the fixture, and words that the error must have.
+/// The fixture's VMs, and the text that each one's error must contain.
 const REFUSED: [(&str, &[&str]); 16] = [
     ("loops", &["it took longer than 60 s", "evaluation.time_limit_s"]),
     ("recurses", &["stack overflow", "flake.nix:"]),
@@ -52,55 +53,55 @@ const REFUSED: [(&str, &[&str]); 16] = [
 ];
 
 const UNITS: &str = "blixard-confined-*.service";
-/// Processes of builders, whoever has asked for them.
+/// Lists the processes of all Nix build users.
 const BUILDERS: &str = "ps -eo user:16=,args= | grep '^nixbld' || true";
-/// All that is stopped is gone by then, on a busy machine too.
+/// Time for a stopped evaluation or build to disappear, even on a busy machine.
 const STOP_LIMIT: Duration = Duration::from_mins(1);
-/// A refusal comes at the latest this long after it was asked for: the longest limit, with a margin.
+/// Timeout for a rejection: the longest limit plus a margin.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(200);
-/// What the daemon may keep of all of this, in KiB; a few megabytes of messages at a time go through it.
+/// Allowed memory growth of the daemon, which handles a few megabytes of messages at a time.
 const GROWTH_MAX_KIB: u64 = 32 * 1024;
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
-    // Small enough that a builder fills it in a moment.
+    // Small enough for a build to fill quickly.
     host.shell("mkdir -p /nix/store; mount -t tmpfs -o size=1g,mode=1775,gid=nixbld tmpfs /nix/store")?;
     let config = format!("[node]\nname = \"{}\"\n{LIMITS}", host.name());
     host.install_blixard_with(&context.binaries()?, &config)?;
     let guests = fixture::prepare(host, Fixture::Guests)?;
-    host.run_ok(&["blixard", "deploy", &guests]).context("a good deploy works within these limits")?;
+    host.run_ok(&["blixard", "deploy", &guests]).context("deploying a valid flake within the limits")?;
     let hostile = fixture::prepare(host, Fixture::Hostile)?;
     host.run_ok(&["blixard", "deploy", &format!("{hostile}#good")])?;
 
     let before = Daemon::look(host)?;
     let guests_before = guest_pids(host)?;
     for (vm, words) in REFUSED {
-        refused(host, &hostile, vm, words).with_context(|| format!("the vm {vm}"))?;
-        ensure!(Daemon::look(host)?.pid == before.pid, "the daemon has another pid after {vm}");
+        refused(host, &hostile, vm, words).with_context(|| format!("VM {vm}"))?;
+        ensure!(Daemon::look(host)?.pid == before.pid, "the daemon restarted after {vm}");
     }
-    a_partial_output_is_deleted(host, &hostile)?;
-    an_interrupted_deploy_ends_its_evaluation(host, &hostile)?;
-    an_interrupted_deploy_ends_its_builders(host, &hostile)?;
+    partial_output_is_deleted(host, &hostile)?;
+    interrupt_stops_evaluation(host, &hostile)?;
+    interrupt_stops_builders(host, &hostile)?;
     let after = Daemon::look(host)?;
     println!("daemon: {before} before, {after} after {} hostile deploys", REFUSED.len());
-    ensure!(after.pid == before.pid, "the daemon has another pid");
-    ensure!(after.rss < before.rss + GROWTH_MAX_KIB, "the daemon has grown");
-    ensure!(after.peak < before.peak + GROWTH_MAX_KIB, "the daemon had grown");
-    ensure!(guest_pids(host)? == guests_before, "a guest was touched");
+    ensure!(after.pid == before.pid, "the daemon restarted");
+    ensure!(after.rss < before.rss + GROWTH_MAX_KIB, "the daemon's memory use grew too much");
+    ensure!(after.peak < before.peak + GROWTH_MAX_KIB, "the daemon's peak memory use grew too much");
+    ensure!(guest_pids(host)? == guests_before, "a guest was restarted");
 
-    host.run_ok(&["blixard", "deploy", &guests]).context("a good deploy works after all that")?;
-    a_killed_daemon_leaves_no_evaluation_behind(host, &hostile)?;
-    ensure!(guest_pids(host)? == guests_before, "a guest was touched");
+    host.run_ok(&["blixard", "deploy", &guests]).context("deploying a valid flake afterwards")?;
+    restarted_daemon_stops_orphaned_evaluation(host, &hostile)?;
+    ensure!(guest_pids(host)? == guests_before, "a guest was restarted");
     Ok(())
 }
 
-/// A deploy of this vm ends by itself, with one error that says why.
+/// Checks that deploying this VM fails by itself with the expected error.
 fn refused(host: &Host, hostile: &str, vm: &str, words: &[&str]) -> anyhow::Result<()> {
     let flake = format!("{hostile}#{vm}");
     let (output, elapsed) =
         wait::timed(|| host.run_within(REFUSAL_LIMIT, &["blixard", "deploy", &flake], b""));
     let output = output?;
-    let all = output.unexpected("was refused unclearly");
+    let all = output.unexpected("printed the wrong error");
     let stderr = output.refused()?;
     for word in words {
         ensure!(stderr.contains(word), "{word:?} is not in the error: {all}");
@@ -108,14 +109,14 @@ fn refused(host: &Host, hostile: &str, vm: &str, words: &[&str]) -> anyhow::Resu
     let (left, gone) = wait::timed(|| nothing_is_left(host));
     left?;
     println!(
-        "{vm:>12}: refused after {:.1} s, nothing left after {:.1} s more",
+        "{vm:>12}: rejected after {:.1} s, cleaned up after {:.1} s more",
         elapsed.as_secs_f64(),
         gone.as_secs_f64()
     );
     Ok(())
 }
 
-/// No unit, no process of one, no builder, and not what it wrote, which nix-daemon removes after it.
+/// Waits until no unit, process or builder remains, and nix-daemon has removed the build's files.
 fn nothing_is_left(host: &Host) -> anyhow::Result<()> {
     let script = format!(
         "systemctl list-units --all --plain --no-legend '{UNITS}'
@@ -125,14 +126,14 @@ fn nothing_is_left(host: &Host) -> anyhow::Result<()> {
          [ $(($(stat -f -c '%a * %S' /nix/store) >> 20)) -ge 512 ] || echo the store is still full
          {BUILDERS}"
     );
-    wait::until("units, processes, builders and their files to go", STOP_LIMIT, || {
+    wait::until("units, processes, builders and their files to disappear", STOP_LIMIT, || {
         let left = host.shell(&script)?;
         Ok(if left.trim().is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
     })
 }
 
 /// Nix 2.34 leaves the output of an interrupted build in the store. Older versions do so only without a sandbox.
-fn a_partial_output_is_deleted(host: &Host, hostile: &str) -> anyhow::Result<()> {
+fn partial_output_is_deleted(host: &Host, hostile: &str) -> anyhow::Result<()> {
     let sandbox = |value: bool| {
         host.shell(&format!(
             "sed -i 's/^sandbox = .*/sandbox = {value}/' /etc/nix/nix.conf; systemctl restart nix-daemon.service"
@@ -144,10 +145,10 @@ fn a_partial_output_is_deleted(host: &Host, hostile: &str) -> anyhow::Result<()>
     sandbox(true).map(drop)
 }
 
-fn an_interrupted_deploy_ends_its_evaluation(host: &Host, hostile: &str) -> anyhow::Result<()> {
+fn interrupt_stops_evaluation(host: &Host, hostile: &str) -> anyhow::Result<()> {
     begin_deploy(host, "interrupted", &format!("{hostile}#loops"))?;
     let (answer, elapsed) = wait::timed(|| host.run_ok(&["blixard", "vm", "list"]));
-    answer.context("the daemon answers while a flake loops")?;
+    answer.context("calling the daemon while a flake loops")?;
     println!("`vm list` while a flake loops: {} ms", elapsed.as_millis());
     host.run_ok(&["systemctl", "kill", "--signal=INT", "interrupted.service"])?;
     let (left, gone) = wait::timed(|| nothing_is_left(host));
@@ -155,12 +156,12 @@ fn an_interrupted_deploy_ends_its_evaluation(host: &Host, hostile: &str) -> anyh
     left
 }
 
-fn an_interrupted_deploy_ends_its_builders(host: &Host, hostile: &str) -> anyhow::Result<()> {
-    // Its evaluation is too short to be waited for.
+fn interrupt_stops_builders(host: &Host, hostile: &str) -> anyhow::Result<()> {
+    // The evaluation is too short to observe, so wait for the builder instead.
     host.shell(&format!(
         "systemd-run --unit=building --collect --setenv=HOME=/root blixard deploy '{hostile}#hangs'"
     ))?;
-    wait::until("the builder to begin", STOP_LIMIT, || {
+    wait::until("the builder to start", STOP_LIMIT, || {
         let builders = host.shell(BUILDERS)?;
         Ok(if builders.contains("sleep infinity") { Seen::Done(()) } else { Seen::Instead(builders) })
     })?;
@@ -170,11 +171,11 @@ fn an_interrupted_deploy_ends_its_builders(host: &Host, hostile: &str) -> anyhow
     left
 }
 
-fn a_killed_daemon_leaves_no_evaluation_behind(host: &Host, hostile: &str) -> anyhow::Result<()> {
+fn restarted_daemon_stops_orphaned_evaluation(host: &Host, hostile: &str) -> anyhow::Result<()> {
     let killed = Daemon::look(host)?;
     begin_deploy(host, "orphaned", &format!("{hostile}#loops"))?;
     host.run_ok(&["kill", "-KILL", &killed.pid])?;
-    wait::until("the daemon to come back", STOP_LIMIT, || {
+    wait::until("the daemon to restart", STOP_LIMIT, || {
         let answer = host.run(&["blixard", "status"])?;
         let is_back = Daemon::look(host).is_ok_and(|daemon| daemon.pid != killed.pid);
         let said = answer.stderr.clone();
@@ -183,11 +184,11 @@ fn a_killed_daemon_leaves_no_evaluation_behind(host: &Host, hostile: &str) -> an
     nothing_is_left(host)
 }
 
-/// Begins a deploy in the background, and waits until its evaluation runs.
+/// Starts a deployment in the background and waits until its evaluation runs.
 fn begin_deploy(host: &Host, unit: &str, flake: &str) -> anyhow::Result<()> {
     let unit = format!("--unit={unit}");
     host.run_ok(&["systemd-run", &unit, "--collect", "--setenv=HOME=/root", "blixard", "deploy", flake])?;
-    wait::until("the evaluation to begin", STOP_LIMIT, || {
+    wait::until("the evaluation to start", STOP_LIMIT, || {
         let units = host.run_ok(&["systemctl", "list-units", "--all", "--plain", "--no-legend", UNITS])?;
         Ok(if units.trim().is_empty() { Seen::Instead("no unit".to_owned()) } else { Seen::Done(()) })
     })

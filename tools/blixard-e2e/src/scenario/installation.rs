@@ -1,4 +1,4 @@
-//! Scenarios with the ways in which Blixard and Nix are installed.
+//! Scenarios for the ways of installing Blixard and Nix.
 
 mod installed_package;
 mod nix_from_installer;

@@ -1,4 +1,4 @@
-//! Tasks: guests that end, well or not, on a machine of its own and on three.
+//! Tasks that succeed or fail, on a single node and on a cluster of three.
 
 use anyhow::{Context as _, ensure};
 
@@ -11,7 +11,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "task",
-    shows: "a task runs to its end and no more; one that panics is run again, then failed; one whose host dies runs elsewhere",
+    shows: "a task runs once; one that panics is retried and then fails; one whose host dies runs elsewhere",
     needs: Needs::Blixard,
     run,
 };
@@ -32,7 +32,7 @@ fn succeeded(guest: Guest<'_>, epoch: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The runs that a guest's console tells of.
+/// Counts the runs on a guest's console.
 fn runs(guest: Guest<'_>) -> anyhow::Result<usize> {
     guest.said(&format!("blixard-task {} run ", guest.name))
 }
@@ -44,7 +44,7 @@ fn on_one_machine(context: &mut Context) -> anyhow::Result<()> {
     let [once, broken] = ["once", "broken"].map(|name| Guest { host, name });
     deploy(host, flake, once.name)?;
 
-    // It ends while its daemon is away, which finds out all the same.
+    // The task finishes while the daemon is stopped, and the daemon must still see the result.
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     wait::until("the guest to power off", LIMIT, || {
         let state = once.property("SubState")?;
@@ -53,13 +53,13 @@ fn on_one_machine(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "start", "blixardd"])?;
     succeeded(once, 1)?;
     once.await_no_unit()?;
-    stays_done(host, flake, once)?;
-    runs_again_when_asked(host, flake, once)?;
-    fails_as_often_as_it_may(host, flake, broken)
+    finished_task_stays_finished(host, flake, once)?;
+    task_reruns_on_request(host, flake, once)?;
+    task_fails_after_retries(host, flake, broken)
 }
 
-/// Nothing that is no wish for another run makes it run.
-fn stays_done(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::Result<()> {
+/// Only an explicit request runs a finished task again.
+fn finished_task_stays_finished(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::Result<()> {
     let plan = host.run_ok(&["blixard", "deploy", "--dry-run", &format!("{flake}#once")])?;
     ensure!(plan.contains("done"), "{plan}");
     deploy(host, flake, once.name)?;
@@ -69,11 +69,11 @@ fn stays_done(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::Result<()> {
         (host.run_ok(&["blixard", "vm", "list"])?, host.run_ok(&["blixard", "vm", "explain", "once"])?);
     ensure!(list.contains("succeeded") && told.contains("default/once is succeeded"), "{list}{told}");
     ensure!(told.contains("It has run to its end"), "{told}");
-    ensure!(runs(once)? == 1, "it ran again: {}", once.console()?);
+    ensure!(runs(once)? == 1, "the task ran again: {}", once.console()?);
     Ok(())
 }
 
-fn runs_again_when_asked(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::Result<()> {
+fn task_reruns_on_request(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "vm", "start", once.name])?;
     succeeded(once, 2)?;
     host.write(&format!("{flake}/greeting.nix"), "\"two\"\n", 0o644)?;
@@ -86,11 +86,11 @@ fn runs_again_when_asked(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::R
     once.await_no_unit()
 }
 
-/// Its guest panics, which its runner tells.
-fn fails_as_often_as_it_may(host: &Host, flake: &str, broken: Guest<'_>) -> anyhow::Result<()> {
-    // Whether it still runs when the deployment looks is a race.
+/// The guest panics, and the runner exits with an error.
+fn task_fails_after_retries(host: &Host, flake: &str, broken: Guest<'_>) -> anyhow::Result<()> {
+    // The result is ignored: the task may or may not have failed before `deploy` returns.
     host.run(&["blixard", "deploy", &format!("{flake}#broken")])?;
-    wait::until("the task to have failed for good", LIMIT, || {
+    wait::until("the task's retries to be exhausted", LIMIT, || {
         let shown = broken.shown()?;
         let reason = field(&shown, "reason").as_str().unwrap_or_default();
         let over = field(&shown, "status") == "failed" && reason.contains("failed 2 times in a row");
@@ -118,7 +118,7 @@ fn on_three(context: &mut Context) -> anyhow::Result<()> {
     deploy(first, &fixture::prepare(first, Fixture::Tasks)?, name)?;
     let run = trio.await_run(name)?;
 
-    // A drain leaves it to its end.
+    // A drain lets a task finish.
     let host = trio.host(&run.host)?.clone();
     let asked = trio.other_than(&host)?.clone();
     let drained = asked.run(&["blixard", "node", "drain", "--no-wait", host.name()])?;
@@ -127,13 +127,13 @@ fn on_three(context: &mut Context) -> anyhow::Result<()> {
     let told = told.stdout + &told.stderr;
     ensure!(told.contains("is a task, which would begin anew"), "{told}");
     asked.run_ok(&["blixard", "node", "uncordon", host.name()])?;
-    ensure!(trio.run_of(name)? == run, "the drain has ended it");
+    ensure!(trio.run_of(name)? == run, "the drain stopped the task");
 
     host.kill()?;
     let next = trio.await_elsewhere(name, host.name())?;
     let there = trio.host(&next.host)?;
     let guest = Guest { host: there, name };
-    wait::until("the second run to say so", LIMIT, || {
+    wait::until("the second run to appear on the console", LIMIT, || {
         let console = guest.console()?;
         Ok(if console.contains("blixard-task long run 1.2") {
             Seen::Done(())

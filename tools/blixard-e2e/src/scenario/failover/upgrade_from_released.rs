@@ -21,7 +21,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 const OLD_CLI: &str = "/usr/local/bin/blixard-released";
 /// The guest with volumes.
-const SUPERVISOR: &str = "keeper";
+const VOLUME_GUEST: &str = "keeper";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
@@ -32,7 +32,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for fixture in [Fixture::ThreeGuests, Fixture::Volumes] {
         first.run_ok(&[OLD_CLI, "deploy", &fixture::prepare(first, fixture)?])?;
     }
-    let guests = [&GUESTS[..], &[SUPERVISOR]].concat();
+    let guests = [&GUESTS[..], &[VOLUME_GUEST]].concat();
     for &name in &guests {
         Guest { host: first, name }.await_boot_after(0)?;
     }
@@ -48,7 +48,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         host.run_ok(&["systemctl", "restart", "blixardd"])?;
         await_voters(host, 3)?;
         await_renewed(&hosts)?;
-        // Every node takes deployments while versions are mixed: from the old CLI, and from the one that it has now.
+        // While versions are mixed, every node accepts deployments from the old CLI and from its current one.
         for caller in &hosts {
             for cli in [OLD_CLI, "blixard"] {
                 generation += 1;
@@ -69,11 +69,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     trio.check_never_twice()?;
 
     // The new daemon stops a guest that the old one started, and starts it with its old disk.
-    first.run_ok(&[OLD_CLI, "vm", "restart", SUPERVISOR])?;
-    await_healthy(first, SUPERVISOR)?;
+    first.run_ok(&[OLD_CLI, "vm", "restart", VOLUME_GUEST])?;
+    await_healthy(first, VOLUME_GUEST)?;
     ensure!(await_disk_marker(first, 2)? == marker, "the volume's contents changed");
-    let supervisor = Guest { host: first, name: SUPERVISOR };
-    ensure!(supervisor.shutdowns()? == 1, "the guest was not shut down cleanly: {}", supervisor.console()?);
+    let volume_guest = Guest { host: first, name: VOLUME_GUEST };
+    ensure!(volume_guest.shutdowns()? == 1, "the guest was not shut down cleanly: {}", volume_guest.console()?);
     for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete sleeper-1"] {
         first.shell(&format!("{OLD_CLI} {command}"))?;
     }
@@ -82,7 +82,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 fn released_cluster(context: &mut Context, release: &Release) -> anyhow::Result<Vec<Host>> {
     let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
+    let [first, others @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
     release.install(first, &bootstrap_config(first, Kind::AllRoles))?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in others {
@@ -134,7 +134,7 @@ fn deploy_new_generation(host: &Host, cli: &str, generation: u64) -> anyhow::Res
 /// The marker that the guest found on its local volume at this boot, counted from 1.
 fn await_disk_marker(host: &Host, boot: usize) -> anyhow::Result<String> {
     wait::until("the guest to read its disk", LIMIT, || {
-        let console = host.run_ok(&[OLD_CLI, "vm", "logs", SUPERVISOR])?;
+        let console = host.run_ok(&[OLD_CLI, "vm", "logs", VOLUME_GUEST])?;
         let lines = console.lines().filter_map(|line| line.split_once("blixard-disk vda "));
         let marker = lines.filter_map(|(_, rest)| rest.split_once(" sectors")).nth(boot - 1);
         Ok(marker.map_or_else(|| Seen::Instead(console.clone()), |(marker, _)| Seen::Done(marker.to_owned())))

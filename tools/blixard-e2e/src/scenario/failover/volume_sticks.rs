@@ -1,4 +1,4 @@
-//! A vm with a local volume: it is where that is, or waits, and what is on it stays.
+//! A VM with a local volume runs on that volume's host or waits for it, and its data persists.
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -11,7 +11,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "volume_sticks",
-    shows: "a guest's disk keeps what is on it, grows, is never shrunk, holds its vm on its host, and goes only on somebody's word",
+    shows: "a local volume keeps its data, grows, never shrinks, pins its VM to its host, and is only deleted \
+         on request",
     needs: Needs::Blixard,
     run,
 };
@@ -19,13 +20,13 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const VM: &str = "keeper";
 const HOME: &str = "/var/lib/blixard/vms/default/keeper";
 
-/// What a boot of the guest has found on its disks.
+/// The disk contents that the guest found at boot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Found {
-    /// The marker on the local one, and its size in sectors of 512 bytes.
+    /// The marker on the local volume. `sectors` is its size in 512-byte sectors.
     data: String,
     sectors: u64,
-    /// The marker on the ephemeral one.
+    /// The marker on the ephemeral volume.
     scratch: String,
 }
 
@@ -36,14 +37,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let first = made(&host, &asked)?;
     let grown = grows_and_does_not_shrink(&asked, &first)?;
     waits_for_its_host(&trio, (&host, &asked), &grown)?;
-    runs_elsewhere_when_given_up(&trio, (&host, &asked), &grown)?;
-    goes_on_somebodys_word(&trio, (&host, &asked), &grown)?;
+    runs_elsewhere_when_abandoned(&trio, (&host, &asked), &grown)?;
+    deleted_only_on_request(&trio, (&host, &asked), &grown)?;
     trio.check_never_twice()
 }
 
 fn json(host: &Host, argv: &[&str]) -> anyhow::Result<Value> {
     let text = host.run_ok(&[&["blixard", "-o", "json"], argv].concat())?;
-    serde_json::from_str(&text).with_context(|| format!("{argv:?} gives no JSON: {text}"))
+    serde_json::from_str(&text).with_context(|| format!("{argv:?} printed invalid JSON: {text}"))
 }
 
 /// The volumes, as `name node state size`.
@@ -59,14 +60,14 @@ fn volumes(asked: &Host) -> anyhow::Result<Vec<String>> {
     Ok(volumes.iter().map(shown).collect())
 }
 
-/// What is left of volumes that were given up.
-fn is_left(volume: &str) -> bool {
+/// Whether the volume is abandoned.
+fn is_abandoned(volume: &str) -> bool {
     volume.contains(" given-up ")
 }
 
-/// What the run has found that the cluster says is there now, once its guest has booted and hears what it is told.
+/// Waits until the current run has booted and accepts shutdown requests, and returns its disk contents.
 fn found(asked: &Host) -> anyhow::Result<Found> {
-    wait::until("the guest to say what it finds", LIMIT, || {
+    wait::until("the guest to print its disk contents", LIMIT, || {
         let shown = json(asked, &["vm", "show", VM])?;
         let number = |key: &str| shown.get(key).and_then(Value::as_u64).unwrap_or_default();
         let run = format!(" run {}.{}", number("runningGeneration"), number("epoch"));
@@ -78,7 +79,7 @@ fn found(asked: &Host) -> anyhow::Result<Found> {
             let (marker, sectors) = line.split_once(&begins)?.1.split_once(" sectors ")?;
             Some((marker.to_owned(), sectors.split_once(' ')?.0.parse().ok()?))
         };
-        // It says this last.
+        // The guest prints this last.
         let listens = console.rsplit(&run).next().is_some_and(|rest| rest.contains("blixard-guest keeper "));
         Ok(match said("vda").zip(said("vdc")) {
             Some(((data, sectors), (scratch, _))) if listens => Seen::Done(Found { data, sectors, scratch }),
@@ -97,7 +98,7 @@ fn flake_with(asked: &Host, data_mib: u64) -> anyhow::Result<String> {
     Ok(flake)
 }
 
-/// The images are there, sparse, with their file systems, and the guest writes to them.
+/// Checks that the images exist with their file systems, and that the guest writes to them.
 fn made(host: &Host, asked: &Host) -> anyhow::Result<Found> {
     let name = host.name();
     let expected =
@@ -123,26 +124,26 @@ fn grows_and_does_not_shrink(asked: &Host, first: &Found) -> anyhow::Result<Foun
     deploy(asked, 12)?.ok()?;
     let grown = found(asked)?;
     let expected = Found { sectors: 24_576, ..first.clone() };
-    ensure!(grown == expected, "the new generation finds {grown:?}, not {expected:?}");
-    // A commit that is taken back is deployed, and the disk stays as it is.
-    let foreseen = asked.run(&["blixard", "deploy", "--dry-run", &flake_with(asked, 8)?])?;
-    ensure!(foreseen.stderr.contains("keeps its 12 MiB"), "{}", foreseen.unexpected("does not foresee it"));
-    let taken_back = deploy(asked, 8)?;
-    let said = format!("{}{}", taken_back.stdout, taken_back.stderr);
-    ensure!(taken_back.status.success() && said.contains("keeps its 12 MiB"), "{said}");
+    ensure!(grown == expected, "the new generation found {grown:?}, expected {expected:?}");
+    // Reverting the size is accepted and leaves the disk unchanged.
+    let preview = asked.run(&["blixard", "deploy", "--dry-run", &flake_with(asked, 8)?])?;
+    ensure!(preview.stderr.contains("keeps its 12 MiB"), "{}", preview.unexpected("did not warn about the size"));
+    let reverted = deploy(asked, 8)?;
+    let said = format!("{}{}", reverted.stdout, reverted.stderr);
+    ensure!(reverted.status.success() && said.contains("keeps its 12 MiB"), "{said}");
     found(asked)?;
     asked.run_ok(&["blixard", "vm", "restart", VM])?;
     let again = found(asked)?;
-    ensure!((&again.data, again.sectors) == (&grown.data, 24_576), "a restart finds {again:?}");
-    ensure!(again.scratch != grown.scratch, "the ephemeral volume outlives its placement: {again:?}");
+    ensure!((&again.data, again.sectors) == (&grown.data, 24_576), "after a restart the guest found {again:?}");
+    ensure!(again.scratch != grown.scratch, "the ephemeral volume outlived its placement: {again:?}");
     Ok(again)
 }
 
-/// Its host dies: it waits, with the reason and what a person can do, and nothing of it runs anywhere.
+/// Kills the VM's host, and checks that the VM waits with a reason and a hint instead of running elsewhere.
 fn await_waiting(trio: &Trio, (host, asked): (&Host, &Host)) -> anyhow::Result<()> {
     host.kill()?;
     let reason = format!("its volumes data, files are on {}, which is lost", host.name());
-    wait::until("the vm to wait for its host", LIMIT, || {
+    wait::until("the VM to wait for its host", LIMIT, || {
         let shown = json(asked, &["vm", "show", VM])?;
         let waits = shown.get("status").and_then(Value::as_str) == Some("pending")
             && shown.get("reason").is_some_and(|text| text.to_string().contains(&reason));
@@ -151,14 +152,14 @@ fn await_waiting(trio: &Trio, (host, asked): (&Host, &Host)) -> anyhow::Result<(
     let explained = asked.run_ok(&["blixard", "vm", "explain", VM])?;
     ensure!(explained.contains("`blixard volume forget default/keeper:data` and"), "{explained}");
     ensure!(explained.contains("does not have the volume data"), "{explained}");
-    ensure!(trio.run_of(VM).is_err(), "it runs: {:?}", trio.watch.spans());
+    ensure!(trio.run_of(VM).is_err(), "the VM is running: {:?}", trio.watch.spans());
     Ok(())
 }
 
 fn waits_for_its_host(trio: &Trio, (host, asked): (&Host, &Host), before: &Found) -> anyhow::Result<()> {
     await_waiting(trio, (host, asked))?;
     let spans = trio.watch.spans();
-    ensure!(spans.iter().all(|span| span.host == host.name()), "it ran elsewhere: {spans:?}");
+    ensure!(spans.iter().all(|span| span.host == host.name()), "the VM ran on another host: {spans:?}");
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
     await_back(asked)?;
@@ -169,7 +170,7 @@ fn waits_for_its_host(trio: &Trio, (host, asked): (&Host, &Host), before: &Found
     Ok(())
 }
 
-fn runs_elsewhere_when_given_up(
+fn runs_elsewhere_when_abandoned(
     trio: &Trio,
     (host, asked): (&Host, &Host),
     before: &Found,
@@ -185,8 +186,8 @@ fn runs_elsewhere_when_given_up(
     let moved = trio.await_elsewhere(VM, host.name())?;
     await_healthy(asked, VM)?;
     let new = found(asked)?;
-    ensure!(new.data != before.data, "{new:?} is no new volume");
-    let (left, there): (Vec<_>, Vec<_>) = volumes(asked)?.into_iter().partition(|volume| is_left(volume));
+    ensure!(new.data != before.data, "expected a new volume, found {new:?}");
+    let (left, there): (Vec<_>, Vec<_>) = volumes(asked)?.into_iter().partition(|volume| is_abandoned(volume));
     let name = host.name();
     let expected = [
         format!("default/keeper:data {name} given-up 12"),
@@ -199,8 +200,8 @@ fn runs_elsewhere_when_given_up(
     super::await_ready(asked, host)
 }
 
-/// Deleted, and made anew on the host that has a leftover of another life.
-fn goes_on_somebodys_word(trio: &Trio, (host, asked): (&Host, &Host), before: &Found) -> anyhow::Result<()> {
+/// Deletes the volumes, and recreates them on the host that has an abandoned instance.
+fn deleted_only_on_request(trio: &Trio, (host, asked): (&Host, &Host), before: &Found) -> anyhow::Result<()> {
     let second = trio.host(&trio.run_of(VM)?.host)?.clone();
     let refused = asked.run(&["blixard", "volume", "delete", "keeper:data", "--confirm"])?.refused()?;
     ensure!(refused.contains("is in use"), "{refused}");
@@ -210,24 +211,24 @@ fn goes_on_somebodys_word(trio: &Trio, (host, asked): (&Host, &Host), before: &F
     for volume in ["keeper:data", "keeper:files"] {
         asked.run_ok(&["blixard", "volume", "delete", volume, "--confirm"])?;
     }
-    ensure!(volumes(asked)?.iter().all(|volume| is_left(volume)), "{:?}", volumes(asked)?);
+    ensure!(volumes(asked)?.iter().all(|volume| is_abandoned(volume)), "{:?}", volumes(asked)?);
     let left = second.shell(&format!("find {HOME} /var/lib/blixard/volumes -type f 2>/dev/null || true"))?;
-    ensure!(left.is_empty(), "files of deleted volumes are left: {left}");
+    ensure!(left.is_empty(), "files of deleted volumes remain: {left}");
     for other in trio.hosts.iter().filter(|other| other.name() != host.name()) {
         asked.run_ok(&["blixard", "node", "cordon", other.name()])?;
     }
     asked.run_ok(&["blixard", "vm", "start", VM])?;
     ensure!(trio.run_of(VM)?.host == host.name(), "{:?}", trio.watch.spans());
     let new = found(asked)?;
-    ensure!(new.data != before.data, "a leftover was taken for a new volume: {new:?}");
+    ensure!(new.data != before.data, "an abandoned image was reused: {new:?}");
     let aside = host.shell(&format!("head -c 64 {HOME}/data.life-1 | tr -d '\\0'"))?;
-    ensure!(aside == before.data, "what was given up is not kept: {aside}");
+    ensure!(aside == before.data, "the abandoned image was not kept: {aside}");
     asked.run_ok(&["blixard", "volume", "delete", "keeper:files", "--life", "1", "--confirm"])?;
     let kept = host.shell(&format!("cd {HOME} && ls -d *.life-*"))?;
     ensure!(kept == "data.life-1\n", "{kept}");
     asked.run_ok(&["blixard", "vm", "delete", VM, "--volumes", "--confirm"])?;
     ensure!(volumes(asked)?.is_empty(), "{:?}", volumes(asked)?);
     let left = host.shell(&format!("find {HOME} /var/lib/blixard/volumes -type f 2>/dev/null || true"))?;
-    ensure!(left.is_empty(), "files of a deleted vm are left: {left}");
+    ensure!(left.is_empty(), "files of the deleted VM remain: {left}");
     Ok(())
 }

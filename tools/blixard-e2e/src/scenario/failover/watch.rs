@@ -1,7 +1,6 @@
-//! A watch over the cgroups of vms on all hosts of a world, on one clock.
+//! Monitors the cgroups of VMs on all hosts of a test cluster, on one clock.
 //!
-//! Owns: when the kernel said that a unit of a vm has a process, and when that it has none. Refuses to know: what
-//! any daemon says of it.
+//! Records when each VM has processes according to the kernel, independently of what the daemons report.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,18 +11,18 @@ use std::time::{Duration, Instant, SystemTime};
 
 use crate::host::Host;
 
-/// How often the kernel is asked: how exact the times are.
+/// The polling interval, and thus the resolution of the times.
 const EVERY: Duration = Duration::from_millis(2);
 
-/// A time in which a vm had processes on a host, since the watch began.
+/// A period in which a VM had processes on a host, relative to the monitor's start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) host: String,
-    /// The vm; `<vm>-fs` is what serves it directories.
+    /// The VM's name, or `<vm>-fs` for its virtiofsd.
     pub(super) vm: String,
-    /// When it was first seen; before that it was not there.
+    /// When processes were first seen.
     pub(super) from: Duration,
-    /// When it was first seen gone; none while it is there.
+    /// When they were first seen gone. `None` while they run.
     pub(super) to: Option<Duration>,
 }
 
@@ -34,10 +33,10 @@ impl Span {
     }
 }
 
-/// A running watch; it ends when it is dropped.
+/// A running monitor, stopped on drop.
 pub(super) struct Watch {
     begun: Instant,
-    /// The wall clock's word when it began.
+    /// The wall clock time at the start.
     wall: Duration,
     spans: Arc<Mutex<Vec<Span>>>,
     over: Arc<AtomicBool>,
@@ -45,7 +44,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Watches these hosts' vms and, as if each were one, these taps of theirs: whether a process has them.
+    /// Monitors the hosts' VMs. Each of `taps` is tracked like a VM, for as long as a process holds it.
     pub(super) fn over(hosts: &[Host], taps: &[&str]) -> anyhow::Result<Self> {
         let places = hosts.iter().map(|host| Place::of(host, taps)).collect::<anyhow::Result<Vec<_>>>()?;
         let (begun, wall, over, spans) = (now(), unix_now(), Arc::default(), Arc::default());
@@ -54,24 +53,24 @@ impl Watch {
         Ok(Self { begun, wall, spans, over, thread: Some(thread) })
     }
 
-    /// Since the watch began.
+    /// Returns the time since the monitor started.
     pub(super) fn now(&self) -> Duration {
         now().duration_since(self.begun)
     }
 
-    /// What the wall clock said at an instant of the watch, since 1970.
+    /// Converts a monitor time to Unix time.
     pub(super) fn wall(&self, at: Duration) -> Duration {
         self.wall + at
     }
 
-    /// Which instant of the watch the machine's boot clock calls this.
+    /// Converts a `CLOCK_BOOTTIME` value to a monitor time.
     pub(super) fn at_boot_time(&self, boot: Duration) -> Duration {
         let shown = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
         let shown = Duration::try_from(shown).unwrap_or_default();
         (self.now() + boot).saturating_sub(shown)
     }
 
-    /// All that was seen, oldest first.
+    /// Returns all spans, oldest first.
     pub(super) fn spans(&self) -> Vec<Span> {
         self.spans.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -81,13 +80,13 @@ impl Drop for Watch {
     fn drop(&mut self) {
         self.over.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // It has nothing to say that matters by now.
+            // The thread's result no longer matters.
             let _ = thread.join();
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "test hosts live in real time")]
+#[expect(clippy::disallowed_methods, reason = "test hosts run in real time")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -97,11 +96,11 @@ fn unix_now() -> Duration {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Where the kernel says what a host executes.
+/// The kernel files that show what a host executes.
 struct Place {
     host: String,
     slice: PathBuf,
-    /// Names of taps, and the files that say whether they have a carrier: whether a process holds them.
+    /// Taps and their `carrier` files. A tap has a carrier while a process holds it.
     taps: Vec<(String, PathBuf)>,
 }
 
@@ -116,7 +115,7 @@ impl Place {
         })
     }
 
-    /// The vms whose units have processes, and the taps that are held.
+    /// Returns the VMs that have processes, and the taps that are held.
     fn populated(&self) -> Vec<String> {
         let held = |path: &Path| std::fs::read_to_string(path).is_ok_and(|carrier| carrier.trim() == "1");
         let taps = self.taps.iter().filter(|(_, path)| held(path)).map(|(tap, _)| tap.clone());
@@ -125,7 +124,7 @@ impl Place {
 }
 
 fn look(begun: Instant, places: &[Place], over: &AtomicBool, spans: &Mutex<Vec<Span>>) {
-    // For each vm on each host the place of the span that goes on.
+    // The index of the open span for each host and VM.
     let mut running: BTreeMap<(String, String), usize> = BTreeMap::new();
     while !over.load(Ordering::Relaxed) {
         for place in places {
@@ -150,7 +149,7 @@ fn look(begun: Instant, places: &[Place], over: &AtomicBool, spans: &Mutex<Vec<S
     }
 }
 
-/// The vms of a slice whose run units have processes, and as `<vm>-fs` those whose directories are served.
+/// Returns the VMs in a slice whose run units have processes, and `<vm>-fs` for each running virtiofsd unit.
 fn populated(slice: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(slice).into_iter().flatten().flatten();
     let named = entries.filter_map(|entry| {
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn spans_overlap_unless_one_ends_before_the_other_begins() {
+    fn spans_overlap_unless_one_ends_first() {
         assert!(span(0, Some(10)).overlaps(&span(9, None)) && span(0, None).overlaps(&span(5, Some(6))));
         assert!(!span(0, Some(10)).overlaps(&span(10, None)) && !span(10, None).overlaps(&span(0, Some(10))));
     }

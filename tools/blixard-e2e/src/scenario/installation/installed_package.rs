@@ -81,7 +81,7 @@ fn upgrade_keeps_the_guest(guest: Guest<'_>) -> anyhow::Result<()> {
         (guest.healthy()?, main_pid(host, "blixardd")?, main_pid(host, "blixard-lease")?);
     host.run_ok(&INSTALL)?;
     ensure!(main_pid(host, "blixardd")? != daemon, "the old daemon still runs");
-    ensure!(main_pid(host, "blixard-lease")? == lease, "the lease holder was restarted");
+    ensure!(main_pid(host, "blixard-lease")? == lease, "the lease watchdog was restarted");
     let after = guest.healthy()?;
     ensure!(after == before, "the guest was restarted: {before:?} before, {after:?} after");
     host.run_ok(&["grep", "# edited", CONFIG]).map(drop)
