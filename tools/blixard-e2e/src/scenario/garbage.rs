@@ -35,7 +35,7 @@ const CHATTY: &str = r#"{
       name = "microvm-chatty";
       system = "x86_64-linux";
       builder = "/bin/sh";
-      args = [ "-euc" "/usr/bin/yes 'a line that nobody reads, and that is as long as lines of builds are' | /usr/bin/head -n 250000; exit 1" ];
+      args = [ "-euc" "/usr/bin/yes 'a line that is never read, about as long as a typical build log line' | /usr/bin/head -n 250000; exit 1" ];
     } // { blixard = { schema = 1; resources = { vcpus = 1; memoryMib = 16; }; }; };
   };
 }

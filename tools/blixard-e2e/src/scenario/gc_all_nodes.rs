@@ -68,7 +68,7 @@ fn collects_only_named_node(asked: &Host, named: &Host, garbage: &[String]) -> a
     ensure!(output.status.success() && list(&collected, "stores").len() == 1, "{collected}");
     ensure!(!is_valid(named, on_named), "garbage was not collected: {collected}");
     ensure!(is_valid(asked, on_asked), "another node's store was collected: {collected}");
-    let unknown = asked.run(&["blixard", "gc", "--node", "nobody"])?;
+    let unknown = asked.run(&["blixard", "gc", "--node", "missing"])?;
     ensure!(unknown.status.code() == Some(5), "{}", unknown.unexpected("should have rejected the unknown node"));
     ensure!(unknown.stderr.contains("blixard node list"), "{}", unknown.stderr);
     asked.run_ok(&["blixard", "gc", "--dry-run", "--node", "1"]).context("selecting a node by its ID")?;

@@ -1,6 +1,5 @@
-//! A flake that only its owner has: a member of the group `blixard` whose Nix may not write to the machine's
-//! store, which is as if the flake were on another machine. Everything is sent; what is deployed is what a
-//! local evaluation gives.
+//! Deploys flakes that only the caller has. The caller is in the group `blixard` but cannot write to the machine's
+//! store, as if on another machine. The uploaded flake must evaluate to the same derivation as it does locally.
 
 #![allow(clippy::print_stdout, reason = "a scenario's figures are for the developer at the terminal")]
 
@@ -19,21 +18,21 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "local_flake_upload",
-    shows: "flakes that only the caller has are uploaded, checked and evaluated as they are; inputs are fetched",
+    shows: "flakes that only the caller has are uploaded, verified and evaluated unchanged; inputs are fetched",
     needs: Needs::Blixard,
     run,
 };
 
 const LIMIT: Duration = Duration::from_mins(10);
-/// The owner, her folder, and the store that her `blixard` falls back to.
+/// The caller, her home directory, and the private store that `blixard` falls back to.
 const OWNER: &str = "carol";
 const HOME: &str = "/home/carol";
 const STORE: &str = "/home/carol/.cache/blixard/store";
-/// Where nothing may be left.
+/// Directories that must be empty after a deployment.
 const ROOTS: &str = "/nix/var/nix/gcroots/blixard/uploads";
 const SPOOL: &str = "/var/lib/blixard/uploads";
 
-/// A runner that sleeps; `@words@` is what it depends on.
+/// A runner that sleeps and depends on `@words@`.
 const RUNNER: &str = r#"derivation {
         name = "microvm-@name@";
         system = "x86_64-linux";
@@ -58,7 +57,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let mut wrong = Vec::new();
     let cases = trees::CASES.iter().chain(inputs::CASES).chain(failures::CASES);
     for (name, case) in cases {
-        let (outcome, took) = wait::timed(|| case(host).and_then(|()| nothing_is_kept(host)));
+        let (outcome, took) = wait::timed(|| case(host).and_then(|()| await_no_uploads(host)));
         println!("{name}: {:.1} s", took.as_secs_f64());
         if let Err(error) = outcome {
             wrong.push(format!("{name}: {error:#}"));
@@ -74,7 +73,7 @@ fn runner(name: &str, check: &str, words: &str) -> String {
     RUNNER.replace("@name@", name).replace("@check@", check).replace("@words@", words)
 }
 
-/// What the owner would see at her own prompt.
+/// Runs a script in the owner's login shell.
 fn owner(host: &Host, script: &str) -> anyhow::Result<Output> {
     let script = format!(
         "export GIT_CONFIG_COUNT=1 GIT_CONFIG_KEY_0=protocol.file.allow GIT_CONFIG_VALUE_0=always; {script}"
@@ -86,12 +85,12 @@ fn owner_ok(host: &Host, script: &str) -> anyhow::Result<String> {
     owner(host, &format!("set -eu; {script}"))?.ok().with_context(|| script.to_owned())
 }
 
-/// Deploys; gives what was said.
+/// Deploys as the owner and returns the output.
 fn deploy(host: &Host, flake: &str) -> anyhow::Result<String> {
     owner_ok(host, &format!("blixard deploy {flake} 2>&1"))
 }
 
-/// Begins something of hers in the background.
+/// Starts a command as the owner in the background.
 fn begin(host: &Host, command: &str) -> anyhow::Result<()> {
     let script = format!(
         "rm -f /tmp/said; (runuser --login {OWNER} --command '{command}' </dev/null >/tmp/said 2>&1; \
@@ -104,7 +103,7 @@ fn said(host: &Host) -> anyhow::Result<String> {
     host.shell("cat /tmp/said 2>/dev/null || true")
 }
 
-/// What it said to its end.
+/// Waits for the background command and returns its output.
 fn ended(host: &Host) -> anyhow::Result<String> {
     wait::until("the deploy to end", LIMIT, || {
         let said = said(host)?;
@@ -112,22 +111,22 @@ fn ended(host: &Host) -> anyhow::Result<String> {
     })
 }
 
-/// The derivation of a vm is what her own Nix makes of the flake, in the form she deploys.
-fn is_as_evaluated_locally(host: &Host, flake: &str, vm: &str) -> anyhow::Result<()> {
+/// Checks that the deployed derivation equals the owner's local evaluation.
+fn check_matches_local_evaluation(host: &Host, flake: &str, vm: &str) -> anyhow::Result<()> {
     let evaluate =
         format!("nix eval --store {STORE} --no-write-lock-file --raw '{flake}#microvms.{vm}.drvPath'");
     let local = owner_ok(host, &format!("{evaluate} 2>/dev/null"))?;
     let shown = host.run_ok(&["blixard", "vm", "show", vm, "-o", "json"])?;
     ensure!(
         local.contains(".drv") && shown.contains(&local),
-        "{local} is evaluated locally, deployed is\n{shown}"
+        "the local evaluation gives {local}, but the VM is\n{shown}"
     );
     Ok(())
 }
 
-/// After a deployment, good or bad, no root and no part of a source is left of it.
-fn nothing_is_kept(host: &Host) -> anyhow::Result<()> {
-    wait::until("what uploads keep to go", LIMIT, || {
+/// Waits until no upload root or spooled file remains.
+fn await_no_uploads(host: &Host) -> anyhow::Result<()> {
+    wait::until("upload roots and spooled files to be removed", LIMIT, || {
         let left = host.shell(&format!("find {ROOTS} {SPOOL} -mindepth 1 2>/dev/null || true"))?;
         Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
     })

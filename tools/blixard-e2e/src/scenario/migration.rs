@@ -13,7 +13,8 @@ use crate::{Workspace, checkouts};
 
 pub(super) const SCENARIOS: &[Scenario] = &[Scenario {
     name: "microvm_nix_migration",
-    shows: "guests of a microvm.nix host deploy with their old disks; refusals name its options; a kill is reported",
+    shows: "guests of a microvm.nix host deploy with their old disks; errors name microvm options; a kill is \
+         reported",
     needs: Needs::Blixard,
     run,
 }];

@@ -1,6 +1,4 @@
-//! The adapter of Nix against a real one: the contracts of its ports, and what a contract cannot ask for.
-//!
-//! The tests are those of `crates/blixard-nix/tests/real_nix`, which a machine without Nix skips.
+//! Runs the tests in `crates/blixard-nix/tests/real_nix` on a test host. They are skipped on a machine without Nix.
 
 use anyhow::ensure;
 
@@ -8,7 +6,7 @@ use super::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_adapter",
-    shows: "store, evaluator and inbox of sources keep their contracts with a real Nix",
+    shows: "the store, the evaluator and the upload spool pass their contracts with a real Nix",
     needs: Needs::Blixard,
     run,
 };
@@ -19,10 +17,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let tests = context.tests("real_nix")?;
     let host = &context.host()?;
     host.copy_in(&tests, PROGRAM, 0o755)?;
-    // The first command makes the folders of a store, that of roots among them.
+    // Creates the store's directories, including `gcroots`.
     host.run_ok(&["nix-store", "--init"])?;
-    // There are no sources with snapshots to renew, and no cargo to find them. One test at a time: a Nix that finds another
-    // at its caches says so, and some tests look at all that it says.
+    // The host has neither sources nor cargo, so snapshots cannot be updated. Tests run sequentially, because Nix warns
+    // about concurrent cache access and some tests check all of its output.
     let snapshots = ["env", "INSTA_WORKSPACE_ROOT=/root", "INSTA_UPDATE=no"];
     let tests = [PROGRAM, "--test-threads=1", "--nocapture"];
     let output = host.run(&[snapshots, tests].concat())?;

@@ -1,5 +1,5 @@
-//! Our own Nix: everything parses; with nixpkgs' library and microvm.nix beside it everything evaluates, to
-//! what the snapshots say, and what is wrong is refused in words.
+//! Checks the repository's Nix code. All files must parse. With checkouts of the nixpkgs library and microvm.nix,
+//! everything must also evaluate to its snapshot, and invalid settings must fail with the expected message.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,12 +15,12 @@ use crate::{Output, Workspace};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nix_evaluates",
-    shows: "flake, modules, profiles, templates and checks parse, and evaluate to what their snapshots say",
+    shows: "flake, modules, profiles, templates and checks parse, and evaluate to their snapshots",
     needs: Needs::Blixard,
     run,
 };
 
-/// With this variable set the snapshots are written, not compared.
+/// If this variable is set, snapshots are written instead of compared.
 const UPDATE: &str = "BLIXARD_UPDATE_SNAPSHOTS";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
@@ -30,12 +30,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     checkouts::prepare_ours(host)?;
     let parsed = everything_parses(host)?;
     host.copy_in(&context.binaries()?.blixardd, "/usr/local/bin/blixardd", 0o755)?;
-    let taken = the_daemon_takes_its_configurations(host)?;
+    let taken = daemon_accepts_configurations(host)?;
     let (lib, microvm) = match (lib, microvm) {
         (Ok(lib), Ok(microvm)) => (lib, microvm),
         (Err(why), _) | (_, Err(why)) if why.is::<Skipped>() => {
             let text =
-                format!("{parsed} files parse, the daemon takes {taken} configurations; evaluating {why}");
+                format!("{parsed} files parse and the daemon accepts {taken} configurations; to evaluate them, \
+                     {why}");
             return Err(Skipped(text).into());
         }
         (Err(error), _) | (_, Err(error)) => return Err(error),
@@ -45,13 +46,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     compare(host, "snapshots", &snapshots_dir()?)?;
     compare(host, "pages", &Workspace::here()?.root().join("docs/reference"))?;
-    what_is_wrong_is_refused(host)?;
-    evaluate(host, "path:/root/beside/cases#evaluated", "x: x").context("what must evaluate")?;
+    invalid_cases_are_rejected(host)?;
+    evaluate(host, "path:/root/beside/cases#evaluated", "x: x").context("evaluating the valid cases")?;
     let failures = evaluate(host, &format!("path:{DIR}/cases#failures"), "x: x")?;
     ensure!(failures.as_array().is_some_and(Vec::is_empty), "tests of expected.nix failed: {failures:#}");
     checks_build(host)?;
     invalid_settings_fail_the_build(host)?;
-    the_flake_is_whole(host)
+    flake_checks_pass(host)
 }
 
 /// Builds the derivations of `built.nix`, each of which is a test.
@@ -86,17 +87,17 @@ fn snapshots_dir() -> anyhow::Result<PathBuf> {
     Ok(Workspace::here()?.root().join("checks/offline/snapshots"))
 }
 
-/// The number of files.
+/// Returns the number of files.
 fn everything_parses(host: &Host) -> anyhow::Result<usize> {
     let files = host.run_ok(&["find", &format!("{DIR}/blixard"), "-name", "*.nix"])?;
     let files: Vec<&str> = files.lines().collect();
-    ensure!(files.len() > 30, "only {} files of Nix were found", files.len());
+    ensure!(files.len() > 30, "only {} Nix files were found", files.len());
     host.run_ok(&[&["nix-instantiate", "--parse"], files.as_slice()].concat()).map(drop)?;
     Ok(files.len())
 }
 
-/// What the module has made is what the real daemon reads; the number of files.
-fn the_daemon_takes_its_configurations(host: &Host) -> anyhow::Result<usize> {
+/// Checks that the real daemon accepts the module's configurations, and returns their number.
+fn daemon_accepts_configurations(host: &Host) -> anyhow::Result<usize> {
     let dir = format!("{DIR}/blixard/checks/offline/snapshots");
     let listed = host.run_ok(&["find", &dir, "-name", "*.toml"])?;
     for file in listed.lines() {
@@ -109,10 +110,10 @@ fn the_daemon_takes_its_configurations(host: &Host) -> anyhow::Result<usize> {
 fn evaluate(host: &Host, reference: &str, apply: &str) -> anyhow::Result<Value> {
     let argv = ["nix", "eval", "--json", "--no-write-lock-file", reference, "--apply", apply];
     let json = host.run_ok(&argv)?;
-    serde_json::from_str(&json).with_context(|| format!("{reference} is no JSON: {json}"))
+    serde_json::from_str(&json).with_context(|| format!("{reference} evaluated to invalid JSON: {json}"))
 }
 
-/// Compares the texts of an output of the cases with the files of a folder.
+/// Compares the texts in an output of the cases with the files in a directory.
 fn compare(host: &Host, output: &str, dir: &std::path::Path) -> anyhow::Result<()> {
     let texts = evaluate(host, &format!("path:{DIR}/cases#{output}"), "x: x")?;
     let texts: BTreeMap<String, String> = serde_json::from_value(texts)?;
@@ -130,7 +131,7 @@ fn compare(host: &Host, output: &str, dir: &std::path::Path) -> anyhow::Result<(
     }
     ensure!(
         other.is_empty(),
-        "{} snapshots are other than what the modules give; `cargo xtask nix --update` writes them:\n{}",
+        "outdated snapshots: {}; update them with `cargo xtask nix --update`:\n{}",
         other.len(),
         other.join("\n")
     );
@@ -141,8 +142,8 @@ fn pretty(json: &str) -> anyhow::Result<String> {
     Ok(serde_json::to_string_pretty(&serde_json::from_str::<Value>(json)?)? + "\n")
 }
 
-/// Every wrong setting fails with its words.
-fn what_is_wrong_is_refused(host: &Host) -> anyhow::Result<()> {
+/// Checks that every invalid setting fails with its expected message.
+fn invalid_cases_are_rejected(host: &Host) -> anyhow::Result<()> {
     let cases = format!("path:{DIR}/cases#refused");
     let says = evaluate(host, &cases, "builtins.mapAttrs (_: case: case.says)")?;
     let says: BTreeMap<String, String> = serde_json::from_value(says)?;
@@ -152,16 +153,16 @@ fn what_is_wrong_is_refused(host: &Host) -> anyhow::Result<()> {
         let reference = format!("{cases}.{name}.value");
         let output = host.run(&["nix", "eval", "--json", "--no-write-lock-file", &reference])?;
         if output.status.success() {
-            wrong.push(format!("{name} is not refused"));
+            wrong.push(format!("{name} was not rejected"));
         } else if !plain(&output.stderr).contains(&words) {
-            wrong.push(format!("{name} does not say {words:?} but\n{}", output.stderr.trim_end()));
+            wrong.push(format!("{name} did not print {words:?} but\n{}", output.stderr.trim_end()));
         }
     }
-    ensure!(wrong.is_empty(), "{} cases are not as they should be:\n{}", wrong.len(), wrong.join("\n\n"));
+    ensure!(wrong.is_empty(), "failed cases: {}\n{}", wrong.len(), wrong.join("\n\n"));
     Ok(())
 }
 
-/// Without colours, and on one line.
+/// Removes colours and collapses whitespace.
 fn plain(text: &str) -> String {
     let mut plain = String::new();
     let mut rest = text;
@@ -172,8 +173,8 @@ fn plain(text: &str) -> String {
     (plain + rest).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// `nix flake show` and `nix flake check`, as a user would, on stand-in inputs.
-fn the_flake_is_whole(host: &Host) -> anyhow::Result<()> {
+/// Runs `nix flake show` and `nix flake check` with the stand-in inputs.
+fn flake_checks_pass(host: &Host) -> anyhow::Result<()> {
     let flake = format!("path:{DIR}/blixard");
     let inputs = checkouts::overridden();
     let inputs: Vec<&str> = inputs.iter().map(String::as_str).collect();

@@ -1,6 +1,6 @@
-//! The NixOS tests of `checks/nixos`, as they are written, on test hosts: their Python, their flakes, the configuration
-//! that their modules make. NixOS is a stand-in, on the machine and in the guest, so that this shows what the tests
-//! say of Blixard, and nothing of NixOS.
+//! Runs the tests in `checks/nixos` unchanged on test hosts, with their Python scripts, flakes and generated
+//! configurations. Both the host's and the guests' NixOS are stand-ins, so this verifies the tests' claims about
+//! Blixard but nothing about NixOS.
 
 use anyhow::{Context as _, ensure};
 use serde_json::json;
@@ -14,12 +14,12 @@ use crate::process;
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "nixos_tests",
-    shows: "the Python of checks/nixos is true of Blixard as it is: each command, each word of its output, each unit",
+    shows: "the Python scripts in checks/nixos pass against the current commands, output and units",
     needs: Needs::Blixard,
     run,
 };
 
-/// A test, and the machines that it speaks of.
+/// A test and its machines.
 struct Test {
     name: &'static str,
     machines: &'static [&'static str],
@@ -37,9 +37,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let lib = context.beside("BLIXARD_NIXPKGS_LIB", "nix-community/nixpkgs.lib")?;
     let microvm = context.beside("BLIXARD_MICROVM_NIX", "microvm-nix/microvm.nix")?;
     if process::run(&["python3", "--version"]).is_err() {
-        return Err(Skipped("needs python3, which executes the tests".to_owned()).into());
+        return Err(Skipped("needs python3 to run the tests".to_owned()).into());
     }
-    all_are_here()?;
+    check_all_listed()?;
     for test in &TESTS {
         let hosts = context.test_cluster(test.machines.len())?.hosts().to_vec();
         for (host, machine) in hosts.iter().zip(test.machines) {
@@ -56,27 +56,27 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A test that runs nowhere would be one that nobody knows to be true.
-fn all_are_here() -> anyhow::Result<()> {
+/// Checks that `TESTS` lists every test, because none of them runs anywhere else.
+fn check_all_listed() -> anyhow::Result<()> {
     for entry in std::fs::read_dir(Workspace::here()?.root().join("checks/nixos"))? {
         let entry = entry?;
         let known = TESTS.iter().any(|test| entry.file_name() == test.name);
-        ensure!(known || entry.file_type()?.is_file(), "{} is not run", entry.path().display());
+        ensure!(known || entry.file_type()?.is_file(), "{} is missing from TESTS", entry.path().display());
     }
     Ok(())
 }
 
-/// Gives each its name, by which the others find it.
+/// Sets a machine's host name and lets it resolve the others.
 fn name_machines(host: &Host, machine: &str, test: &Test, hosts: &[Host]) -> anyhow::Result<()> {
     let known = |(host, name): (&Host, &&str)| format!("{} {name}\n", host.address());
     let known: String = hosts.iter().zip(test.machines).map(known).collect();
     host.shell(&format!("hostname {machine}; printf '%s' '{known}' >> /etc/hosts")).map(drop)
 }
 
-/// Does what NixOS would do with the machine's configuration. Its guests do with busybox what NixOS would, and wait less.
+/// Applies the machine's configuration in place of NixOS. Guests use busybox instead of NixOS, and a shorter deadline.
 fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> anyhow::Result<()> {
     let ours = format!("{DIR}/blixard");
-    // Only `upgrade` waits until this is over.
+    // Only `upgrade` waits for this deadline to expire.
     let deadline = if test.name == "upgrade" { "60000" } else { "600000" };
     host.shell(&format!(
         "cd {ours}/checks; sed -i -e 's,^{{$,{{ imports = [ ./offline/services.nix ];,' -e s/600000/{deadline}/ patient.nix; \
@@ -91,14 +91,14 @@ fn stand_in(host: &Host, machine: &str, test: &Test, binaries: &Binaries) -> any
     host.copy_in(&binaries.blixardd, "/usr/local/bin/blixardd", 0o755)?;
     let etc = build("etc")?;
     host.run_ok(&["ln", "-s", &build("system")?, "/run/current-system"])?;
-    // What is in the store of one machine is there when another is gone.
+    // Build the closures on every machine, so that they survive the loss of another.
     build("store")?;
     host.shell(&format!(
         "cp -rL --no-preserve=mode {etc}/. /etc/; \
          ip link add br-blixard type bridge; ip address add 10.79.0.1/24 dev br-blixard; ip link set br-blixard up"
     ))?;
     let config = with_programs_of_debian(&host.run_ok(&["cat", &format!("{etc}/blixard/blixardd.toml")])?);
-    // Those that join wait for their token, which the test brings.
+    // Joining nodes start once the test has provided their token.
     if config.contains("join_file") {
         host.place_blixard(binaries, &config)
     } else {
@@ -116,9 +116,9 @@ fn drive(hosts: &[Host], test: &Test) -> anyhow::Result<()> {
     }
     let argv: Vec<&str> = argv.iter().map(String::as_str).collect();
     let output = process::capture(&argv, &format!("driver.py {}", test.name), &[])?;
-    let told = output.stdout.matches("subtest: ").count();
+    let started = output.stdout.matches("subtest: ").count();
     let written = std::fs::read_to_string(&script)?.matches("with subtest(").count();
     output.ok()?;
-    ensure!(told >= written, "{told} subtests of {written} have run");
+    ensure!(started >= written, "only {started} of {written} subtests ran");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A vm that finds no room waits, with the reasons, and is placed when there is room.
+//! A VM that does not fit stays pending with a reason, and is placed once capacity is available.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "no_capacity",
-    shows: "a vm that finds no host waits with reasons, and runs as soon as there is room or the host takes it",
+    shows: "a VM without an eligible node waits with a reason, and runs as soon as one becomes eligible",
     needs: Needs::Blixard,
     run,
 };
 
 const LIMIT: Duration = Duration::from_mins(2);
 
-/// Guests that want what is asked for, and use little of it: `NAME` with a spec from `NAME.json`.
+/// Guests that request the resources in `NAME.json` but use few of them.
 const FLAKE: &str = r#"{
   outputs = { self }: let
     vm = name: import ./guest.nix {
@@ -46,7 +46,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.write("/root/flake/second.json", spec(total / 2 + 1, ""), 0o644)?;
     host.write("/root/flake/picky.json", spec(384, picky), 0o644)?;
     host.run_ok(&["blixard", "deploy", "/root/flake#first"])?;
-    // A next generation that no host could run stops nothing.
+    // A new generation that fits no host must not stop the running one.
     host.write("/root/flake/first.json", spec(total + 1, ""), 0o644)?;
     let refused = host.run(&["blixard", "deploy", "/root/flake#first"])?.refused()?;
     ensure!(refused.contains("vm default/first stays as it is"), "{refused}");
@@ -55,7 +55,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     for (name, reason) in [("second", "MiB of memory"), ("picky", "label zone in [a]")] {
         let refused = host.run(&["blixard", "deploy", &format!("/root/flake#{name}")])?.refused()?;
-        ensure!(refused.contains(reason), "the deployment does not say why: {refused}");
+        ensure!(refused.contains(reason), "the deployment does not give the reason: {refused}");
         waits(host, name, reason)?;
     }
 
@@ -64,13 +64,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     placed?;
     report(took);
     Guest { host, name: "second" }.await_boot_after(0)?;
-    // Now the first one is the one that waits, and the other's end makes room for it.
+    // Now the first VM waits, until the second is deleted.
     host.run_ok(&["blixard", "vm", "start", "--no-wait", "first"])?;
     waits(host, "first", "MiB of memory")?;
     host.run_ok(&["blixard", "vm", "delete", "second"])?;
     runs(host, "first")?;
 
-    // What a host's configuration says counts from its daemon's next start.
+    // A changed label takes effect when the daemon restarts.
     host.write("/etc/blixard/blixardd.toml", "[node]\nlabels = { zone = \"a\" }\n", 0o644)?;
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
     runs(host, "picky")?;
@@ -79,21 +79,21 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
 #[allow(clippy::print_stdout, reason = "a figure for the developer at the terminal")]
 fn report(took: Duration) {
-    println!("placed and healthy {} ms after there was room", took.as_millis());
+    println!("placed and healthy {} ms after capacity was freed", took.as_millis());
 }
 
 fn json(host: &Host, argv: &[&str]) -> anyhow::Result<Value> {
     let text = host.run_ok(&[&["blixard", "-o", "json"], argv].concat())?;
-    serde_json::from_str(&text).with_context(|| format!("{argv:?} gives no JSON: {text}"))
+    serde_json::from_str(&text).with_context(|| format!("{argv:?} printed invalid JSON: {text}"))
 }
 
-/// What the scheduler takes to be there.
+/// Returns the host's memory as the scheduler sees it.
 fn memory_mib(host: &Host) -> anyhow::Result<u64> {
     let nodes = json(host, &["node", "list"])?;
-    nodes.pointer("/nodes/0/facts/memoryMib").and_then(Value::as_u64).context("no memory of the host")
+    nodes.pointer("/nodes/0/facts/memoryMib").and_then(Value::as_u64).context("the host reports no memory size")
 }
 
-/// It is pending with this reason, and the explanation has it, too.
+/// Checks that the VM is pending, and that `vm show` and `vm explain` give this reason.
 fn waits(host: &Host, name: &str, reason: &str) -> anyhow::Result<()> {
     let vm = json(host, &["vm", "show", name])?;
     let pending = vm.get("status").and_then(Value::as_str) == Some("pending");

@@ -1,4 +1,4 @@
-//! What is on a host and on no assignment goes; what is not Blixard's stays.
+//! Resources of unassigned VMs are removed from a host, and foreign resources are kept.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "orphan_cleanup",
-    shows: "units, taps and roots of vms that a host was not given are removed, also under way, and nobody else's are",
+    shows: "units, taps and GC roots of unassigned VMs are removed, also while the daemon runs; foreign ones \
+         are kept",
     needs: Needs::Blixard,
     run,
 };
@@ -27,16 +28,16 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let flake = fixture::prepare(host, Fixture::Guests)?;
     host.run_ok(&["blixard", "deploy", &format!("{flake}#hello")])?;
     Guest { host, name: "hello" }.await_boot_after(0)?;
-    somebody_elses(host)?;
+    create_foreign_resources(host)?;
     let before = Baseline::of(host)?;
 
-    // The daemon runs: systemd tells it of units, and it looks for the rest from time to time.
+    // A running daemon learns of units from systemd, and polls for other resources.
     orphan(host, "ghost", 7)?;
-    gone(host, "ghost").context("beside a daemon that runs")?;
-    before.is_kept(host).context("beside a daemon that runs")?;
-    somebody_elses_are_kept(host)?;
+    gone(host, "ghost").context("with a running daemon")?;
+    before.is_kept(host).context("with a running daemon")?;
+    check_foreign_resources(host)?;
 
-    // It does not run: the next one finds all of it, and some that have no unit any more.
+    // A restarted daemon finds all orphans, including those without a unit.
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     orphan(host, "ghost", 8)?;
     orphan(host, "shade", 1)?;
@@ -47,23 +48,23 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     })?;
     host.run_ok(&["systemctl", "start", "blixardd"])?;
     for name in ["ghost", "shade"] {
-        gone(host, name).context("after a start of the daemon")?;
+        gone(host, name).context("after a daemon restart")?;
     }
     before.runs_on(host)?;
-    somebody_elses_are_kept(host)?;
+    check_foreign_resources(host)?;
 
-    // A run of its own that the state does not know any more: another epoch of a vm that there is.
+    // A run of an existing VM with an unknown epoch.
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
     orphan(host, "hello", 900)?;
-    wait::until("a run of another epoch to end", LIMIT, || what_is_left(host, "hello", ""))?;
-    somebody_elses_are_kept(host)
+    wait::until("a run of another epoch to end", LIMIT, || remaining_resources(host, "hello", ""))?;
+    check_foreign_resources(host)
 }
 
 fn unit(name: &str) -> String {
     format!("blixard-vm-default-{name}-run.service")
 }
 
-/// A run of a vm as a daemon leaves it: its unit, its tap with its mark, and its root.
+/// Creates what a daemon leaves for a running VM: a unit, a marked tap and a GC root.
 fn orphan(host: &Host, name: &str, epoch: u64) -> anyhow::Result<()> {
     host.shell(&format!(
         "mkdir -p {ROOTS}/blixard/vms/default/{name}
@@ -77,7 +78,7 @@ fn orphan(host: &Host, name: &str, epoch: u64) -> anyhow::Result<()> {
         format!("--setenv=BLIXARD_EPOCH={epoch}"),
     ];
     let unit = format!("--unit={}", unit(name));
-    // Without waiting for the start, which a daemon that runs may undo first.
+    // Do not wait for the start, which a running daemon may cancel.
     let mut argv = vec!["systemd-run", "--quiet", "--no-block", "--collect", &unit];
     argv.extend(environment.iter().map(String::as_str));
     let runner = format!("{ROOTS}/blixard/vms/default/hello/1/bin/microvm-run");
@@ -87,10 +88,10 @@ fn orphan(host: &Host, name: &str, epoch: u64) -> anyhow::Result<()> {
 
 fn gone(host: &Host, name: &str) -> anyhow::Result<()> {
     let root = format!("{ROOTS}/blixard/vms/default/{name}");
-    wait::until(&format!("everything of {name} to go"), LIMIT, || what_is_left(host, name, &root))
+    wait::until(&format!("the resources of {name} to be removed"), LIMIT, || remaining_resources(host, name, &root))
 }
 
-fn what_is_left(host: &Host, name: &str, root: &str) -> anyhow::Result<Seen<()>> {
+fn remaining_resources(host: &Host, name: &str, root: &str) -> anyhow::Result<Seen<()>> {
     let unit = unit(name);
     let root = if root.is_empty() { "/nowhere" } else { root };
     let left = host.shell(&format!(
@@ -102,8 +103,8 @@ fn what_is_left(host: &Host, name: &str, root: &str) -> anyhow::Result<Seen<()>>
     Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
 }
 
-/// Units, taps and roots that look like ours and are not, or only stand near them.
-fn somebody_elses(host: &Host) -> anyhow::Result<()> {
+/// Creates foreign units, taps and roots that resemble Blixard's.
+fn create_foreign_resources(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!(
         "systemd-run --quiet --unit=foreign.service sleep infinity
          systemd-run --quiet --unit=blixard-vm-Not_A-Vm-run.service sleep infinity
@@ -119,13 +120,13 @@ fn somebody_elses(host: &Host) -> anyhow::Result<()> {
     .map(drop)
 }
 
-fn somebody_elses_are_kept(host: &Host) -> anyhow::Result<()> {
+fn check_foreign_resources(host: &Host) -> anyhow::Result<()> {
     let kept = host.shell(&format!(
         "systemctl is-active foreign.service blixard-vm-Not_A-Vm-run.service blixard-vm-default-foreign.service
          ip -oneline link show foreign0 | wc -l
          ip -oneline link show foreign1 | wc -l
          find {ROOTS}/foreign {ROOTS}/blixard/vms-of-mine/1 -type l | wc -l"
     ))?;
-    ensure!(kept == "active\nactive\nactive\n1\n1\n2\n", "what is somebody else's is gone: {kept}");
+    ensure!(kept == "active\nactive\nactive\n1\n1\n2\n", "foreign resources were removed: {kept}");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A flake that was written for microvm.nix and knows nothing of Blixard.
+//! Deploys a plain microvm.nix flake that does not use Blixard's modules.
 
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -13,7 +13,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "plain_microvm_nix",
-    shows: "unmodified guests of microvm.nix are deployed: spec, taps, bridge, virtiofs, account, shutdown; claims are kept",
+    shows: "unmodified microvm.nix guests deploy with their spec, taps, bridge, virtiofs, account, shutdown \
+         and claims",
     needs: Needs::Blixard,
     run,
 };
@@ -35,24 +36,24 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#nixosConfigurations.web")])?;
     web.await_boot_after(0)?;
     web.healthy()?;
-    the_spec_is_the_configurations(web)?;
-    the_runner_gets_what_it_expects(web)?;
+    spec_matches_configuration(web)?;
+    runner_environment_is_correct(web)?;
     await_answer(host)?;
 
-    what_cannot_be_is_refused(host)?;
-    ensure!(web.shutdowns()? == 0, "a refusal has touched the guest");
+    invalid_configurations_are_rejected(host)?;
+    ensure!(web.shutdowns()? == 0, "a rejected deployment shut the guest down");
 
-    // What the flake lists is deployed like any other vm, and nothing else of it is evaluated.
+    // Listed guests deploy like any other VM, and other configurations are not evaluated.
     host.run_ok(&["blixard", "deploy", FLAKE])?;
     let listed = Guest { host, name: "listed" };
     listed.await_boot_after(0)?;
     listed.await_status("healthy")?;
-    ensure!(listed.said("reads the store by virtiofs")? == 1, "it does not: {}", listed.console()?);
+    ensure!(listed.said("reads the store by virtiofs")? == 1, "the guest did not read the store: {}", listed.console()?);
     host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#listed")])?;
 
     host.run_ok(&["blixard", "vm", "stop", "web"])?;
     ensure!(web.shutdowns()? == 1, "the guest was not asked to shut down: {}", web.console()?);
-    ensure!(!has_tap(host)?, "the tap is there without its guest");
+    ensure!(!has_tap(host)?, "the tap outlived its guest");
     host.run_ok(&["blixard", "vm", "start", "web"])?;
     web.await_boot_after(1)?;
     await_answer(host)?;
@@ -60,20 +61,20 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         host.run_ok(&["blixard", "vm", "delete", vm])?;
     }
     web.await_no_unit()?;
-    ensure!(!has_tap(host)?, "a deleted vm has left its tap");
+    ensure!(!has_tap(host)?, "the tap of a deleted VM still exists");
     let left = host.run_ok(&["find", "/var/lib/blixard/vms", "-mindepth", "2"])?;
-    ensure!(left.is_empty(), "deleted vms have left {left}");
+    ensure!(left.is_empty(), "deleted VMs left files: {left}");
     Ok(())
 }
 
-/// What microvm.nix's host module does, and a network that is not the one of the test hosts.
+/// Does what microvm.nix's host module does, and adds a bridge that is separate from the test network.
 fn make_ready(host: &Host) -> anyhow::Result<()> {
     checkouts::make_account(host)?;
     host.shell("ip link add br0 type bridge; ip address add 10.78.0.1/24 dev br0; ip link set br0 up")
         .map(drop)
 }
 
-fn the_spec_is_the_configurations(web: Guest<'_>) -> anyhow::Result<()> {
+fn spec_matches_configuration(web: Guest<'_>) -> anyhow::Result<()> {
     let shown = web.shown()?;
     let spec = field(&shown, "spec");
     let expected = [
@@ -96,15 +97,15 @@ fn the_spec_is_the_configurations(web: Guest<'_>) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn the_runner_gets_what_it_expects(web: Guest<'_>) -> anyhow::Result<()> {
+fn runner_environment_is_correct(web: Guest<'_>) -> anyhow::Result<()> {
     let host = web.host;
-    ensure!(web.property("User")? == "microvm" && web.property("Group")? == "kvm", "not under its account");
-    let pid = web.main_pid()?.context("it has no process")?.to_string();
+    ensure!(web.property("User")? == "microvm" && web.property("Group")? == "kvm", "the unit has the wrong account");
+    let pid = web.main_pid()?.context("the VM has no process")?.to_string();
     let user = host.run_ok(&["ps", "-o", "user=", "-p", &pid])?;
     ensure!(user.trim() == "microvm", "the hypervisor runs as {user}");
     let link = host.run_ok(&["ip", "-details", "link", "show", "dev", "vm-web"])?;
     for words in ["master br0", "multi_queue", "user microvm", "alias blixard:default/web"] {
-        ensure!(link.contains(words), "the tap is without `{words}`: {link}");
+        ensure!(link.contains(words), "the tap lacks `{words}`: {link}");
     }
     let home = "/var/lib/blixard/vms/default/web";
     let owner = host.run_ok(&["stat", "-c", "%U:%G %a", home])?;
@@ -117,16 +118,16 @@ fn has_tap(host: &Host) -> anyhow::Result<bool> {
     Ok(host.run(&["test", "-e", "/sys/class/net/vm-web"])?.status.success())
 }
 
-/// Waits for the guest's own words, over its tap and the bridge.
+/// Waits for the guest's HTTP response through its tap and the bridge.
 fn await_answer(host: &Host) -> anyhow::Result<()> {
-    wait::until("the guest to answer on the bridge", ANSWER_LIMIT, || {
+    wait::until("the guest to respond on the bridge", ANSWER_LIMIT, || {
         let said = host.run(&["curl", "--silent", "--show-error", "--max-time", "5", "http://10.78.0.2/"])?;
         let there = said.stdout.trim() == "hello from web";
         Ok(if there { Seen::Done(()) } else { Seen::Instead(said.stdout + &said.stderr) })
     })
 }
 
-fn what_cannot_be_is_refused(host: &Host) -> anyhow::Result<()> {
+fn invalid_configurations_are_rejected(host: &Host) -> anyhow::Result<()> {
     let before = Baseline::of(host)?;
     let cases = [
         (
@@ -143,7 +144,7 @@ fn what_cannot_be_is_refused(host: &Host) -> anyhow::Result<()> {
         let flake = format!("{FLAKE}#nixosConfigurations.{name}");
         refused(host, &["deploy", &flake], &Expected { code, says: &[words], hint })
             .with_context(|| format!("deploying nixosConfigurations.{name}"))?;
-        before.is_kept(host).with_context(|| format!("{name} changes something"))?;
+        before.is_kept(host).with_context(|| format!("{name} changed the host"))?;
     }
     Ok(())
 }

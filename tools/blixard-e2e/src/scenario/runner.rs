@@ -1,4 +1,4 @@
-//! Runs a scenario and says how it went; on a failure, also what its hosts saw.
+//! Runs a scenario and prints its result. After a failure, also prints the hosts' logs.
 
 #![allow(clippy::print_stdout, reason = "the runner's output is for the developer at the terminal")]
 
@@ -9,18 +9,15 @@ use crate::host::Host;
 use crate::image::Image;
 use crate::{Workspace, wait};
 
-/// How many scenarios went how.
+/// Counts of scenario results.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// Those that passed.
     pub passed: usize,
-    /// Those that did not.
     pub failed: usize,
-    /// Those that could not run here, each with its reason.
     pub skipped: usize,
 }
 
-/// Why a scenario cannot run here: an error that is no failure.
+/// An error that skips a scenario instead of failing it.
 #[derive(Debug)]
 pub struct Skipped(pub String);
 
@@ -42,19 +39,15 @@ impl std::fmt::Display for Tally {
     }
 }
 
-/// How one scenario went.
+/// The result of one scenario.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// As it promises.
     Passed,
-    /// Otherwise, which it has said.
     Failed,
-    /// It could not run here, and has said why.
     Skipped,
 }
 
 impl Tally {
-    /// Counts one more.
     pub fn add(&mut self, verdict: Verdict) {
         let count = match verdict {
             Verdict::Passed => &mut self.passed,
@@ -65,7 +58,7 @@ impl Tally {
     }
 }
 
-/// Runs this scenario; the last line it prints says how it went.
+/// Runs a scenario. The last printed line is its result.
 pub fn run(workspace: &Workspace, image: &Image, scenario: &Scenario) -> Verdict {
     println!("---- {}: {}", scenario.name, scenario.shows);
     let (result, elapsed) = wait::timed(|| run_one(workspace, image, scenario));
@@ -89,7 +82,7 @@ pub fn run(workspace: &Workspace, image: &Image, scenario: &Scenario) -> Verdict
 fn run_one(workspace: &Workspace, image: &Image, scenario: &Scenario) -> anyhow::Result<()> {
     let mut context = Context::new(workspace, image);
     let result = catch_unwind(AssertUnwindSafe(|| (scenario.run)(&mut context)))
-        .unwrap_or_else(|panic| Err(anyhow::anyhow!("it panicked: {}", message(&*panic))));
+        .unwrap_or_else(|panic| Err(anyhow::anyhow!("the scenario panicked: {}", message(&*panic))));
     if result.as_ref().is_err_and(|error| !error.is::<Skipped>()) {
         context.clusters.iter().flat_map(super::TestCluster::hosts).for_each(dump);
     }
@@ -98,14 +91,14 @@ fn run_one(workspace: &Workspace, image: &Image, scenario: &Scenario) -> anyhow:
 
 fn message(panic: &(dyn std::any::Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a message")
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
 
-/// What a host saw, for the one who looks for the cause.
+/// Prints a host's journals and units for debugging.
 fn dump(host: &Host) {
     for argv in [
         &["journalctl", "--no-pager", "--lines=60", "--unit=blixardd"][..],
-        // Guests, and what fences them and shuts them down; then why anything else has failed.
+        // VM, fencing and drain units, then warnings from everything else.
         &["journalctl", "--no-pager", "--lines=40", "--unit=blixard-*"],
         &["journalctl", "--no-pager", "--lines=40", "--priority=warning"],
         &["systemctl", "list-units", "--no-pager", "--all", "--plain", "--no-legend", "blixard*"],

@@ -223,7 +223,7 @@ fn deleted_only_on_request(trio: &Trio, (host, asked): (&Host, &Host), before: &
     ensure!(new.data != before.data, "an abandoned image was reused: {new:?}");
     let aside = host.shell(&format!("head -c 64 {HOME}/data.life-1 | tr -d '\\0'"))?;
     ensure!(aside == before.data, "the abandoned image was not kept: {aside}");
-    asked.run_ok(&["blixard", "volume", "delete", "keeper:files", "--life", "1", "--confirm"])?;
+    asked.run_ok(&["blixard", "volume", "delete", "keeper:files", "--instance", "1", "--confirm"])?;
     let kept = host.shell(&format!("cd {HOME} && ls -d *.life-*"))?;
     ensure!(kept == "data.life-1\n", "{kept}");
     asked.run_ok(&["blixard", "vm", "delete", VM, "--volumes", "--confirm"])?;

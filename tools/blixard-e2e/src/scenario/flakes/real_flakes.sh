@@ -8,7 +8,7 @@ export GIT_AUTHOR_NAME=t GIT_AUTHOR_EMAIL=t@example.org GIT_COMMITTER_NAME=t GIT
 
 fail() { echo "$1"; cat "$work/log"; exit 1; }
 commit() { git add -A; git commit -qm change; }
-says() { for text; do grep -qF -- "$text" "$work/log" || fail "the output lacks: $text"; done; }
+prints() { for text; do grep -qF -- "$text" "$work/log" || fail "the output lacks: $text"; done; }
 deploy() { blixard deploy --take-over "$@" >"$work/log" 2>&1 || fail "deploy $* failed"; }
 refused() {
   local code=0
@@ -22,7 +22,7 @@ deploys_like_nix() {
   deploy "$flake" "$@"
   drv=$(nix eval --no-write-lock-file --raw "$flake#microvms.web.drvPath" "$@")
   blixard vm show web -o json >"$work/log"
-  says "$drv"
+  prints "$drv"
 }
 # flake ATTRIBUTES MICROVMS: writes and commits a flake. `vm` makes a VM whose derivation depends on its argument.
 flake() {
@@ -75,7 +75,7 @@ private_and_unused_inputs() {
   XDG_CACHE_HOME=$work/cache nix flake lock --store "$work/store"; commit
   mv "$work/private" "$work/away"; rm -rf "$work/unused"
   refused
-  says 'cannot fetch the input `private`' 'on this machine either' 'your credentials'
+  prints 'cannot fetch the input `private`' 'on this machine either' 'your credentials'
   mv "$work/away" "$work/private"
   deploys_like_nix .
 }
@@ -85,9 +85,9 @@ missing_files() {
   printf '[submodule "m"]\n\tpath = m\n' >.gitmodules
   flake '' '{ a = import ./new.nix; b = import ./ignored.nix; c = import ./m/x.nix; }'
   touch new.nix ignored.nix
-  refused .#a; says 'not tracked by git'
-  refused .#b; says 'git ignores ignored.nix'
-  refused .#c; says '?submodules=1'
+  refused .#a; prints 'not tracked by git'
+  refused .#b; prints 'git ignores ignored.nix'
+  refused .#c; prints '?submodules=1'
 }
 
 errors() {
@@ -95,11 +95,11 @@ errors() {
     impure = vm (builtins.readFile /etc/hostname);
     fetches = vm (builtins.fetchTarball { url = "http://127.0.0.1:1/a.tar.gz"; sha256 = "0000000000000000000000000000000000000000000000000000"; });
   }'
-  refused .#long; says 'omitted]' '> the cause' 'nix log'
-  refused .#impure --show-trace; says 'has no `--impure`' "while calling the 'readFile' builtin"
-  refused .#fetches; says 'evaluation.allow_network'
+  refused .#long; prints 'omitted]' '> the cause' 'nix log'
+  refused .#impure --show-trace; prints 'has no `--impure`' "while calling the 'readFile' builtin"
+  refused .#fetches; prints 'evaluation.allow_network'
   flake '' 'builtins.listToAttrs (builtins.genList (n: { name = "v${toString n}"; value = vm 0 // { blixard.schema = 9; }; }) 40)'
-  refused; says ' and 35 more: blixard'
+  refused; prints ' and 35 more: blixard'
 }
 
 # The guest depends on a derivation that cannot be built here, so only the cache can provide it.
@@ -107,7 +107,7 @@ binary_cache() {
   flake 'nixConfig.extra-substituters = [ "https://cache.example.org" ];' \
     "{ web = vm (sh \"echo $work >\$out; test -e /root\"); }"
   refused
-  says 'ignores the substituters' 'trusted-public-keys' 'exit code 1'
+  prints 'ignores the substituters' 'trusted-public-keys' 'exit code 1'
   nix key generate-secret --key-name test >"$work/key"
   nix copy --option sandbox false --to "file://$work/binary-cache?secret-key=$work/key" .#microvms.web </dev/null
   nix-collect-garbage
@@ -124,7 +124,7 @@ import_from_derivation() {
   deploys_like_nix .
   printf '[evaluation]\nallow_import_from_derivation = false\n' >>/etc/blixard/blixardd.toml
   systemctl restart blixardd.service
-  refused; says 'evaluation.allow_import_from_derivation'
+  refused; prints 'evaluation.allow_import_from_derivation'
 }
 
 status=0

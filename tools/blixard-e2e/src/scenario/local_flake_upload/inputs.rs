@@ -1,16 +1,16 @@
-//! Inputs: local ones are sent, remote ones are fetched by the builder, as they were locked.
+//! Flake inputs: local ones are uploaded and remote ones are fetched by the builder, in their locked versions.
 
 use anyhow::ensure;
 
 use super::super::bad_input::{Expected, check};
-use super::{Case, HOME, deploy, is_as_evaluated_locally, owner, owner_ok, runner};
+use super::{Case, HOME, deploy, check_matches_local_evaluation, owner, owner_ok, runner};
 use crate::host::Host;
 
 pub(super) const CASES: &[Case] = &[
-    ("a local input", a_local_input),
-    ("a local input that is locked nowhere", an_unlocked_local_input),
-    ("a remote input", a_remote_input),
-    ("a remote input that is gone", a_remote_input_that_is_gone),
+    ("a local input", local_input),
+    ("an unlocked local input", unlocked_local_input),
+    ("a remote input", remote_input),
+    ("a remote input that is gone", unavailable_remote_input),
 ];
 
 const SERVER: &str = "127.0.0.1:8099";
@@ -23,7 +23,7 @@ fn flake(input: &str, name: &str) -> String {
     )
 }
 
-fn a_local_input(host: &Host) -> anyhow::Result<()> {
+fn local_input(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/flake.nix", flake(&format!("path:{HOME}/lib"), "local"), 0o644)?;
     let lock = "nix flake lock --store ~/.cache/blixard/store 2>/dev/null";
     owner_ok(
@@ -31,18 +31,18 @@ fn a_local_input(host: &Host) -> anyhow::Result<()> {
         &format!("mkdir -p lib local; echo lib > lib/file; cd local; cp /tmp/flake.nix .; {lock}"),
     )?;
     let said = deploy(host, "./local")?;
-    ensure!(said.matches("uploading ").count() == 2, "the flake and its input are sent:\n{said}");
-    is_as_evaluated_locally(host, &format!("{HOME}/local"), "local")?;
+    ensure!(said.matches("uploading ").count() == 2, "expected uploads of the flake and its input:\n{said}");
+    check_matches_local_evaluation(host, &format!("{HOME}/local"), "local")?;
 
-    // Not what was locked, although the input's new content is there to be read.
+    // The locked version must be used, not the changed directory.
     owner_ok(host, "echo lib changed > lib/file; echo >> local/flake.nix")?;
     let said = deploy(host, "./local")?;
-    ensure!(said.matches("uploading ").count() == 1, "the input that was locked is there already:\n{said}");
-    is_as_locked(host)
+    ensure!(said.matches("uploading ").count() == 1, "the locked input should not be uploaded again:\n{said}");
+    check_lock_mismatch(host)
 }
 
-/// The builder has the input by now. Where it has not, it cannot be had any more, and that is said.
-fn is_as_locked(host: &Host) -> anyhow::Result<()> {
+/// If neither side has the locked version of an input any more, the error reports the mismatch.
+fn check_lock_mismatch(host: &Host) -> anyhow::Result<()> {
     owner_ok(
         host,
         "echo lib once more > lib/file; cp -r local other; sed -i s/microvms.local/microvms.other/ other/flake.nix
@@ -53,12 +53,12 @@ fn is_as_locked(host: &Host) -> anyhow::Result<()> {
     check(&refused, &Expected { code: 7, says: &["mismatch"], hint: "" })
 }
 
-fn an_unlocked_local_input(host: &Host) -> anyhow::Result<()> {
+fn unlocked_local_input(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/flake.nix", flake(&format!("path:{HOME}/lib"), "unlocked"), 0o644)?;
     owner_ok(host, "mkdir unlocked; cp /tmp/flake.nix unlocked/")?;
     let said = deploy(host, "./unlocked")?;
     ensure!(said.contains("hint: `nix flake lock` pins the inputs"), "{said}");
-    is_as_evaluated_locally(host, &format!("{HOME}/unlocked"), "unlocked")
+    check_matches_local_evaluation(host, &format!("{HOME}/unlocked"), "unlocked")
 }
 
 fn serve(host: &Host) -> anyhow::Result<()> {
@@ -76,8 +76,8 @@ fn stop_serving(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "stop", "www.service"]).map(drop)
 }
 
-/// The owner has it in her own store, the builder has to fetch it.
-fn a_remote_input(host: &Host) -> anyhow::Result<()> {
+/// The input is only in the owner's store, so the builder must fetch it.
+fn remote_input(host: &Host) -> anyhow::Result<()> {
     serve(host)?;
     host.write("/tmp/flake.nix", flake(&format!("tarball+http://{SERVER}/lib.tar.gz"), "remote"), 0o644)?;
     owner_ok(
@@ -85,18 +85,18 @@ fn a_remote_input(host: &Host) -> anyhow::Result<()> {
         "mkdir remote; cd remote; cp /tmp/flake.nix .; nix flake lock --store ~/.cache/blixard/store 2>/dev/null",
     )?;
     let said = deploy(host, "./remote")?;
-    ensure!(said.matches("uploading ").count() == 1, "only the flake is sent:\n{said}");
-    ensure!(said.contains("fetching 1 locked input\n"), "the builder fetches:\n{said}");
-    is_as_evaluated_locally(host, &format!("{HOME}/remote"), "remote")?;
+    ensure!(said.matches("uploading ").count() == 1, "expected only the flake to be uploaded:\n{said}");
+    ensure!(said.contains("fetching 1 locked input\n"), "the builder did not fetch the input:\n{said}");
+    check_matches_local_evaluation(host, &format!("{HOME}/remote"), "remote")?;
 
     stop_serving(host)?;
     owner_ok(host, "echo '# changed' >> remote/flake.nix")?;
     let said = deploy(host, "./remote")?;
-    ensure!(!said.contains("fetching"), "what is there was fetched again:\n{said}");
+    ensure!(!said.contains("fetching"), "the input was fetched again:\n{said}");
     Ok(())
 }
 
-fn a_remote_input_that_is_gone(host: &Host) -> anyhow::Result<()> {
+fn unavailable_remote_input(host: &Host) -> anyhow::Result<()> {
     serve(host)?;
     host.shell("echo more >> /tmp/lib/lib/file; tar -C /tmp/lib -czf /srv/www/more.tar.gz lib")?;
     host.write("/tmp/flake.nix", flake(&format!("tarball+http://{SERVER}/more.tar.gz"), "gone"), 0o644)?;
@@ -110,7 +110,7 @@ fn a_remote_input_that_is_gone(host: &Host) -> anyhow::Result<()> {
     let refused = owner(host, "blixard deploy ./gone")?;
     let says = &["the builder cannot fetch the input `lib`", "on this machine either", "more.tar.gz"];
     check(&refused, &Expected { code: 7, says, hint: "your credentials" })?;
-    // Another file under the same name is not what was locked.
+    // A different file at the same URL must not match the lock.
     host.shell("echo other > /tmp/lib/lib/file; tar -C /tmp/lib -czf /srv/www/more.tar.gz lib")?;
     serve(host)?;
     let refused = owner(host, "blixard deploy ./gone")?;

@@ -1,25 +1,25 @@
-//! Trees of every kind: what arrives is what Nix takes for the flake, to the bit.
+//! Different kinds of source trees. Each must arrive exactly as Nix sees it.
 
 use anyhow::ensure;
 
-use super::{Case, HOME, LIMIT, begin, deploy, is_as_evaluated_locally, owner_ok, runner, said};
+use super::{Case, HOME, LIMIT, begin, deploy, check_matches_local_evaluation, owner_ok, runner, said};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
 pub(super) const CASES: &[Case] = &[
-    ("a clean git tree with a revision", a_clean_tree),
-    ("a dirty git tree", a_dirty_tree),
-    ("a folder without git", a_plain_dir),
-    ("a tree that is locked without being copied", a_lazy_tree),
-    ("200 MiB", a_large_tree),
+    ("a clean git tree with a revision", clean_tree),
+    ("a dirty git tree", dirty_tree),
+    ("a directory without git", plain_dir),
+    ("a tree that is locked without being copied", lazy_tree),
+    ("200 MiB", large_tree),
 ];
 
-/// The most that either side may need for a tree of 200 MiB, in KiB.
+/// Memory limits for uploading a 200 MiB tree, in KiB.
 const CLI_MAX_KIB: u64 = 40 * 1024;
 const DAEMON_GROWTH_MAX_KIB: u64 = 24 * 1024;
 
-/// A git repository with a flake in a folder of it, a program, links, and a submodule, which Nix leaves out.
-fn a_clean_tree(host: &Host) -> anyhow::Result<()> {
+/// A git repository with the flake in a subdirectory, an executable, symlinks, and a submodule, which Nix omits.
+fn clean_tree(host: &Host) -> anyhow::Result<()> {
     let check = "test -x ${self.sourceInfo}/tools/run; test ! -x ${self.sourceInfo}/tools/notes; \
         test \"$(readlink ${self.sourceInfo}/link)\" = tools/run; test -L ${self.sourceInfo}/nowhere; \
         test ! -e ${self.sourceInfo}/module/file; test ! -e ${self.sourceInfo}/untracked";
@@ -41,13 +41,13 @@ fn a_clean_tree(host: &Host) -> anyhow::Result<()> {
     let flake = format!("{HOME}/infra/sub/vm");
     let said = deploy(host, &format!("'{flake}'"))?;
     ensure!(said.contains("uploading /nix/store/"), "nothing was uploaded:\n{said}");
-    is_as_evaluated_locally(host, &flake, "site")?;
+    check_matches_local_evaluation(host, &flake, "site")?;
     let again = deploy(host, &format!("'{flake}'"))?;
-    ensure!(!again.contains("uploading"), "what is there was sent again:\n{again}");
+    ensure!(!again.contains("uploading"), "an unchanged source was uploaded again:\n{again}");
     Ok(())
 }
 
-fn a_dirty_tree(host: &Host) -> anyhow::Result<()> {
+fn dirty_tree(host: &Host) -> anyhow::Result<()> {
     owner_ok(
         host,
         "cd infra; sed -i 's/self.rev}/self.rev or \"dirty\"}/; s/self.revCount/(self.revCount or 0)/' sub/vm/flake.nix
@@ -56,10 +56,10 @@ fn a_dirty_tree(host: &Host) -> anyhow::Result<()> {
     let flake = format!("{HOME}/infra/sub/vm");
     let said = deploy(host, &format!("'{flake}'"))?;
     ensure!(said.contains("uploading /nix/store/") && said.contains("is dirty"), "{said}");
-    is_as_evaluated_locally(host, &flake, "site")
+    check_matches_local_evaluation(host, &flake, "site")
 }
 
-fn a_plain_dir(host: &Host) -> anyhow::Result<()> {
+fn plain_dir(host: &Host) -> anyhow::Result<()> {
     let flake = format!(
         "{{ outputs = {{ self }}: {{ microvms.plain = {}; }}; }}",
         runner("plain", "test -s '${self}/ü b'; test -d ${self}/empty", "\"${self}\"")
@@ -67,10 +67,10 @@ fn a_plain_dir(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/flake.nix", flake, 0o644)?;
     owner_ok(host, "mkdir -p plain/empty; cd plain; cp /tmp/flake.nix .; echo x > 'ü b'")?;
     deploy(host, "./plain")?;
-    is_as_evaluated_locally(host, &format!("{HOME}/plain"), "plain")
+    check_matches_local_evaluation(host, &format!("{HOME}/plain"), "plain")
 }
 
-/// Leaves no source in the store when it has locked a flake, as Nix does from 2.35 on.
+/// A wrapper that leaves no source in the store after locking a flake, like Nix 2.35 and later.
 const LAZY_NIX: &str = r#"#!/bin/sh -e
 [ "$4" = metadata ] || exec /usr/bin/nix "$@"
 told=$(/usr/bin/nix "$@")
@@ -78,8 +78,8 @@ nix-store --delete "$(echo "$told" | grep -o '/nix/store/[a-z0-9]*-source')" >/d
 echo "$told"
 "#;
 
-/// By root, whose store is the builder's: what the builder has asked for is there by the time it is sent.
-fn a_lazy_tree(host: &Host) -> anyhow::Result<()> {
+/// Runs as root, who shares the builder's store, so the requested source is already present when the upload starts.
+fn lazy_tree(host: &Host) -> anyhow::Result<()> {
     let flake =
         format!("{{ outputs = {{ self }}: {{ microvms.lazy = {}; }}; }}", runner("lazy", "", "\"${self}\""));
     host.write("/root/lazy/flake.nix", flake, 0o644)?;
@@ -89,8 +89,8 @@ fn a_lazy_tree(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Neither side has a source in memory.
-fn a_large_tree(host: &Host) -> anyhow::Result<()> {
+/// Neither side may hold the source in memory.
+fn large_tree(host: &Host) -> anyhow::Result<()> {
     let flake = format!(
         "{{ outputs = {{ self }}: {{ microvms.large = {}; }}; }}",
         runner("large", "test $(stat -c %s ${self}/data) = 209715200", "\"${self}\"")
@@ -115,7 +115,7 @@ fn a_large_tree(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The most memory that a process had, in KiB.
+/// Returns a process's peak memory use, in KiB.
 fn peak(host: &Host, pid: &str) -> anyhow::Result<u64> {
     let line = host.shell(&format!("grep VmHWM: /proc/{pid}/status"))?;
     Ok(line.split_whitespace().nth(1).unwrap_or_default().parse()?)
