@@ -1,21 +1,17 @@
-//! A world: a few hosts on one bridge, in namespaces that end with the process that made them.
+//! A test cluster: hosts on one bridge, in namespaces that end with the process that created them.
 //!
-//! Owns `target/testhost/worlds/<name>` and the cgroup of the same name. The namespaces are kept by a
-//! keeper (`test_cluster/supervisor.sh`), process 1 of the world's pid namespace, which lives by its standard
-//! input:
+//! Each has a directory `target/testhost/clusters_dir/<name>` and a cgroup of the same name. A supervisor
+//! (`test_cluster/supervisor.sh`) is PID 1 of the cluster's PID namespace, and runs until its standard input closes:
 //!
 //! ```text
-//! test process ── pipe ──▶ unshare ── parent-death signal ──▶ keeper (pid 1) ──▶ nspawn ──▶ systemd
+//! test process ── pipe ──▶ unshare ── parent-death signal ──▶ supervisor (PID 1) ──▶ nspawn ──▶ systemd
 //! ```
 //!
-//! The pipe closes when the test process goes, by return, panic, Ctrl-C or SIGKILL; the keeper then
-//! kills what is in its namespace and cleans up. If the keeper itself is killed the kernel kills the
-//! rest, and the next start sweeps what it left. A detached world (`testhost up`) reads from a FIFO that
-//! never ends instead, until it is told to.
-//!
-//! Refuses to know what the hosts are for.
+//! The pipe closes however the test process exits, including by SIGKILL. The supervisor then kills its namespace and
+//! cleans up. If the supervisor itself is killed, the kernel kills the namespace and the next start removes the
+//! leftovers. A detached cluster (`testhost up`) reads from a FIFO instead, and runs until it receives `end`.
 
-#![allow(clippy::disallowed_methods, reason = "driving programs of the machine is what the test kit is for")]
+#![allow(clippy::disallowed_methods, reason = "this crate exists to drive external programs")]
 
 mod cgroup;
 mod commands;
@@ -42,17 +38,17 @@ pub(crate) use cgroup::Cgroup;
 pub(crate) use commands::Orders;
 use record::{HostRecord, Record};
 
-/// How long a world may take to go.
+/// Timeout for destroying a test cluster.
 const END_LIMIT: Duration = Duration::from_mins(3);
-/// The world that `testhost up` makes.
+/// Name of the cluster that `testhost up` creates.
 const DETACHED: &str = "testhost";
 
-/// How long a world lasts.
+/// How long a test cluster lives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
-    /// As long as this process; dropping the world ends it.
+    /// Until it is dropped or this process exits.
     Attached,
-    /// Until [`TestCluster::end`] is called on it, by any process; one such world at a time.
+    /// Until any process calls [`TestCluster::end`]. Only one can exist at a time.
     Detached,
 }
 
@@ -63,36 +59,33 @@ pub struct TestCluster {
     dir: PathBuf,
     hosts: Vec<Host>,
     orders: Arc<Orders>,
-    /// The keeper, of an attached world.
+    /// Only set for an attached cluster.
     supervisor: Option<Child>,
 }
 
 impl TestCluster {
-    /// Starts a world of `count` hosts, named n1, n2 …, and waits until their systemd is up.
-    ///
-    /// # Errors
-    /// When a host does not come up; nothing is left running then.
+    /// Starts `count` hosts, named n1, n2 …, and waits until they have booted. On failure, nothing is left running.
     pub fn start(
         workspace: &Workspace,
         image: &Image,
         count: usize,
         lifetime: Lifetime,
     ) -> anyhow::Result<Self> {
-        anyhow::ensure!((1..=200).contains(&count), "a world has 1 to 200 hosts, not {count}");
-        let worlds = workspace.worlds();
-        fs::create_dir_all(&worlds).with_context(|| format!("cannot make {}", worlds.display()))?;
+        anyhow::ensure!((1..=200).contains(&count), "a test cluster needs 1 to 200 hosts, not {count}");
+        let clusters_dir = workspace.clusters_dir();
+        fs::create_dir_all(&clusters_dir).with_context(|| format!("cannot create {}", clusters_dir.display()))?;
         let base = Cgroup::base(workspace.root())?;
         let test_cluster = {
-            // Held until the keeper has the world's own lock, so that nobody sweeps a world being made.
-            let lock = File::create(worlds.join("lock")).context("cannot make the lock of the worlds")?;
-            rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("cannot lock the worlds")?;
-            sweep::sweep(&worlds, &base)?;
-            Self::make(&worlds, &base, image, count, lifetime)?
+            // Held until the supervisor has locked its own directory, so that a concurrent sweep cannot remove it.
+            let lock = File::create(clusters_dir.join("lock")).context("cannot create the lock file for test clusters")?;
+            rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("cannot lock the test clusters")?;
+            sweep::sweep(&clusters_dir, &base)?;
+            Self::make(&clusters_dir, &base, image, count, lifetime)?
         };
         match test_cluster.boot() {
             Ok(()) => Ok(test_cluster),
             Err(error) => {
-                test_cluster.end().context("a host did not boot, and then its world did not end")?;
+                test_cluster.end().context("cannot destroy the test cluster after a failed boot")?;
                 Err(error)
             }
         }
@@ -104,14 +97,11 @@ impl TestCluster {
         self.hosts.iter().try_for_each(Host::wait_until_up)
     }
 
-    /// The detached world, if there is one.
-    ///
-    /// # Errors
-    /// When there is none, or its record cannot be read.
+    /// Opens the detached cluster. Fails if there is none.
     pub fn detached(workspace: &Workspace) -> anyhow::Result<Self> {
-        let dir = workspace.worlds().join(DETACHED);
+        let dir = workspace.clusters_dir().join(DETACHED);
         if !sweep::is_alive(&dir)? {
-            anyhow::bail!("there is no test host up; `cargo xtask testhost up` makes one");
+            anyhow::bail!("no test host is running; start one with `cargo xtask testhost up`");
         }
         let record = Record::read(&dir)?;
         let orders = Arc::new(Orders::fifo(&dir)?);
@@ -124,71 +114,53 @@ impl TestCluster {
         &self.hosts
     }
 
-    /// The host at this index, from 0.
-    ///
-    /// # Errors
-    /// When the world has fewer.
+    /// Returns the host at this zero-based index.
     pub fn host(&self, index: usize) -> anyhow::Result<&Host> {
         self.hosts
             .get(index)
-            .with_context(|| format!("the world {} has {} hosts", self.record.name, self.hosts.len()))
+            .with_context(|| format!("the test cluster {} has only {} hosts", self.record.name, self.hosts.len()))
     }
 
-    /// The host of this name.
-    ///
-    /// # Errors
-    /// When there is none, with the names that there are.
+    /// Returns the host with this name.
     pub fn host_named(&self, name: &str) -> anyhow::Result<&Host> {
         self.hosts.iter().find(|host| host.name() == name).with_context(|| {
             let names: Vec<&str> = self.hosts.iter().map(Host::name).collect();
-            format!("there is no host {name:?}; there is {}", names.join(", "))
+            format!("unknown host {name:?}; available: {}", names.join(", "))
         })
     }
 
-    /// Pulls the host's wire: it lives on, alone.
-    ///
-    /// # Errors
-    /// When the bridge does not know it.
+    /// Disconnects a host from the bridge. It keeps running.
     pub fn cut(&self, host: &Host) -> anyhow::Result<()> {
         self.on_the_bridge(&["ip", "link", "set", &host.wire(), "down"]).map(drop)
     }
 
-    /// Plugs it in again.
-    ///
-    /// # Errors
-    /// As [`TestCluster::cut`].
+    /// Reconnects a host after [`TestCluster::cut`].
     pub fn mend(&self, host: &Host) -> anyhow::Result<()> {
         self.on_the_bridge(&["ip", "link", "set", &host.wire(), "up"]).map(drop)
     }
 
-    /// Runs a program of this machine (`ip`, `tc`, `curl` …) in the network of the bridge `br0`.
-    ///
-    /// # Errors
-    /// When it fails.
+    /// Runs a local program (`ip`, `tc`, `curl` …) in the network namespace of the bridge `br0`.
     pub fn on_the_bridge(&self, argv: &[&str]) -> anyhow::Result<String> {
         let supervisor = self.record.supervisor.to_string();
         process::run(&[&["nsenter", "--target", supervisor.as_str(), "--net", "--"], argv].concat())
     }
 
-    /// Ends the world and everything in it.
-    ///
-    /// # Errors
-    /// When something of it is still there after three minutes: a world may hold gigabytes of files.
+    /// Destroys the cluster. This can take minutes, because it may hold gigabytes of files.
     pub fn end(mut self) -> anyhow::Result<()> {
         self.finish()
     }
 
     fn make(
-        worlds: &Path,
+        clusters_dir: &Path,
         base: &Cgroup,
         image: &Image,
         count: usize,
         lifetime: Lifetime,
     ) -> anyhow::Result<Self> {
         let name = name_for(lifetime);
-        let dir = worlds.join(&name);
+        let dir = clusters_dir.join(&name);
         if dir.exists() {
-            anyhow::bail!("there already is a test host up; `cargo xtask testhost down` ends it");
+            anyhow::bail!("a test host is already running; stop it with `cargo xtask testhost down`");
         }
         let hosts: Vec<HostRecord> = (1..=count).map(HostRecord::numbered).collect();
         record::lay_out(&dir, &hosts)?;
@@ -212,21 +184,21 @@ impl TestCluster {
     }
 
     fn finish(&mut self) -> anyhow::Result<()> {
-        // A keeper that is gone already has nothing to be told.
+        // Wait even if this fails: the supervisor may already be exiting.
         let told = self.orders.send("end");
-        let gone = wait::until("the world to end", END_LIMIT, || {
+        let gone = wait::until("the test cluster to be destroyed", END_LIMIT, || {
             Ok(if self.dir.exists() {
-                Seen::Instead(format!("{} is still there", self.dir.display()))
+                Seen::Instead(format!("{} still exists", self.dir.display()))
             } else {
                 Seen::Done(())
             })
         });
         if let Some(mut supervisor) = self.supervisor.take() {
-            // The keeper removes its folder last; this is for one that could not.
+            // The supervisor removes its directory last, so it is stuck if that remains.
             if gone.is_err() {
-                supervisor.kill().context("cannot kill the keeper")?;
+                supervisor.kill().context("cannot kill the supervisor")?;
             }
-            supervisor.wait().context("cannot wait for the keeper")?;
+            supervisor.wait().context("cannot wait for the supervisor")?;
         }
         gone.and(told)
     }
@@ -237,17 +209,17 @@ impl Drop for TestCluster {
         if self.supervisor.is_some()
             && let Err(error) = self.finish()
         {
-            tell(&format!("the world {} did not end well: {error:#}", self.record.name));
+            print_error(&format!("cannot destroy the test cluster {}: {error:#}", self.record.name));
         }
     }
 }
 
-#[allow(clippy::print_stderr, reason = "a drop has nowhere else to put its error")]
-fn tell(message: &str) {
+#[allow(clippy::print_stderr, reason = "`drop` cannot return an error")]
+fn print_error(message: &str) {
     eprintln!("{message}");
 }
 
-/// A name that no other world has.
+/// Returns a unique cluster name.
 fn name_for(lifetime: Lifetime) -> String {
     static COUNT: AtomicU32 = AtomicU32::new(1);
     match lifetime {
@@ -258,7 +230,7 @@ fn name_for(lifetime: Lifetime) -> String {
     }
 }
 
-/// Starts the keeper in new namespaces and a session of its own (Ctrl-C is not for it).
+/// Starts the supervisor in new namespaces and a new session, so that Ctrl-C does not reach it.
 fn start_supervisor(
     dir: &Path,
     cgroup: &Cgroup,
@@ -267,7 +239,7 @@ fn start_supervisor(
 ) -> anyhow::Result<(Child, Orders)> {
     let script = dir.join("keeper.sh");
     fs::write(&script, include_str!("test_cluster/supervisor.sh"))
-        .context("cannot write the keeper's script")?;
+        .context("cannot write the supervisor's script")?;
     let mut command = process::command(&[
         "setsid",
         "unshare",
@@ -286,29 +258,29 @@ fn start_supervisor(
         .env("CGROUPS", cgroup.path())
         .env("IMAGE", image.dir())
         .stdout(Stdio::piped())
-        .stderr(File::create(dir.join("keeper.log")).context("cannot make the keeper's log")?);
+        .stderr(File::create(dir.join("keeper.log")).context("cannot create the supervisor's log")?);
     match lifetime {
         Lifetime::Attached => {
-            let mut child = command.stdin(Stdio::piped()).spawn().context("cannot start the keeper")?;
-            let stdin = child.stdin.take().context("a piped child has a standard input")?;
+            let mut child = command.stdin(Stdio::piped()).spawn().context("cannot start the supervisor")?;
+            let stdin = child.stdin.take().context("the supervisor has no standard input")?;
             Ok((child, Orders::pipe(stdin)))
         }
         Lifetime::Detached => {
             let orders = Orders::fifo(dir)?;
-            // Open for writing as well, so that it never ends.
+            // Also opened for writing, so that the supervisor never sees EOF.
             let stdin = OpenOptions::new().read(true).write(true).open(commands::fifo_path(dir))?;
-            Ok((command.stdin(stdin).spawn().context("cannot start the keeper")?, orders))
+            Ok((command.stdin(stdin).spawn().context("cannot start the supervisor")?, orders))
         }
     }
 }
 
 fn await_ready(supervisor: &mut Child, dir: &Path) -> anyhow::Result<()> {
-    let stdout = supervisor.stdout.take().context("a piped child has a standard output")?;
+    let stdout = supervisor.stdout.take().context("the supervisor has no standard output")?;
     let mut line = String::new();
-    BufReader::new(stdout).read_line(&mut line).context("cannot hear the keeper")?;
+    BufReader::new(stdout).read_line(&mut line).context("cannot read from the supervisor")?;
     if line.trim_end() == "ready" {
         return Ok(());
     }
     let log = fs::read_to_string(dir.join("keeper.log")).unwrap_or_default();
-    anyhow::bail!("the keeper of the world did not start: {} {}", line.trim_end(), log.trim_end())
+    anyhow::bail!("the supervisor did not start: {} {}", line.trim_end(), log.trim_end())
 }

@@ -111,7 +111,7 @@ fn create_foreign_resources(host: &Host) -> anyhow::Result<()> {
          systemd-run --quiet --unit=blixard-vm-default-foreign.service sleep infinity
          ip tuntap add foreign0 mode tap
          ip tuntap add foreign1 mode tap
-         ip link set foreign1 alias 'somebody:default/ghost'
+         ip link set foreign1 alias 'foreign:default/ghost'
          path=$(readlink {ROOTS}/blixard/vms/default/hello/1)
          ln -s \"$path\" {ROOTS}/foreign
          mkdir -p {ROOTS}/blixard/vms-of-mine

@@ -138,7 +138,7 @@ fn invalid_configurations_are_rejected(host: &Host) -> anyhow::Result<()> {
         ),
         ("alpha", 7, "nixosConfigurations.alpha: not a microvm.nix guest", ""),
         ("bridged", 7, "vm-bridged has the type \"bridge\"", ""),
-        ("nobody", 7, "no output `nixosConfigurations.nobody`", "nix flake show"),
+        ("missing", 7, "no output `nixosConfigurations.missing`", "nix flake show"),
     ];
     for (name, code, words, hint) in cases {
         let flake = format!("{FLAKE}#nixosConfigurations.{name}");

@@ -1,4 +1,4 @@
-//! What Blixard stands on is gone for a while: room on the disk, D-Bus, the Nix daemon.
+//! Temporary loss of disk space, D-Bus or the Nix daemon.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "services_gone",
-    shows: "a full disk, no D-Bus, no Nix daemon: one clear error, nothing lost, and all is well afterwards",
+    shows: "a full disk, no D-Bus or no Nix daemon gives one clear error, loses nothing and is recoverable",
     needs: Needs::Blixard,
     run,
 };
@@ -30,22 +30,22 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     for (name, scene) in [
         ("no Nix daemon", without_nix_daemon as fn(&Host) -> anyhow::Result<()>),
-        ("a store that is full", with_a_full_store),
-        ("a D-Bus that hangs", with_a_bus_that_hangs),
-        ("a D-Bus that comes back", with_a_bus_that_comes_back),
+        ("a full store", with_full_store),
+        ("a hung D-Bus", with_hung_bus),
+        ("a restarted D-Bus", with_restarted_bus),
         ("no D-Bus", without_bus),
-        ("a data folder that is full", with_a_full_data_folder),
+        ("a full data directory", with_full_data_dir),
     ] {
-        // A scene that fails leaves the host as no other expects it: their errors would bury its own.
-        scene(host).and_then(|()| guests_go_on(&guests, host)).context(name)?;
+        // Stop at the first failure, because it leaves the host in a state that would fail the later cases too.
+        scene(host).and_then(|()| check_recovered(&guests, host)).context(name)?;
     }
     Ok(())
 }
 
-/// The first sleeper is never touched.
-fn guests_go_on(before: &Baseline, host: &Host) -> anyhow::Result<()> {
+/// Checks that the first sleeper was unaffected and that deployments work again.
+fn check_recovered(before: &Baseline, host: &Host) -> anyhow::Result<()> {
     before.runs_on(host)?;
-    deploys(host, 2).context("a deploy afterwards")?;
+    deploys(host, 2).context("deploying afterwards")?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-2"]).map(drop)
 }
 
@@ -62,7 +62,7 @@ fn without_nix_daemon(host: &Host) -> anyhow::Result<()> {
     ))?;
     let deploy =
         ["runuser", "--user", "alice", "--", "blixard", "deploy", "/home/alice/flake", "--take-over"];
-    host.run_ok(&deploy).context("a member of the group deploys")?;
+    host.run_ok(&deploy).context("deploying as a group member")?;
     let before = Baseline::of(host)?;
 
     host.run_ok(&["systemctl", "stop", "nix-daemon.socket", "nix-daemon.service"])?;
@@ -78,21 +78,21 @@ fn without_nix_daemon(host: &Host) -> anyhow::Result<()> {
     let kept = before.is_kept(host);
     host.run_ok(&["systemctl", "start", "nix-daemon.socket"])?;
     refused.and(kept)?;
-    host.run_ok(&deploy).context("with the Nix daemon back")?;
-    host.run_ok(&["blixard", "deploy", &flake, "--take-over"]).context("taken back").map(drop)
+    host.run_ok(&deploy).context("after the Nix daemon restarted")?;
+    host.run_ok(&["blixard", "deploy", &flake, "--take-over"]).context("taking the VM back").map(drop)
 }
 
-/// Whether the builder or the daemon is the first to notice, the exit code and the cure are the same.
-fn with_a_full_store(host: &Host) -> anyhow::Result<()> {
-    // More than a tmpfs has at all is refused before a page is taken: there is nothing for the daemon to see.
+/// The exit code and the hint are the same whether the build or the daemon notices first.
+fn with_full_store(host: &Host) -> anyhow::Result<()> {
+    // A request larger than the tmpfs fails without allocating, so the daemon never sees a full disk.
     let at_once = "/usr/bin/fallocate --length 32M $out";
     overfills(host, at_once, &["building /nix/store/", "No space left on device"])
-        .context("the builder notices")?;
+        .context("when the build notices")?;
     let stubborn = "/usr/bin/head -c 32M /dev/zero > $out || /usr/bin/sleep infinity";
-    overfills(host, stubborn, &["the disk of the store has no more than"]).context("the daemon notices")
+    overfills(host, stubborn, &["the disk of the store has no more than"]).context("when the daemon notices")
 }
 
-/// Runs a builder on a store with four megabytes of room.
+/// Runs a build on a store with 4 MB of free space.
 fn overfills(host: &Host, script: &str, says: &[&str]) -> anyhow::Result<()> {
     let before = Baseline::of(host)?;
     let big = r#"{ outputs = { self }: {
@@ -109,24 +109,24 @@ fn overfills(host: &Host, script: &str, says: &[&str]) -> anyhow::Result<()> {
     host.shell(
         "systemctl stop nix-daemon.service; umount -l /nix/store /full; systemctl start nix-daemon.socket",
     )?;
-    // The database speaks of a source that was on the overlay.
+    // The database still lists a source that was on the overlay.
     host.shell("nix-store --verify --check-contents --repair >/dev/null 2>&1 || nix-store --verify 2>/dev/null || true")?;
     check(&output?, &Expected { code: 6, says, hint: "`blixard gc`" })?;
     before.is_kept(host)
 }
 
-/// A deploy waits for a bus that hangs, and ends well when it goes on. Evaluation needs it first.
-fn with_a_bus_that_hangs(host: &Host) -> anyhow::Result<()> {
+/// A deployment waits for a hung bus, which evaluation needs, and succeeds once it resumes.
+fn with_hung_bus(host: &Host) -> anyhow::Result<()> {
     let flake = fixture::prepare(host, Fixture::Sleepers(3))?;
     host.run_ok(&["systemctl", "kill", "--signal=SIGSTOP", "dbus.service"])?;
-    let mend = ["systemctl", "kill", "--signal=SIGCONT", "dbus.service"];
-    let ended = deploy_meanwhile(host, &flake, "evaluating", &mend)?;
+    let repair = ["systemctl", "kill", "--signal=SIGCONT", "dbus.service"];
+    let ended = deploy_meanwhile(host, &flake, "evaluating", &repair)?;
     ensure!(ended.contains("exit 0") && !ended.contains("error"), "the deploy ended with:\n{ended}");
     forget(host)
 }
 
-/// A deploy that finds no bus waits for it, too, and one that is evaluating when the bus goes begins again.
-fn with_a_bus_that_comes_back(host: &Host) -> anyhow::Result<()> {
+/// A deployment waits for a missing bus, and retries an evaluation during which the bus restarts.
+fn with_restarted_bus(host: &Host) -> anyhow::Result<()> {
     let stop = ["systemctl", "stop", "dbus.service", "dbus.socket"];
     let start = ["systemctl", "start", "dbus.socket", "dbus.service"];
     let flake = fixture::prepare(host, Fixture::Sleepers(4))?;
@@ -137,7 +137,7 @@ fn with_a_bus_that_comes_back(host: &Host) -> anyhow::Result<()> {
         "without a bus the deploy ended with:\n{ended}"
     );
 
-    // It evaluates for longer than a bus takes to restart.
+    // The evaluation must outlast the bus restart.
     let slow = "let spin = depth: if depth == 0 then 0 else builtins.foldl' (_: _: spin (depth - 1)) 0 \
         (builtins.genList (i: i) 250); in builtins.seq (spin 3) 4";
     host.write(&format!("{flake}/count.nix"), slow, 0o644)?;
@@ -152,8 +152,8 @@ fn with_a_bus_that_comes_back(host: &Host) -> anyhow::Result<()> {
         ended.contains("exit 0") && !ended.contains("error"),
         "on a new bus the deploy ended with:\n{ended}"
     );
-    // The one that was abandoned is stopped beside the deploy, which does not wait for that.
-    wait::until("no evaluation to be left", LIMIT, || {
+    // The abandoned evaluation is stopped in the background.
+    wait::until("all evaluation units to be unloaded", LIMIT, || {
         let left =
             host.run_ok(&["systemctl", "list-units", "--all", "--plain", "--no-legend", EVALUATIONS])?;
         Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
@@ -162,8 +162,8 @@ fn with_a_bus_that_comes_back(host: &Host) -> anyhow::Result<()> {
     forget(host)
 }
 
-/// Without a bus nothing can be started; the deploy says so at the latest when its patience is over. The flake
-/// has been evaluated and built before, so this is the bus that a start needs.
+/// Without a bus no VM can start, and the deployment fails at its timeout at the latest. The flake is already built, so
+/// only the start needs the bus.
 fn without_bus(host: &Host) -> anyhow::Result<()> {
     let flake = fixture::prepare(host, Fixture::Sleepers(3))?;
     host.run_ok(&["blixard", "deploy", &flake])?;
@@ -191,14 +191,14 @@ fn forget(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "vm", "delete", "sleeper-3"]).map(drop)
 }
 
-/// Deploys, mends the host once the deploy has said that it has come this far, and gives all that it said.
-fn deploy_meanwhile(host: &Host, flake: &str, far: &str, mend: &[&str]) -> anyhow::Result<String> {
+/// Deploys, runs `repair` once the output contains `far`, and returns the whole output.
+fn deploy_meanwhile(host: &Host, flake: &str, far: &str, repair: &[&str]) -> anyhow::Result<String> {
     begin_deploy(host, flake)?;
-    let under_way = wait::until(&format!("the deploy to say {far:?}"), LIMIT, || {
+    let under_way = wait::until(&format!("the deployment to print {far:?}"), LIMIT, || {
         let said = said(host)?;
         Ok(if said.contains(far) { Seen::Done(()) } else { Seen::Instead(said) })
     });
-    host.run_ok(mend)?;
+    host.run_ok(repair)?;
     under_way?;
     await_end(host)
 }
@@ -232,9 +232,9 @@ fn await_healthy(host: &Host, vm: &str) -> anyhow::Result<()> {
     })
 }
 
-/// The log cannot be written: the daemon refuses from the first change that it cannot make durable, and
-/// what it has acknowledged is there when there is room again. The log's own room is used up before, by hundreds of calls.
-fn with_a_full_data_folder(host: &Host) -> anyhow::Result<()> {
+/// When the log cannot be written, the daemon rejects the first change that it cannot make durable. Acknowledged
+/// changes survive. It takes hundreds of calls to use up the log's preallocated space.
+fn with_full_data_dir(host: &Host) -> anyhow::Result<()> {
     deploys(host, 2)?;
     host.shell(&format!("head -c 100M /dev/zero > {DATA}/filler || true"))?;
     let calls = "echo running > /root/acknowledged; \
@@ -247,10 +247,10 @@ fn with_a_full_data_folder(host: &Host) -> anyhow::Result<()> {
         host.run_within(Duration::from_mins(20), &["bash", "-euo", "pipefail", "-c", calls], b"")?.ok()?;
     let refusal = said.split_once('\n').map_or(("", ""), |(first, rest)| (first, rest));
     let (verb, code) = refusal.0.split_once(' ').unwrap_or_default();
-    ensure!(matches!(code, "3" | "6"), "a change that cannot be made durable: {said}");
+    ensure!(matches!(code, "3" | "6"), "expected exit code 3 or 6 with a full disk: {said}");
     let errors = refusal.1.lines().filter(|line| line.starts_with("error")).count();
-    ensure!(errors == 1 && refusal.1.contains("hint: "), "it is refused unclearly: {said}");
-    let journal = wait::until("the daemon to say why", LIMIT, || {
+    ensure!(errors == 1 && refusal.1.contains("hint: "), "expected one error with a hint: {said}");
+    let journal = wait::until("the daemon to log the cause", LIMIT, || {
         let journal =
             host.run_ok(&["journalctl", "--no-pager", "--output=cat", "--lines=60", "--unit=blixardd"])?;
         let told = journal.contains("No space left on device");
@@ -262,14 +262,14 @@ fn with_a_full_data_folder(host: &Host) -> anyhow::Result<()> {
     host.shell(&format!(
         "rm {DATA}/filler; systemctl reset-failed blixardd.service; systemctl restart blixardd.service"
     ))
-    .with_context(|| format!("the daemon does not start again; it said:\n{journal}"))?;
+    .with_context(|| format!("the daemon failed to restart:\n{journal}"))?;
     let json = host.run_ok(&["blixard", "vm", "show", "sleeper-2", "-o", "json"])?;
     let vm: serde_json::Value = serde_json::from_str(&json)?;
     let desired = vm.get("desired").and_then(serde_json::Value::as_str).unwrap_or_default();
-    // What was refused may have been written or not; what was acknowledged was.
+    // The rejected change may or may not have been written. The acknowledged one must have been.
     ensure!(
         desired == acknowledged || desired == asked,
-        "{acknowledged} was acknowledged, {asked} was refused, and it is {desired}"
+        "{acknowledged} was acknowledged and {asked} was rejected, but the desired state is {desired}"
     );
     host.run_ok(&["blixard", "vm", "start", "sleeper-2"])?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-2"]).map(drop)

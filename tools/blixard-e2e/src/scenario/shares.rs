@@ -1,4 +1,4 @@
-//! A guest with directories of its host, by virtiofs.
+//! Host directories shared with a guest through virtiofs.
 
 use std::time::Duration;
 
@@ -13,7 +13,8 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "shares",
-    shows: "a guest reads the store and writes to a directory where a host shares it, and nowhere else; what serves them comes and goes with it",
+    shows: "a guest reads the store and writes only to a directory that its host shares; virtiofsd starts and \
+         stops with it",
     needs: Needs::Blixard,
     run,
 };
@@ -26,7 +27,7 @@ const SHARING: &str = "[host]\nshared_directories = { \"/srv/work\" = { writable
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
-    let [server, sharing @ ..] = hosts.as_slice() else { anyhow::bail!("a world without hosts") };
+    let [server, sharing @ ..] = hosts.as_slice() else { anyhow::bail!("no hosts") };
     server.install_blixard_with(&binaries, &bootstrap_config(server, Kind::AllRoles))?;
     server.run_ok(&["blixard", "cluster", "init"])?;
     for host in sharing {
@@ -44,30 +45,30 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let run = guest.healthy()?;
     is_not_shared(&server.run_ok(&["blixard", "vm", "explain", VM])?, "/srv/work")?;
 
-    let run = goes_on_with_its_hypervisor(guest, &run)?;
-    let run = begins_anew_with_what_serves_it(guest, &run)?;
+    let run = virtiofsd_survives_hypervisor_restart(guest, &run)?;
+    let run = guest_restarts_with_virtiofsd(guest, &run)?;
     outlives_the_daemon(guest, &run)?;
     ends_with_the_lease(context, server, sharing, host)?;
     nothing_is_left(server, sharing)
 }
 
-/// What was said gives that as a reason, on however many lines.
+/// Checks that the output gives this reason, ignoring line breaks.
 fn is_not_shared(said: &str, directory: &str) -> anyhow::Result<()> {
     let words = said.split_whitespace().collect::<Vec<_>>().join(" ");
     ensure!(words.contains(&format!("does not let vms share {directory}")), "{said}");
     Ok(())
 }
 
-/// A flake names a directory of the host, and that is all it gets of it.
+/// A flake cannot share a directory that the host does not allow.
 fn nothing_else_is_shared(server: &Host, flake: &str) -> anyhow::Result<()> {
     let refused = server.run(&["blixard", "deploy", &format!("{flake}#thief")])?.refused()?;
     is_not_shared(&refused, "/etc")?;
     server.run_ok(&["blixard", "vm", "delete", "thief"]).map(drop)
 }
 
-/// The one that runs it.
+/// Returns the host that runs the VM.
 fn host_of<'a>(server: &Host, hosts: &'a [Host]) -> anyhow::Result<&'a Host> {
-    wait::until("the guest to run on a host that shares", LIMIT, || {
+    wait::until("the guest to run on a host with the directory", LIMIT, || {
         for host in hosts {
             if files_pid(host)?.is_some() {
                 return Ok(Seen::Done(host));
@@ -77,13 +78,13 @@ fn host_of<'a>(server: &Host, hosts: &'a [Host]) -> anyhow::Result<&'a Host> {
     })
 }
 
-/// The process that serves, if one does.
+/// Returns the main PID of the virtiofsd unit, if it is running.
 fn files_pid(host: &Host) -> anyhow::Result<Option<u32>> {
     let pid = host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", FILES])?;
     Ok(Some(pid.trim().parse()?).filter(|&pid| pid != 0))
 }
 
-/// So many boots have written to the directory.
+/// Checks the guest's access to its shares, and that `boots` boots have written to the directory.
 fn sees_its_directories(guest: Guest<'_>, boots: usize) -> anyhow::Result<()> {
     guest.await_boot_after(boots - 1)?;
     let console = guest.console()?;
@@ -97,7 +98,7 @@ fn sees_its_directories(guest: Guest<'_>, boots: usize) -> anyhow::Result<()> {
         &book,
     ];
     for said in expected {
-        ensure!(console.contains(said), "the guest does not say `{said}`: {console}");
+        ensure!(console.contains(said), "the console lacks `{said}`: {console}");
     }
     let written = guest.host.run_ok(&["cat", "/srv/work/book"])?;
     ensure!(written.lines().count() == boots, "the host sees {written:?}");
@@ -107,22 +108,22 @@ fn sees_its_directories(guest: Guest<'_>, boots: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// It is killed and comes back, to the same server of its files.
-fn goes_on_with_its_hypervisor(guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<GuestRun> {
+/// A killed hypervisor restarts and reconnects to the same virtiofsd.
+fn virtiofsd_survives_hypervisor_restart(guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<GuestRun> {
     let files = files_pid(guest.host)?;
     guest.host.run_ok(&["kill", "-KILL", &before.main_pid.to_string()])?;
     let run = await_new_run(guest, before, 1)?;
     sees_its_directories(guest, 2)?;
-    ensure!(files_pid(guest.host)? == files, "its files are served by another process than {files:?}");
+    ensure!(files_pid(guest.host)? == files, "virtiofsd {files:?} was restarted");
     Ok(run)
 }
 
-/// A guest whose file system has gone is no use.
-fn begins_anew_with_what_serves_it(guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<GuestRun> {
+/// If virtiofsd dies, the guest cannot recover and must restart.
+fn guest_restarts_with_virtiofsd(guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<GuestRun> {
     guest.host.run_ok(&["pkill", "-KILL", "--newest", "virtiofsd"])?;
     let run = await_new_run(guest, before, 2)?;
     sees_its_directories(guest, 3)?;
-    ensure!(run.epoch == before.epoch, "it was placed anew: {run:?} after {before:?}");
+    ensure!(run.epoch == before.epoch, "the VM was placed again: {run:?} after {before:?}");
     Ok(run)
 }
 
@@ -131,16 +132,16 @@ fn outlives_the_daemon(guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<()
     guest.host.run_ok(&["systemctl", "restart", "blixardd"])?;
     let after = guest.healthy()?;
     ensure!(after == *before, "the guest was {before:?} and is {after:?}");
-    ensure!(files_pid(guest.host)? == files, "its files are served by another process than {files:?}");
+    ensure!(files_pid(guest.host)? == files, "virtiofsd {files:?} was restarted");
     Ok(())
 }
 
-/// What runs or serves on a host.
+/// Lists the hypervisors and virtiofsd processes on a host.
 fn processes(host: &Host) -> anyhow::Result<String> {
     Ok(host.run(&["pgrep", "--list-full", "virtiofsd|qemu"])?.stdout)
 }
 
-/// Its host is cut off: nothing of it is left there, and the other that shares runs it.
+/// A partitioned host fences both processes, and the VM moves to the other host with the directory.
 fn ends_with_the_lease(
     context: &mut Context,
     server: &Host,
@@ -148,25 +149,25 @@ fn ends_with_the_lease(
     host: &Host,
 ) -> anyhow::Result<()> {
     context.last_cluster()?.cut(host)?;
-    let other = sharing.iter().find(|other| other.name() != host.name()).context("one host")?;
-    wait::until("nothing to be left on the host that is cut off", LIMIT, || {
+    let other = sharing.iter().find(|other| other.name() != host.name()).context("no other host")?;
+    wait::until("the partitioned host to be fenced", LIMIT, || {
         let left = processes(host)?;
         Ok(if left.is_empty() { Seen::Done(()) } else { Seen::Instead(left) })
     })?;
     let guest = Guest { host: other, name: VM };
-    wait::until("it to run on the other host that shares", LIMIT, || {
+    wait::until("the VM to run on the other host", LIMIT, || {
         let written = other.run(&["cat", "/srv/work/book"])?.stdout;
         Ok(if written.is_empty() { Seen::Instead(written) } else { Seen::Done(()) })
     })?;
-    ensure!(files_pid(other)?.is_some(), "nothing serves on {}", other.name());
+    ensure!(files_pid(other)?.is_some(), "virtiofsd is not running on {}", other.name());
     context.last_cluster()?.mend(host)?;
     let guest = Guest { host: server, ..guest };
     guest.await_status("healthy")?;
-    // A guest hears nothing before it has booted, and this one is told to shut down soon.
+    // Wait for the boot, or the guest would miss the shutdown request that follows.
     guest.await_boot_after(0)
 }
 
-/// Deleted, it leaves what it has written, and nothing else.
+/// Deleting the VM leaves only the files that it wrote to the share.
 fn nothing_is_left(server: &Host, sharing: &[Host]) -> anyhow::Result<()> {
     server.run_ok(&["blixard", "vm", "delete", VM])?;
     for host in sharing {
@@ -174,11 +175,11 @@ fn nothing_is_left(server: &Host, sharing: &[Host]) -> anyhow::Result<()> {
         let left = processes(host)?;
         ensure!(left.is_empty(), "{} still runs {left}", host.name());
         let home = format!("/var/lib/blixard/vms/default/{VM}");
-        wait::until("the directory of the vm to go", LIMIT, || {
+        wait::until("the VM's directory to be removed", LIMIT, || {
             let found = host.run(&["find", &home])?.stdout;
             Ok(if found.is_empty() { Seen::Done(()) } else { Seen::Instead(found) })
         })?;
-        ensure!(!host.run_ok(&["cat", "/srv/work/book"])?.is_empty(), "what it wrote is gone");
+        ensure!(!host.run_ok(&["cat", "/srv/work/book"])?.is_empty(), "the shared file was deleted");
     }
     Ok(())
 }

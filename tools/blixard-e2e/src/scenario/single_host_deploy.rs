@@ -1,4 +1,4 @@
-//! The first thing a user does: one machine, one flake, `blixard deploy`.
+//! The first steps of a user: one machine, one flake, `blixard deploy`.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "single_host_deploy",
-    shows: "one host deploys a flake of two microVMs; stop, start, delete and --prune do what they say",
+    shows: "one host deploys a flake with two VMs; stop, start, delete and --prune work as documented",
     needs: Needs::Blixard,
     run,
 };
@@ -20,7 +20,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const GUEST_LIMIT: Duration = Duration::from_mins(5);
 const SETTLE_LIMIT: Duration = Duration::from_mins(2);
 const HELLO_UNIT: &str = "blixard-vm-default-hello-run.service";
-/// Of ten, as systemd rates units; in tenths.
+/// Maximum exposure level of `systemd-analyze security`, in tenths: 4.0 out of 10.
 const EXPOSURE: &str = "--threshold=40";
 const ROOTS: &str = "/nix/var/nix/gcroots/blixard";
 
@@ -28,46 +28,46 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let host = &context.host()?;
     host.install_blixard(&context.binaries()?)?;
     host.run_ok(&["blixard", "status"])?;
-    // What is left open by the module has its reason there; nothing more is.
+    // The remaining exposure is justified in the NixOS module.
     host.run_ok(&["systemd-analyze", "security", "--no-pager", EXPOSURE, "blixardd.service"])?;
 
     let guests = fixture::prepare(host, Fixture::Guests)?;
     host.run_ok(&["blixard", "deploy", &guests])?;
     both_run_and_are_listed(host)?;
-    the_unit_and_the_root_are_there(host)?;
-    let [hello, test_cluster] = ["hello", "world"].map(|name| Guest { host, name });
-    accounts::check_isolated(&[hello, test_cluster])?;
+    unit_and_root_exist(host)?;
+    let [hello, world] = ["hello", "world"].map(|name| Guest { host, name });
+    accounts::check_isolated(&[hello, world])?;
     let first_boot = boot_of(host, "hello", &[])?;
     boot_of(host, "world", &[])?;
 
     stop_keeps_it_in_the_list(host)?;
     host.run_ok(&["blixard", "vm", "start", "hello"])?;
     await_state(host, "hello", "healthy")?;
-    boot_of(host, "hello", &[&first_boot]).context("a started vm boots anew")?;
+    boot_of(host, "hello", &[&first_boot]).context("waiting for a new boot after `vm start`")?;
 
     delete_leaves_nothing(host)?;
     accounts::await_account_count(host, 1)?;
-    accounts::check_unresolvable_account(test_cluster)?;
-    a_bad_flake_is_refused(host, Fixture::FailingBuild, "broken")?;
-    a_bad_flake_is_refused(host, Fixture::EvaluationError, "the fixture throws on purpose")?;
-    a_bad_flake_is_refused(host, Fixture::Empty, "microvms")?;
-    await_state(host, "world", "healthy").context("refused flakes leave what runs alone")?;
-    what_leaves_the_flake_goes_only_when_asked(host, &guests)
+    accounts::check_unresolvable_account(world)?;
+    invalid_flake_is_rejected(host, Fixture::FailingBuild, "broken")?;
+    invalid_flake_is_rejected(host, Fixture::EvaluationError, "the fixture throws on purpose")?;
+    invalid_flake_is_rejected(host, Fixture::Empty, "microvms")?;
+    await_state(host, "world", "healthy").context("after the rejected flakes")?;
+    removed_vm_needs_prune(host, &guests)
 }
 
-fn what_leaves_the_flake_goes_only_when_asked(host: &Host, flake: &str) -> anyhow::Result<()> {
+fn removed_vm_needs_prune(host: &Host, flake: &str) -> anyhow::Result<()> {
     host.shell(&format!("sed -i '/microvms.world/d' {flake}/flake.nix"))?;
     let deploy = |options: &[&str]| {
         let output = host.run(&[&["blixard", "deploy", flake], options].concat())?;
-        ensure!(output.status.success(), "{}", output.unexpected("should have worked"));
+        ensure!(output.status.success(), "{}", output.unexpected("failed"));
         anyhow::Ok(output.stdout + &output.stderr)
     };
     let said = deploy(&[])?;
     let left = "default/world: not in the flake any more, stays as it is";
-    ensure!(said.contains(left), "{left:?} is not said: {said}");
+    ensure!(said.contains(left), "the output lacks {left:?}: {said}");
     let planned = deploy(&["--prune", "--dry-run"])?;
     ensure!(planned.contains("default/world: not in the flake any more, is stopped"), "{planned}");
-    await_state(host, "world", "healthy").context("a dry run removes nothing")?;
+    await_state(host, "world", "healthy").context("after the dry run")?;
     deploy(&["--prune"])?;
     wait::until("world to leave the list", SETTLE_LIMIT, || {
         Ok(match listed(host, "world")? {
@@ -83,13 +83,13 @@ fn both_run_and_are_listed(host: &Host) -> anyhow::Result<()> {
     await_state(host, "world", "healthy")?;
     let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
     let list: serde_json::Value =
-        serde_json::from_str(&json).with_context(|| format!("`vm list -o json` is no JSON: {json}"))?;
+        serde_json::from_str(&json).with_context(|| format!("`vm list -o json` printed invalid JSON: {json}"))?;
     let text = list.to_string();
-    ensure!(text.contains("hello") && text.contains("world"), "a vm is missing in the JSON: {text}");
+    ensure!(text.contains("hello") && text.contains("world"), "a VM is missing from the JSON: {text}");
     Ok(())
 }
 
-fn the_unit_and_the_root_are_there(host: &Host) -> anyhow::Result<()> {
+fn unit_and_root_exist(host: &Host) -> anyhow::Result<()> {
     let show = |property: &str| {
         let property = format!("--property={property}");
         let value = host.run_ok(&["systemctl", "show", "--value", &property, HELLO_UNIT])?;
@@ -97,7 +97,7 @@ fn the_unit_and_the_root_are_there(host: &Host) -> anyhow::Result<()> {
     };
     ensure!(show("ActiveState")? == "active", "{HELLO_UNIT} is {}", show("ActiveState")?);
     ensure!(show("Slice")? == "blixard-default.slice", "{HELLO_UNIT} is in {}", show("Slice")?);
-    ensure!(!roots_of_hello(host)?.is_empty(), "no garbage collector root of hello below {ROOTS}");
+    ensure!(!roots_of_hello(host)?.is_empty(), "no GC root for hello below {ROOTS}");
     Ok(())
 }
 
@@ -105,13 +105,13 @@ fn stop_keeps_it_in_the_list(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "vm", "stop", "hello"])?;
     await_state(host, "hello", "stopped")?;
     await_no_unit(host)?;
-    await_state(host, "world", "healthy").context("stopping one vm leaves the other alone")
+    await_state(host, "world", "healthy").context("after stopping the other VM")
 }
 
 fn delete_leaves_nothing(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "vm", "delete", "hello"])?;
     await_no_unit(host)?;
-    wait::until("the roots of hello to go", SETTLE_LIMIT, || {
+    wait::until("the roots of hello to be removed", SETTLE_LIMIT, || {
         let roots = roots_of_hello(host)?;
         Ok(if roots.is_empty() { Seen::Done(()) } else { Seen::Instead(roots) })
     })?;
@@ -123,23 +123,22 @@ fn delete_leaves_nothing(host: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// A deploy that cannot work exits with a code of its own and one error, which names the cause.
-fn a_bad_flake_is_refused(host: &Host, fixture: Fixture, cause: &str) -> anyhow::Result<()> {
+/// Checks that the deployment fails with exactly one error, which names the cause.
+fn invalid_flake_is_rejected(host: &Host, fixture: Fixture, cause: &str) -> anyhow::Result<()> {
     let flake = fixture::prepare(host, fixture)?;
     let output = host.run(&["blixard", "deploy", &flake])?;
-    let all = output.unexpected("was refused unclearly");
+    let all = output.unexpected("printed the wrong error");
     let stderr = output.refused()?;
     let errors = stderr.to_lowercase().lines().filter(|line| line.starts_with("error")).count();
-    ensure!(errors == 1, "{errors} lines of stderr begin with \"error\", not one: {all}");
+    ensure!(errors == 1, "{errors} error lines instead of one: {all}");
     ensure!(stderr.contains(cause), "the cause, {cause:?}, is not named: {all}");
     Ok(())
 }
 
-/// Waits for the guest's own line in its log and returns the boot id in it; one of those known does not
-/// count.
+/// Waits for a boot line on the console whose boot ID is not in `known`, and returns that ID.
 fn boot_of(host: &Host, vm: &str, known: &[&str]) -> anyhow::Result<String> {
     let said = format!("blixard-guest {vm} generation 1 boot ");
-    wait::until(&format!("{vm} to say that it booted"), GUEST_LIMIT, || {
+    wait::until(&format!("{vm} to boot"), GUEST_LIMIT, || {
         let log = host.run_ok(&["blixard", "vm", "logs", vm])?;
         let boots = log.lines().filter_map(|line| line.split_once(&said));
         let fresh = boots.map(|(_, boot)| boot.trim()).find(|boot| !known.contains(boot));
@@ -168,7 +167,7 @@ fn await_state(host: &Host, vm: &str, state: &str) -> anyhow::Result<()> {
 }
 
 fn await_no_unit(host: &Host) -> anyhow::Result<()> {
-    wait::until(&format!("{HELLO_UNIT} to go"), SETTLE_LIMIT, || {
+    wait::until(&format!("{HELLO_UNIT} to be unloaded"), SETTLE_LIMIT, || {
         let units =
             host.run_ok(&["systemctl", "list-units", "--all", "--plain", "--no-legend", HELLO_UNIT])?;
         Ok(if units.trim().is_empty() { Seen::Done(()) } else { Seen::Instead(units) })

@@ -1,4 +1,4 @@
-//! A stock Nix uses a node as its binary cache.
+//! An unmodified Nix uses a node as its binary cache.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "stock_nix_client",
-    shows: "nix copy, path-info and build work with a node's binary cache, by its key, and only with it",
+    shows: "nix copy, path-info and build work with a node's binary cache, and require its key",
     needs: Needs::Blixard,
     run,
 };
@@ -21,19 +21,19 @@ const LIMIT: Duration = Duration::from_mins(2);
 const WRONG_KEY: &str = "blixard-n1:AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=";
 const FORGET: &str = "rm -rf /root/.cache/nix; nix-store --gc >/dev/null 2>&1";
 
-/// The node's cache, and a client that has nothing.
-struct Bed {
+/// A node with a binary cache, and a client with an empty store.
+struct Setup {
     node: Host,
     client: Host,
     url: String,
     key: String,
-    /// A runner that the node's roots keep.
+    /// A runner that has a GC root on the node.
     path: String,
 }
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [node, client] = context.test_cluster(2)?.hosts() else { anyhow::bail!("a world of two hosts") };
+    let [node, client] = context.test_cluster(2)?.hosts() else { anyhow::bail!("expected two hosts") };
     let (node, client) = (node.clone(), client.clone());
     node.install_blixard_with(&binaries, OPEN)?;
     let flake = fixture::prepare(&node, Fixture::Sleepers(1))?;
@@ -42,15 +42,15 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let root = "readlink $(find /nix/var/nix/gcroots/blixard/vms -type l | head -n 1)";
     let path = node.shell(root)?.trim().to_owned();
     let url = format!("http://{}:5000", node.address());
-    let bed = Bed { node, client, url, key, path };
-    bed.stock_commands_work().context("stock commands")?;
-    bed.a_wrong_key_is_refused().context("a wrong key")?;
-    bed.nothing_else_is_served().context("what no root keeps")?;
-    bed.http().context("HTTP")?;
-    bed.a_token_is_asked_for(context).context("a token")
+    let setup = Setup { node, client, url, key, path };
+    setup.stock_commands_work().context("stock commands")?;
+    setup.wrong_key_is_rejected().context("a wrong key")?;
+    setup.nothing_else_is_served().context("a path without a GC root")?;
+    setup.http().context("HTTP")?;
+    setup.token_is_required(context).context("a token")
 }
 
-impl Bed {
+impl Setup {
     fn copy(&self, key: &str, options: &str) -> String {
         let Self { url, path, .. } = self;
         format!("nix copy --from {url} {path} --option trusted-public-keys '{key}' {options}")
@@ -59,7 +59,7 @@ impl Bed {
     fn stock_commands_work(&self) -> anyhow::Result<()> {
         let Self { client, url, key, path, .. } = self;
         let info = client.run_ok(&["nix", "path-info", "--store", url, "--recursive", path])?;
-        ensure!(info.contains(path.as_str()), "path-info says {info}");
+        ensure!(info.contains(path.as_str()), "path-info printed {info}");
         client.shell(&self.copy(key, ""))?;
         client.run_ok(&["nix-store", "--query", "--requisites", path])?;
         client.run_ok(&["nix-store", "--verify", "--check-contents"])?;
@@ -70,12 +70,12 @@ impl Bed {
         client.shell(FORGET).map(drop)
     }
 
-    fn a_wrong_key_is_refused(&self) -> anyhow::Result<()> {
+    fn wrong_key_is_rejected(&self) -> anyhow::Result<()> {
         let refused = self.client.run(&["bash", "-c", &self.copy(WRONG_KEY, "")])?;
-        let said = refused.unexpected("was copied");
+        let said = refused.unexpected("succeeded");
         ensure!(!refused.status.success() && refused.stderr.contains("signature"), "{said}");
         let valid = self.client.run(&["nix-store", "--check-validity", &self.path])?;
-        ensure!(!valid.status.success(), "it was copied all the same");
+        ensure!(!valid.status.success(), "the path was copied despite the wrong key");
         Ok(())
     }
 
@@ -83,8 +83,8 @@ impl Bed {
         let other = self.node.shell("date +%s%N > /tmp/secret; nix-store --add /tmp/secret")?;
         let other = other.trim();
         let asked = self.client.run(&["nix", "path-info", "--store", &self.url, other])?;
-        ensure!(!asked.status.success(), "{}", asked.unexpected("is served"));
-        ensure!(asked.stderr.contains("is not valid"), "{}", asked.unexpected("is refused in another way"));
+        ensure!(!asked.status.success(), "{}", asked.unexpected("succeeded"));
+        ensure!(asked.stderr.contains("is not valid"), "{}", asked.unexpected("printed the wrong error"));
         Ok(())
     }
 
@@ -109,27 +109,27 @@ impl Bed {
             (format!("-X POST {url}/nix-cache-info"), "405"),
         ] {
             let answered = curl(&format!("{status} {what}"))?;
-            ensure!(answered == expected, "{what} is answered by {answered}, not {expected}");
+            ensure!(answered == expected, "{what} returned {answered}, expected {expected}");
         }
         Ok(())
     }
 
-    fn a_token_is_asked_for(&self, context: &Context) -> anyhow::Result<()> {
+    fn token_is_required(&self, context: &Context) -> anyhow::Result<()> {
         let Self { node, client, key, url, .. } = self;
         let config = format!("{OPEN}token_file = \"/etc/blixard/token\"\n");
         node.write("/etc/blixard/blixardd.toml", config, 0o644)?;
         node.run_ok(&["systemctl", "restart", "blixardd"])?;
         let _ = context;
-        // A token that is not there is a reason to serve no cache, and none to end the daemon.
+        // A missing token file disables the cache but does not stop the daemon.
         node.run_ok(&["blixard", "vm", "list"])?;
         node.write("/etc/blixard/token", "open sesame\n", 0o600)?;
         wait::until("the cache to be served", LIMIT, || {
             let answered = client.run(&["curl", "--silent", &format!("{url}/nix-cache-info")])?;
-            let all = answered.unexpected("is not served");
+            let all = answered.unexpected("failed");
             Ok(if answered.status.success() { Seen::Done(()) } else { Seen::Instead(all.to_string()) })
         })?;
         let refused = client.run(&["bash", "-c", &self.copy(key, "")])?;
-        ensure!(!refused.status.success(), "{}", refused.unexpected("was copied without the token"));
+        ensure!(!refused.status.success(), "{}", refused.unexpected("succeeded without the token"));
         let netrc = format!("machine {} login any password \"open sesame\"\n", node.address());
         client.write("/root/netrc", netrc, 0o600)?;
         client.shell("rm -rf /root/.cache/nix")?;

@@ -1,6 +1,5 @@
-//! The adapter of systemd against a real one: the contracts of its ports, and what a contract cannot ask for.
-//!
-//! The tests are those of `crates/blixard-systemd/tests/real_systemd`, which disturb the machine that they run on.
+//! Runs the tests in `crates/blixard-systemd/tests/real_systemd` on a test host, because they disrupt the machine that
+//! they run on.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use super::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "systemd_adapter",
-    shows: "units, evaluations, journal and the holder of leases keep their contracts with a real systemd",
+    shows: "units, the sandbox, the journal and the lease watchdog pass their contracts with a real systemd",
     needs: Needs::Blixard,
     run,
 };
@@ -23,7 +22,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let (binaries, tests) = (context.binaries()?, context.tests("real_systemd")?);
     let host = &context.host()?;
     host.install_blixard(&binaries)?;
-    // No lease is held, and nobody asks for one.
+    // The tests need the lease watchdog for themselves.
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     host.copy_in(&tests, PROGRAM, 0o755)?;
     let argv = ["env", "BLIXARD_REAL_SYSTEMD=1", PROGRAM, "--test-threads=1", "--nocapture"];
@@ -33,14 +32,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         return Ok(());
     }
     let mut said = output.unexpected("failed").to_string();
-    // Tests that came later have filled the end of the journal.
+    // Fetch these journals explicitly, because later tests have filled the journal's tail.
     for unit in units_in(&output.stderr) {
         said += &format!("\n--- {unit}\n{}", host.journal(unit).unwrap_or_default());
     }
     anyhow::bail!(said)
 }
 
-/// The units of vms that a text names.
+/// Returns the VM units that a text mentions.
 fn units_in(text: &str) -> BTreeSet<&str> {
     let words = text.split(|char: char| char.is_whitespace() || "`'\",:;()".contains(char));
     words.filter(|word| word.starts_with("blixard-vm-") && word.ends_with(".service")).collect()
@@ -51,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_units_of_an_error_are_found() {
+    fn unit_names_are_extracted_from_errors() {
         let error = r"Error: the job to start blixard-vm-real-many\x2d20-run.service ended with `failed`; see `systemctl`";
         let found: Vec<&str> = units_in(error).into_iter().collect();
         assert_eq!(found, [r"blixard-vm-real-many\x2d20-run.service"]);

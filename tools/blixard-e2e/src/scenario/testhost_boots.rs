@@ -1,4 +1,4 @@
-//! The test hosts themselves: what every other scenario takes for granted.
+//! Tests the test hosts themselves, which all other scenarios rely on.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::wait::{self, Seen};
 
 pub(super) const SCENARIO: Scenario = Scenario {
     name: "testhost_boots",
-    shows: "hosts boot, talk to each other, build in Nix's sandbox, run units, crash, return, and go",
+    shows: "hosts boot, reach each other, build in Nix's sandbox, run units, crash, reboot and are destroyed",
     needs: Needs::TestHosts,
     run,
 };
@@ -20,12 +20,12 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let test_cluster = context.test_cluster(2)?;
     let (first, second) = (test_cluster.host(0)?, test_cluster.host(1)?);
-    systemd_is_whole(first)?;
+    systemd_works(first)?;
     nix_builds_in_the_sandbox(first)?;
-    a_guest_boots(first)?;
+    guest_boots(first)?;
 
     let ping = ["ping", "-c1", "-W2", second.name()];
-    // A port of the bridge forwards a moment after its link is up.
+    // A bridge port only starts forwarding shortly after its link is up.
     let reached = || {
         wait::until("a ping to be answered", Duration::from_mins(1), || {
             Ok(first.run_ok(&ping).map_or_else(|error| Seen::Instead(format!("{error:#}")), Seen::Done))
@@ -37,17 +37,17 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     test_cluster.mend(second)?;
     reached()?;
 
-    a_crash_takes_everything_but_the_disk(first, second)?;
+    crash_keeps_only_disk(first, second)?;
     second.shutdown()?;
     ensure!(second.run(&["true"]).is_err(), "a host that is shut down still runs commands");
 
     let first = first.clone();
     context.end_clusters()?;
-    ensure!(first.run(&["true"]).is_err(), "a host outlived its world");
+    ensure!(first.run(&["true"]).is_err(), "a host outlived its test cluster");
     Ok(())
 }
 
-fn systemd_is_whole(host: &Host) -> anyhow::Result<()> {
+fn systemd_works(host: &Host) -> anyhow::Result<()> {
     let failed = host.run_ok(&["systemctl", "--failed", "--plain", "--no-legend"])?;
     ensure!(failed.trim().is_empty(), "units failed: {failed}");
     let bus = [
@@ -58,11 +58,11 @@ fn systemd_is_whole(host: &Host) -> anyhow::Result<()> {
         "org.freedesktop.systemd1.Manager",
         "Version",
     ];
-    ensure!(host.run_ok(&bus)?.starts_with("s \"257"), "systemd does not answer on D-Bus");
+    ensure!(host.run_ok(&bus)?.starts_with("s \"257"), "systemd does not respond on D-Bus");
     let transient =
         ["systemd-run", "--wait", "--pipe", "--quiet", "--unit=transient-probe", "cat", "/proc/self/cgroup"];
     let cgroup = host.run_ok(&transient)?;
-    // On a machine with hybrid cgroups there are lines of version 1, too.
+    // With hybrid cgroups, there are also v1 lines.
     ensure!(
         cgroup.lines().any(|line| line == "0::/system.slice/transient-probe.service"),
         "a transient unit runs in {cgroup}"
@@ -82,10 +82,10 @@ fn nix_builds_in_the_sandbox(host: &Host) -> anyhow::Result<()> {
     let said = host
         .run(&["nix", "build", "--no-link", "-L", &format!("path:{broken}#microvms.broken")])?
         .refused()?;
-    ensure!(said.contains("the fixture fails on purpose"), "the build failed otherwise: {said}");
+    ensure!(said.contains("the fixture fails on purpose"), "the build failed for another reason: {said}");
     let throws = fixture::prepare(host, Fixture::EvaluationError)?;
     let said = host.run(&["nix", "eval", &format!("path:{throws}#microvms.broken.drvPath")])?.refused()?;
-    ensure!(said.contains("the fixture throws on purpose"), "the evaluation failed otherwise: {said}");
+    ensure!(said.contains("the fixture throws on purpose"), "the evaluation failed for another reason: {said}");
 
     let outside = "derivation { name = \"o\"; system = \"x86_64-linux\"; builder = \"/bin/sh\"; \
                    args = [ \"-c\" \"ls /root /etc/shadow || echo shut > $out\" ]; }";
@@ -94,11 +94,11 @@ fn nix_builds_in_the_sandbox(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn a_guest_boots(host: &Host) -> anyhow::Result<()> {
+fn guest_boots(host: &Host) -> anyhow::Result<()> {
     let guests = fixture::prepare(host, Fixture::Guests)?;
     let installable = format!("path:{guests}#microvms.hello.blixard");
     let json = host.run_ok(&["nix", "eval", "--json", "--no-write-lock-file", &installable])?;
-    Spec::from_json(&serde_json::from_str(&json)?).context("the fixture has a spec that is none")?;
+    Spec::from_json(&serde_json::from_str(&json)?).context("the fixture's spec is invalid")?;
     let build =
         format!("nix build --out-link /root/hello --no-write-lock-file 'path:{guests}#microvms.hello'");
     host.shell(&build)?;
@@ -109,7 +109,7 @@ fn a_guest_boots(host: &Host) -> anyhow::Result<()> {
         "--setenv=BLIXARD_GENERATION=7",
         "/root/hello/bin/microvm-run",
     ])?;
-    wait::until("the guest's line", Duration::from_mins(5), || {
+    wait::until("the guest to boot", Duration::from_mins(5), || {
         let journal = host.journal("hello")?;
         let said = journal.contains("blixard-guest hello generation 7 boot ");
         Ok(if said { Seen::Done(()) } else { Seen::Instead(journal) })
@@ -117,7 +117,7 @@ fn a_guest_boots(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "stop", "hello"]).map(drop)
 }
 
-fn a_crash_takes_everything_but_the_disk(first: &Host, second: &Host) -> anyhow::Result<()> {
+fn crash_keeps_only_disk(first: &Host, second: &Host) -> anyhow::Result<()> {
     let boot = |host: &Host| {
         host.run_ok(&["systemctl", "show", "--value", "--property=UserspaceTimestampMonotonic"])
     };

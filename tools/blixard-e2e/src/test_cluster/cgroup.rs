@@ -1,8 +1,7 @@
-//! Cgroups of worlds and hosts in the machine's version 2 hierarchy.
+//! The cgroups (v2) of test clusters and their hosts.
 //!
-//! Each host has one of its own, made before nspawn starts: two containers started from one cgroup share
-//! `payload`, and a kill in one hits the other. Works on a pure version 2 machine and on a hybrid one,
-//! where version 2 has no controllers and only groups processes.
+//! Each host gets its own before nspawn starts. Containers started from one cgroup would share `payload`, and killing
+//! one would kill the other. Also works with hybrid cgroups, where v2 has no controllers and only groups processes.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -14,7 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::wait::{self, Seen};
 
-/// A cgroup, which may not exist (any more).
+/// A cgroup, which need not exist.
 #[derive(Debug, Clone)]
 pub(crate) struct Cgroup {
     path: PathBuf,
@@ -25,10 +24,10 @@ impl Cgroup {
         Self { path }
     }
 
-    /// The parent of the worlds of this checkout.
+    /// The parent cgroup of this checkout's test clusters.
     pub(super) fn base(workspace: &Path) -> anyhow::Result<Self> {
         let mounts = fs::read_to_string("/proc/self/mounts").context("cannot read /proc/self/mounts")?;
-        let root = v2_root(&mounts).context("this machine has no cgroup version 2 hierarchy mounted")?;
+        let root = v2_root(&mounts).context("no cgroup v2 hierarchy is mounted")?;
         let hash = data_encoding::HEXLOWER.encode(&Sha256::digest(workspace.as_os_str().as_encoded_bytes()));
         let short: String = hash.chars().take(8).collect();
         Ok(Self::at(Path::new(root).join(format!("blixard-testhost-{short}"))))
@@ -42,25 +41,25 @@ impl Cgroup {
         &self.path
     }
 
-    /// The folder of a cgroup in it.
+    /// Returns a path inside this cgroup.
     pub(crate) fn below(&self, path: &str) -> PathBuf {
         self.path.join(path)
     }
 
-    /// Makes it, with its parents, and hands down the controllers that there are.
+    /// Creates the cgroup and its parents, and enables the available controllers.
     pub(super) fn create(&self) -> anyhow::Result<()> {
-        fs::create_dir_all(&self.path).with_context(|| format!("cannot make {}", self.path.display()))?;
+        fs::create_dir_all(&self.path).with_context(|| format!("cannot create {}", self.path.display()))?;
         let ancestors: Vec<&Path> = self.path.ancestors().collect();
         for group in ancestors.iter().rev().filter(|path| path.join("cgroup.controllers").exists()) {
             for controller in ["cpu", "memory", "pids", "io"] {
-                // One that is not there, or not ours to give, is a limit that the hosts do not have.
+                // If a controller is unavailable, the hosts simply run without that limit.
                 let _ = fs::write(group.join("cgroup.subtree_control"), format!("+{controller}"));
             }
         }
         Ok(())
     }
 
-    /// The processes in it, by their number in this namespace; none if it does not exist.
+    /// Returns the PIDs in a descendant cgroup, as seen from this namespace. Empty if it does not exist.
     pub(crate) fn processes(&self, below: &str) -> Vec<u32> {
         let text = fs::read_to_string(self.path.join(below).join("cgroup.procs")).unwrap_or_default();
         text.lines().filter_map(|line| line.parse().ok()).collect()
@@ -71,17 +70,17 @@ impl Cgroup {
             .is_ok_and(|events| events.lines().any(|line| line == "populated 1"))
     }
 
-    /// Kills everything in it at once, and waits until it is empty.
+    /// Kills all processes and waits until the cgroup is empty.
     pub(crate) fn kill(&self) -> anyhow::Result<()> {
         if !self.path.exists() {
             return Ok(());
         }
         match fs::write(self.path.join("cgroup.kill"), "1") {
-            // Somebody else has removed it meanwhile.
+            // Removed concurrently.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             killed => killed.with_context(|| format!("cannot kill {}", self.path.display()))?,
         }
-        // The last process to go unmounts the host's disk, which writes all that the machine has not written yet.
+        // The last process unmounts the host's disk, which flushes all of the machine's dirty pages.
         self.wait_until_empty(Duration::from_mins(2))
     }
 
@@ -91,7 +90,7 @@ impl Cgroup {
         })
     }
 
-    /// Removes it and the cgroups in it, which have no processes.
+    /// Removes the cgroup and its descendants, which must be empty.
     pub(super) fn remove(&self) -> anyhow::Result<()> {
         if !self.path.exists() {
             return Ok(());
@@ -102,8 +101,8 @@ impl Cgroup {
         fs::remove_dir(&self.path).with_context(|| format!("cannot remove {}", self.path.display()))
     }
 
-    /// Makes it anew. A cgroup remembers that it was killed, and Linux kills at once whatever is forked from
-    /// it into one that was not.
+    /// Recreates the cgroup. Linux remembers that a cgroup was killed, and kills any process forked from it into one
+    /// that was not.
     pub(crate) fn renew(&self) -> anyhow::Result<()> {
         self.remove()?;
         self.create()
@@ -119,7 +118,7 @@ impl Cgroup {
     }
 }
 
-/// Where version 2 is mounted; on a hybrid machine beside the version 1 hierarchies.
+/// Returns the mount point of the cgroup v2 hierarchy.
 fn v2_root(mounts: &str) -> Option<&str> {
     mounts.lines().find_map(|line| {
         let mut fields = line.split(' ').skip(1);
@@ -133,7 +132,7 @@ mod tests {
     use super::v2_root;
 
     #[test]
-    fn the_version_2_hierarchy_is_found_on_pure_and_on_hybrid_machines() {
+    fn v2_root_is_found_with_unified_and_hybrid_cgroups() {
         let pure = "proc /proc proc rw 0 0\ncgroup2 /sys/fs/cgroup cgroup2 rw,nsdelegate 0 0\n";
         let hybrid = "tmpfs /sys/fs/cgroup tmpfs rw 0 0\ncgroup /sys/fs/cgroup/cpu cgroup rw,cpu 0 0\n\
                       cgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0\n";

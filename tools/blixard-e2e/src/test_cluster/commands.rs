@@ -1,4 +1,4 @@
-//! The way to the keeper: lines on its standard input.
+//! Commands for the supervisor, sent as lines on its standard input.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -10,10 +10,10 @@ use anyhow::Context as _;
 
 use crate::process;
 
-/// What the keeper reads its orders from.
+/// The supervisor's standard input.
 #[derive(Debug)]
 pub(crate) enum Orders {
-    /// A pipe; its end is the end of the world.
+    /// A pipe. Closing it destroys the cluster.
     Pipe(Mutex<ChildStdin>),
     /// A FIFO that any process can write to.
     Fifo(PathBuf),
@@ -36,20 +36,19 @@ impl Orders {
         Ok(Self::Fifo(path))
     }
 
-    /// Gives one order.
     pub(crate) fn send(&self, order: &str) -> anyhow::Result<()> {
         let line = format!("{order}\n");
         match self {
             Self::Pipe(stdin) => {
                 stdin.lock().unwrap_or_else(PoisonError::into_inner).write_all(line.as_bytes())
             }
-            // Also open for reading: a FIFO without a reader would block for ever.
+            // Also opened for reading, because opening a FIFO without a reader would block.
             Self::Fifo(path) => OpenOptions::new()
                 .read(true)
                 .write(true)
                 .open(path)
                 .and_then(|mut fifo| fifo.write_all(line.as_bytes())),
         }
-        .with_context(|| format!("the keeper cannot be told to {order}: it is gone"))
+        .with_context(|| format!("cannot send `{order}`: the supervisor has exited"))
     }
 }

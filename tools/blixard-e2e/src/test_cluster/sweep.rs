@@ -23,8 +23,8 @@ pub(super) fn is_alive(dir: &Path) -> anyhow::Result<bool> {
 }
 
 /// Removes the folders and cgroups of dead worlds.
-pub(super) fn sweep(worlds: &Path, base: &Cgroup) -> anyhow::Result<()> {
-    for entry in fs::read_dir(worlds).context("cannot list the worlds")?.flatten() {
+pub(super) fn sweep(clusters_dir: &Path, base: &Cgroup) -> anyhow::Result<()> {
+    for entry in fs::read_dir(clusters_dir).context("cannot list the worlds")?.flatten() {
         let dir = entry.path();
         if dir.is_dir() && !is_alive(&dir)? {
             // Killed with its keeper; this is for one that could not die at once.
@@ -37,7 +37,7 @@ pub(super) fn sweep(worlds: &Path, base: &Cgroup) -> anyhow::Result<()> {
         }
     }
     for cgroup in base.children()? {
-        let dir = cgroup.path().file_name().map(|name| worlds.join(name));
+        let dir = cgroup.path().file_name().map(|name| clusters_dir.join(name));
         if dir.is_some_and(|dir| !dir.exists()) && !cgroup.is_populated() {
             cgroup.remove()?;
         }
