@@ -72,7 +72,7 @@ impl TestCluster {
         lifetime: Lifetime,
     ) -> anyhow::Result<Self> {
         anyhow::ensure!((1..=200).contains(&count), "a test cluster needs 1 to 200 hosts, not {count}");
-        let clusters_dir = workspace.clusters_dir();
+        let clusters_dir = workspace.worlds();
         fs::create_dir_all(&clusters_dir).with_context(|| format!("cannot create {}", clusters_dir.display()))?;
         let base = Cgroup::base(workspace.root())?;
         let test_cluster = {
@@ -99,7 +99,7 @@ impl TestCluster {
 
     /// Opens the detached cluster. Fails if there is none.
     pub fn detached(workspace: &Workspace) -> anyhow::Result<Self> {
-        let dir = workspace.clusters_dir().join(DETACHED);
+        let dir = workspace.worlds().join(DETACHED);
         if !sweep::is_alive(&dir)? {
             anyhow::bail!("no test host is running; start one with `cargo xtask testhost up`");
         }
@@ -237,7 +237,7 @@ fn start_supervisor(
     image: &Image,
     lifetime: Lifetime,
 ) -> anyhow::Result<(Child, Orders)> {
-    let script = dir.join("keeper.sh");
+    let script = dir.join("supervisor.sh");
     fs::write(&script, include_str!("test_cluster/supervisor.sh"))
         .context("cannot write the supervisor's script")?;
     let mut command = process::command(&[
@@ -258,7 +258,7 @@ fn start_supervisor(
         .env("CGROUPS", cgroup.path())
         .env("IMAGE", image.dir())
         .stdout(Stdio::piped())
-        .stderr(File::create(dir.join("keeper.log")).context("cannot create the supervisor's log")?);
+        .stderr(File::create(dir.join("supervisor.log")).context("cannot create the supervisor's log")?);
     match lifetime {
         Lifetime::Attached => {
             let mut child = command.stdin(Stdio::piped()).spawn().context("cannot start the supervisor")?;
@@ -281,6 +281,6 @@ fn await_ready(supervisor: &mut Child, dir: &Path) -> anyhow::Result<()> {
     if line.trim_end() == "ready" {
         return Ok(());
     }
-    let log = fs::read_to_string(dir.join("keeper.log")).unwrap_or_default();
+    let log = fs::read_to_string(dir.join("supervisor.log")).unwrap_or_default();
     anyhow::bail!("the supervisor did not start: {} {}", line.trim_end(), log.trim_end())
 }
