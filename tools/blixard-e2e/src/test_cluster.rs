@@ -73,12 +73,15 @@ impl TestCluster {
     ) -> anyhow::Result<Self> {
         anyhow::ensure!((1..=200).contains(&count), "a test cluster needs 1 to 200 hosts, not {count}");
         let clusters_dir = workspace.worlds();
-        fs::create_dir_all(&clusters_dir).with_context(|| format!("cannot create {}", clusters_dir.display()))?;
+        fs::create_dir_all(&clusters_dir)
+            .with_context(|| format!("cannot create {}", clusters_dir.display()))?;
         let base = Cgroup::base(workspace.root())?;
         let test_cluster = {
             // Held until the supervisor has locked its own directory, so that a concurrent sweep cannot remove it.
-            let lock = File::create(clusters_dir.join("lock")).context("cannot create the lock file for test clusters")?;
-            rustix::fs::flock(&lock, FlockOperation::LockExclusive).context("cannot lock the test clusters")?;
+            let lock = File::create(clusters_dir.join("lock"))
+                .context("cannot create the lock file for test clusters")?;
+            rustix::fs::flock(&lock, FlockOperation::LockExclusive)
+                .context("cannot lock the test clusters")?;
             sweep::sweep(&clusters_dir, &base)?;
             Self::make(&clusters_dir, &base, image, count, lifetime)?
         };
@@ -116,9 +119,9 @@ impl TestCluster {
 
     /// Returns the host at this zero-based index.
     pub fn host(&self, index: usize) -> anyhow::Result<&Host> {
-        self.hosts
-            .get(index)
-            .with_context(|| format!("the test cluster {} has only {} hosts", self.record.name, self.hosts.len()))
+        self.hosts.get(index).with_context(|| {
+            format!("the test cluster {} has only {} hosts", self.record.name, self.hosts.len())
+        })
     }
 
     /// Returns the host with this name.

@@ -57,7 +57,7 @@ async fn until_final(
     let mut since = Waiting::default();
     loop {
         changes.mark_unchanged();
-        let now = (server.clock.wall(), server.clock.boot());
+        let now = Now { wall: server.clock.wall(), boot: server.clock.boot() };
         let stages = current(server, vms, now, hosts, &mut since);
         for (vm, stage, event) in &stages {
             if told.get(vm) != Some(stage) {
@@ -80,13 +80,13 @@ async fn until_final(
 #[derive(Clone, Copy)]
 struct Now {
     wall: UnixMillis,
-    now: BootMillis,
+    boot: BootMillis,
 }
 
 fn current(
     server: &Server,
     vms: &[DeployedVm],
-    Now { wall, now }: Now,
+    Now { wall, boot: now }: Now,
     hosts: &UnresponsiveHosts,
     since: &mut Waiting,
 ) -> Vec<(VmId, Stage, DeployEvent)> {

@@ -95,8 +95,9 @@ fn left(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<(VmId, Abs
     if order.selection != Selection::All {
         return Vec::new();
     }
-    let (by, names) = ((&order.id, order.by), listed.configurations.as_deref());
-    let mut left = server.replica.read(|state| dry_run::unlisted(state, by, &listed.vms, names));
+    let names = listed.configurations.as_deref();
+    let mut left =
+        server.replica.read(|state| dry_run::unlisted(state, &order.id, order.by, &listed.vms, names));
     left.retain(|(_, absence)| order.unlisted == Unlisted::Remove || *absence == Absence::Gone);
     left
 }

@@ -262,9 +262,8 @@ mod tests {
         // The journal's last line arrives late, and the stream then stays open.
         let (journal, texts) = tokio::sync::mpsc::channel(1);
         let console: ResponseStream<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(texts));
-        let before = (NodeId(HOST), console);
         let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
-        let mut lines = answers(8, move |outgoing| api.follow(vm, before, request, outgoing));
+        let mut lines = answers(8, move |outgoing| api.follow(vm, NodeId(HOST), console, request, outgoing));
         assert!(tokio::time::timeout(Duration::from_millis(250), lines.next()).await.is_err());
         journal.try_send(Ok(LogLine { at_ms: 1, text: "last line".to_owned() })).unwrap();
         assert_eq!(lines.next().await.unwrap().unwrap().text, "last line");
@@ -352,10 +351,10 @@ mod tests {
         let bench = Bench::elected(None);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::pending());
-        let before = (NodeId(HOST), console);
         let request = LogsRequest { follow: true, ..LogsRequest::default() };
         let gone: VmId = "gone".parse().unwrap();
-        let mut lines = answers(8, move |outgoing| api.follow(gone, before, request, outgoing));
+        let mut lines =
+            answers(8, move |outgoing| api.follow(gone, NodeId(HOST), console, request, outgoing));
         assert_eq!(lines.next().await.unwrap().unwrap_err().code(), tonic::Code::NotFound);
     }
 }

@@ -108,7 +108,9 @@ impl VolumeService for VolumeApi {
         self.server.linearize().await?;
         let found = self.server.replica.read(|state| {
             let found = state.volumes_to_abandon(&vm, name.as_ref())?;
-            Ok::<_, Rejection>(found.into_iter().map(|one| forgotten(state, &vm, one)).collect::<Vec<_>>())
+            Ok::<_, Rejection>(
+                found.into_iter().map(|(name, node)| forgotten(state, &vm, name, node)).collect::<Vec<_>>(),
+            )
         });
         let volumes = found.map_err(|refused| status::rejection(&refused))?;
         if !request.dry_run {

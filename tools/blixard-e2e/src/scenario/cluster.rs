@@ -99,7 +99,8 @@ pub(super) fn three(context: &mut Context) -> anyhow::Result<Vec<Host>> {
 pub(super) fn cluster_status(host: &Host, arguments: &[&str]) -> anyhow::Result<Value> {
     let argv = [&["blixard", "cluster", "status", "-o", "json"], arguments].concat();
     let json = host.run_ok(&argv)?;
-    serde_json::from_str(&json).with_context(|| format!("`cluster status -o json` printed invalid JSON: {json}"))
+    serde_json::from_str(&json)
+        .with_context(|| format!("`cluster status -o json` printed invalid JSON: {json}"))
 }
 
 /// The members that a server knows.
@@ -138,7 +139,10 @@ pub(super) fn leader<'a>(hosts: &'a [Host], asked: &Host) -> anyhow::Result<&'a 
             None => Seen::Instead(status.to_string()),
         })
     })?;
-    hosts.iter().find(|host| host.name() == name).with_context(|| format!("the leader {name} is not a test host"))
+    hosts
+        .iter()
+        .find(|host| host.name() == name)
+        .with_context(|| format!("the leader {name} is not a test host"))
 }
 
 /// Kills the leader's daemon, which systemd restarts, and waits for a leader in a later term. It may be the same

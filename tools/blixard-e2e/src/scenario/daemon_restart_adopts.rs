@@ -106,11 +106,7 @@ fn stopped_daemon(host: &Host, guests: [Guest<'_>; 2], before: &[GuestRun; 2]) -
 }
 
 /// systemd restarts the VM, which is not a new placement.
-fn killed_guest_restarts(
-    host: &Host,
-    guest: Guest<'_>,
-    before: &GuestRun,
-) -> anyhow::Result<()> {
+fn killed_guest_restarts(host: &Host, guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     host.run_ok(&["kill", "-KILL", &before.main_pid.to_string()])?;
     wait::until("systemd to start the hypervisor again", LIMIT, || {
@@ -127,11 +123,7 @@ fn killed_guest_restarts(
 }
 
 /// The daemon must trust the observed units, not the status that it last reported.
-fn stopped_unit_restarts(
-    host: &Host,
-    guest: Guest<'_>,
-    before: &GuestRun,
-) -> anyhow::Result<()> {
+fn stopped_unit_restarts(host: &Host, guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<()> {
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
     host.run_ok(&["systemctl", "stop", &guest.unit()])?;
     guest.await_no_unit()?;

@@ -81,7 +81,9 @@ fn noise(host: &Host) -> anyhow::Result<()> {
         let mut bytes = Vec::with_capacity(4096);
         match round % 3 {
             0 => {}
-            1 => bytes.extend_from_slice(HTTP2_PREFACE.get(..round % HTTP2_PREFACE.len()).unwrap_or_default()),
+            1 => {
+                bytes.extend_from_slice(HTTP2_PREFACE.get(..round % HTTP2_PREFACE.len()).unwrap_or_default())
+            }
             _ => bytes.extend_from_slice(HTTP2_PREFACE),
         }
         if round % 3 != 1 {
@@ -133,7 +135,10 @@ fn client_that_never_reads(host: &Host) -> anyhow::Result<()> {
     })?;
     (0..20).try_for_each(|_| served(host))?;
     let during = memory_kib(host, &daemon)?;
-    ensure!(during < before + MEMORY_KIB, "the daemon buffers unread output: {before} KiB before, {during} KiB now");
+    ensure!(
+        during < before + MEMORY_KIB,
+        "the daemon buffers unread output: {before} KiB before, {during} KiB now"
+    );
     served(host)?;
     // The build is blocked on its reader, and is cancelled when that exits.
     host.shell(&format!("kill {}; rm /root/deaf", processes.trim()))?;

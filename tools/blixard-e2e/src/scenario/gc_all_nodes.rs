@@ -23,7 +23,9 @@ const KEPT: &str = "{ find /nix/var/nix/gcroots/blixard/vms /nix/var/nix/gcroots
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
-    let [builder, runner, witness] = context.test_cluster(3)?.hosts() else { anyhow::bail!("expected three hosts") };
+    let [builder, runner, witness] = context.test_cluster(3)?.hosts() else {
+        anyhow::bail!("expected three hosts")
+    };
     let (builder, runner, witness) = (builder.clone(), runner.clone(), witness.clone());
     builder.install_blixard_with(&binaries, &bootstrap_config(&builder, Kind::Builds))?;
     builder.run_ok(&["blixard", "cluster", "init"])?;
@@ -39,10 +41,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let garbage = all.map(leftovers).into_iter().collect::<anyhow::Result<Vec<_>>>()?;
 
     dry_run_lists_every_store(&builder, &all)?;
-    ensure!(
-        all.iter().zip(&garbage).all(|(host, path)| is_valid(host, path)),
-        "a dry run removed a path"
-    );
+    ensure!(all.iter().zip(&garbage).all(|(host, path)| is_valid(host, path)), "a dry run removed a path");
     collects_only_named_node(&builder, &runner, &garbage)?;
     everywhere(&witness, &all, &garbage)?;
     unreachable_node_is_reported(&builder, &runner, &witness)
@@ -54,7 +53,10 @@ fn dry_run_lists_every_store(asked: &Host, all: &[&Host]) -> anyhow::Result<()> 
     ensure!(output.status.success() && list(&preview, "forgotten").len() == GENERATIONS - 1, "{preview}");
     for host in all {
         let store = store(&preview, host)?;
-        ensure!(number(&store, "paths") > 0 && number(&store, "bytes") > 0, "the dry run found no garbage: {preview}");
+        ensure!(
+            number(&store, "paths") > 0 && number(&store, "bytes") > 0,
+            "the dry run found no garbage: {preview}"
+        );
     }
     let sum: u64 = list(&preview, "stores").iter().map(|store| number(store, "bytes")).sum();
     ensure!(number(&preview, "bytes") == sum, "{preview}");
@@ -69,7 +71,11 @@ fn collects_only_named_node(asked: &Host, named: &Host, garbage: &[String]) -> a
     ensure!(!is_valid(named, on_named), "garbage was not collected: {collected}");
     ensure!(is_valid(asked, on_asked), "another node's store was collected: {collected}");
     let unknown = asked.run(&["blixard", "gc", "--node", "missing"])?;
-    ensure!(unknown.status.code() == Some(5), "{}", unknown.unexpected("should have rejected the unknown node"));
+    ensure!(
+        unknown.status.code() == Some(5),
+        "{}",
+        unknown.unexpected("should have rejected the unknown node")
+    );
     ensure!(unknown.stderr.contains("blixard node list"), "{}", unknown.stderr);
     asked.run_ok(&["blixard", "gc", "--dry-run", "--node", "1"]).context("selecting a node by its ID")?;
     Ok(())
@@ -125,7 +131,8 @@ fn collect(host: &Host, options: &[&str]) -> anyhow::Result<Output> {
 }
 
 fn json(output: &Output) -> anyhow::Result<Value> {
-    serde_json::from_str(&output.stdout).with_context(|| output.unexpected("printed invalid JSON").to_string())
+    serde_json::from_str(&output.stdout)
+        .with_context(|| output.unexpected("printed invalid JSON").to_string())
 }
 
 fn list(value: &Value, key: &str) -> Vec<Value> {

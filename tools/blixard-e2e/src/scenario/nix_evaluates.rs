@@ -34,9 +34,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let (lib, microvm) = match (lib, microvm) {
         (Ok(lib), Ok(microvm)) => (lib, microvm),
         (Err(why), _) | (_, Err(why)) if why.is::<Skipped>() => {
-            let text =
-                format!("{parsed} files parse and the daemon accepts {taken} configurations; to evaluate them, \
-                     {why}");
+            let text = format!(
+                "{parsed} files parse and the daemon accepts {taken} configurations; to evaluate them, \
+                     {why}"
+            );
             return Err(Skipped(text).into());
         }
         (Err(error), _) | (_, Err(error)) => return Err(error),

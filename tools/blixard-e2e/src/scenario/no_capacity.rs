@@ -90,7 +90,10 @@ fn json(host: &Host, argv: &[&str]) -> anyhow::Result<Value> {
 /// Returns the host's memory as the scheduler sees it.
 fn memory_mib(host: &Host) -> anyhow::Result<u64> {
     let nodes = json(host, &["node", "list"])?;
-    nodes.pointer("/nodes/0/facts/memoryMib").and_then(Value::as_u64).context("the host reports no memory size")
+    nodes
+        .pointer("/nodes/0/facts/memoryMib")
+        .and_then(Value::as_u64)
+        .context("the host reports no memory size")
 }
 
 /// Checks that the VM is pending, and that `vm show` and `vm explain` give this reason.

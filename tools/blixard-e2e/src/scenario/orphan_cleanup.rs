@@ -88,7 +88,9 @@ fn orphan(host: &Host, name: &str, epoch: u64) -> anyhow::Result<()> {
 
 fn gone(host: &Host, name: &str) -> anyhow::Result<()> {
     let root = format!("{ROOTS}/blixard/vms/default/{name}");
-    wait::until(&format!("the resources of {name} to be removed"), LIMIT, || remaining_resources(host, name, &root))
+    wait::until(&format!("the resources of {name} to be removed"), LIMIT, || {
+        remaining_resources(host, name, &root)
+    })
 }
 
 fn remaining_resources(host: &Host, name: &str, root: &str) -> anyhow::Result<Seen<()>> {

@@ -48,7 +48,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let listed = Guest { host, name: "listed" };
     listed.await_boot_after(0)?;
     listed.await_status("healthy")?;
-    ensure!(listed.said("reads the store by virtiofs")? == 1, "the guest did not read the store: {}", listed.console()?);
+    ensure!(
+        listed.said("reads the store by virtiofs")? == 1,
+        "the guest did not read the store: {}",
+        listed.console()?
+    );
     host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#listed")])?;
 
     host.run_ok(&["blixard", "vm", "stop", "web"])?;
@@ -99,7 +103,10 @@ fn spec_matches_configuration(web: Guest<'_>) -> anyhow::Result<()> {
 
 fn runner_environment_is_correct(web: Guest<'_>) -> anyhow::Result<()> {
     let host = web.host;
-    ensure!(web.property("User")? == "microvm" && web.property("Group")? == "kvm", "the unit has the wrong account");
+    ensure!(
+        web.property("User")? == "microvm" && web.property("Group")? == "kvm",
+        "the unit has the wrong account"
+    );
     let pid = web.main_pid()?.context("the VM has no process")?.to_string();
     let user = host.run_ok(&["ps", "-o", "user=", "-p", &pid])?;
     ensure!(user.trim() == "microvm", "the hypervisor runs as {user}");

@@ -62,6 +62,10 @@ fn generated_units(context: &mut Context) -> anyhow::Result<()> {
     let fails = Guest { host, name: "fails" };
     host.run_ok(&["blixard", "deploy", &format!("{flake}#fails")])?;
     fails.await_status("failed")?;
-    ensure!(fails.said("the task has started")? == 1, "the task failed before its script ran: {}", fails.console()?);
+    ensure!(
+        fails.said("the task has started")? == 1,
+        "the task failed before its script ran: {}",
+        fails.console()?
+    );
     Ok(())
 }

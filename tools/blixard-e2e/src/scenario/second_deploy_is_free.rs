@@ -141,7 +141,10 @@ fn one_guest_changes(host: &Host, flake: &str, before: &Vms) -> anyhow::Result<V
     same(&others_before, &others_after).context("checking the unchanged VMs")?;
     let vm = after.get(name).context("the changed VM is missing")?;
     ensure!(vm.generations == [1, 2], "expected one new generation: {vm:?}");
-    ensure!(Some(&vm.invocation) != before.get(name).map(|vm| &vm.invocation), "the changed VM was not restarted");
+    ensure!(
+        Some(&vm.invocation) != before.get(name).map(|vm| &vm.invocation),
+        "the changed VM was not restarted"
+    );
     unchanged(host, flake, &after).context("after a change")?;
     Ok(after)
 }

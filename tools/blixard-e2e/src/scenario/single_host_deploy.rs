@@ -82,8 +82,8 @@ fn both_run_and_are_listed(host: &Host) -> anyhow::Result<()> {
     await_state(host, "hello", "healthy")?;
     await_state(host, "world", "healthy")?;
     let json = host.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
-    let list: serde_json::Value =
-        serde_json::from_str(&json).with_context(|| format!("`vm list -o json` printed invalid JSON: {json}"))?;
+    let list: serde_json::Value = serde_json::from_str(&json)
+        .with_context(|| format!("`vm list -o json` printed invalid JSON: {json}"))?;
     let text = list.to_string();
     ensure!(text.contains("hello") && text.contains("world"), "a VM is missing from the JSON: {text}");
     Ok(())

@@ -85,7 +85,10 @@ fn nix_builds_in_the_sandbox(host: &Host) -> anyhow::Result<()> {
     ensure!(said.contains("the fixture fails on purpose"), "the build failed for another reason: {said}");
     let throws = fixture::prepare(host, Fixture::EvaluationError)?;
     let said = host.run(&["nix", "eval", &format!("path:{throws}#microvms.broken.drvPath")])?.refused()?;
-    ensure!(said.contains("the fixture throws on purpose"), "the evaluation failed for another reason: {said}");
+    ensure!(
+        said.contains("the fixture throws on purpose"),
+        "the evaluation failed for another reason: {said}"
+    );
 
     let outside = "derivation { name = \"o\"; system = \"x86_64-linux\"; builder = \"/bin/sh\"; \
                    args = [ \"-c\" \"ls /root /etc/shadow || echo shut > $out\" ]; }";

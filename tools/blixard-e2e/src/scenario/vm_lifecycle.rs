@@ -79,7 +79,11 @@ fn unresponsive_guest_is_killed(guest: Guest<'_>) -> anyhow::Result<()> {
     ensure!(took >= Duration::from_secs(8), "the guest was killed after {took:?}, before its 8 s timeout");
     guest.await_status("stopped")?;
     guest.await_no_unit()?;
-    ensure!(guest.said("blixard-guest stubborn goes on")? == 1, "the guest got no shutdown request: {}", guest.console()?);
+    ensure!(
+        guest.said("blixard-guest stubborn goes on")? == 1,
+        "the guest got no shutdown request: {}",
+        guest.console()?
+    );
     ensure!(guest.shutdowns()? == 0, "the guest shut down: {}", guest.console()?);
     let journal = guest.host.journal("blixardd")?;
     ensure!(journal.contains("the guest is killed"), "the daemon did not log the kill: {journal}");
@@ -115,7 +119,8 @@ fn new_generation_replaces_old_gracefully(
     ensure!(guest.shutdowns()? == 3, "the old generation was not shut down gracefully: {}", guest.console()?);
 
     let json = guest.host.run_ok(&["blixard", "vm", "history", "-o", "json", guest.name])?;
-    let history: serde_json::Value = serde_json::from_str(&json).context("`vm history` printed invalid JSON")?;
+    let history: serde_json::Value =
+        serde_json::from_str(&json).context("`vm history` printed invalid JSON")?;
     let generations = field(&history, "generations").as_array().context("no generations")?;
     let seen: Vec<_> =
         generations.iter().map(|one| (field(one, "number").as_u64(), field(one, "runs").as_bool())).collect();

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{Lab, ClosureSize};
+use super::{ClosureSize, Lab};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {
@@ -47,7 +47,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         // Pause the honest peer, or it could send everything before the corrupt one is used.
         super::signal(source, "lab-7000", "STOP")?;
         lab.start_fetch(&[&liar, &honest], "")?;
-        lab.await_line("the corrupt peer to be reported", |line| line.contains("sent something else")).context(lie)?;
+        lab.await_line("the corrupt peer to be reported", |line| line.contains("sent something else"))
+            .context(lie)?;
         super::signal(source, "lab-7000", "CONT")?;
         let said = lab.fetched()?;
         ensure!(said.contains("\nfetched"), "{lie}: the fetch from the honest peer failed: {said}");

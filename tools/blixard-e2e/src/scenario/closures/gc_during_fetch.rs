@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Lab, ClosureSize, ROOT};
+use super::{ClosureSize, Lab, ROOT};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {

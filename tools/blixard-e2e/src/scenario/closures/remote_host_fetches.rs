@@ -64,7 +64,10 @@ fn next_generation_is_prefetched(builder: &Host, host: &Host) -> anyhow::Result<
     let lines: Vec<&str> = journal.lines().filter(of_vm).collect();
     let at = |text: &str| lines.iter().rposition(|line| line.contains(text));
     let (ready, stopped, started) = (at("what may run next is here"), at("stopped"), at("started"));
-    ensure!(ready.is_some() && ready < stopped && stopped < started, "expected prefetch, stop, start: {lines:#?}");
+    ensure!(
+        ready.is_some() && ready < stopped && stopped < started,
+        "expected prefetch, stop, start: {lines:#?}"
+    );
     let fetched = at("fetched");
     ensure!(fetched < ready, "the closure was fetched after the VM stopped: {lines:#?}");
     Ok(())

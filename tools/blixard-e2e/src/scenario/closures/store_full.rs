@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Lab, ClosureSize};
+use super::{ClosureSize, Lab};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(in crate::scenario) const SCENARIO: Scenario = Scenario {

@@ -58,7 +58,10 @@ fn check_throttled(host: &Host, generation: u64) -> anyhow::Result<()> {
     let took = line.and_then(|line| line.split_once("took_ms=")?.1.parse::<u64>().ok());
     let took = took.with_context(|| format!("generation {generation} was not fetched: {journal}"))?;
     let least = (BYTES - PIECE) * 1000 / BYTES_PER_S;
-    ensure!(took >= least, "{BYTES} bytes arrived in {took} ms; {BYTES_PER_S} bytes/s needs at least {least} ms");
+    ensure!(
+        took >= least,
+        "{BYTES} bytes arrived in {took} ms; {BYTES_PER_S} bytes/s needs at least {least} ms"
+    );
     Ok(())
 }
 

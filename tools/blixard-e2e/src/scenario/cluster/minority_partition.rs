@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, ensure};
 
-use super::{await_equal_states, await_voters, leader, members, check_no_quorum, text, three, writers};
+use super::{await_equal_states, await_voters, check_no_quorum, leader, members, text, three, writers};
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
 

@@ -55,7 +55,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         Ok(if opened { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     ensure!(leader(&hosts, first)?.name() != last.name(), "the server with the full disk is the leader");
-    last.shell(&format!("rm /var/lib/blixard/filler; {RESTART}")).context("restarting after freeing space")?;
+    last.shell(&format!("rm /var/lib/blixard/filler; {RESTART}"))
+        .context("restarting after freeing space")?;
     await_voters(first, hosts.len())?;
     let due = writers::stop(first)?;
     await_equal_states(&hosts)?;

@@ -83,7 +83,10 @@ fn events_match_on_all_servers(hosts: &[crate::host::Host]) -> anyhow::Result<()
     let revision = event.get("revision").context("no revision")?.to_string();
     let first = known(0, &revision)?;
     for index in 1..hosts.len() {
-        ensure!(known(index, &revision)?.starts_with(first.trim_end()), "server {index} returned different events");
+        ensure!(
+            known(index, &revision)?.starts_with(first.trim_end()),
+            "server {index} returned different events"
+        );
     }
     Ok(())
 }

@@ -47,7 +47,12 @@ fn names(count: u32) -> Vec<String> {
 }
 
 /// Starts one writer per VM on a host. Different hosts must use different VMs.
-pub(super) fn start(host: &Host, binaries: &Binaries, wishes: WriteKind, vms: &[String]) -> anyhow::Result<()> {
+pub(super) fn start(
+    host: &Host,
+    binaries: &Binaries,
+    wishes: WriteKind,
+    vms: &[String],
+) -> anyhow::Result<()> {
     host.copy_in(&binaries.writers, PROGRAM, 0o755)?;
     let start = ["systemd-run", "--quiet", "--collect", "--unit=writers", PROGRAM, "writers", "--dir", DIR];
     let how: &[&str] = if wishes == WriteKind::Toggle { &["--toggle"] } else { &[] };

@@ -79,7 +79,10 @@ fn refused(host: &Host, binaries: &Binaries, kind: Kind, token: &str, why: &str)
         Ok(if journal.contains(why) { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     host.run_ok(&["systemctl", "stop", "blixardd"])?;
-    ensure!(host.run(&["test", "-e", "/var/lib/blixard/node.json"])?.refused().is_ok(), "the rejected node stored an identity");
+    ensure!(
+        host.run(&["test", "-e", "/var/lib/blixard/node.json"])?.refused().is_ok(),
+        "the rejected node stored an identity"
+    );
     let journal = host.journal("blixardd")?;
     ensure!(!journal.contains(token), "the token is in the journal: {journal}");
     Ok(())

@@ -36,7 +36,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for vm in VMS {
         await_copy(builder, vm)?;
     }
-    figure(SCENARIO.name, "standby copies exist after a second host became eligible", begun, trio.watch.now());
+    figure(
+        SCENARIO.name,
+        "standby copies exist after a second host became eligible",
+        begun,
+        trio.watch.now(),
+    );
     let killed = trio.watch.now();
     builder.kill()?;
     for vm in VMS {

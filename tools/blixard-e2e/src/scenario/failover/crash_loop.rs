@@ -99,7 +99,8 @@ fn await_final_failure(guest: Guest<'_>) -> anyhow::Result<u64> {
 
 fn events(asked: &Host, vm: &str) -> anyhow::Result<Vec<Value>> {
     let lines = asked.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
-    let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).context("an event is invalid JSON"));
+    let events =
+        lines.lines().map(|line| serde_json::from_str::<Value>(line).context("an event is invalid JSON"));
     let events = events.collect::<anyhow::Result<Vec<_>>>()?;
     Ok(events.into_iter().filter(|event| field(event, "vm") == vm).collect())
 }

@@ -81,7 +81,8 @@ fn healthy_at(guest: Guest<'_>) -> anyhow::Result<u64> {
 fn host_of<'a>(guest: Guest<'_>, hosts: &'a [Host]) -> anyhow::Result<&'a Host> {
     let shown = guest.shown()?;
     let events = guest.host.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
-    let placed = events.lines().rfind(|line| line.contains("\"placed\"")).context("the VM was never placed")?;
+    let placed =
+        events.lines().rfind(|line| line.contains("\"placed\"")).context("the VM was never placed")?;
     let event: serde_json::Value = serde_json::from_str(placed)?;
     let name = field(&event, "node").as_str().with_context(|| format!("no node in {event}"))?;
     hosts.iter().find(|host| host.name() == name).with_context(|| format!("no host {name} for {shown}"))

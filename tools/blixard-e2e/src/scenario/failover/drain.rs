@@ -85,11 +85,7 @@ fn uncordon_all(trio: &Trio) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn drain_moves_guests_sequentially(
-    trio: &Trio,
-    host: &Host,
-    asked: &Host,
-) -> anyhow::Result<()> {
+fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, asked: &Host) -> anyhow::Result<()> {
     let guests = VMS.map(|name| Guest { host, name });
     let before = guests.into_iter().map(Guest::healthy).collect::<anyhow::Result<Vec<_>>>()?;
     let downs = guests.into_iter().map(Guest::shutdowns).collect::<anyhow::Result<Vec<_>>>()?;
@@ -105,7 +101,10 @@ fn drain_moves_guests_sequentially(
         ensure!(field(&shown, "epoch").as_u64() == Some(before.epoch + 1), "{shown} after {before:?}");
         let journal = host.journal(&guest.unit())?;
         let down = format!("blixard-guest {} down", guest.name);
-        ensure!(journal.matches(&down).count() == downs + 1, "the guest was not shut down gracefully: {journal}");
+        ensure!(
+            journal.matches(&down).count() == downs + 1,
+            "the guest was not shut down gracefully: {journal}"
+        );
         guest.await_no_unit()?;
     }
     // The second move must start only after the first VM is healthy.
@@ -138,7 +137,8 @@ fn unplaceable_vm_stays_until_deadline(trio: &Trio, asked: &Host) -> anyhow::Res
     ensure!(said.contains(&format!("default/{} stays", guest.name)), "{said}");
     let after = guest.await_status("healthy")?;
     ensure!(
-        trio.run_of(guest.name)?.host == from && without_closure_fields(&after) == without_closure_fields(&before),
+        trio.run_of(guest.name)?.host == from
+            && without_closure_fields(&after) == without_closure_fields(&before),
         "{after} after {before}"
     );
     let began = trio.watch.now();

@@ -112,10 +112,7 @@ const FAULTS: [Fault; 8] = [
     Fault::of("daemon stalled", Victim::Daemon),
     Fault { load: Some(STARTS), ..Fault::of("daemon stalled, 200 units starting", Victim::Daemon) },
     Fault { load: Some(RELOADS), ..Fault::of("daemon stalled, systemd reloading", Victim::Daemon) },
-    Fault {
-        pid1_stalled: true,
-        ..Fault::of("daemon stalled, PID 1 stalled for 3 s", Victim::Daemon)
-    },
+    Fault { pid1_stalled: true, ..Fault::of("daemon stalled, PID 1 stalled for 3 s", Victim::Daemon) },
     Fault { watchdogs: "no", ..Fault::of("daemon stalled, no service watchdogs", Victim::Daemon) },
     Fault::of("lease watchdog stalled", Victim::Watchdog),
     Fault { watchdogs: "no", ..Fault::of("lease watchdog stalled, no service watchdogs", Victim::Watchdog) },
@@ -150,7 +147,11 @@ pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'sta
         await_all_running(&trio, asked)?;
         delays.push((fault.name, inject(&trio, host, fault).with_context(|| fault.name)?));
         let now = kept.main_pid()?;
-        ensure!(now == Some(process), "{}: the `keep` VM's process changed from {process} to {now:?}", fault.name);
+        ensure!(
+            now == Some(process),
+            "{}: the `keep` VM's process changed from {process} to {now:?}",
+            fault.name
+        );
     }
     await_all_running(&trio, asked)?;
     Ok((trio, delays))
@@ -282,10 +283,6 @@ fn restart_for_less_than_a_lease(trio: &Trio, host: &Host) -> anyhow::Result<()>
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
     super::super::cluster::await_voters(host, 3)?;
     ensure!(lease_of(host)? == lease, "the lease expired");
-    ensure!(
-        trio.watch.spans() == before,
-        "a daemon restart affected a VM: {:?}",
-        trio.watch.spans()
-    );
+    ensure!(trio.watch.spans() == before, "a daemon restart affected a VM: {:?}", trio.watch.spans());
     Ok(())
 }

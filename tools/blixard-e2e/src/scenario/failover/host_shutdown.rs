@@ -65,7 +65,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ])?;
     let at = |words: &str| order.rfind(words).with_context(|| format!("no {words:?} in {order}"));
     let asked = at("the guest has shut down")?;
-    ensure!(asked < at("Stopped blixard-lease.service")?, "the lease watchdog stopped before the guest: {order}");
+    ensure!(
+        asked < at("Stopped blixard-lease.service")?,
+        "the lease watchdog stopped before the guest: {order}"
+    );
     ensure!(asked < at("Stopped blixardd.service")?, "the daemon stopped before the guest: {order}");
     let runs = trio.watch.spans().into_iter().filter(here).count();
     ensure!(runs == 1, "the VM restarted on the old host: {:?}", trio.watch.spans());

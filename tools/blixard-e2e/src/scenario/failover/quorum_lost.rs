@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::super::cluster::{await_voters, cluster_status, members, check_no_quorum, token};
+use super::super::cluster::{await_voters, check_no_quorum, cluster_status, members, token};
 use super::{LIMIT, Trio, await_healthy, figure};
 use crate::fixture::Fixture;
 use crate::host::Host;
@@ -73,7 +73,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Recovers a cluster from one server. Returns the instant before its daemon was started.
 fn recover(trio: &Trio, left: &Host) -> anyhow::Result<Duration> {
     let while_running = left.run(&[RECOVER.as_slice(), &["--confirm"]].concat())?.refused()?;
-    ensure!(while_running.contains("in use by another process"), "recovery while the daemon runs: {while_running}");
+    ensure!(
+        while_running.contains("in use by another process"),
+        "recovery while the daemon runs: {while_running}"
+    );
     left.run_ok(&["systemctl", "stop", "blixardd"])?;
     let asked = left.run(&RECOVER)?;
     ensure!(asked.status.code() == Some(6), "{}", asked.unexpected("should only have printed its plan"));

@@ -133,11 +133,7 @@ fn dry_run_only_plans(trio: &Trio, host: &Host) -> anyhow::Result<Vec<(String, S
     Ok(moves.iter().map(|one| (text(one, "vm"), text(one, "to"))).collect())
 }
 
-fn moves_match_plan(
-    trio: &Trio,
-    host: &Host,
-    planned: &[(String, String)],
-) -> anyhow::Result<()> {
+fn moves_match_plan(trio: &Trio, host: &Host, planned: &[(String, String)]) -> anyhow::Result<()> {
     let before = places(host)?;
     let began = trio.watch.now();
     host.run_ok(&["blixard", "rebalance"])?;
@@ -151,7 +147,10 @@ fn moves_match_plan(
     let guest = planned.iter().find_map(|(vm, _)| GUESTS.into_iter().find(|name| vm.ends_with(name)));
     let guest = Guest { host, name: guest.context("no guest has moved")? };
     let moved = guest.host.journal(&guest.unit())?;
-    ensure!(moved.contains(&format!("blixard-guest {} down", guest.name)), "the guest was not shut down gracefully: {moved}");
+    ensure!(
+        moved.contains(&format!("blixard-guest {} down", guest.name)),
+        "the guest was not shut down gracefully: {moved}"
+    );
     one_after_another(host)?;
     let again = json(host, &["rebalance"])?;
     ensure!(field(&again, "moves").as_array().is_some_and(Vec::is_empty), "{again}");

@@ -73,7 +73,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     await_healthy(first, VOLUME_GUEST)?;
     ensure!(await_disk_marker(first, 2)? == marker, "the volume's contents changed");
     let volume_guest = Guest { host: first, name: VOLUME_GUEST };
-    ensure!(volume_guest.shutdowns()? == 1, "the guest was not shut down cleanly: {}", volume_guest.console()?);
+    ensure!(
+        volume_guest.shutdowns()? == 1,
+        "the guest was not shut down cleanly: {}",
+        volume_guest.console()?
+    );
     for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete sleeper-1"] {
         first.shell(&format!("{OLD_CLI} {command}"))?;
     }

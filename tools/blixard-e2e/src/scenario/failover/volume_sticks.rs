@@ -127,14 +127,21 @@ fn grows_and_does_not_shrink(asked: &Host, first: &Found) -> anyhow::Result<Foun
     ensure!(grown == expected, "the new generation found {grown:?}, expected {expected:?}");
     // Reverting the size is accepted and leaves the disk unchanged.
     let preview = asked.run(&["blixard", "deploy", "--dry-run", &flake_with(asked, 8)?])?;
-    ensure!(preview.stderr.contains("keeps its 12 MiB"), "{}", preview.unexpected("did not warn about the size"));
+    ensure!(
+        preview.stderr.contains("keeps its 12 MiB"),
+        "{}",
+        preview.unexpected("did not warn about the size")
+    );
     let reverted = deploy(asked, 8)?;
     let said = format!("{}{}", reverted.stdout, reverted.stderr);
     ensure!(reverted.status.success() && said.contains("keeps its 12 MiB"), "{said}");
     found(asked)?;
     asked.run_ok(&["blixard", "vm", "restart", VM])?;
     let again = found(asked)?;
-    ensure!((&again.data, again.sectors) == (&grown.data, 24_576), "after a restart the guest found {again:?}");
+    ensure!(
+        (&again.data, again.sectors) == (&grown.data, 24_576),
+        "after a restart the guest found {again:?}"
+    );
     ensure!(again.scratch != grown.scratch, "the ephemeral volume outlived its placement: {again:?}");
     Ok(again)
 }
@@ -187,7 +194,8 @@ fn runs_elsewhere_when_abandoned(
     await_healthy(asked, VM)?;
     let new = found(asked)?;
     ensure!(new.data != before.data, "expected a new volume, found {new:?}");
-    let (left, there): (Vec<_>, Vec<_>) = volumes(asked)?.into_iter().partition(|volume| is_abandoned(volume));
+    let (left, there): (Vec<_>, Vec<_>) =
+        volumes(asked)?.into_iter().partition(|volume| is_abandoned(volume));
     let name = host.name();
     let expected = [
         format!("default/keeper:data {name} given-up 12"),

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 
 use super::super::bad_input::{Expected, check};
 use super::{
-    Case, LIMIT, ROOTS, SPOOL, begin, deploy, ended, await_no_uploads, owner, owner_ok, runner, said,
+    Case, LIMIT, ROOTS, SPOOL, await_no_uploads, begin, deploy, ended, owner, owner_ok, runner, said,
 };
 use crate::host::Host;
 use crate::wait::{self, Seen};

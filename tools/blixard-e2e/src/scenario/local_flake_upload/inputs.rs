@@ -3,7 +3,7 @@
 use anyhow::ensure;
 
 use super::super::bad_input::{Expected, check};
-use super::{Case, HOME, deploy, check_matches_local_evaluation, owner, owner_ok, runner};
+use super::{Case, HOME, check_matches_local_evaluation, deploy, owner, owner_ok, runner};
 use crate::host::Host;
 
 pub(super) const CASES: &[Case] = &[
@@ -37,7 +37,10 @@ fn local_input(host: &Host) -> anyhow::Result<()> {
     // The locked version must be used, not the changed directory.
     owner_ok(host, "echo lib changed > lib/file; echo >> local/flake.nix")?;
     let said = deploy(host, "./local")?;
-    ensure!(said.matches("uploading ").count() == 1, "the locked input should not be uploaded again:\n{said}");
+    ensure!(
+        said.matches("uploading ").count() == 1,
+        "the locked input should not be uploaded again:\n{said}"
+    );
     check_lock_mismatch(host)
 }
 

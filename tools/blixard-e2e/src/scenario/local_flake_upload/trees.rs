@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Case, HOME, LIMIT, begin, deploy, check_matches_local_evaluation, owner_ok, runner, said};
+use super::{Case, HOME, LIMIT, begin, check_matches_local_evaluation, deploy, owner_ok, runner, said};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
