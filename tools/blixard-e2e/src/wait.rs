@@ -1,39 +1,37 @@
-//! Waiting for the real world: poll with a deadline, and say what was last seen.
-//!
-//! The one place of the test kit that sleeps.
+//! Polling with a deadline. A timeout reports the last observed state.
 
 #![allow(
     clippy::disallowed_methods,
-    reason = "test hosts live in real time; the simulated cluster has its own clock"
+    reason = "test hosts run in real time; the simulated cluster has its own clock"
 )]
 
 use std::time::{Duration, Instant};
 
-/// The shortest and the longest pause between two looks.
+/// Bounds of the polling interval.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What a poll saw.
+/// The result of one poll.
 #[derive(Debug)]
 pub enum Seen<T> {
-    /// It is as wanted.
+    /// The condition holds.
     Done(T),
-    /// Not yet; in words, what there is instead.
+    /// The condition does not hold yet. Describes the current state.
     Instead(String),
 }
 
-/// Polls until `look` sees what is waited for.
+/// Calls `poll` until it returns [`Seen::Done`].
 ///
 /// # Errors
-/// When the deadline passes, with what was last seen instead; or when `look` itself fails.
+/// If `poll` fails, or on timeout, with the last observed state.
 pub fn until<T>(
     what: &str,
     limit: Duration,
-    mut look: impl FnMut() -> anyhow::Result<Seen<T>>,
+    mut poll: impl FnMut() -> anyhow::Result<Seen<T>>,
 ) -> anyhow::Result<T> {
     let begun = Instant::now();
     loop {
-        let (seen, took) = timed(&mut look);
+        let (seen, took) = timed(&mut poll);
         let instead = match seen? {
             Seen::Done(value) => return Ok(value),
             Seen::Instead(instead) => instead,
@@ -41,12 +39,12 @@ pub fn until<T>(
         if begun.elapsed() >= limit {
             anyhow::bail!("waited {} s for {what}; last seen: {instead}", limit.as_secs());
         }
-        // A look may be half a dozen processes: a long wait leaves the processors to what it waits for.
+        // A poll can spawn several processes, so long waits poll less often to leave CPU for the work under test.
         std::thread::sleep((took * 8).min(begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
-/// How long `work` took, with what it gave.
+/// Returns the result of `work` and its duration.
 pub fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
     let begun = Instant::now();
     let value = work();
@@ -58,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wait_ends_with_what_it_waited_for() {
+    fn wait_returns_polled_value() {
         let mut polls = 0;
         let value = until("three polls", Duration::from_secs(10), || {
             polls += 1;
@@ -68,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wait_in_vain_says_what_was_seen_instead() {
+    fn timeout_reports_last_state() {
         let error =
             until::<()>("a unit", Duration::ZERO, || Ok(Seen::Instead("activating".into()))).unwrap_err();
         assert_eq!(error.to_string(), "waited 0 s for a unit; last seen: activating");

@@ -1,6 +1,4 @@
-//! Where things lie: the checkout, cargo's target folder, and the test hosts' corner of it.
-//!
-//! Owns the paths only; who makes and removes what is in them is said where it is done.
+//! Paths of the checkout, cargo's target directory and the test hosts' files.
 
 use std::path::{Path, PathBuf};
 
@@ -14,37 +12,34 @@ pub struct Workspace {
 }
 
 impl Workspace {
-    /// The checkout that this program was built from.
-    ///
-    /// # Errors
-    /// When that folder is gone.
+    /// Returns the checkout that this program was built from.
     pub fn here() -> anyhow::Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let root = root
             .canonicalize()
-            .with_context(|| format!("this program was built from {}, which is gone", root.display()))?;
+            .with_context(|| format!("this program was built from {}, which no longer exists", root.display()))?;
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
         Ok(Self { root, target })
     }
 
-    /// The folder with the workspace's `Cargo.toml`.
+    /// The directory of the workspace's `Cargo.toml`.
     #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Where cargo puts what it builds.
+    /// Cargo's target directory.
     #[must_use]
     pub fn target(&self) -> &Path {
         &self.target
     }
 
-    /// Images and worlds of test hosts.
+    /// The directory for images and test clusters.
     pub(crate) fn testhost(&self) -> PathBuf {
         self.target.join("testhost")
     }
 
-    /// One folder for each world.
+    /// Contains one directory per test cluster.
     pub(crate) fn worlds(&self) -> PathBuf {
         self.testhost().join("worlds")
     }

@@ -1,4 +1,4 @@
-//! Accounts of vms in memory, of a host whose directories stay.
+//! In-memory per-VM accounts. An account keeps its UID after it is closed.
 
 pub mod contract;
 
@@ -10,7 +10,7 @@ use blixard_core::ports::accounts::{AccountError, Accounts};
 use blixard_types::VmId;
 use blixard_types::spec::{Account, OwnNumber};
 
-/// The accounts. Clones are the same host's.
+/// Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct FakeAccounts(Arc<Mutex<BTreeMap<VmId, OwnNumber>>>);
 
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_fake_keeps_the_contract() {
+    async fn fake_passes_contract() {
         contract::keeps(&FakeAccounts::default()).await.unwrap();
     }
 }

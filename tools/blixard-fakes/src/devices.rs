@@ -1,7 +1,4 @@
-//! A host's PCI devices in memory.
-//!
-//! Owns: IOMMU groups as data. Refuses to know: what a device does. It passes the contract in [`contract`], as the real ones
-//! do.
+//! In-memory PCI devices and IOMMU groups. Passes the same [`contract`] as the adapter.
 
 pub mod contract;
 
@@ -13,31 +10,30 @@ use blixard_core::ports::devices::{DeviceError, Devices};
 use blixard_types::VmId;
 use blixard_types::spec::Account;
 
-/// A device before any vm has it.
+/// A device in its initial state.
 #[derive(Debug, Clone, Copy)]
 pub struct Device {
-    /// Its address.
+    /// The PCI address.
     pub address: &'static str,
-    /// Its IOMMU group, if the IOMMU is on.
+    /// The IOMMU group, if the IOMMU is enabled.
     pub group: Option<u32>,
-    /// The driver by which the host uses it.
+    /// The host's driver for the device.
     pub driver: &'static str,
 }
 
-/// Devices in memory. Clones are handles to the same host, which has none unless it is told.
+/// Clones share state. The default has no devices.
 #[derive(Debug, Clone, Default)]
 pub struct FakeDevices(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
     devices: BTreeMap<String, Device>,
-    /// Those that the host has let go of.
+    /// Devices that have been unbound from the host's driver.
     free: BTreeSet<String>,
     given: BTreeMap<u32, VmId>,
 }
 
 impl FakeDevices {
-    /// A host with these.
     #[must_use]
     pub fn new(devices: &[Device]) -> Self {
         let devices = devices.iter().map(|device| (device.address.to_owned(), *device)).collect();
@@ -50,7 +46,7 @@ impl FakeDevices {
 }
 
 impl State {
-    /// The group of a device, if a vm that gets these can have it.
+    /// Returns the device's group if the VM can claim it, given that it also gets `devices`.
     fn group_of(&self, vm: &VmId, device: &str, devices: &[String]) -> Result<u32, DeviceError> {
         let device = device.to_owned();
         let Some(known) = self.devices.get(&device) else { return Err(DeviceError::NotThere { device }) };
@@ -101,7 +97,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_fake_keeps_the_contract() {
+    async fn fake_passes_contract() {
         contract::keeps(&FakeDevices::new(&contract::FIXTURE)).await.unwrap();
     }
 }

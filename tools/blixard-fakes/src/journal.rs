@@ -1,7 +1,4 @@
-//! Consoles in memory.
-//!
-//! Owns: what tests print for units, and who follows. Refuses to know: time; each line comes with
-//! its own.
+//! In-memory VM consoles. Tests supply each line and its timestamp.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +9,7 @@ use blixard_types::unit::RunUnitName;
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 
-/// Consoles in memory. Clones are handles to the same consoles.
+/// Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct FakeJournal {
     state: Arc<Mutex<State>>,
@@ -27,18 +24,17 @@ struct State {
 #[derive(Debug, Default)]
 struct Console {
     lines: Vec<LogLine>,
-    // Unbounded: as much as a test prints.
+    // Unbounded, but limited by what a test prints.
     followers: Vec<mpsc::UnboundedSender<LogLine>>,
 }
 
 impl FakeJournal {
-    /// Nothing has been printed.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A unit prints a line.
+    /// Appends a line to a unit's console.
     pub fn print(&self, unit: &RunUnitName, at: UnixMillis, text: &str) {
         let text = text.to_owned();
         let line = LogLine { at, text };
@@ -48,7 +44,7 @@ impl FakeJournal {
         console.lines.push(line);
     }
 
-    /// The next reading cannot be opened.
+    /// Makes the next read fail.
     pub fn fail_next(&self, reason: &str) {
         self.state().failure = Some(JournalError { reason: reason.to_owned() });
     }
@@ -82,7 +78,7 @@ impl FakeJournal {
         Ok(Box::pin(printed.chain(coming)))
     }
 
-    /// A test that panics elsewhere has failed already; the state is data in any case.
+    /// Ignores poisoning: the panicking test has already failed.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -111,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_newest_lines_come_oldest_first() {
+    async fn tail_returns_newest_lines_in_order() {
         let query = LogQuery { tail: Some(2), follow: false };
         let lines = printed().lines(unit(), query).await.unwrap();
         let texts: Vec<_> = lines.map(|line| line.unwrap().text).collect().await;
@@ -119,7 +115,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_follower_gets_what_is_printed_later_until_it_leaves() {
+    async fn follower_receives_new_lines_until_dropped() {
         let journal = printed();
         let query = LogQuery { tail: Some(0), follow: true };
         let mut lines = journal.lines(unit(), query).await.unwrap();
@@ -131,7 +127,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failure_is_over_after_one_reading() {
+    async fn injected_failure_affects_one_read() {
         let journal = printed();
         journal.fail_next("because");
         let query = LogQuery { tail: None, follow: false };

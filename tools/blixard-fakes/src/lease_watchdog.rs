@@ -1,7 +1,6 @@
-//! A holder of leases in memory, on a clock that is handed in.
+//! An in-memory lease watchdog with an injected clock. Passes the same [`contract`] as the adapter.
 //!
-//! Owns: which lease is held until when, and that a lease which has lapsed never comes back under its name.
-//! Refuses to know: what is killed when it lapses. It passes the contract in [`contract`], as the real one does.
+//! An expired lease never returns under the same name. Nothing is killed on expiry.
 
 pub mod contract;
 
@@ -12,7 +11,7 @@ use blixard_core::ports::{BoxFuture, Clock};
 use blixard_types::lease_watchdog::{LeaseName, Until};
 use blixard_types::unit::LEASE_UNIT;
 
-/// A holder in memory. Clones are handles to the same one.
+/// Clones share state.
 #[derive(Clone)]
 pub struct FakeWatchdog {
     clock: Arc<dyn Clock>,
@@ -26,36 +25,35 @@ struct State {
     held: Option<(LeaseName, Until)>,
 }
 
-/// Whether it does what it is told.
+/// How the fake responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Mood {
-    /// It does.
+    /// Confirms deadlines.
     #[default]
     Hears,
-    /// It is there and hears nothing: a process that is stopped.
+    /// Never confirms, like a stopped process.
     StandsStill,
-    /// This machine has none.
+    /// The unit is not installed.
     NotInstalled,
 }
 
 impl FakeWatchdog {
-    /// A machine on which no lease is held yet.
+    /// Starts without a lease.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self { clock, state: Arc::default() }
     }
 
-    /// Changes whether it does what it is told.
     pub fn set_mood(&self, mood: Mood) {
         self.state().mood = mood;
     }
 
-    /// Ends the lease that is held, as the holder's death does.
+    /// Ends the current lease, as if the lease watchdog had died.
     pub fn kill(&self) {
         self.state().held = None;
     }
 
-    /// The lease that is held now, and until when.
+    /// Returns the current lease and its deadline.
     #[must_use]
     pub fn held(&self) -> Option<(LeaseName, Until)> {
         let now = self.clock.boot().0;
@@ -73,7 +71,7 @@ impl FakeWatchdog {
             Mood::StandsStill => return Err(WatchdogError::Unheard { until: order }),
             Mood::NotInstalled => return Err(WatchdogError::NotInstalled { unit: LEASE_UNIT }),
         }
-        // An order whose time is over is none.
+        // A deadline in the past is never confirmed.
         if !order.holds_at(now) {
             return Err(WatchdogError::Unheard { until: order });
         }
@@ -123,14 +121,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_fake_keeps_the_contract() {
+    async fn fake_passes_contract() {
         let clock = paused();
         contract::keeps(&FakeWatchdog::new(Arc::clone(&clock)), &*clock).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_holder_that_breaks_a_promise_is_found_by_the_contract() {
-        // One that takes an earlier order for a shorter lease; one that gives a lapsed lease its name again.
+    async fn contract_detects_reused_lease_name() {
+        // `Forgetful` gives an expired lease its old name again.
         let clock = paused();
         let forgetful = Forgetful { clock: Arc::clone(&clock), until: Mutex::new(None) };
         let error = contract::keeps(&forgetful, &*clock).await.unwrap_err();
@@ -155,7 +153,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_holder_that_stands_still_or_is_not_there_holds_nothing_new() {
+    async fn stalled_or_missing_watchdog_holds_no_lease() {
         let watchdog = FakeWatchdog::new(paused());
         watchdog.set_mood(Mood::NotInstalled);
         let missing = watchdog.hold(Until::Endless).await;

@@ -1,7 +1,4 @@
-//! In-memory stand-ins for the outside, one for each port.
-//!
-//! Owns: fakes that pass the same contract tests as what they stand for. Refuses to know: who uses
-//! them.
+//! In-memory fakes of the ports, and the contract tests that both the fakes and the adapters pass.
 
 pub mod accounts;
 pub mod devices;

@@ -1,7 +1,4 @@
-//! A host's network in memory.
-//!
-//! Owns: interfaces and bridges as data. Refuses to know: packets. It passes the contract in [`contract`],
-//! as the real one does.
+//! In-memory interfaces and bridges. Passes the same [`contract`] as the adapter.
 
 pub mod contract;
 
@@ -12,7 +9,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::networks::{NetworkError, Networks, Tap};
 use blixard_types::VmId;
 
-/// Networks in memory. Clones are handles to the same host.
+/// Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct FakeNetworks {
     state: Arc<Mutex<State>>,
@@ -26,7 +23,7 @@ struct State {
 }
 
 impl FakeNetworks {
-    /// A host with these bridges, and these interfaces that are not ours.
+    /// A host with these bridges and foreign interfaces.
     #[must_use]
     pub fn new(bridges: &[&str], foreign: &[&str]) -> Self {
         let owned = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
@@ -34,7 +31,7 @@ impl FakeNetworks {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// The taps that are there, by name.
+    /// Returns the existing taps by name.
     #[must_use]
     pub fn taps(&self) -> BTreeMap<String, (VmId, Tap)> {
         self.state().taps.clone()
@@ -95,7 +92,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_fake_keeps_the_contract() {
+    async fn fake_passes_contract() {
         let fixture = contract::Fixture { bridge: "br0".to_owned(), foreign: "other".to_owned() };
         contract::keeps(&FakeNetworks::new(&["br0"], &["other"]), &fixture).await.unwrap();
     }

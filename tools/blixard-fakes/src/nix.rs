@@ -1,7 +1,4 @@
-//! A Nix that builds nothing: an in-memory store and an evaluator that answers what it was told.
-//!
-//! Owns: what the two ports promise, without a process or a disk. Refuses to know: Nix's formats. It
-//! passes the contract in [`contract`], as the real one does.
+//! A fake Nix: an in-memory store and an evaluator with scripted results. Passes the same [`contract`] as the adapter.
 
 pub mod contract;
 mod store;
@@ -23,24 +20,24 @@ use store::{Recipe, Store};
 pub use store::{fake_hash, fake_store_path};
 pub use upload_spool::FAKE_UPLOAD_MAX;
 
-/// A vm of a fake flake, with the derivation that a build of it runs.
+/// A VM of a fake flake, and what building it produces.
 #[derive(Debug, Clone, PartialEq)]
 pub struct FakeVm {
-    /// What an evaluation gives.
+    /// The evaluation result.
     pub vm: EvaluatedVm,
-    /// The paths that the runner needs besides itself. A build makes those that are not there.
+    /// The runner's references. A build creates missing ones.
     pub needs: Vec<StorePath>,
-    /// The runner's files, by their paths below it.
+    /// Relative paths of the runner's files.
     pub files: Vec<String>,
 }
 
 impl FakeVm {
-    /// A vm whose runner needs one path of its own and has `bin/microvm-run`.
+    /// A VM whose runner has `bin/microvm-run` and one reference.
     pub fn new(attribute: &str, spec: serde_json::Value) -> Self {
         Self::version(attribute, "1", spec)
     }
 
-    /// Another version is another runner.
+    /// Each version has a different runner.
     pub fn version(attribute: &str, version: &str, spec: serde_json::Value) -> Self {
         let label = format!("{attribute}-{version}");
         let vm = EvaluatedVm {
@@ -59,23 +56,20 @@ impl FakeVm {
     }
 }
 
-/// What a fake flake gives when it is evaluated.
+/// The evaluation result of a fake flake.
 #[derive(Debug, Clone, PartialEq)]
 pub enum FakeFlake {
-    /// These vms.
     Vms(Vec<FakeVm>),
     /// No output `microvms`.
     NoMicrovms,
-    /// An error.
+    /// An evaluation error.
     Fails {
-        /// What Nix would say.
         message: String,
-        /// Where.
         position: Option<SourcePosition>,
     },
 }
 
-/// The fake. Clones are the same one.
+/// Clones share state.
 #[derive(Debug, Clone, Default)]
 pub struct FakeNix {
     state: Arc<Mutex<State>>,
@@ -90,12 +84,11 @@ struct State {
 }
 
 impl FakeNix {
-    /// An empty store, no flakes.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Puts a flake's source into the store and says what it evaluates to; gives what to evaluate.
+    /// Adds a flake with this evaluation result to the store, and returns its source.
     pub fn add_flake(&self, name: &str, flake: FakeFlake) -> LockedSource {
         let path = fake_store_path(name);
         let record = record(&path, &[]);
@@ -121,7 +114,7 @@ impl FakeNix {
         self.state().store.put(record(path, references), &files);
     }
 
-    /// Puts a path into the store with these facts.
+    /// Adds a path with this record.
     pub fn add_record(&self, record: PathRecord) {
         self.state().store.put(record, &[]);
     }
@@ -140,17 +133,17 @@ impl FakeNix {
         self.state().store.keeps_roots = true;
     }
 
-    /// Removes what no root needs; gives what was removed.
+    /// Removes and returns the paths that no root references.
     pub fn collect_garbage(&self) -> BTreeSet<StorePath> {
         self.state().store.collect_garbage()
     }
 
-    /// How often a flake was evaluated.
+    /// Returns the number of evaluations.
     pub fn evaluations(&self) -> usize {
         self.state().evaluations
     }
 
-    /// The derivations that were run, in their order.
+    /// Returns the built derivations in order.
     pub fn builds(&self) -> Vec<StorePath> {
         self.state().builds.clone()
     }
@@ -186,7 +179,7 @@ impl State {
         Ok(Evaluated { vms: chosen.into_iter().map(|fake| fake.vm).collect(), configurations })
     }
 
-    /// Like `--keep-going`: what can be built is, and the first failure is told.
+    /// Like `--keep-going`: builds as much as possible and returns the first failure.
     fn build(&mut self, drvs: &[StorePath], progress: &ProgressSink) -> Result<(), BuildError> {
         let expected = drvs.len() as u64;
         let mut first_failure = Ok(());
@@ -200,7 +193,7 @@ impl State {
     }
 }
 
-/// Configurations are those of its vms that come from there.
+/// `Selection::Configurations` only matches VMs from that output.
 fn choose(vms: Vec<FakeVm>, selection: Selection) -> Result<Vec<FakeVm>, EvaluateError> {
     let (output, names) = match selection {
         Selection::All => return Ok(vms),
@@ -215,7 +208,7 @@ fn choose(vms: Vec<FakeVm>, selection: Selection) -> Result<Vec<FakeVm>, Evaluat
     Ok(vms.into_iter().filter(|fake| is_of(fake) && names.contains(&fake.vm.attribute)).collect())
 }
 
-/// A path's record, the same for the same path.
+/// Returns a deterministic record for a path.
 fn record(path: &StorePath, references: &[StorePath]) -> PathRecord {
     PathRecord {
         path: path.clone(),
@@ -288,9 +281,9 @@ impl NixStore for FakeNix {
         &self,
         name: RootName,
         path: StorePath,
-        watchdog: RootName,
+        holder: RootName,
     ) -> BoxFuture<'_, Result<Sharing, RootError>> {
-        ready(self.state().store.share_root(name, path, &watchdog))
+        ready(self.state().store.share_root(name, path, &holder))
     }
 
     fn remove_root(&self, name: RootName) -> BoxFuture<'_, Result<(), RootError>> {

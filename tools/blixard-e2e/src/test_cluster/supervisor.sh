@@ -1,35 +1,34 @@
-# The keeper of a world: process 1 of its own pid, mount and network namespace.
+# The supervisor of a test cluster: PID 1 of its own PID, mount and network namespaces.
 #
-# Owns: the bridge, and every host as a child. When it goes, by whatever way, the kernel ends the pid
-# namespace and with it every host. Reads one order a line from standard input: `boot HOST`. The end
-# of input (the test process died, however) or `end` is the end of the world.
+# Creates the bridge and runs every host as a child. When it exits, the kernel kills the PID namespace and thus every
+# host. Reads one command per line from standard input: `boot HOST` or `end`. EOF is the same as `end`.
 #
-# Environment: WORLD (folder), CGROUPS (the world's cgroup), IMAGE (folder).
+# Environment: WORLD (the cluster's directory), CGROUPS (its cgroup), IMAGE (the image's directory).
 set -u
 
 exec 9>"$WORLD/lock"
-flock --nonblock 9 || { echo "another keeper has this world"; exit 1; }
+flock --nonblock 9 || { echo "another supervisor owns this cluster"; exit 1; }
 
 mount -t tmpfs tmpfs /run && mkdir -p /run/systemd /run/lock || exit 1
 ip link set lo up && ip link add br0 type bridge && ip link set br0 up || exit 1
-# The bridge stands in for the other end of every wire: hosts reach the test process's tools by it.
+# With an address on the bridge, the test process's tools can reach the hosts.
 ip address add 10.77.0.254/24 dev br0 || exit 1
 
-# Runs one host to its end. The cgroup comes first: two hosts started from one cgroup would share
-# `payload`, and a kill in one would hit the other.
+# Runs one host until it exits. It enters its own cgroup first: hosts started from one cgroup would share `payload`, and
+# killing one would kill the other.
 launch() {
-    local host=$1 folder=$WORLD/$1
+    local host=$1 directory=$WORLD/$1
     mkdir -p "$CGROUPS/$host" && echo 0 >"$CGROUPS/$host/cgroup.procs" || exit 1
-    mount -t overlay overlay -o "lowerdir=$IMAGE,upperdir=$folder/upper,workdir=$folder/work" "$folder/root" || exit 1
+    mount -t overlay overlay -o "lowerdir=$IMAGE,upperdir=$directory/upper,workdir=$directory/work" "$directory/root" || exit 1
     export SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1
-    exec systemd-nspawn --quiet --directory="$folder/root" --boot --machine="$host" --register=no \
+    exec systemd-nspawn --quiet --directory="$directory/root" --boot --machine="$host" --register=no \
         --keep-unit --network-bridge=br0 --capability=all --resolv-conf=off --timezone=off \
         --link-journal=no --console=pipe
 }
 export -f launch
 
 echo ready
-exec >>"$WORLD/keeper.log" 2>&1
+exec >>"$WORLD/supervisor.log" 2>&1
 
 while IFS=' ' read -r order host; do
     case $order in
@@ -41,7 +40,7 @@ while IFS=' ' read -r order host; do
     esac
 done
 
-# `-1` is everything in this pid namespace but this process itself.
+# `-1` signals every other process in this PID namespace.
 kill -KILL -1
 for _ in {1..250}; do
     grep -qx 'populated 0' "$CGROUPS/cgroup.events" && break

@@ -1,7 +1,7 @@
-//! Removing what worlds left behind whose keeper is gone.
+//! Removes the leftovers of test clusters whose supervisor has died.
 //!
-//! A keeper holds the lock of its world's folder for as long as it lives; a folder whose lock can be had
-//! is nobody's. Called with the lock of all worlds held.
+//! A supervisor holds its directory's lock for its lifetime, so an unlocked directory is orphaned. Callers must hold
+//! the lock for all clusters.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,25 +12,25 @@ use rustix::fs::FlockOperation;
 
 use super::Cgroup;
 
-/// Whether the keeper of the world in this folder lives.
+/// Whether the supervisor of the cluster in `dir` is running.
 pub(super) fn is_alive(dir: &Path) -> anyhow::Result<bool> {
     let lock = match File::open(dir.join("lock")) {
         Ok(lock) => lock,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        Err(error) => return Err(error).context("cannot open the lock of a world"),
+        Err(error) => return Err(error).context("cannot open the lock of a test cluster"),
     };
     Ok(rustix::fs::flock(&lock, FlockOperation::NonBlockingLockExclusive).is_err())
 }
 
-/// Removes the folders and cgroups of dead worlds.
+/// Removes the directories and cgroups of dead clusters.
 pub(super) fn sweep(clusters_dir: &Path, base: &Cgroup) -> anyhow::Result<()> {
-    for entry in fs::read_dir(clusters_dir).context("cannot list the worlds")?.flatten() {
+    for entry in fs::read_dir(clusters_dir).context("cannot list the test clusters")?.flatten() {
         let dir = entry.path();
         if dir.is_dir() && !is_alive(&dir)? {
-            // Killed with its keeper; this is for one that could not die at once.
+            // The processes were killed with the supervisor, but may not have exited yet.
             base.child(&entry.file_name().to_string_lossy()).kill()?;
             match fs::remove_dir_all(&dir) {
-                // Its own process was at it, too.
+                // Its owner removed it concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 removed => removed.with_context(|| format!("cannot remove {}", dir.display()))?,
             }

@@ -1,6 +1,4 @@
-//! The fake's store: paths, recipes, roots.
-//!
-//! Owns: validity, closures, and garbage. Refuses to know: flakes.
+//! The fake Nix store: paths, build recipes and GC roots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -13,19 +11,16 @@ use super::{FakeVm, record};
 /// Nix's digits in base 32.
 const DIGITS: &[u8; 32] = b"0123456789abcdfghijklmnpqrsvwxyz";
 
-/// Folders within folders that a root's name may have, itself included.
+/// Maximum number of components in a root name.
 const DEPTH_MAX: usize = 8;
 
 /// What building a derivation does.
 #[derive(Debug, Clone)]
 pub(super) enum Recipe {
-    /// Makes these.
+    /// Creates these paths and files.
     Makes(Vec<(PathRecord, Vec<String>)>),
-    /// Fails.
     Fails {
-        /// What Nix would say.
         message: String,
-        /// The end of the log.
         log_tail: Vec<String>,
     },
 }
@@ -36,7 +31,7 @@ pub(super) struct Store {
     files: BTreeMap<StorePath, BTreeSet<String>>,
     pub(super) recipes: BTreeMap<StorePath, Recipe>,
     pub(super) roots: BTreeMap<RootName, StorePath>,
-    /// Whether no root can be removed.
+    /// Makes root removals fail.
     pub(super) keeps_roots: bool,
 }
 
@@ -58,7 +53,7 @@ impl Store {
         self.files.get(path).is_some_and(|files| files.contains(below))
     }
 
-    /// Puts a vm's derivation into the store, and what it makes into the recipes unless it is to fail.
+    /// Adds a VM's derivation and its recipe. An existing failing recipe is kept.
     pub(super) fn instantiate(&mut self, fake: &FakeVm) {
         self.put(record(&fake.vm.drv, &[]), &[]);
         let needed = fake.needs.iter().map(|path| (record(path, &[]), Vec::new()));
@@ -144,10 +139,10 @@ impl Store {
         &mut self,
         name: RootName,
         path: StorePath,
-        watchdog: &RootName,
+        holder: &RootName,
     ) -> Result<Sharing, RootError> {
-        check_name(watchdog).map_err(|kind| root_error("read", watchdog, kind))?;
-        if self.roots.get(watchdog) != Some(&path) {
+        check_name(holder).map_err(|kind| root_error("read", holder, kind))?;
+        if self.roots.get(holder) != Some(&path) {
             return Ok(Sharing::NotHeld);
         }
         self.add_root(name, path)?;
@@ -164,7 +159,7 @@ impl Store {
     }
 }
 
-/// The rule of the real folder of roots.
+/// The same rule as in `blixard-nix`.
 fn check_name(name: &RootName) -> Result<(), io::ErrorKind> {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     let is_safe =
@@ -180,10 +175,10 @@ fn root_error(action: &'static str, name: &RootName, kind: io::ErrorKind) -> Roo
     RootError { action, root: name.0.clone(), cause: kind.into() }
 }
 
-/// A store path with this name, the same for the same name.
+/// Returns a deterministic store path with this name.
 ///
 /// # Panics
-/// When the name is not one that a store path can have.
+/// If the name is invalid in a store path.
 pub fn fake_store_path(name: &str) -> StorePath {
     let hash = fake_hash(name);
     let digits: String = hash
@@ -195,11 +190,11 @@ pub fn fake_store_path(name: &str) -> StorePath {
     let text = format!("{STORE_DIR}/{digits}-{name}");
     match text.parse() {
         Ok(path) => path,
-        Err(error) => unreachable!("a test named a path {name:?}: {error}"),
+        Err(error) => unreachable!("invalid store path name {name:?}: {error}"),
     }
 }
 
-/// A hash, the same for the same text.
+/// Returns a deterministic hash.
 pub fn fake_hash(text: &str) -> Sha256Hash {
     Sha256Hash::of(text.as_bytes())
 }

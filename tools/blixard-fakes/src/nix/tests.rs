@@ -20,7 +20,7 @@ fn two_vms() -> FakeFlake {
 }
 
 #[test]
-fn the_fake_keeps_the_contract() {
+fn fake_passes_contract() {
     let nix = FakeNix::new();
     let prepared = Prepared {
         flake: nix.add_flake("flake", two_vms()),
@@ -31,14 +31,14 @@ fn the_fake_keeps_the_contract() {
 }
 
 #[test]
-fn the_fake_keeps_the_contract_of_an_inbox() {
+fn fake_passes_upload_spool_contract() {
     let nix = FakeNix::new();
     let kept = upload_spool_contract(&nix, "the fake", FAKE_UPLOAD_MAX);
     kept.now_or_never().unwrap().unwrap();
 }
 
 #[test]
-fn what_a_root_needs_outlives_a_collection() {
+fn rooted_closure_survives_garbage_collection() {
     let nix = FakeNix::new();
     let [kept, needed, dropped] = ["kept", "needed", "dropped"].map(fake_store_path);
     nix.add_path(&needed, &[], &[]);
@@ -51,16 +51,16 @@ fn what_a_root_needs_outlives_a_collection() {
 }
 
 #[test]
-fn a_build_that_is_to_fail_fails_and_the_others_are_built() {
+fn failing_build_does_not_stop_others() {
     let nix = FakeNix::new();
     let source = nix.add_flake("flake", two_vms());
     let silent: blixard_core::ports::nix::ProgressSink = Arc::new(|_| ());
     let vms = now(nix.evaluate(source, Selection::All, silent.clone())).unwrap().vms;
     let [alpha, beta] = vms.as_slice() else { panic!("{vms:?}") };
-    nix.fail_build(&alpha.drv, "no space left", &["last words"]);
+    nix.fail_build(&alpha.drv, "no space left", &["last line"]);
     let error = now(nix.build(vec![alpha.drv.clone(), beta.drv.clone()], silent)).unwrap_err();
     assert!(
-        matches!(&error, BuildError::Failed { drv, log_tail, .. } if *drv == alpha.drv.to_string() && log_tail == &["last words"]),
+        matches!(&error, BuildError::Failed { drv, log_tail, .. } if *drv == alpha.drv.to_string() && log_tail == &["last line"]),
         "{error:?}"
     );
     let missing = now(nix.missing(vec![alpha.out.clone(), beta.out.clone()])).unwrap();
@@ -69,7 +69,7 @@ fn a_build_that_is_to_fail_fails_and_the_others_are_built() {
 }
 
 #[test]
-fn a_flake_that_is_to_fail_fails_each_time() {
+fn failing_flake_fails_every_time() {
     let nix = FakeNix::new();
     let flake = FakeFlake::Fails { message: "syntax error".to_owned(), position: None };
     let source = nix.add_flake("flake", flake);

@@ -1,4 +1,4 @@
-//! The fake's inbox: a source is in the store when all of it has come and its hash is right.
+//! The fake upload spool. A source enters the store once it is complete and its hash matches.
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sources::{ContentSource, IncomingSource, TakeError, UploadSpool};
@@ -6,7 +6,7 @@ use blixard_types::{PathRecord, Sha256Hash};
 
 use super::{FakeNix, ready};
 
-/// The most that one source may have.
+/// Maximum size of an upload, in bytes.
 pub const FAKE_UPLOAD_MAX: usize = 1 << 20;
 
 struct Incoming {

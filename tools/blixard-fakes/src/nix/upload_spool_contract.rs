@@ -1,4 +1,4 @@
-//! What every inbox promises: a source is taken whole and as it was offered, or nothing of it is.
+//! The contract of the upload spool: a source is stored atomically, and only if its hash matches.
 
 use anyhow::{Context as _, Result, ensure};
 use blixard_core::ports::nix::NixStore;
@@ -18,14 +18,13 @@ pub fn nar_of_file(content: &[u8]) -> Vec<u8> {
     nar
 }
 
-/// A source of this NAR.
+/// Returns the content-addressed source for this NAR.
 pub fn source_of(nar: &[u8]) -> Result<ContentSource> {
     let hash = Sha256Hash::of(nar);
     Ok(ContentSource::new(StorePath::of_source(hash)?, hash)?)
 }
 
-/// Checks all promises. `salt` makes the sources of one run new to the store; more than `bytes_max` bytes are
-/// refused.
+/// Runs the contract. `salt` makes the sources unique to one run, and `bytes_max` is the spool's size limit.
 pub async fn upload_spool_contract<T: UploadSpool + NixStore>(
     nix: &T,
     salt: &str,
@@ -39,20 +38,20 @@ pub async fn upload_spool_contract<T: UploadSpool + NixStore>(
     let mut dropped = nix.take(source.clone()).await?;
     dropped.piece(&nar).await?;
     drop(dropped);
-    ensure!(absent().await?, "a source that was dropped before its end is there");
+    ensure!(absent().await?, "an unfinished upload reached the store");
 
     let short = send(nix, &source, &[nar.get(..nar.len() - 8).unwrap_or_default()]).await;
-    ensure!(matches!(short, Err(TakeError::WrongHash { .. })), "a source without its end: {short:?}");
+    ensure!(matches!(short, Err(TakeError::WrongHash { .. })), "a truncated source: {short:?}");
     let other = send(nix, &source, &[&nar_of_file(b"another")]).await;
     ensure!(matches!(other, Err(TakeError::WrongHash { .. })), "another source: {other:?}");
-    ensure!(absent().await?, "a source with a wrong hash is there");
+    ensure!(absent().await?, "a source with a wrong hash reached the store");
 
     let large = send(nix, &source, &vec![[0_u8; 1024].as_slice(); bytes_max / 1024 + 1]).await;
     ensure!(matches!(large, Err(TakeError::TooLarge { .. })), "a source that is too large: {large:?}");
 
     for again in ["first", "again"] {
         let pieces: Vec<&[u8]> = nar.chunks(7).collect();
-        send(nix, &source, &pieces).await.with_context(|| format!("a good one, {again}"))?;
+        send(nix, &source, &pieces).await.with_context(|| format!("a valid source, {again}"))?;
         let hash = nix.nar_hash(source.path().clone()).await?;
         ensure!(hash == Some(source.nar_hash()), "{again}: the store has {hash:?}");
     }
