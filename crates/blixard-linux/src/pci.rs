@@ -193,10 +193,10 @@ impl Tree {
     /// Atomically claims a group for the VM.
     fn mark(&self, vm: &VmId, group: &str, device: &str) -> Result<(), DeviceError> {
         let mark = self.marks.join(group);
-        fs::create_dir_all(&self.marks).map_err(refused("make", &self.marks))?;
+        fs::create_dir_all(&self.marks).map_err(refused("create", &self.marks))?;
         symlink(vm.to_string(), &mark).map_err(|error| match self.owner_of(group) {
             Some(owner) => DeviceError::Taken { device: device.to_owned(), vm: owner },
-            None => refused("make", &mark)(error),
+            None => refused("create", &mark)(error),
         })
     }
 

@@ -67,7 +67,7 @@ async fn unit(number: u32, program: &[String], accounts: &UserRecords) -> anyhow
     let variable = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     Ok(TransientUnit {
         name: RunUnitName::of(&vm),
-        description: format!("microVM {vm}"),
+        description: format!("Blixard VM {vm}, generation 1"),
         slice: "blixard-bare.slice".to_owned(),
         account: Some(accounts.open(vm.clone()).await?),
         argv,

@@ -116,7 +116,7 @@ impl UserRecords {
         if !self.records.is_dir() {
             fs::create_dir_all(&self.records)
                 .and_then(|()| fs::set_permissions(&self.records, Permissions::from_mode(0o755)))
-                .map_err(refused("make", &self.records))?;
+                .map_err(refused("create", &self.records))?;
         }
         self.write("user", name, uid, &user.to_string())?;
         self.write("group", name, uid, &group.to_string())?;
@@ -138,7 +138,7 @@ impl UserRecords {
             .map_err(refused("write", &path))?;
         let number = self.records.join(format!("{uid}.{kind}"));
         match symlink(format!("{name}.{kind}"), &number) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(refused("make", &number)(error)),
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(refused("create", &number)(error)),
             _ => Ok(()),
         }
     }

@@ -98,9 +98,9 @@ mod tests {
         std::fs::File::create(&key.file).unwrap().set_len(SIZE_MAX + 1).unwrap();
         let words = [absent, directory, error_text(&key).await].join("\n").replace(&at, "DIR");
         insta::assert_snapshot!(words, @"
-        this host has no credential key: put it into DIR/web/key, or sealed into DIR/web/key.cred by `systemd-creds encrypt --name=key`
-        the credential key cannot be handed over: DIR/web/key is not a regular file
-        the credential key cannot be handed over: DIR/web/key is larger than systemd's limit of 1 MiB
+        credential key is missing on this host: write it to DIR/web/key, or encrypt it to DIR/web/key.cred with `systemd-creds encrypt --name=key`
+        cannot load credential key: DIR/web/key is not a regular file
+        cannot load credential key: DIR/web/key is larger than systemd's limit of 1 MiB
         ");
     }
 

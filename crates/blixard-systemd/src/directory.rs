@@ -116,7 +116,7 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let path = file.path().join("below").to_str().unwrap().to_owned();
         let error = prepare(&path, None).await.unwrap_err();
-        assert_eq!(error.to_string(), format!("cannot make the directory {path}"));
+        assert_eq!(error.to_string(), format!("cannot create the directory {path}"));
     }
 
     #[tokio::test]

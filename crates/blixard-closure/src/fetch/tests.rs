@@ -175,7 +175,7 @@ async fn peer_sending_empty_parts_is_dropped() {
     let peers = Peers::that_send_nothing(&manifest, limits.window());
     let fetcher = fetcher(&peers, "echo missing 99999999999 99999999999 0; cat > /dev/null", limits);
     let error = fetch(&fetcher, &manifest, 1).await.unwrap_err().to_string();
-    assert!(error.contains("sent something else") && error.contains("is empty"), "{error}");
+    assert!(error.contains("sent invalid data") && error.contains("is empty"), "{error}");
 }
 
 #[tokio::test]

@@ -35,7 +35,7 @@ impl Ip {
     pub(crate) async fn make(&self, vm: &VmId, tap: &Tap) -> Result<(), NetworkError> {
         let refused = |action| move |failure| refusal(action, &tap.id, &failure);
         let command = add(tap);
-        self.run(&command.iter().map(String::as_str).collect::<Vec<_>>()).await.map_err(refused("make"))?;
+        self.run(&command.iter().map(String::as_str).collect::<Vec<_>>()).await.map_err(refused("create"))?;
         let mark = link::mark(vm);
         self.run(&["link", "set", "dev", UNMARKED, "alias", &mark]).await.map_err(refused("mark"))?;
         self.run(&["link", "set", "dev", UNMARKED, "name", &tap.id]).await.map_err(refused("name"))?;

@@ -50,7 +50,7 @@ impl VmDir {
     pub(crate) fn make(state_dir: &Path, vm: &VmId, formatter: Formatter) -> Result<Self, VolumeError> {
         let path = state_dir.join("vms").join(vm.tenant().as_str()).join(vm.name().as_str());
         let shown = path.display().to_string();
-        let refused = |cause: Error| VolumeError::Disk { action: "make", path: shown.clone(), cause };
+        let refused = |cause: Error| VolumeError::Disk { action: "create", path: shown.clone(), cause };
         let missing: Vec<&Path> = path.ancestors().take_while(|above| !above.is_dir()).collect();
         for dir in missing.into_iter().rev() {
             match DirBuilder::new().mode(0o700).create(dir) {
@@ -107,7 +107,7 @@ impl VmDir {
         if let (Some(dir), name) = self.place(image)? {
             return Ok((dir, name));
         }
-        let refused = self.refused("make", image);
+        let refused = self.refused("create", image);
         let (dirs, _) = image.rsplit_once('/').unwrap_or_default();
         let mut end = 0;
         for part in dirs.split('/') {
@@ -174,7 +174,7 @@ impl VmDir {
     /// Creates a sparse image. It is formatted and synced before it gets its final name.
     pub(crate) fn create(&self, wanted: &VolumeImage, owner: Option<Owner>) -> Result<(), VolumeError> {
         let image = wanted.image.as_str();
-        let refused = self.refused("make", image);
+        let refused = self.refused("create", image);
         let (dir, name) = self.make_place(image, owner)?;
         let new = format!(".{}.new", wanted.name);
         unlink(&dir, &new).map_err(&refused)?;

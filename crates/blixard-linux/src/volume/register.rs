@@ -117,7 +117,7 @@ impl Register {
             .recursive(true)
             .mode(0o700)
             .create(&self.dir)
-            .map_err(refused("make", &self.dir))?;
+            .map_err(refused("create", &self.dir))?;
         let path = self.file(name);
         let text = serde_json::to_vec(&entry).map_err(Error::other).map_err(refused("write", &path))?;
         let written = AtomicWriteFile::open(&path).and_then(|mut file| {

@@ -118,7 +118,7 @@ mod real_disk {
         let refused = volumes.prepare(scene.vm.clone(), None, vec![with_file_system()]).await.unwrap_err();
         assert_eq!(
             refused.to_string(),
-            "cannot make a file system on volume data: mkfs.ext4 timed out after 50 ms"
+            "cannot create a file system on volume data: mkfs.ext4 timed out after 50 ms"
         );
         assert!(!scene.disk.path(&scene.vm, "data.img").exists());
         let works = mkfs(scene.dir.path(), "exit 0");

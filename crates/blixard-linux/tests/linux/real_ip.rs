@@ -149,6 +149,6 @@ mod real_ip {
         assert!(networks.vms().await.unwrap().is_empty());
         let tap = Tap { id: "vm-a".to_owned(), account: None, multi_queue: false, bridge: None };
         let error = networks.prepare(vm, vec![tap]).await.unwrap_err().to_string();
-        assert!(error.starts_with("cannot make the interface vm-a: cannot start /nowhere/ip: "), "{error}");
+        assert!(error.starts_with("cannot create the interface vm-a: cannot start /nowhere/ip: "), "{error}");
     }
 }

@@ -173,10 +173,10 @@ fn vm_description_is_parsed() {
 
 #[test]
 fn invalid_store_path_names_vm_and_field() {
-    insta::assert_snapshot!(read(r#""/etc/passwd""#, &format!("{OUT:?}")), @r#"the evaluation's result cannot be read: drvPath of `microvms.web` is "/etc/passwd", not a derivation in the store"#);
-    insta::assert_snapshot!(read(&format!("{OUT:?}"), &format!("{OUT:?}")), @r#"the evaluation's result cannot be read: drvPath of `microvms.web` is "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-web", not a derivation in the store"#);
-    insta::assert_snapshot!(read(&format!("{DRV:?}"), r#""/1rz4g4znpzjwh1xymhjpm42vipw92pr73vdgl6xs1hycac8kf2n9""#), @r#"the evaluation's result cannot be read: outPath of `microvms.web` is "/1rz4g4znpzjwh1xymhjpm42vipw92pr73vdgl6xs1hycac8kf2n9", not a store path known before it is built"#);
-    insta::assert_snapshot!(read(&format!("{DRV:?}"), "{}"), @"the evaluation's result cannot be read: outPath of `microvms.web` is {}, not a store path known before it is built");
+    insta::assert_snapshot!(read(r#""/etc/passwd""#, &format!("{OUT:?}")), @r#"cannot parse the evaluation result: drvPath of `microvms.web` is "/etc/passwd", not a derivation in the store"#);
+    insta::assert_snapshot!(read(&format!("{OUT:?}"), &format!("{OUT:?}")), @r#"cannot parse the evaluation result: drvPath of `microvms.web` is "/nix/store/m3k2prd15qqhazcwmjg9gwk0cq3lyj42-web", not a derivation in the store"#);
+    insta::assert_snapshot!(read(&format!("{DRV:?}"), r#""/1rz4g4znpzjwh1xymhjpm42vipw92pr73vdgl6xs1hycac8kf2n9""#), @r#"cannot parse the evaluation result: outPath of `microvms.web` is "/1rz4g4znpzjwh1xymhjpm42vipw92pr73vdgl6xs1hycac8kf2n9", not a store path known before it is built"#);
+    insta::assert_snapshot!(read(&format!("{DRV:?}"), "{}"), @"cannot parse the evaluation result: outPath of `microvms.web` is {}, not a store path known before it is built");
 }
 
 #[test]

@@ -81,7 +81,7 @@ async fn unresolvable_account_error_names_missing_package() {
     let dir = tempfile::tempdir().unwrap();
     let accounts = UserRecords { look_up: |_| Ok(None), ..records(&dir) };
     let text = accounts.check().unwrap_err().to_string().replace(&dir.path().display().to_string(), "DIR");
-    insta::assert_snapshot!(text, @"this host does not find the accounts that vms get (blixard-vms is in DIR/userdb but does not resolve): install libnss-systemd, and have `passwd:` and `group:` in /etc/nsswitch.conf name `systemd`");
+    insta::assert_snapshot!(text, @"this host cannot resolve VM accounts (blixard-vms is in DIR/userdb but does not resolve): install libnss-systemd, and add `systemd` to `passwd:` and `group:` in /etc/nsswitch.conf");
     if is_root() {
         let refused = accounts.open("web".parse().unwrap()).await;
         assert!(matches!(refused, Err(AccountError::NotFound { .. })), "{refused:?}");

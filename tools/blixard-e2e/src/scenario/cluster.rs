@@ -191,7 +191,7 @@ pub(super) fn check_no_quorum(host: &Host, argv: &[&str]) -> anyhow::Result<()> 
     let output = host.run(argv)?;
     let (code, all) = (output.status.code(), output.unexpected("should have been rejected"));
     let stderr = output.refused()?;
-    ensure!(stderr.contains("the majority of the servers does not answer"), "{all}");
+    ensure!(stderr.contains("no quorum"), "{all}");
     ensure!(code == Some(3), "{code:?}: {all}");
     let errors = stderr.lines().filter(|line| line.starts_with("error")).count();
     ensure!(errors == 1, "{errors} errors: {all}");

@@ -110,7 +110,7 @@ fn unreachable_node_is_reported(asked: &Host, other: &Host, gone: &Host) -> anyh
     let output = asked.run(&["blixard", "gc"])?;
     let said = output.unexpected("should have named the unreachable node");
     ensure!(output.status.code() == Some(3), "{:?}: {said}", output.status.code());
-    ensure!(output.stderr.contains(&format!("not collected: {}", gone.name())), "{said}");
+    ensure!(output.stderr.contains(&format!("garbage collection failed on {}", gone.name())), "{said}");
     ensure!(
         output.stdout.lines().any(|line| line.starts_with(gone.name()) && line.contains(" - ")),
         "{said}"

@@ -46,8 +46,8 @@ const REFUSED: [(&str, &[&str]); 16] = [
     ("socket", &["is forbidden in pure evaluation mode"]),
     ("environment", &["the environment is empty"]),
     ("imports", &["allow-import-from-derivation"]),
-    ("floods", &["its logs have more than 4 MiB", "builder.log_max_mib"]),
-    ("fills", &["the disk of the store has no more than", "`blixard gc`"]),
+    ("floods", &["its logs exceed 4 MiB", "builder.log_max_mib"]),
+    ("fills", &["is left on the disk of the Nix store", "`blixard gc`"]),
     ("hangs", &["timed out after 20 seconds", "builder.max_silent_s"]),
     ("forks", &["timed out after 20 seconds", "builder.max_silent_s"]),
 ];
@@ -140,7 +140,7 @@ fn partial_output_is_deleted(host: &Host, hostile: &str) -> anyhow::Result<()> {
         ))
     };
     sandbox(false)?;
-    refused(host, hostile, "fills", &["the disk of the store has no more than"])
+    refused(host, hostile, "fills", &["is left on the disk of the Nix store"])
         .context("without a sandbox")?;
     sandbox(true).map(drop)
 }

@@ -127,7 +127,7 @@ fn disk_copied_by_hand_is_adopted(host: &Host) -> anyhow::Result<()> {
 }
 
 fn killed_guest_is_reported(host: &Host) -> anyhow::Result<()> {
-    let killed = "killed without a clean shutdown: it has not shut down within 200 ms";
+    let killed = "killed without a clean shutdown: the guest did not shut down within 200 ms";
     for command in
         ["vm restart deaf", "vm stop deaf", "vm show deaf", "events | grep ' stopped default/deaf'"]
     {

@@ -49,7 +49,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     // A new generation that fits no host must not stop the running one.
     host.write("/root/flake/first.json", spec(total + 1, ""), 0o644)?;
     let refused = host.run(&["blixard", "deploy", "/root/flake#first"])?.refused()?;
-    ensure!(refused.contains("vm default/first stays as it is"), "{refused}");
+    ensure!(refused.contains("VM default/first was not updated"), "{refused}");
     runs(host, "first")?;
     Guest { host, name: "first" }.await_boot_after(0)?;
 
@@ -105,7 +105,7 @@ fn waits(host: &Host, name: &str, reason: &str) -> anyhow::Result<()> {
     let refusal = told.pointer("/nodes/0/refusal").and_then(Value::as_str).unwrap_or_default();
     ensure!(refusal.contains(reason) && told.get("best") == Some(&Value::Null), "{told}");
     let table = host.run_ok(&["blixard", "vm", "explain", name])?;
-    ensure!(table.contains("would find no host") && table.contains(reason), "{table}");
+    ensure!(table.contains("none is eligible") && table.contains(reason), "{table}");
     Ok(())
 }
 

@@ -140,7 +140,7 @@ fn invalid_configurations_are_rejected(host: &Host) -> anyhow::Result<()> {
         (
             "twin",
             6,
-            "the interface vm-web, which vm default/twin claims, belongs to vm default/web",
+            "VM default/twin cannot use the interface vm-web: it is already used by VM default/web",
             "blixard vm delete",
         ),
         ("alpha", 7, "nixosConfigurations.alpha: not a microvm.nix guest", ""),

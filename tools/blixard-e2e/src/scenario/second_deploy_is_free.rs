@@ -63,7 +63,7 @@ impl Deployed {
     fn reports_unchanged(&self, vms: &Vms) -> anyhow::Result<()> {
         for (vm, running) in vms {
             let newest = running.generations.last().context("the VM has no generation")?;
-            let line = format!("vm {vm}: unchanged (generation {newest})");
+            let line = format!("VM {vm}: unchanged (generation {newest})");
             ensure!(self.said.contains(&line), "the output lacks {line:?}:\n{}", self.said);
         }
         Ok(())
@@ -166,7 +166,7 @@ fn dry_run_changes_nothing(host: &Host, flake: &str, vms: &Vms) -> anyhow::Resul
     let calls = calls(host)?;
     ensure!(!calls.contains("nix build"), "a dry run started a build: {calls}");
     let gone = host.run_ok(&["blixard", "vm", "delete", "--dry-run", "sleeper-2"])?;
-    ensure!(gone.contains("would be stopped on ") && gone.contains("generations 1"), "{gone}");
+    ensure!(gone.contains("would be stopped on ") && gone.contains("generations: 1"), "{gone}");
     ensure!(revision(host)? == before, "a dry run changed the revision");
     same(vms, &running(host)?).context("after dry runs")
 }

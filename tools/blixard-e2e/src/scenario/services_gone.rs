@@ -89,7 +89,7 @@ fn with_full_store(host: &Host) -> anyhow::Result<()> {
     overfills(host, at_once, &["building /nix/store/", "No space left on device"])
         .context("when the build notices")?;
     let stubborn = "/usr/bin/head -c 32M /dev/zero > $out || /usr/bin/sleep infinity";
-    overfills(host, stubborn, &["the disk of the store has no more than"]).context("when the daemon notices")
+    overfills(host, stubborn, &["is left on the disk of the Nix store"]).context("when the daemon notices")
 }
 
 /// Runs a build on a store with 4 MB of free space.

@@ -55,7 +55,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Checks that the output gives this reason, ignoring line breaks.
 fn is_not_shared(said: &str, directory: &str) -> anyhow::Result<()> {
     let words = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    ensure!(words.contains(&format!("does not let vms share {directory}")), "{said}");
+    ensure!(words.contains(&format!("does not allow sharing {directory}")), "{said}");
     Ok(())
 }
 

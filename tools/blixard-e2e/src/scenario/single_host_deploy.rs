@@ -63,10 +63,10 @@ fn removed_vm_needs_prune(host: &Host, flake: &str) -> anyhow::Result<()> {
         anyhow::Ok(output.stdout + &output.stderr)
     };
     let said = deploy(&[])?;
-    let left = "default/world: not in the flake any more, stays as it is";
+    let left = "default/world: removed from the flake, kept";
     ensure!(said.contains(left), "the output lacks {left:?}: {said}");
     let planned = deploy(&["--prune", "--dry-run"])?;
-    ensure!(planned.contains("default/world: not in the flake any more, is stopped"), "{planned}");
+    ensure!(planned.contains("default/world: removed from the flake, pruned"), "{planned}");
     await_state(host, "world", "healthy").context("after the dry run")?;
     deploy(&["--prune"])?;
     wait::until("world to leave the list", SETTLE_LIMIT, || {

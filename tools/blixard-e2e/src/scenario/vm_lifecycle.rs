@@ -43,7 +43,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.write("/var/lib/blixard/vms/default/steady/disk.img", "precious", 0o600)?;
     host.write("/var/lib/blixard/vms/default/stubborn/deep/disk.img", "worthless", 0o600)?;
     let kept = host.run(&["blixard", "vm", "delete", steady.name])?;
-    ensure!(kept.stderr.contains("stay on"), "{}", kept.unexpected("did not mention the kept files"));
+    ensure!(kept.stderr.contains("kept on"), "{}", kept.unexpected("did not mention the kept files"));
     kept.ok()?;
     host.run_ok(&["blixard", "vm", "delete", "--volumes", "--confirm", stubborn.name])?;
     host.run_ok(&["blixard", "vm", "stop", crasher.name])?;
@@ -65,7 +65,7 @@ fn stop_is_graceful(guest: Guest<'_>, before: &GuestRun) -> anyhow::Result<Guest
     ensure!(guest.shutdowns()? == 1, "the guest was not shut down gracefully: {}", guest.console()?);
     // Simulates a delayed start job, for example one queued by a daemon that has since died.
     let late = guest.host.run(&argv)?;
-    ensure!(late.stderr.contains("is over"), "{}", late.unexpected("did not reject the ended epoch"));
+    ensure!(late.stderr.contains("has ended"), "{}", late.unexpected("did not reject the ended epoch"));
     guest.host.run_ok(&["blixard", "vm", "start", guest.name])?;
     let after = await_new_run(guest, before, 1)?;
     ensure!(guest.boots()?.len() == 2, "systemd restarted the guest during its stop");
@@ -86,7 +86,7 @@ fn unresponsive_guest_is_killed(guest: Guest<'_>) -> anyhow::Result<()> {
     );
     ensure!(guest.shutdowns()? == 0, "the guest shut down: {}", guest.console()?);
     let journal = guest.host.journal("blixardd")?;
-    ensure!(journal.contains("the guest is killed"), "the daemon did not log the kill: {journal}");
+    ensure!(journal.contains("will be killed"), "the daemon did not log the kill: {journal}");
     Ok(())
 }
 
@@ -126,7 +126,7 @@ fn new_generation_replaces_old_gracefully(
         generations.iter().map(|one| (field(one, "number").as_u64(), field(one, "runs").as_bool())).collect();
     ensure!(seen == [(Some(2), Some(true)), (Some(1), Some(false))], "the history is {json}");
     let table = guest.host.run_ok(&["blixard", "vm", "history", guest.name])?;
-    ensure!(table.lines().count() == 3 && table.contains("runs"), "the history is {table}");
+    ensure!(table.lines().count() == 3 && table.contains("running"), "the history is {table}");
     let roots = guest.host.run_ok(&["ls", "/nix/var/nix/gcroots/blixard/vms/default/steady"])?;
     ensure!(roots.split_whitespace().eq(["1", "2"]), "a kept generation has no root: {roots}");
     Ok(())
@@ -141,7 +141,7 @@ fn unhealthy_generation_rolls_back(flake: &str, guest: Guest<'_>) -> anyhow::Res
     let (file, before) = (format!("{flake}/health.nix"), guest.healthy()?);
     guest.host.write(&file, NOT_HEALTHY, 0o644)?;
     let said = guest.host.run(&["blixard", "deploy", &format!("{flake}#{}", guest.name)])?.refused()?;
-    let told = "generation 3 did not become healthy, so generation 2 is to run again";
+    let told = "rolled back to generation 2: generation 3 did not become healthy";
     ensure!(said.contains(told), "unexpected error: {said}");
     guest.await_boot_after(6)?;
     let after = guest.healthy()?;
@@ -165,11 +165,11 @@ fn console_is_streamed(guest: Guest<'_>) -> anyhow::Result<()> {
 
 fn crash_loop_fails_and_can_be_retried(flake: &str, guest: Guest<'_>) -> anyhow::Result<()> {
     let said = guest.host.run(&["blixard", "deploy", &format!("{flake}#crasher")])?.refused()?;
-    ensure!(said.contains("its unit has ended"), "the error lacks the reason: {said}");
+    ensure!(said.contains("the VM exited"), "the error lacks the reason: {said}");
     ensure!(guest.said("blixard-crasher")? >= 2, "the guest was not restarted: {}", guest.console()?);
     let failed = guest.await_status("failed")?;
     ensure!(
-        field(&failed, "reason").as_str().is_some_and(|reason| reason.contains("its unit has ended")),
+        field(&failed, "reason").as_str().is_some_and(|reason| reason.contains("the VM exited")),
         "{failed}"
     );
     let tries = guest.said("blixard-crasher")?;

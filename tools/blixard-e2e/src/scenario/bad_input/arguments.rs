@@ -18,7 +18,7 @@ const fn expected(code: i32, says: &'static [&'static str], hint: &'static str) 
 }
 
 const NAMES_RULE: &[&str] = &["must be lower-case letters, digits and `-`"];
-const NO_FLAKE_HINT: &str = "is there a flake.nix?";
+const NO_FLAKE_HINT: &str = "contains a flake.nix";
 
 const CASES: &[(&[&str], Expected<'static>)] = &[
     (&["deploy", "/root/nowhere"], expected(FLAKE, &["/root/nowhere"], NO_FLAKE_HINT)),
@@ -29,7 +29,7 @@ const CASES: &[(&[&str], Expected<'static>)] = &[
     ),
     (
         &["deploy", "nonsense:reference"],
-        expected(FLAKE, &["nonsense:reference"], "what Nix takes for a flake"),
+        expected(FLAKE, &["nonsense:reference"], "a flake reference is a path"),
     ),
     (&["deploy", "."], expected(FLAKE, &["flake.nix"], NO_FLAKE_HINT)),
     (&["deploy", ".#Bad"], expected(USAGE, NAMES_RULE, "")),
@@ -49,7 +49,7 @@ const CASES: &[(&[&str], Expected<'static>)] = &[
     (&["vm", "show", "ü"], expected(USAGE, NAMES_RULE, "")),
     (&["vm", "show", "--", "-a"], expected(USAGE, NAMES_RULE, "")),
     (&["vm", "show", "-a"], expected(USAGE, &["unexpected argument '-a'"], "")),
-    (&["vm", "show", ""], expected(USAGE, &["the vm name is empty"], "")),
+    (&["vm", "show", ""], expected(USAGE, &["the VM name is empty"], "")),
     (&["vm", "show", LONG], expected(USAGE, &["has 300 bytes, at most 63 are allowed"], "")),
     (&["vm", "list", "--tenant", "../x"], expected(USAGE, NAMES_RULE, "")),
     (&["vm", "list", "--tenant", LONG], expected(USAGE, &["has 300 bytes, at most 63 are allowed"], "")),

@@ -35,7 +35,7 @@ in
 const SCHEMA_HINT: &str = "spec-v1.schema.json";
 const FIRST_HINT: &str = "microvms.<name>";
 const TRACE_HINT: &str = "--show-trace";
-const RUNNER_HINT: &str = "a runner is a derivation";
+const RUNNER_HINT: &str = "a runner must be a derivation";
 
 const fn case(
     name: &'static str,
@@ -90,13 +90,13 @@ const CASES: &[Case] = &[
     case(
         "no runner",
         "{ microvms.web = vm \"mkdir $out\" { }; }",
-        &["vm default/web: ", "/bin/microvm-run is not there"],
+        &["VM default/web: ", "/bin/microvm-run does not exist"],
         RUNNER_HINT,
     ),
     case(
         "a runner that is a directory",
         "{ microvms.web = vm \"mkdir -p $out/bin/microvm-run\" { }; }",
-        &["bin/microvm-run", "is no file"],
+        &["bin/microvm-run", "is not a regular file"],
         RUNNER_HINT,
     ),
     case(
@@ -108,13 +108,13 @@ const CASES: &[Case] = &[
     case(
         "a runner that links out of the store",
         "{ microvms.web = vm \"mkdir -p $out/bin; ln -s /usr/bin/sleep $out/bin/microvm-run\" { }; }",
-        &["bin/microvm-run", "leads out of the store"],
+        &["bin/microvm-run", "outside the Nix store"],
         RUNNER_HINT,
     ),
     case(
         "a runner that is a dangling link",
         "{ microvms.web = vm \"mkdir -p $out/bin; ln -s nothing $out/bin/microvm-run\" { }; }",
-        &["bin/microvm-run is not there"],
+        &["bin/microvm-run does not exist"],
         RUNNER_HINT,
     ),
     case(
@@ -139,11 +139,11 @@ const CASES: &[Case] = &[
             "microvms.b-schema: blixard: missing field `schema`",
             "microvms.c-extra: blixard.memory: unknown field `memory`",
             "microvms.d-negative: blixard.resources.vcpus: invalid value: integer `-1`",
-            "microvms.e-huge: blixard.resources.memoryMib: 9223372036854775807 is out of range, allowed is 16 to",
+            "microvms.e-huge: blixard.resources.memoryMib: 9223372036854775807 is out of range, expected 16 to",
             "microvms.f-fraction: blixard.resources.vcpus: invalid type: floating point `1.5`",
             "microvms.g-text: blixard: expected an attribute set, got a string",
             "microvms.h-list: blixard: expected an attribute set, got a list",
-            "microvms.i-tap: blixard.interfaces[1].id: \"vm-a\" is there twice",
+            "microvms.i-tap: blixard.interfaces[1].id: \"vm-a\" is used twice",
             "microvms.j-number: blixard: expected an attribute set, got a number",
             "microvms.k-true: blixard: expected an attribute set, got a boolean",
             "microvms.l-future: blixard.schema: schema 2 is not supported",
@@ -170,7 +170,7 @@ const CASES: &[Case] = &[
           (builtins.concatStringsSep "" (builtins.genList (_: "x") 300))
         ]); }"#,
         &[
-            "microvms.\"a/b\": the vm name \"a/b\" must be lower-case letters, digits and `-`",
+            "microvms.\"a/b\": the VM name \"a/b\" must be lower-case letters, digits and `-`",
             "microvms.\"..\": ",
             "microvms.\"../../etc\": ",
             "microvms.\"a%b\": ",
@@ -181,8 +181,8 @@ const CASES: &[Case] = &[
             "microvms.\"ü\": ",
             "microvms.A: ",
             "microvms.outPath: ",
-            "microvms.\"\": the vm name is empty",
-            "the vm name has 300 bytes, at most 63 are allowed",
+            "microvms.\"\": the VM name is empty",
+            "the VM name has 300 bytes, at most 63 are allowed",
         ],
         SCHEMA_HINT,
     ),
@@ -208,7 +208,7 @@ const CASES: &[Case] = &[
           a = tapped "02:00:00:00:00:01";
           b = tapped "02:00:00:00:00:02";
         }; }"#,
-        &["microvms.b: the interface vm-a is claimed by microvms.a already"],
+        &["microvms.b: the interface vm-a is already used by microvms.a"],
         SCHEMA_HINT,
     ),
     case(

@@ -62,8 +62,8 @@ fn vm_exceeding_capacity(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "huge", "16000000", "")?;
     let expected = Expected {
         code: 8,
-        says: &["1 of 1 vms has not come up", "\n  default/huge: failed: "],
-        hint: "`blixard vm show`",
+        says: &["1 of 1 VM is not healthy", "\n  default/huge: failed: "],
+        hint: "`blixard vm show VM`",
     };
     let result = refused(host, &["deploy", &flake], &expected);
     // The VM was accepted and is pending.
@@ -83,7 +83,7 @@ fn tap_of_another_vm(host: &Host) -> anyhow::Result<()> {
     let second = flake_with(host, "envious", "16", "", &tap(2))?;
     let expected = Expected {
         code: 6,
-        says: &["the interface vm-a, which vm default/envious claims, belongs to vm default/tapped"],
+        says: &["VM default/envious cannot use the interface vm-a: it is already used by VM default/tapped"],
         hint: "`blixard vm delete`",
     };
     let result = refused(host, &["deploy", &second], &expected);
@@ -113,7 +113,7 @@ fn interrupted_deploy(host: &Host) -> anyhow::Result<()> {
     })?;
     let said = host.run_ok(&["cat", "/root/said"])?;
     let is_reported =
-        said.contains("error: interrupted\nhint: the cluster had not said that it accepted the deployment; `blixard vm list` shows whether it has\n");
+        said.contains("error: interrupted\nhint: the cluster had not confirmed the deployment yet; check with `blixard vm list`\n");
     anyhow::ensure!(is_reported && ended.trim() == "exit 130", "{said}{ended}");
     Ok(())
 }

@@ -27,7 +27,7 @@ const LIES: [(&str, &str); 14] = [
     ("slash", "name"),
     ("nul", "name"),
     ("other-path", ""),
-    ("unasked", "not to come"),
+    ("unasked", "out of order"),
 ];
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
@@ -40,14 +40,14 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         let alone = lab.fetch(&[&liar], "")?;
         let said = alone.unexpected("accepted corrupt data");
         ensure!(!alone.status.success(), "{lie}: {said}");
-        ensure!(alone.stdout.contains("node 1: sent something else"), "{lie}: the peer is not named: {said}");
+        ensure!(alone.stdout.contains("node 1: sent invalid data"), "{lie}: the peer is not named: {said}");
         ensure!(alone.stdout.contains(word), "{lie}: wrong reason: {said}");
         lab.check_absent().with_context(|| format!("after {lie}"))?;
 
         // Pause the honest peer, or it could send everything before the corrupt one is used.
         super::signal(source, "lab-7000", "STOP")?;
         lab.start_fetch(&[&liar, &honest], "")?;
-        lab.await_line("the corrupt peer to be reported", |line| line.contains("sent something else"))
+        lab.await_line("the corrupt peer to be reported", |line| line.contains("sent invalid data"))
             .context(lie)?;
         super::signal(source, "lab-7000", "CONT")?;
         let said = lab.fetched()?;

@@ -63,12 +63,12 @@ fn next_generation_is_prefetched(builder: &Host, host: &Host) -> anyhow::Result<
     let of_vm = |line: &&str| line.contains("vm=default/sleeper-1 ");
     let lines: Vec<&str> = journal.lines().filter(of_vm).collect();
     let at = |text: &str| lines.iter().rposition(|line| line.contains(text));
-    let (ready, stopped, started) = (at("what may run next is here"), at("stopped"), at("started"));
+    let (ready, stopped, started) = (at("prefetched closure"), at("stopped VM"), at("started VM"));
     ensure!(
         ready.is_some() && ready < stopped && stopped < started,
         "expected prefetch, stop, start: {lines:#?}"
     );
-    let fetched = at("fetched");
+    let fetched = at(" fetched closure");
     ensure!(fetched < ready, "the closure was fetched after the VM stopped: {lines:#?}");
     Ok(())
 }
@@ -83,7 +83,7 @@ fn evaluations(host: &Host) -> anyhow::Result<String> {
 fn has_fetched(host: &Host) -> anyhow::Result<()> {
     let journal = host.journal("blixardd")?;
     for vm in ["hello", "world"] {
-        let fetched = |line: &str| line.contains("fetched") && line.contains(&format!("vm=default/{vm} "));
+        let fetched = |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
         ensure!(journal.lines().any(fetched), "nothing was fetched for {vm}: {journal}");
         let root = format!("readlink /nix/var/nix/gcroots/blixard/vms/default/{vm}/1");
         let path = host.shell(&root)?;

@@ -19,7 +19,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let peer = Lab::serve(lab.source(0)?, 7000, "--rate 3000000")?;
     let refused = lab.fetch(&[&peer], "--progress")?;
     let said = refused.unexpected("was not rejected");
-    ensure!(!refused.status.success() && refused.stdout.contains("it does not fit: 12 paths"), "{said}");
+    ensure!(!refused.status.success() && refused.stdout.contains("not enough space in the Nix store: 12 paths"), "{said}");
     ensure!(!refused.stdout.contains("0 of"), "the transfer started before the rejection: {said}");
     lab.check_absent()?;
 
@@ -28,7 +28,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     lab.wait_for_paths(1)?;
     target.run(&["dd", "if=/dev/zero", "of=/nix/store/.filler", "bs=1M"])?;
     let said = lab.fetched()?;
-    ensure!(said.contains("not fetched: it cannot be put into the store"), "{said}");
+    ensure!(said.contains("not fetched: cannot import it into the Nix store"), "{said}");
     ensure!(said.contains("No space left"), "the cause is not named: {said}");
     lab.check_absent()?;
 

@@ -53,7 +53,7 @@ fn deploy(builder: &Host, generation: u64) -> anyhow::Result<()> {
 /// Checks the duration that the daemon logged, because journald's timestamps can lag.
 fn check_throttled(host: &Host, generation: u64) -> anyhow::Result<()> {
     let journal = host.journal("blixardd")?;
-    let fetched = format!(" fetched vm=default/sleeper-1 generation={generation} ");
+    let fetched = format!(" fetched closure vm=default/sleeper-1 generation={generation} ");
     let line = journal.lines().find(|line| line.contains(&fetched));
     let took = line.and_then(|line| line.split_once("took_ms=")?.1.parse::<u64>().ok());
     let took = took.with_context(|| format!("generation {generation} was not fetched: {journal}"))?;

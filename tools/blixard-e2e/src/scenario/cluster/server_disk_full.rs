@@ -42,11 +42,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     last.shell("dd if=/dev/zero of=/var/lib/blixard/filler bs=1M 2>/dev/null || true")?;
     wait::until("the full server to stop", super::LIMIT, || {
         let journal = last.journal("blixardd")?;
-        let stopped = journal.contains("the consensus node has stopped");
+        let stopped = journal.contains("the Raft node stopped");
         Ok(if stopped { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     writers::await_writes(first, 3).context("writing through the other servers")?;
-    let openings = |journal: &str| journal.matches("the log is open").count();
+    let openings = |journal: &str| journal.matches("opened the Raft log").count();
     let before = openings(&last.journal("blixardd")?);
     last.shell(RESTART).context("restarting on the full disk")?;
     wait::until("the full server to open its log", super::LIMIT, || {

@@ -34,11 +34,11 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let turned: String = letters.into_iter().collect();
     let unknown = format!("blixard1.{turned}.{rest}");
     refused(second, &binaries, Kind::Witness, &unknown, "the join token is unknown to this cluster")?;
-    refused(second, &binaries, Kind::Witness, "swordfish", "this is no join token")?;
-    refused(second, &binaries, Kind::AllRoles, &good, "the join token allows server")?;
+    refused(second, &binaries, Kind::Witness, "swordfish", "invalid join token: it must begin with")?;
+    refused(second, &binaries, Kind::AllRoles, &good, "the join token allows the roles server")?;
     // A valid secret with another cluster's address. The joining machine must detect this before it reveals the secret.
     let elsewhere = good.replace(first.address(), third.address());
-    refused(second, &binaries, Kind::Witness, &elsewhere, "it is not of the cluster that made the token")?;
+    refused(second, &binaries, Kind::Witness, &elsewhere, "the server does not belong to the token's cluster")?;
     let short = token(first, &["--ttl", "1s"])?;
     wait::until("the short-lived token to expire", super::LIMIT, || {
         let events = first.run_ok(&["date", "+%s"])?;
@@ -49,7 +49,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         let now: u64 = events.trim().parse()?;
         Ok(if now > at / 1000 + 2 { Seen::Done(()) } else { Seen::Instead(events) })
     })?;
-    refused(second, &binaries, Kind::Witness, &short, "the join token has run out")?;
+    refused(second, &binaries, Kind::Witness, &short, "the join token has expired")?;
 
     start(second, &binaries, Kind::Witness, &good)?;
     second.run_ok(&["systemctl", "start", "blixardd"])?;
@@ -60,7 +60,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     second.run_ok(&["systemctl", "restart", "blixardd"])?;
     second.run_ok(&["systemctl", "stop", "blixardd"])?;
     second.run_ok(&["mv", "/var/lib/blixard", "/var/lib/was"])?;
-    refused(second, &binaries, Kind::Witness, &good, "the join token was used already")
+    refused(second, &binaries, Kind::Witness, &good, "the join token has already been used")
 }
 
 fn start(host: &Host, binaries: &Binaries, kind: Kind, token: &str) -> anyhow::Result<()> {

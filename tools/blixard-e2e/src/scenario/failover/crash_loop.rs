@@ -53,7 +53,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let before = placed(asked, "default/steady")?;
 
     let said = asked.run(&["blixard", "deploy", "/root/crash#crasher"])?.refused()?;
-    ensure!(said.contains("its unit has ended") && said.contains("panic: no disk at epoch 1"), "{said}");
+    ensure!(said.contains("the VM exited") && said.contains("panic: no disk at epoch 1"), "{said}");
     let crasher = Guest { host: asked, name: "crasher" };
     shows_retry_and_console_tail(crasher)?;
     let last_epoch = await_final_failure(crasher)?;
@@ -75,10 +75,10 @@ fn shows_retry_and_console_tail(guest: Guest<'_>) -> anyhow::Result<()> {
     let shown = guest.shown()?;
     ensure!(field(&shown, "status") == "failed", "{shown}");
     let told = reason(&shown);
-    ensure!(told.contains("failed 1 times, tried again later: its unit has ended"), "{shown}");
+    ensure!(told.contains("failed 1 time, will retry: the VM exited"), "{shown}");
     ensure!(told.contains("boots at epoch 1\n") && told.contains("panic: no disk at epoch 1"), "{shown}");
     let table = guest.host.run_ok(&["blixard", "vm", "show", guest.name])?;
-    ensure!(table.contains("\n               panic: no disk at epoch 1\n"), "{table}");
+    ensure!(table.contains("               panic: no disk at epoch 1\n"), "{table}");
     ensure!(!table.contains('\u{1b}'), "an escape sequence reached the terminal: {table}");
     let list = guest.host.run_ok(&["blixard", "vm", "list"])?;
     ensure!(list.lines().count() == 3 && !list.contains('\u{1b}'), "a reason breaks the table: {list}");
@@ -89,7 +89,7 @@ fn shows_retry_and_console_tail(guest: Guest<'_>) -> anyhow::Result<()> {
 fn await_final_failure(guest: Guest<'_>) -> anyhow::Result<u64> {
     wait::until("the VM's retries to be exhausted", LIMIT, || {
         let shown = guest.shown()?;
-        let over = "failed 5 times in a row; `blixard vm start` or a new generation tries again: its unit";
+        let over = "failed 5 times in a row; to retry, run `blixard vm start` or deploy a new generation: the VM exited";
         let epoch = field(&shown, "epoch").as_u64().unwrap_or_default();
         let words = format!("panic: no disk at epoch {epoch}");
         let done = reason(&shown).contains(over) && reason(&shown).contains(&words);

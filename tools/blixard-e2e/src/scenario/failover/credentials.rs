@@ -64,7 +64,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 fn check_hint(said: &str) -> anyhow::Result<()> {
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
     let hint = format!(
-        "this host has no credential key: put it into {DIR}/key, or sealed into {DIR}/key.cred by \
+        "credential key is missing on this host: write it to {DIR}/key, or encrypt it to {DIR}/key.cred with \
          `systemd-creds encrypt --name=key`"
     );
     ensure!(said.contains(&hint), "the fix is missing from {said}");

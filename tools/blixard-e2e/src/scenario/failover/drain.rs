@@ -93,7 +93,7 @@ fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, asked: &Host) -> an
     let begun = trio.watch.now();
     let said = asked.run_ok(&["blixard", "node", "drain", "--deadline", "10m", host.name()])?;
     figure(SCENARIO.name, "both guests have moved", begun, trio.watch.now());
-    ensure!(said.contains("draining, 0 vms"), "{said}");
+    ensure!(said.contains("draining, 0 VMs"), "{said}");
     ensure!(state_of(asked, host)? == "draining");
     for ((guest, before), downs) in guests.into_iter().zip(&before).zip(downs) {
         let shown = guest.await_status("healthy")?;
@@ -132,7 +132,7 @@ fn unplaceable_vm_stays_until_deadline(trio: &Trio, asked: &Host) -> anyhow::Res
     let said = asked.run_ok(&["blixard", "node", "drain", "--no-wait", &from])?;
     let others: Vec<&Host> = trio.hosts.iter().filter(|other| other.name() != from).collect();
     for other in &others {
-        ensure!(said.contains(&format!("{}: takes no new vms", other.name())), "{said}");
+        ensure!(said.contains(&format!("{}: accepts no new VMs", other.name())), "{said}");
     }
     ensure!(said.contains(&format!("default/{} stays", guest.name)), "{said}");
     let after = guest.await_status("healthy")?;
@@ -145,10 +145,10 @@ fn unplaceable_vm_stays_until_deadline(trio: &Trio, asked: &Host) -> anyhow::Res
     let drain = ["blixard", "node", "drain", "--max-parallel", "2", "--deadline", "5s", &from];
     let said = asked.run_ok(&drain)?;
     figure(SCENARIO.name, "empty after a deadline of 5 s", began, trio.watch.now());
-    ensure!(said.contains("draining, 0 vms"), "{said}");
+    ensure!(said.contains("draining, 0 VMs"), "{said}");
     let waits = guest.await_status("pending")?;
     let reason = field(&waits, "reason").as_str().unwrap_or_default();
-    ensure!(reason.contains("takes no new vms"), "{waits}");
+    ensure!(reason.contains("accepts no new VMs"), "{waits}");
     let other = others.last().context("no other host")?;
     asked.run_ok(&["blixard", "node", "uncordon", other.name()])?;
     await_on(guest, other)?;
@@ -164,12 +164,12 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     let refused = asked.run(&["blixard", "node", "lost", host.name()])?.refused()?;
     ensure!(refused.contains("--confirm"), "{refused}");
     let refused = asked.run(&["blixard", "node", "lost", host.name(), "--confirm"])?.refused()?;
-    ensure!(refused.contains("its daemon answers, so it is not off"), "{refused}");
+    ensure!(refused.contains("it is still reachable"), "{refused}");
     ensure!(refused.contains("`blixard node drain`") && refused.contains("--force"), "{refused}");
     ensure!(trio.run_of(vm)? == before, "a rejected command affected the VM");
     let declared = trio.watch.now();
     let said = asked.run_ok(&["blixard", "node", "lost", host.name(), "--confirm", "--force"])?;
-    ensure!(said.contains("declared lost") && said.contains("warning: its daemon answers"), "{said}");
+    ensure!(said.contains("declared lost") && said.contains("warning: it is still reachable"), "{said}");
     let after = trio.await_elsewhere(vm, host.name())?;
     let here = |span: &super::Span| span.vm == vm && span.host == before.host;
     let old = trio.watch.spans().into_iter().rev().find(here).and_then(|span| span.to);

@@ -64,7 +64,7 @@ fn hosts_have_no_log(hosts: &[&Host]) -> anyhow::Result<()> {
         ensure!(!log.status.success(), "{} has a Raft log", host.name());
         await_voters(host, 3).context("`cluster status` on a host-only node")?;
         let token = host.run(&["blixard", "cluster", "token", "create"])?.refused()?;
-        ensure!(token.contains("is made on a server") && token.contains("--role host"), "{token}");
+        ensure!(token.contains("can only be created on a server") && token.contains("--role host"), "{token}");
         host.run_ok(&["blixard", "cluster", "token", "create", "--role", "host"])?;
         super::await_ready(host, host)?;
         let nodes = host.run_ok(&["blixard", "node", "list"])?;
@@ -160,7 +160,7 @@ fn closure_is_fetched_from_host(
 
 fn fetched(host: &Host, vm: &str) -> anyhow::Result<()> {
     let journal = host.journal("blixardd")?;
-    let fetched = |line: &str| line.contains("fetched") && line.contains(&format!("vm=default/{vm} "));
+    let fetched = |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
     ensure!(journal.lines().any(fetched), "nothing was fetched for {vm}: {journal}");
     Ok(())
 }
@@ -222,7 +222,7 @@ fn unreachable_servers_give_one_error(servers: &[Host], host: &Host) -> anyhow::
     let output = host.run(&["blixard", "vm", "list"])?;
     let (code, all) = (output.status.code(), output.unexpected("should have been rejected"));
     let stderr = output.refused()?;
-    ensure!(stderr.contains("no server of the cluster answers"), "{all}");
+    ensure!(stderr.contains("no server responds"), "{all}");
     for server in servers {
         ensure!(
             stderr.contains(&format!("{}:7440: ", server.address())),
@@ -255,6 +255,6 @@ fn removed_host_is_rejected(server: &Host, host: &Host) -> anyhow::Result<()> {
         Ok(if says { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     let refused = host.run(&["blixard", "vm", "list"])?.refused()?;
-    ensure!(refused.contains("no server of the cluster answers"), "{refused}");
+    ensure!(refused.contains("no server responds"), "{refused}");
     Ok(())
 }

@@ -52,7 +52,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let down = format!("blixard-guest {name} down");
     ensure!(console.matches(&down).count() == 1, "expected exactly one graceful shutdown: {console}");
     let said = host.journal("blixard-drain")?;
-    ensure!(said.contains("the guest has shut down"), "{said}");
+    ensure!(said.contains("guest shut down"), "{said}");
     // Check the shutdown order.
     let order = host.run_ok(&[
         "journalctl",
@@ -64,7 +64,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         "--unit=blixardd",
     ])?;
     let at = |words: &str| order.rfind(words).with_context(|| format!("no {words:?} in {order}"));
-    let asked = at("the guest has shut down")?;
+    let asked = at("guest shut down")?;
     ensure!(
         asked < at("Stopped blixard-lease.service")?,
         "the lease watchdog stopped before the guest: {order}"

@@ -80,7 +80,7 @@ fn recover(trio: &Trio, left: &Host) -> anyhow::Result<Duration> {
     left.run_ok(&["systemctl", "stop", "blixardd"])?;
     let asked = left.run(&RECOVER)?;
     ensure!(asked.status.code() == Some(6), "{}", asked.unexpected("should only have printed its plan"));
-    for words in ["certificates void: n1, n2.", "placed anew: 3, none before 37 s", "Nothing was changed."] {
+    for words in ["certificates revoked: n1, n2.", "3 VMs will be rescheduled, at the earliest 37 s", "Nothing was changed."] {
         ensure!(asked.stdout.contains(words), "no {words:?} in {}", asked.stdout);
     }
     left.run_ok(&[RECOVER.as_slice(), &["--confirm"]].concat())?;

@@ -110,7 +110,7 @@ fn places(host: &Host) -> anyhow::Result<Vec<(String, String, u64)>> {
 
 fn no_moves_with_one_host(host: &Host) -> anyhow::Result<()> {
     let said = host.run_ok(&["blixard", "rebalance"])?;
-    ensure!(said.contains("every microVM is where it is placed best"), "{said}");
+    ensure!(said.contains("the cluster is balanced"), "{said}");
     Ok(())
 }
 
@@ -124,9 +124,9 @@ fn dry_run_only_plans(trio: &Trio, host: &Host) -> anyhow::Result<Vec<(String, S
         let told = moves.iter().filter(|one| field(one, "because").to_string().contains(words));
         told.count()
     };
-    ensure!(moves.len() == 3 && because("points by affinities") == 1 && because("% full") == 2, "{plan}");
+    ensure!(moves.len() == 3 && because("affinity score improves") == 1 && because("% full") == 2, "{plan}");
     let table = host.run_ok(&["blixard", "rebalance", "--dry-run"])?;
-    ensure!(table.contains("WOULD GO TO") && table.contains("default/sleeper-"), "{table}");
+    ensure!(table.contains("WOULD MOVE TO") && table.contains("default/sleeper-"), "{table}");
     ensure!(places(host)? == before, "a dry run moved a VM");
     let text = |one: &Value, name: &str| field(one, name).as_str().unwrap_or_default().to_owned();
     ensure!(trio.watch.spans().iter().all(|span| span.to.is_none()), "a dry run stopped a VM");

@@ -7,11 +7,11 @@ use crate::host::Host;
 
 /// The log messages that mark the steps of a failover, and their labels.
 const STEPS: [(&str, &str); 5] = [
-    ("this server grants leases", "leads, and starts the heartbeat timeout:"),
-    ("the stream to the server is lost", "lost its leader:"),
+    ("this server is now granting leases", "leads, and starts the heartbeat timeout:"),
+    ("lost the stream to the leader", "lost its leader:"),
     ("the server does not answer", "lost its leader:"),
-    ("done duty=", "committed:"),
-    ("placed vm=", "committed:"),
+    ("applied fencing command duty=", "committed:"),
+    ("placed VM vm=", "committed:"),
 ];
 
 impl Trio {
@@ -51,10 +51,10 @@ mod tests {
 
     #[test]
     fn only_known_messages_become_steps() {
-        let line = "1000.500000 n2 blixardd[7]:  INFO done duty=NodeLost { node: NodeId(1) }";
+        let line = "1000.500000 n2 blixardd[7]:  INFO applied fencing command duty=NodeLost { node: NodeId(1) }";
         let (at, words) = step("n2", line, Duration::from_secs(1000)).unwrap();
         assert_eq!(at, Duration::from_millis(500));
-        assert_eq!(words, "n2 committed: done duty=NodeLost { node: NodeId(1) }");
+        assert_eq!(words, "n2 committed: applied fencing command duty=NodeLost { node: NodeId(1) }");
         assert_eq!(step("n2", "1000.5 n2 blixardd[7]: another message", Duration::from_secs(1000)), None);
         assert_eq!(step("n2", line, Duration::from_secs(1001)), None);
     }

@@ -68,7 +68,7 @@ fn finished_task_stays_finished(host: &Host, flake: &str, once: Guest<'_>) -> an
     let (list, told) =
         (host.run_ok(&["blixard", "vm", "list"])?, host.run_ok(&["blixard", "vm", "explain", "once"])?);
     ensure!(list.contains("succeeded") && told.contains("default/once is succeeded"), "{list}{told}");
-    ensure!(told.contains("It has run to its end"), "{told}");
+    ensure!(told.contains("The task has finished"), "{told}");
     ensure!(runs(once)? == 1, "the task ran again: {}", once.console()?);
     Ok(())
 }
@@ -125,7 +125,7 @@ fn on_three(context: &mut Context) -> anyhow::Result<()> {
     ensure!(drained.status.success(), "{drained:?}");
     let told = asked.run(&["blixard", "node", "drain", "--no-wait", host.name()])?;
     let told = told.stdout + &told.stderr;
-    ensure!(told.contains("is a task, which would begin anew"), "{told}");
+    ensure!(told.contains("tasks are not moved"), "{told}");
     asked.run_ok(&["blixard", "node", "uncordon", host.name()])?;
     ensure!(trio.run_of(name)? == run, "the drain stopped the task");
 

@@ -128,13 +128,13 @@ fn grows_and_does_not_shrink(asked: &Host, first: &Found) -> anyhow::Result<Foun
     // Reverting the size is accepted and leaves the disk unchanged.
     let preview = asked.run(&["blixard", "deploy", "--dry-run", &flake_with(asked, 8)?])?;
     ensure!(
-        preview.stderr.contains("keeps its 12 MiB"),
+        preview.stderr.contains("stays at 12 MiB"),
         "{}",
         preview.unexpected("did not warn about the size")
     );
     let reverted = deploy(asked, 8)?;
     let said = format!("{}{}", reverted.stdout, reverted.stderr);
-    ensure!(reverted.status.success() && said.contains("keeps its 12 MiB"), "{said}");
+    ensure!(reverted.status.success() && said.contains("stays at 12 MiB"), "{said}");
     found(asked)?;
     asked.run_ok(&["blixard", "vm", "restart", VM])?;
     let again = found(asked)?;
@@ -158,7 +158,7 @@ fn await_waiting(trio: &Trio, (host, asked): (&Host, &Host)) -> anyhow::Result<(
     })?;
     let explained = asked.run_ok(&["blixard", "vm", "explain", VM])?;
     ensure!(explained.contains("`blixard volume forget default/keeper:data` and"), "{explained}");
-    ensure!(explained.contains("does not have the volume data"), "{explained}");
+    ensure!(explained.contains("does not have volume data"), "{explained}");
     ensure!(trio.run_of(VM).is_err(), "the VM is running: {:?}", trio.watch.spans());
     Ok(())
 }
@@ -183,12 +183,12 @@ fn runs_elsewhere_when_abandoned(
     before: &Found,
 ) -> anyhow::Result<()> {
     let refused = asked.run(&["blixard", "volume", "forget", VM, "--confirm"])?.refused()?;
-    ensure!(refused.contains("is in use: vm default/keeper is on a host"), "{refused}");
+    ensure!(refused.contains("is in use: VM default/keeper is placed on a host"), "{refused}");
     await_waiting(trio, (host, asked))?;
     let would = asked.run_ok(&["blixard", "volume", "forget", VM, "--dry-run"])?;
-    ensure!(would.contains("default/keeper:data: would be given up"), "{would}");
+    ensure!(would.contains("default/keeper:data: would be abandoned"), "{would}");
     let unconfirmed = asked.run(&["blixard", "volume", "forget", VM])?.refused()?;
-    ensure!(unconfirmed.contains("nothing has been changed"), "{unconfirmed}");
+    ensure!(unconfirmed.contains("nothing was changed"), "{unconfirmed}");
     asked.run_ok(&["blixard", "volume", "forget", VM, "--confirm"])?;
     let moved = trio.await_elsewhere(VM, host.name())?;
     await_healthy(asked, VM)?;
@@ -215,7 +215,7 @@ fn deleted_only_on_request(trio: &Trio, (host, asked): (&Host, &Host), before: &
     ensure!(refused.contains("is in use"), "{refused}");
     asked.run_ok(&["blixard", "vm", "stop", VM])?;
     let would = asked.run_ok(&["blixard", "volume", "delete", "keeper:data", "--dry-run"])?;
-    ensure!(would.contains(&format!("would be removed from {}", second.name())), "{would}");
+    ensure!(would.contains(&format!("would be deleted from {}", second.name())), "{would}");
     for volume in ["keeper:data", "keeper:files"] {
         asked.run_ok(&["blixard", "volume", "delete", volume, "--confirm"])?;
     }

@@ -45,7 +45,7 @@ fn corrupt_source(host: &Host) -> anyhow::Result<()> {
     let refused = owner(host, &prepared_deploy("corrupt"))?;
     check(
         &refused,
-        &Expected { code: 6, says: &["what was sent for /nix/store/", "has the hash"], hint: "run it again" },
+        &Expected { code: 6, says: &["the upload for /nix/store/", "has the hash"], hint: "run the command again" },
     )?;
     check_not_in_store(host, "corrupt")?;
     deploy(host, "./corrupt").map(drop).context("deploying the intact source")

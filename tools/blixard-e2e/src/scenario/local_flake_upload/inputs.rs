@@ -60,7 +60,7 @@ fn unlocked_local_input(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/flake.nix", flake(&format!("path:{HOME}/lib"), "unlocked"), 0o644)?;
     owner_ok(host, "mkdir unlocked; cp /tmp/flake.nix unlocked/")?;
     let said = deploy(host, "./unlocked")?;
-    ensure!(said.contains("hint: `nix flake lock` pins the inputs"), "{said}");
+    ensure!(said.contains("hint: run `nix flake lock` to pin the inputs"), "{said}");
     check_matches_local_evaluation(host, &format!("{HOME}/unlocked"), "unlocked")
 }
 
