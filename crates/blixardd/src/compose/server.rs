@@ -100,7 +100,7 @@ async fn serve(
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(
         server.clone(),
-        Apis { services: made, stores },
+        api::Apis { services: made, stores },
         closures,
         raft.clone(),
         listen_on,
