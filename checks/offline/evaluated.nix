@@ -66,8 +66,8 @@ in
         blixard.vm.memory = 512;
       }
     ]).config.blixard.vm.runner.drvPath;
-  # Where the guide has its reader put a token, the template reads it.
-  token = says "docs/manual/README.md" beta.join.tokenFile;
+  # The template reads the token from the path that the manual names.
+  token = says "docs/manual/cluster.md" beta.join.tokenFile;
   overlay = (blixard.overlays.default pkgs pkgs).blixard.drvPath;
   templates = lib.mapAttrs (name: _: template name) blixard.templates;
   profiles = lib.mapAttrs (
