@@ -46,7 +46,7 @@ async fn find_one(Credential { name, file }: &Credential) -> Result<Found, UnitE
         let unfit =
             |problem: String| UnitError::Credential { name: name.clone(), file: file.clone(), problem };
         match tokio::fs::metadata(&file).await {
-            Ok(about) if !about.is_file() => return Err(unfit("is no file".to_owned())),
+            Ok(about) if !about.is_file() => return Err(unfit("is not a regular file".to_owned())),
             Ok(about) if form == Form::Plain && about.len() > SIZE_MAX => {
                 return Err(unfit("is larger than systemd's limit of 1 MiB".to_owned()));
             }

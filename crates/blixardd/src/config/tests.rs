@@ -214,7 +214,7 @@ fn errors_name_file_key_and_reason() {
         => blixardd.toml: fencing.profile: unknown variant `slow`, expected one of `fast`, `default`, `relaxed`
     [fencing]
     silence_ms = 7300
-        => blixardd.toml: fencing: a host is given up after 7300 ms of silence, but a lease of 6000 ms and a grace of 1000 ms, on clocks that are off by 1 % each, may last 7142 ms, and the leader looks every 250 ms: it must be at least 7392 ms
+        => blixardd.toml: fencing: the heartbeat timeout of 7300 ms must be at least 7392 ms: a lease of 6000 ms and a grace period of 1000 ms can last 7142 ms with 1 % clock drift, and the leader checks every 250 ms
     [fencing]
     profile = "fast"
     lease_ms = 1000

@@ -86,10 +86,10 @@ fn digest_mismatch_in_supported_version_halts_server() {
 fn server_halts_at_unsupported_version() {
     let halt = apply_all(&supporting(1, 1), &log(1, 2)).unwrap_err();
     assert_eq!(halt.position, position(4));
-    insta::assert_snapshot!(halt.reason, @"the cluster goes by rules 2, which are newer than what this program knows (1): upgrade this server to what the others run");
+    insta::assert_snapshot!(halt.reason, @"the cluster uses state machine version 2, but this program supports at most 1: upgrade this server to the release that the others run");
     let halt = apply_all(&supporting(2, 3), &log(1, 1)).unwrap_err();
     assert_eq!(halt.position, position(1));
-    insta::assert_snapshot!(halt.reason, @"the cluster goes by rules 1, which this program has forgotten (it knows 2 and later): run a version between the two on every server first");
+    insta::assert_snapshot!(halt.reason, @"the cluster uses state machine version 1, but this program needs at least 2: first run an intermediate release on every server");
 }
 
 #[test]
