@@ -1,7 +1,6 @@
-//! Peers in one process: a hub that carries bytes between endpoints, and can cut, delay and lose them.
+//! An in-process peer network that can cut links and delay or lose messages.
 //!
-//! Owns: what a bad network does to streams and calls, as the port's words say it: a cut link ends them with an
-//! error, as a transport that notices silence does. Refuses to know what the bytes mean.
+//! A cut link ends its streams and calls with an error, like a real transport that detects silence.
 
 pub mod contract;
 #[cfg(test)]
@@ -21,7 +20,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::watch;
 
-/// Carries bytes between nodes. Clones are the same hub.
+/// Carries bytes between nodes. Clones share the same hub.
 #[derive(Clone, Default)]
 pub struct PeerHub(Arc<Mutex<Inner>>);
 
@@ -39,10 +38,10 @@ struct Inner {
 struct Link {
     cut: bool,
     delay: Duration,
-    /// Each so many messages one is lost, and what it was on breaks.
+    /// Every nth message is lost, which breaks its stream or call.
     loses_each: Option<u64>,
     carried: u64,
-    /// Grows when what is on the link has to break.
+    /// Incremented to break all streams and calls that are open on the link.
     breaks: u64,
 }
 
@@ -53,7 +52,7 @@ impl std::fmt::Debug for PeerHub {
 }
 
 impl PeerHub {
-    /// Peers as this node reaches them.
+    /// Returns the transport that the node `from` uses.
     pub fn transport(&self, from: NodeId) -> SharedPeerTransport {
         Arc::new(HubTransport { hub: self.clone(), from })
     }
@@ -63,7 +62,7 @@ impl PeerHub {
         self.lock().endpoints.insert(node, endpoint);
     }
 
-    /// Takes a node away, with all that is on its links, as when its process is killed.
+    /// Removes a node and breaks all its streams and calls, as if its process were killed.
     pub fn unplug(&self, node: NodeId) {
         let mut inner = self.lock();
         inner.endpoints.remove(&node);
@@ -74,18 +73,18 @@ impl PeerHub {
         }
     }
 
-    /// Lets nothing pass between these two.
+    /// Cuts the link in both directions.
     pub fn cut(&self, one: NodeId, other: NodeId) {
         self.cut_way(one, other);
         self.cut_way(other, one);
     }
 
-    /// Lets nothing pass from the one to the other. What it says the other way arrives.
+    /// Cuts the link in one direction only.
     pub fn cut_way(&self, from: NodeId, to: NodeId) {
         self.change(from, to, |link| link.cut = true);
     }
 
-    /// Lets everything pass between these two.
+    /// Removes all faults from the link, in both directions.
     pub fn heal(&self, one: NodeId, other: NodeId) {
         for (from, to) in [(one, other), (other, one)] {
             self.change(from, to, |link| {
@@ -94,27 +93,27 @@ impl PeerHub {
         }
     }
 
-    /// Holds every message from the one to the other up for so long.
+    /// Delays every message in one direction.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: Duration) {
         self.change(from, to, |link| link.delay = delay);
     }
 
-    /// Loses one of so many messages from the one to the other, and breaks the stream it was on.
+    /// Loses every nth message in one direction, and breaks the stream that carried it.
     pub fn lose(&self, from: NodeId, to: NodeId, each: u64) {
         self.change(from, to, |link| link.loses_each = Some(each));
     }
 
-    /// Whether snapshots arrive with a byte changed.
+    /// Sets whether snapshots arrive with one corrupted byte.
     pub fn damage_snapshots(&self, damaged: bool) {
         self.lock().bad_snapshots = damaged;
     }
 
-    /// How often this node was asked.
+    /// Returns how many calls of this kind were made to the node.
     pub fn calls(&self, to: NodeId, call: PeerCall) -> u64 {
         self.lock().calls.get(&(to, call)).copied().unwrap_or_default()
     }
 
-    /// How many snapshots were begun.
+    /// Returns how many snapshot transfers were started.
     pub fn snapshots(&self) -> u64 {
         self.lock().snapshots
     }
@@ -132,20 +131,19 @@ impl PeerHub {
     }
 }
 
-/// The way of messages from one node to another, as it was when it was opened.
-struct Way {
+/// One direction of an open connection.
+struct Channel {
     link: watch::Sender<Link>,
     breaks: u64,
-    /// Who is named in errors: the peer of whoever sees them.
+    /// The node that errors name: the peer of the side that sees the error.
     peer: NodeId,
 }
 
-impl Way {
+impl Channel {
     fn broken(&self) -> PeerError {
         PeerError::Broken { node: self.peer, reason: "the link is cut".to_owned() }
     }
 
-    /// Carries one message.
     async fn carry(&self) -> Result<(), PeerError> {
         let mut lost = false;
         self.link.send_modify(|link| {
@@ -159,17 +157,17 @@ impl Way {
         if cut || lost || breaks != self.breaks { Err(self.broken()) } else { Ok(()) }
     }
 
-    /// Waits until nothing passes any more.
+    /// Waits until the link is cut or broken.
     async fn breaks(&self) -> PeerError {
         let mut seen = self.link.subscribe();
-        // The sender is here: it does not close.
+        // Cannot fail: `self` holds the sender.
         drop(seen.wait_for(|link| link.cut || link.breaks != self.breaks).await);
         self.broken()
     }
 }
 
-/// Messages that pass a way until it breaks.
-fn on_way(messages: Incoming, way: Way) -> Incoming {
+/// Forwards messages until the link breaks.
+fn through_channel(messages: Incoming, way: Channel) -> Incoming {
     stream::unfold(Some((messages, way)), |open| async move {
         let (mut messages, way) = open?;
         let next = tokio::select! {
@@ -187,24 +185,22 @@ fn on_way(messages: Incoming, way: Way) -> Incoming {
     .boxed()
 }
 
-/// What arrives of messages.
-fn arriving(messages: Outgoing, way: Way) -> Arriving {
+/// Returns the messages as the receiver sees them.
+fn arriving(messages: Outgoing, way: Channel) -> Arriving {
     let gone = |broken: PeerError| SenderGone { reason: broken.to_string() };
-    on_way(messages.map(Ok).boxed(), way).map(move |message| message.map_err(gone)).boxed()
+    through_channel(messages.map(Ok).boxed(), way).map(move |message| message.map_err(gone)).boxed()
 }
 
-/// How one node reaches the others.
 #[derive(Debug)]
 struct HubTransport {
     hub: PeerHub,
     from: NodeId,
 }
 
-/// A connection: the endpoint, and both ways.
 struct Connection {
     endpoint: SharedPeerEndpoint,
-    there: Way,
-    back: Way,
+    there: Channel,
+    back: Channel,
 }
 
 impl HubTransport {
@@ -219,10 +215,10 @@ impl HubTransport {
         let endpoint = self.hub.lock().endpoints.get(&peer.node).cloned();
         let way = |link: watch::Sender<Link>, peer| {
             let breaks = link.borrow().breaks;
-            Way { link, breaks, peer }
+            Channel { link, breaks, peer }
         };
         Ok(Connection {
-            endpoint: endpoint.ok_or_else(|| unreachable("nobody listens"))?,
+            endpoint: endpoint.ok_or_else(|| unreachable("the peer is not listening"))?,
             there: way(there, self.from),
             back: way(back, peer.node),
         })
@@ -245,7 +241,7 @@ impl PeerTransport for HubTransport {
             let Connection { endpoint, there, back } = connected?;
             let answers = endpoint.append(arriving(messages, there));
             let answers = answers.map(move |answer| answer.map_err(refused(node))).boxed();
-            Ok(on_way(answers, back))
+            Ok(through_channel(answers, back))
         })
     }
 
@@ -288,7 +284,7 @@ impl PeerTransport for HubTransport {
         Box::pin(async move {
             let Connection { endpoint, there, back } = connected?;
             let pieces = pieces.enumerate().map(move |(number, piece)| {
-                // The first names the sender, what follows is the file.
+                // The first chunk names the sender; the file follows.
                 if damaged && number == 1 { flipped(&piece) } else { piece }
             });
             tokio::select! {
@@ -300,7 +296,7 @@ impl PeerTransport for HubTransport {
     }
 }
 
-/// The same piece with its last byte changed.
+/// Returns the chunk with its last byte changed.
 fn flipped(piece: &Bytes) -> Bytes {
     let mut bytes = piece.to_vec();
     if let Some(last) = bytes.last_mut() {
@@ -309,7 +305,7 @@ fn flipped(piece: &Bytes) -> Bytes {
     bytes.into()
 }
 
-/// An error on the way there, as the caller sees it.
+/// Makes a send error name the peer, as the caller expects.
 fn named(error: PeerError, node: NodeId) -> PeerError {
     match error {
         PeerError::Broken { reason, .. } => PeerError::Broken { node, reason },

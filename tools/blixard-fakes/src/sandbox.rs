@@ -1,7 +1,6 @@
-//! A [`Sandbox`] of child processes: every limit of the port, none of its walls.
+//! A [`Sandbox`] that runs plain child processes: it enforces the limits but provides no isolation.
 //!
-//! Owns: running programs as the caller, within bounds. Refuses to know: users, name spaces, cgroups;
-//! what is run with this must be trusted.
+//! Programs run as the calling user, without namespaces or cgroups, so they must be trusted.
 
 pub mod contract;
 
@@ -23,7 +22,7 @@ const CHUNK: usize = 64 * 1024;
 /// Runs the program with a limit on its private memory, in KiB.
 const WITH_LIMIT: &str = r#"ulimit -d "$1"; shift; exec "$@""#;
 
-/// Runs programs as children.
+/// Runs programs as child processes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ChildProcesses;
 
@@ -45,44 +44,43 @@ impl Sandbox for ChildProcesses {
 
 async fn run(program: &SandboxedProgram, stderr: StderrSink<'_>) -> Result<SandboxOutput, SandboxError> {
     let mut child = start(program)?;
-    let family = Family::of(&child);
+    let family = ProcessGroupGuard::of(&child);
     let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else {
-        return Err(SandboxError::Lost { reason: "it has no streams".to_owned() });
+        return Err(SandboxError::Lost { reason: "the child has no stdout or stderr pipe".to_owned() });
     };
     let Limits { stdout_max, stderr_max, .. } = program.limits;
     let mut stdout = Vec::new();
     let mut keep = |bytes: &[u8]| stdout.extend_from_slice(bytes);
     tokio::try_join!(read(out, stdout_max, &mut keep), read(err, stderr_max, stderr))?;
     let status = child.wait().await.map_err(|cause| lost(&cause))?;
-    family.has_ended();
+    family.disarm();
     Ok(SandboxOutput { end: end(status), stdout })
 }
 
-/// A child and its children, which are killed together when the wait for them is given up: a shell that is
-/// killed alone leaves what it runs.
-struct Family(Option<Pid>);
+/// Kills a child's process group when dropped. Killing only the shell would leave its children running.
+struct ProcessGroupGuard(Option<Pid>);
 
-impl Family {
+impl ProcessGroupGuard {
     fn of(child: &Child) -> Self {
         Self(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)))
     }
 
-    /// Its number may be another's from now on.
-    fn has_ended(mut self) {
+    /// Disarms the guard, because the PID may now be reused.
+    fn disarm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Family {
+impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(leader) = self.0 {
-            // It fails where they are gone already.
+            // Fails if the processes have already exited.
             let _ = kill_process_group(leader, Signal::KILL);
         }
     }
 }
 
-#[allow(clippy::disallowed_methods, reason = "the fake's programs are its children")]
+#[allow(clippy::disallowed_methods, reason = "the fake runs programs as child processes")]
 fn start(program: &SandboxedProgram) -> Result<Child, SandboxError> {
     let name = program.argv.first().map_or("", String::as_str);
     if !std::path::Path::new(name).is_file() {
@@ -138,7 +136,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_fake_keeps_the_contract() {
+    async fn fake_satisfies_sandbox_contract() {
         contract::sandbox_contract(&ChildProcesses).await.unwrap();
     }
 }

@@ -1,16 +1,16 @@
-//! A machine that is kept awake by whoever asks for it, and counts them.
+//! A fake sleep inhibitor that counts its locks.
 
 use std::sync::Arc;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::sleep_inhibitor::{InhibitError, InhibitGuard, SleepInhibitor};
 
-/// The machine. Clones are the same one.
+/// Clones share the same count.
 #[derive(Debug, Clone, Default)]
 pub struct FakeSleepInhibitor(Arc<()>);
 
 impl FakeSleepInhibitor {
-    /// How many keep it awake.
+    /// Returns the number of inhibitor locks currently held.
     #[must_use]
     pub fn held(&self) -> usize {
         Arc::weak_count(&self.0)
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn it_is_kept_awake_until_that_is_let_go() {
+    async fn lock_is_held_until_guard_is_dropped() {
         let machine = FakeSleepInhibitor::default();
         let awake = machine.keep().await.unwrap();
         assert_eq!(machine.held(), 1);

@@ -1,7 +1,7 @@
-//! A service manager in memory.
+//! An in-memory service manager.
 //!
-//! Owns: units as data, what programs do, the count of restarts. Refuses to know: time; a restart
-//! comes at once, and a start limit counts all starts, whatever its window.
+//! It models units, program behaviour and restart counts, but not time: restarts are immediate, and the start limit
+//! counts all starts regardless of its window.
 //!
 //! ```text
 //! start ─▶ Active ─ exit ─▶ restart allowed? ─ yes ─▶ Active, restarts + 1
@@ -27,50 +27,43 @@ use futures_util::stream;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::RecvError;
 
-/// Changes that a slow reader may be behind before it gets one [`UnitChange::Any`] instead.
-const CHANGES_KEPT: usize = 1024;
+/// A reader that lags by more changes than this receives one [`UnitChange::Any`] instead.
+const CHANGE_BUFFER_LEN: usize = 1024;
 
 /// What happens when a program is executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FakeProgram {
-    /// It runs until it is stopped.
+    /// Runs until it is stopped.
     #[default]
     Runs,
-    /// It runs until it is stopped, and never says that it is ready: its start goes on for as long.
+    /// Runs until it is stopped but never reports readiness, so the start job does not finish.
     NeverReady,
-    /// It starts and exits with an error, each time.
+    /// Always exits with an error.
     Fails,
-    /// It starts and exits with status 0, each time.
+    /// Always exits with status 0.
     Completes,
-    /// There is no such program.
+    /// The program does not exist.
     Missing,
 }
 
-/// What a test may let fail.
+/// An operation that a test can make fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// [`UnitManager::start`].
     Start,
-    /// [`UnitManager::stop`].
     Stop,
-    /// [`UnitManager::shutdown`].
     Shutdown,
-    /// [`UnitManager::observe`].
     Observe,
 }
 
-/// A call that changes something, as it came.
+/// A recorded mutating call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitCall {
-    /// A start was asked for.
     Start(Box<TransientUnit>),
-    /// A stop was asked for.
     Stop(RunUnitName),
-    /// A guest was asked to shut down.
     Shutdown(Box<GracefulStop>),
 }
 
-/// Units in memory. Clones are handles to the same units.
+/// In-memory units. Clones share the same state.
 #[derive(Debug, Clone)]
 pub struct FakeUnits {
     state: Arc<Mutex<State>>,
@@ -81,7 +74,7 @@ pub struct FakeUnits {
 struct State {
     units: BTreeMap<VmId, Unit>,
     programs: BTreeMap<String, FakeProgram>,
-    stubborn: BTreeMap<VmId, String>,
+    ignores_shutdown: BTreeMap<VmId, String>,
     failures: VecDeque<(Operation, UnitError)>,
     calls: Vec<UnitCall>,
     pids: u32,
@@ -100,23 +93,23 @@ impl Default for FakeUnits {
 }
 
 impl FakeUnits {
-    /// No units; every program runs.
+    /// Creates a manager with no units, on which every program runs.
     #[must_use]
     pub fn new() -> Self {
-        Self { state: Arc::default(), changes: broadcast::channel(CHANGES_KEPT).0 }
+        Self { state: Arc::default(), changes: broadcast::channel(CHANGE_BUFFER_LEN).0 }
     }
 
-    /// What this program does from now on.
+    /// Sets how the program at `path` behaves from now on.
     pub fn program(&self, path: &str, does: FakeProgram) {
         self.state().programs.insert(path.to_owned(), does);
     }
 
-    /// The guest of this vm does not shut down when it is asked; all others do.
+    /// Makes this VM's guest ignore shutdown requests.
     pub fn never_shuts_down(&self, vm: &VmId, reason: &str) {
-        self.state().stubborn.insert(vm.clone(), reason.to_owned());
+        self.state().ignores_shutdown.insert(vm.clone(), reason.to_owned());
     }
 
-    /// A unit that is there already, as a restarted daemon finds it. It is not restarted.
+    /// Adds an existing unit, as a restarted daemon would find it. The unit is never restarted.
     pub fn adopt(&self, unit: ObservedUnit) {
         let vm = unit.vm.clone();
         let adopted = Unit { restart: RestartPolicy::Never, seen: unit };
@@ -124,38 +117,38 @@ impl FakeUnits {
         self.emit(UnitChange::Unit(vm));
     }
 
-    /// The program of a vm's unit exits with an error; its restart policy decides what follows.
+    /// Makes the VM's program exit with an error. The unit's restart policy then applies.
     pub fn exit(&self, vm: &VmId) {
         self.state().exit(vm, &ended());
         self.emit(UnitChange::Unit(vm.clone()));
     }
 
-    /// The next operation of this kind does nothing but fail. Failures queue up.
+    /// Makes the next operation of this kind fail without any effect. Failures are queued.
     pub fn fail_next(&self, operation: Operation, error: UnitError) {
         self.state().failures.push_back((operation, error));
     }
 
-    /// Tells all listeners that signals were lost.
+    /// Notifies all subscribers that signals were lost.
     pub fn lose_signals(&self) {
         self.emit(UnitChange::Any);
     }
 
-    /// All starts and stops so far, oldest first, those that failed included.
+    /// Returns all mutating calls so far, oldest first, including failed ones.
     pub fn calls(&self) -> Vec<UnitCall> {
         self.state().calls.clone()
     }
 
-    /// The unit of a vm, if it is loaded.
+    /// Returns the VM's unit, if it is loaded.
     pub fn unit(&self, vm: &VmId) -> Option<ObservedUnit> {
         self.state().units.get(vm).map(|unit| unit.seen.clone())
     }
 
     fn emit(&self, change: UnitChange) {
-        // An error says that nobody listens.
+        // Fails only if there are no subscribers.
         let _ = self.changes.send(change);
     }
 
-    /// A test that panics elsewhere has failed already; the state is data in any case.
+    /// Ignores poisoning: a test that panicked elsewhere has already failed.
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -186,7 +179,7 @@ impl FakeUnits {
         Ok(())
     }
 
-    /// As systemd does it, the program of a guest that has shut down is started again by its policy.
+    /// As with systemd, the restart policy restarts the program after the guest has shut down.
     fn ask(&self, order: GracefulStop) -> Result<Asked, UnitError> {
         let vm = vm_of(&order.run, "shutdown")?;
         let asked = {
@@ -194,7 +187,7 @@ impl FakeUnits {
             let runs = state.units.get(&vm).is_some_and(|unit| unit.seen.main_pid == Some(order.main_pid));
             state.calls.push(UnitCall::Shutdown(Box::new(order)));
             state.injected(Operation::Shutdown)?;
-            if let Some(reason) = state.stubborn.get(&vm).cloned().filter(|_| runs) {
+            if let Some(reason) = state.ignores_shutdown.get(&vm).cloned().filter(|_| runs) {
                 Asked::Runs { reason }
             } else {
                 if runs {
@@ -230,9 +223,9 @@ impl State {
             reason: reason.to_owned(),
         };
         if self.units.contains_key(vm) {
-            return Err(refused("a unit of that name is loaded"));
+            return Err(refused("a unit with that name is already loaded"));
         }
-        let program = unit.argv.first().ok_or_else(|| refused("it has no program"))?;
+        let program = unit.argv.first().ok_or_else(|| refused("the command line is empty"))?;
         let does = self.programs.get(program).copied().unwrap_or_default();
         if does == FakeProgram::Missing {
             return Err(job_failed(unit, "failed"));
@@ -335,7 +328,7 @@ fn vm_of(unit: &RunUnitName, action: &'static str) -> Result<VmId, UnitError> {
     RunUnitName::vm(unit.as_str()).ok_or_else(|| UnitError::Refused {
         action,
         unit: unit.to_string(),
-        reason: "it is not the run unit of a vm".to_owned(),
+        reason: "it is not the run unit of a VM".to_owned(),
     })
 }
 

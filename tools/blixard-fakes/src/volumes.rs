@@ -1,7 +1,6 @@
-//! A host's disk in memory.
+//! An in-memory volume store.
 //!
-//! Owns: images as text and size. Refuses to know: file systems. It passes the contract in [`contract`], as the
-//! real one does.
+//! An image is modelled as a text and a size. The fake passes the same [`contract`] as the real implementation.
 
 pub mod contract;
 mod import;
@@ -17,7 +16,7 @@ use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 
 use contract::{Content, Fixture};
 
-/// Volumes in memory. Clones are handles to the same host.
+/// In-memory volumes. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct FakeVolumes {
     state: Arc<Mutex<State>>,
@@ -25,14 +24,14 @@ pub struct FakeVolumes {
 
 #[derive(Debug, Default)]
 struct State {
-    /// What is at each path of a vm.
+    /// File contents by VM and path.
     files: BTreeMap<(VmId, String), Content>,
-    /// What the images are: path, whether ephemeral, life.
+    /// The managed images: path, whether ephemeral, and volume instance.
     known: BTreeMap<(VmId, VolumeName), (String, bool, Epoch)>,
 }
 
 impl FakeVolumes {
-    /// What is in the directory of a vm.
+    /// Lists the files in the VM's directory.
     #[must_use]
     pub fn files(&self, vm: &VmId) -> Vec<String> {
         self.state().files.keys().filter(|(of, _)| of == vm).map(|(_, path)| path.clone()).collect()
@@ -52,7 +51,7 @@ fn entry(image: &VolumeImage) -> Option<(String, bool, Epoch)> {
 }
 
 impl State {
-    fn make_way(&mut self, vm: &VmId, images: &[VolumeImage]) {
+    fn retire_stale_images(&mut self, vm: &VmId, images: &[VolumeImage]) {
         let known: Vec<_> = self.known.iter().filter(|((of, _), _)| of == vm).collect();
         let known: Vec<_> = known.into_iter().map(|((_, name), one)| (name.clone(), one.clone())).collect();
         for (name, (path, ephemeral, instance)) in known {
@@ -74,7 +73,7 @@ impl State {
         }
     }
 
-    /// Gives what it has made, and leaves nothing of that if it fails.
+    /// Returns the volumes that it created. On failure it removes them again.
     fn prepare(&mut self, vm: &VmId, images: &[VolumeImage]) -> Result<Vec<VolumeName>, VolumeError> {
         let mut made = Vec::new();
         for image in images {
@@ -94,7 +93,7 @@ impl State {
         Ok(made)
     }
 
-    /// Whether it was made now.
+    /// Returns whether the image was newly created.
     fn prepare_one(&mut self, vm: &VmId, image: &VolumeImage) -> Result<bool, VolumeError> {
         let made = match &image.origin {
             ImageOrigin::Shared { .. } => return Ok(false),
@@ -132,7 +131,7 @@ impl Volumes for FakeVolumes {
     ) -> BoxFuture<'_, Result<Vec<VolumeName>, VolumeError>> {
         Box::pin(async move {
             let mut state = self.state();
-            state.make_way(&vm, &images);
+            state.retire_stale_images(&vm, &images);
             let (imported, others) = state.split_imported(&vm, images)?;
             let made = state.prepare(&vm, &others)?;
             for image in &imported {
@@ -148,7 +147,7 @@ impl Volumes for FakeVolumes {
 
     fn end(&self, vm: VmId) -> BoxFuture<'_, Result<(), VolumeError>> {
         Box::pin(async move {
-            self.state().make_way(&vm, &[]);
+            self.state().retire_stale_images(&vm, &[]);
             Ok(())
         })
     }
@@ -203,7 +202,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_fake_keeps_the_contract() {
+    async fn fake_satisfies_volumes_contract() {
         let fake = FakeVolumes::default();
         contract::keeps(&fake, &fake).await.unwrap();
     }

@@ -1,7 +1,7 @@
-//! What every [`PeerTransport`](blixard_core::ports::peer::PeerTransport) must do, whoever carries the
-//! bytes: each check makes an endpoint, has it made reachable, and talks to it.
+//! Contract tests for every [`PeerTransport`](blixard_core::ports::peer::PeerTransport).
 //!
-//! A check waits for what must come and never sleeps; [`TIMEOUT`] only bounds a failure.
+//! Each check creates an endpoint, makes it reachable and talks to it. No check sleeps; [`TIMEOUT`] only bounds a
+//! failure.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -18,68 +18,65 @@ use futures_util::FutureExt as _;
 use futures_util::stream::{self, StreamExt as _};
 use tokio::sync::{mpsc, oneshot};
 
-/// How long an answer may take.
+/// Timeout for each check.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The size of a piece of a snapshot in these checks.
-const PIECE_BYTES: usize = 256 * 1024;
-/// How many pieces may be on their way to a peer that takes none.
-const PIECES_ON_THE_WAY: usize = 64;
+/// Size of a snapshot chunk in these checks.
+const CHUNK_BYTES: usize = 256 * 1024;
+/// Maximum number of chunks in flight to a peer that is not reading.
+const MAX_CHUNKS_IN_FLIGHT: usize = 64;
 
 /// Makes endpoints reachable.
 pub trait Fixture: Sync {
-    /// Makes this endpoint reachable, in place of one before it; returns how.
+    /// Makes the endpoint reachable, replacing the previous one. Returns its transport and address.
     fn plug(&self, endpoint: SharedPeerEndpoint)
     -> BoxFuture<'_, Result<(SharedPeerTransport, PeerAddress)>>;
-    /// A peer where nobody listens.
+    /// Returns an address on which no peer listens.
     fn nowhere(&self) -> PeerAddress;
 }
 
-/// All of it.
-///
-/// # Errors
-/// The first promise that is not kept.
+/// Runs all checks and returns the first violation.
 pub async fn check(fixture: &impl Fixture) -> Result<()> {
     bounded("calls", calls_are_answered(fixture)).await?;
-    bounded("refusals", refusals_are_told(fixture)).await?;
-    bounded("order", a_stream_keeps_order_and_is_pipelined(fixture)).await?;
-    bounded("hang-up", a_dropped_stream_ends_at_the_peer(fixture)).await?;
-    bounded("refused stream", a_refused_stream_ends_with_the_reason(fixture)).await?;
-    bounded("snapshot", a_snapshot_arrives_whole(fixture)).await?;
-    bounded("back pressure", a_snapshot_waits_for_its_taker(fixture)).await?;
-    bounded("given up", a_snapshot_that_is_given_up_is_no_whole_one(fixture)).await
+    bounded("refusals", rejections_reach_caller(fixture)).await?;
+    bounded("order", stream_is_ordered_and_pipelined(fixture)).await?;
+    bounded("hang-up", dropped_stream_ends_at_peer(fixture)).await?;
+    bounded("refused stream", rejected_stream_ends_with_reason(fixture)).await?;
+    bounded("snapshot", snapshot_arrives_complete(fixture)).await?;
+    bounded("back pressure", snapshot_applies_back_pressure(fixture)).await?;
+    bounded("aborted snapshot", aborted_snapshot_is_incomplete(fixture)).await
 }
 
 async fn bounded(what: &str, check: impl Future<Output = Result<()>>) -> Result<()> {
     let done = tokio::time::timeout(TIMEOUT, check).await;
-    done.with_context(|| format!("{what}: nothing came"))?.with_context(|| what.to_owned())
+    done.with_context(|| format!("{what}: timed out"))?.with_context(|| what.to_owned())
 }
 
 type Appended = mpsc::UnboundedSender<Option<Bytes>>;
 
-/// An endpoint for one check.
+/// An endpoint that is configured for one check.
 #[derive(Default)]
 struct Scripted {
-    /// Answers to appended messages are held back until so many have come.
+    /// Responses to appended messages are withheld until this many have arrived.
     answers_after: usize,
-    /// Refuses everything.
+    /// Rejects every request.
     refuses: bool,
-    /// Told of each appended message, and of the end; goes with the stream.
+    /// Receives each appended message, then `None` at the end of the stream.
     appended: std::sync::Mutex<Option<Appended>>,
-    /// Waited for before the second piece of a snapshot is taken.
+    /// Awaited before the second chunk of a snapshot is read.
     gate: std::sync::Mutex<Option<oneshot::Receiver<()>>>,
-    /// Told how a snapshot ended.
+    /// Receives whether the snapshot arrived complete.
     ended: std::sync::Mutex<Option<oneshot::Sender<bool>>>,
 }
 
-fn no() -> PeerRefusal {
+fn rejection() -> PeerRefusal {
     PeerRefusal::BadMessage { reason: "because".to_owned() }
 }
 
 impl PeerEndpoint for Scripted {
     fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>> {
         if self.refuses {
-            return stream::iter([Ok(Bytes::from_static(b"one")), Err(no())]).boxed();
+            return stream::iter([Ok(Bytes::from_static(b"one")), Err(rejection())]).boxed();
         }
         let appended = self.appended.lock().ok().and_then(|mut appended| appended.take());
         let after = self.answers_after;
@@ -106,7 +103,7 @@ impl PeerEndpoint for Scripted {
 
     fn answer(&self, call: PeerCall, message: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let answer =
-            if self.refuses { Err(no()) } else { Ok([&[call as u8], message.as_ref()].concat().into()) };
+            if self.refuses { Err(rejection()) } else { Ok([&[call as u8], message.as_ref()].concat().into()) };
         std::future::ready(answer).boxed()
     }
 
@@ -116,7 +113,7 @@ impl PeerEndpoint for Scripted {
         let refuses = self.refuses;
         async move {
             if refuses {
-                return Err(no());
+                return Err(rejection());
             }
             let mut length = pieces.next().await.map_or(0, |piece| piece.map_or(0, |piece| piece.len()));
             if let Some(gate) = gate {
@@ -138,7 +135,7 @@ impl PeerEndpoint for Scripted {
     }
 }
 
-/// Gives everything back.
+/// An endpoint that echoes every message.
 #[derive(Debug, Clone, Copy)]
 pub struct Echo;
 
@@ -166,11 +163,11 @@ async fn calls_are_answered(fixture: &impl Fixture) -> Result<()> {
         }
     }
     let failed = transport.call(&fixture.nowhere(), PeerCall::Vote, Bytes::new()).await;
-    ensure!(matches!(failed, Err(PeerError::Unreachable { .. })), "nobody listens: {failed:?}");
+    ensure!(matches!(failed, Err(PeerError::Unreachable { .. })), "call to an unused address: {failed:?}");
     Ok(())
 }
 
-async fn refusals_are_told(fixture: &impl Fixture) -> Result<()> {
+async fn rejections_reach_caller(fixture: &impl Fixture) -> Result<()> {
     let (transport, peer) = fixture.plug(Arc::new(Scripted { refuses: true, ..Scripted::default() })).await?;
     let call = transport.call(&peer, PeerCall::Vote, Bytes::new()).await;
     ensure_refused(call.map(drop))?;
@@ -181,17 +178,17 @@ async fn refusals_are_told(fixture: &impl Fixture) -> Result<()> {
 fn ensure_refused(result: Result<(), PeerError>) -> Result<()> {
     match result {
         Err(PeerError::Refused { reason, .. }) if reason.contains("because") => Ok(()),
-        other => anyhow::bail!("not refused: {other:?}"),
+        other => anyhow::bail!("expected a rejection, got {other:?}"),
     }
 }
 
-/// Numbers as messages.
+/// Returns a stream of consecutively numbered messages.
 fn numbered(count: u32) -> Outgoing {
     stream::iter((0..count).map(|number| Bytes::copy_from_slice(&number.to_be_bytes()))).boxed()
 }
 
-async fn a_stream_keeps_order_and_is_pipelined(fixture: &impl Fixture) -> Result<()> {
-    // Nothing is answered before the hundredth came: one at a time would hang here.
+async fn stream_is_ordered_and_pipelined(fixture: &impl Fixture) -> Result<()> {
+    // There is no response before the 100th message, so a transport without pipelining hangs here.
     let (transport, peer) =
         fixture.plug(Arc::new(Scripted { answers_after: 100, ..Scripted::default() })).await?;
     let answers = transport.append(&peer, numbered(2_000)).await?;
@@ -205,7 +202,7 @@ async fn a_stream_keeps_order_and_is_pipelined(fixture: &impl Fixture) -> Result
     Ok(())
 }
 
-async fn a_dropped_stream_ends_at_the_peer(fixture: &impl Fixture) -> Result<()> {
+async fn dropped_stream_ends_at_peer(fixture: &impl Fixture) -> Result<()> {
     let (appended, mut seen) = mpsc::unbounded_channel();
     let (transport, peer) = fixture
         .plug(Arc::new(Scripted { appended: std::sync::Mutex::new(Some(appended)), ..Scripted::default() }))
@@ -218,60 +215,60 @@ async fn a_dropped_stream_ends_at_the_peer(fixture: &impl Fixture) -> Result<()>
     let mut answers = transport.append(&peer, messages.boxed()).await?;
     ensure!(answers.next().await.context("no answer")?? == "one");
     ensure!(seen.recv().await.flatten().is_some_and(|message| message == "one"));
-    // The stream is idle: its sender neither sends nor ends when the answers go, but lets go of both.
+    // The stream is idle: the sender drops both halves without sending anything more.
     drop(answers);
     drop(held);
-    ensure!(seen.recv().await.flatten().is_none(), "the peer got more");
+    ensure!(seen.recv().await.flatten().is_none(), "the peer received an extra message");
     Ok(())
 }
 
-async fn a_refused_stream_ends_with_the_reason(fixture: &impl Fixture) -> Result<()> {
+async fn rejected_stream_ends_with_reason(fixture: &impl Fixture) -> Result<()> {
     let (transport, peer) = fixture.plug(Arc::new(Scripted { refuses: true, ..Scripted::default() })).await?;
     let mut answers = transport.append(&peer, numbered(10).chain(stream::pending()).boxed()).await?;
     ensure!(answers.next().await.context("no answer")?? == "one");
     ensure_refused(answers.next().await.context("no error")?.map(drop))?;
-    ensure!(answers.next().await.is_none(), "more after the error");
+    ensure!(answers.next().await.is_none(), "the stream continued after the error");
     Ok(())
 }
 
-/// A snapshot of so many pieces, and how many of them were taken from it.
+/// Returns a snapshot with this many chunks, and a counter of the chunks read from it.
 fn snapshot(pieces: usize) -> (Outgoing, Arc<AtomicUsize>) {
     let taken = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&taken);
     let pieces = stream::iter(0..pieces).map(move |_| {
         counted.fetch_add(1, Ordering::Relaxed);
-        Bytes::from(vec![5; PIECE_BYTES])
+        Bytes::from(vec![5; CHUNK_BYTES])
     });
     (pieces.boxed(), taken)
 }
 
-async fn a_snapshot_arrives_whole(fixture: &impl Fixture) -> Result<()> {
+async fn snapshot_arrives_complete(fixture: &impl Fixture) -> Result<()> {
     let (transport, peer) = fixture.plug(Arc::new(Scripted::default())).await?;
     let (pieces, _) = snapshot(100);
     let answer = transport.send_snapshot(&peer, pieces).await?;
-    ensure!(answer == (100 * PIECE_BYTES).to_string(), "{answer:?}");
+    ensure!(answer == (100 * CHUNK_BYTES).to_string(), "{answer:?}");
     Ok(())
 }
 
-async fn a_snapshot_waits_for_its_taker(fixture: &impl Fixture) -> Result<()> {
+async fn snapshot_applies_back_pressure(fixture: &impl Fixture) -> Result<()> {
     let (open, gate) = oneshot::channel();
     let gate = std::sync::Mutex::new(Some(gate));
     let (transport, peer) = fixture.plug(Arc::new(Scripted { gate, ..Scripted::default() })).await?;
     let (pieces, taken) = snapshot(400);
     let mut sent = transport.send_snapshot(&peer, pieces);
-    // Until nothing moves any more: a call on the same way comes back many times.
+    // Many round trips on the same connection give the transfer time to stall.
     for _ in 0..200 {
         ensure!((&mut sent).now_or_never().is_none(), "answered too early");
         transport.call(&peer, PeerCall::Heartbeat, Bytes::new()).await?;
     }
     let early = taken.load(Ordering::Relaxed);
-    ensure!(early <= PIECES_ON_THE_WAY, "{early} pieces were sent to a peer that takes none");
+    ensure!(early <= MAX_CHUNKS_IN_FLIGHT, "{early} chunks were sent to a peer that is not reading");
     open.send(()).ok();
-    ensure!(sent.await? == (400 * PIECE_BYTES).to_string());
+    ensure!(sent.await? == (400 * CHUNK_BYTES).to_string());
     Ok(())
 }
 
-async fn a_snapshot_that_is_given_up_is_no_whole_one(fixture: &impl Fixture) -> Result<()> {
+async fn aborted_snapshot_is_incomplete(fixture: &impl Fixture) -> Result<()> {
     let (end, ended) = oneshot::channel();
     let scripted = Scripted { ended: std::sync::Mutex::new(Some(end)), ..Scripted::default() };
     let (transport, peer) = fixture.plug(Arc::new(scripted)).await?;
@@ -282,7 +279,7 @@ async fn a_snapshot_that_is_given_up_is_no_whole_one(fixture: &impl Fixture) -> 
         transport.call(&peer, PeerCall::Heartbeat, Bytes::new()).await?;
     }
     drop(sent);
-    // Told of an error, or not told at all because the taker was dropped with it.
-    ensure!(ended.await != Ok(true), "half a snapshot was taken for a whole one");
+    // The receiver either sees an error or is dropped with the stream.
+    ensure!(ended.await != Ok(true), "a partial snapshot was accepted as complete");
     Ok(())
 }

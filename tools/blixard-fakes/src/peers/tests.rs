@@ -1,4 +1,4 @@
-//! The hub keeps the contract.
+//! Runs the peer transport contract against the hub.
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::{PeerAddress, SharedPeerEndpoint, SharedPeerTransport};
@@ -25,6 +25,6 @@ impl Fixture for OnHub {
 }
 
 #[tokio::test]
-async fn the_hub_keeps_the_contract_of_peers() {
+async fn hub_satisfies_peer_transport_contract() {
     contract::check(&OnHub(PeerHub::default())).await.unwrap();
 }

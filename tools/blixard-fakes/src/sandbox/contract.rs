@@ -1,7 +1,6 @@
-//! What every [`Sandbox`] must do, as one sequence that the fake and the real one both pass.
+//! Contract tests for every [`Sandbox`], run against the fake and the real implementation.
 //!
-//! Owns: the promises of the port. Refuses to know: whose they are. Needs `/bin/sh`, `/bin/cat`,
-//! `/usr/bin/head`, `/usr/bin/tail` and `/bin/sleep`.
+//! Requires `/bin/sh`, `/bin/cat`, `/usr/bin/head`, `/usr/bin/tail` and `/bin/sleep`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +10,7 @@ use blixard_core::ports::sandbox::{
     LimitReached, Limits, Network, ProgramEnd, Sandbox, SandboxError, SandboxOutput, SandboxedProgram,
 };
 
-/// A program of a shell, within limits that suffice for every good one here.
+/// Returns a shell program with limits that are high enough for every well-behaved script here.
 #[must_use]
 pub fn shell(script: &str) -> SandboxedProgram {
     SandboxedProgram {
@@ -34,7 +33,7 @@ pub fn shell(script: &str) -> SandboxedProgram {
     }
 }
 
-/// Runs a program; gives its end with both of its streams.
+/// Runs a program and returns its result and its stderr.
 pub async fn run(
     sandbox: &dyn Sandbox,
     program: SandboxedProgram,
@@ -44,30 +43,30 @@ pub async fn run(
     (result, String::from_utf8_lossy(&stderr).into_owned())
 }
 
-/// Checks all promises, one after another.
+/// Runs all checks in sequence.
 pub async fn sandbox_contract(sandbox: &dyn Sandbox) -> Result<()> {
-    an_end_comes_with_both_streams(sandbox).await.context("an end comes with both streams")?;
-    arguments_and_variables_are_taken_as_they_are(sandbox)
+    result_includes_both_streams(sandbox).await.context("the result includes stdout and stderr")?;
+    arguments_are_passed_verbatim(sandbox)
         .await
-        .context("arguments and variables are taken as they are")?;
-    a_file_of_others_is_where_its_variable_says(sandbox)
+        .context("arguments and variables are passed verbatim")?;
+    private_file_is_readable(sandbox)
         .await
-        .context("a file of others is where its variable says")?;
-    each_limit_ends_a_program(sandbox).await.context("each limit ends a program")?;
-    who_eats_memory_does_not_succeed(sandbox).await.context("who eats memory does not succeed")?;
-    what_is_no_program_is_named(sandbox).await.context("what is no program is named")?;
-    a_dropped_run_leaves_no_process(sandbox).await.context("a dropped run leaves no process")
+        .context("a private file is readable through its variable")?;
+    each_limit_terminates_program(sandbox).await.context("each limit terminates the program")?;
+    memory_limit_is_enforced(sandbox).await.context("a program that exceeds the memory limit fails")?;
+    error_names_missing_program(sandbox).await.context("the error names a missing program")?;
+    dropped_run_leaves_no_process(sandbox).await.context("a dropped run leaves no process")
 }
 
-async fn an_end_comes_with_both_streams(sandbox: &dyn Sandbox) -> Result<()> {
-    // Nothing waits for input.
+async fn result_includes_both_streams(sandbox: &dyn Sandbox) -> Result<()> {
+    // `cat` must not block on stdin.
     let (result, stderr) = run(sandbox, shell("cat; echo out; echo err >&2; exit 3")).await;
     let expected = SandboxOutput { end: ProgramEnd::Exited(3), stdout: b"out\n".to_vec() };
     ensure!(matches!(&result, Ok(output) if *output == expected), "{result:?}");
     ensure!(stderr == "err\n", "stderr: {stderr:?}");
     let (result, _) = run(sandbox, shell("kill -USR1 $$")).await;
     ensure!(matches!(&result, Ok(output) if output.end == ProgramEnd::Killed(10)), "{result:?}");
-    // More than pipes hold.
+    // More output than a pipe buffer holds.
     let (result, stderr) =
         run(sandbox, shell("head -c 500000 /dev/zero; head -c 500000 /dev/zero >&2")).await;
     ensure!(matches!(&result, Ok(output) if output.stdout.len() == 500_000), "{result:?}");
@@ -75,7 +74,7 @@ async fn an_end_comes_with_both_streams(sandbox: &dyn Sandbox) -> Result<()> {
     Ok(())
 }
 
-async fn arguments_and_variables_are_taken_as_they_are(sandbox: &dyn Sandbox) -> Result<()> {
+async fn arguments_are_passed_verbatim(sandbox: &dyn Sandbox) -> Result<()> {
     let mut program = shell(r#"printf '%s|' "$GIVEN" "$@""#);
     program.argv.extend(["sh", "$GIVEN ${GIVEN} %n", "", "*", "\\x41"].map(str::to_owned));
     let (result, _) = run(sandbox, program).await;
@@ -84,8 +83,8 @@ async fn arguments_and_variables_are_taken_as_they_are(sandbox: &dyn Sandbox) ->
     Ok(())
 }
 
-async fn a_file_of_others_is_where_its_variable_says(sandbox: &dyn Sandbox) -> Result<()> {
-    // Nobody but its owner may read it.
+async fn private_file_is_readable(sandbox: &dyn Sandbox) -> Result<()> {
+    // Only the owner can read this file.
     let secret = tempfile::NamedTempFile::new()?;
     std::fs::write(secret.path(), "open sesame")?;
     let mut program = shell(r#"cat "$SECRET""#);
@@ -95,7 +94,7 @@ async fn a_file_of_others_is_where_its_variable_says(sandbox: &dyn Sandbox) -> R
     Ok(())
 }
 
-async fn each_limit_ends_a_program(sandbox: &dyn Sandbox) -> Result<()> {
+async fn each_limit_terminates_program(sandbox: &dyn Sandbox) -> Result<()> {
     for script in ["while :; do echo too much; done", "while :; do echo too much >&2; done"] {
         let (result, _) = run(sandbox, shell(script)).await;
         let is_limit =
@@ -103,7 +102,7 @@ async fn each_limit_ends_a_program(sandbox: &dyn Sandbox) -> Result<()> {
         ensure!(is_limit, "{script}: {result:?}");
     }
     let mut program = shell("echo begun >&2; sleep 1000");
-    // Making its sandbox is a part of this time.
+    // The time limit includes setting up the sandbox.
     program.limits.time_ms = 5_000;
     let (result, stderr) = run(sandbox, program).await;
     ensure!(matches!(result, Err(SandboxError::Limit(LimitReached::Time(5_000)))), "{result:?}");
@@ -111,15 +110,15 @@ async fn each_limit_ends_a_program(sandbox: &dyn Sandbox) -> Result<()> {
     Ok(())
 }
 
-async fn who_eats_memory_does_not_succeed(sandbox: &dyn Sandbox) -> Result<()> {
-    // `tail` holds a line that does not end.
+async fn memory_limit_is_enforced(sandbox: &dyn Sandbox) -> Result<()> {
+    // `tail` buffers a line that never ends.
     let (result, stderr) = run(sandbox, shell("head -c 2000000000 /dev/zero | tail -n 1 > /dev/null")).await;
     let succeeded = matches!(&result, Ok(output) if output.end == ProgramEnd::Exited(0));
     ensure!(!succeeded, "{result:?} {stderr}");
     Ok(())
 }
 
-async fn what_is_no_program_is_named(sandbox: &dyn Sandbox) -> Result<()> {
+async fn error_names_missing_program(sandbox: &dyn Sandbox) -> Result<()> {
     let mut program = shell("");
     program.argv = vec!["/nowhere/program".to_owned()];
     let (result, _) = run(sandbox, program).await;
@@ -128,22 +127,22 @@ async fn what_is_no_program_is_named(sandbox: &dyn Sandbox) -> Result<()> {
     Ok(())
 }
 
-async fn a_dropped_run_leaves_no_process(sandbox: &dyn Sandbox) -> Result<()> {
-    let told = Arc::new((Mutex::new(String::new()), tokio::sync::Notify::new()));
-    let notifier = Arc::clone(&told);
-    let mut tell = move |bytes: &[u8]| {
-        let (text, heard) = &*notifier;
+async fn dropped_run_leaves_no_process(sandbox: &dyn Sandbox) -> Result<()> {
+    let captured = Arc::new((Mutex::new(String::new()), tokio::sync::Notify::new()));
+    let notifier = Arc::clone(&captured);
+    let mut capture = move |bytes: &[u8]| {
+        let (text, written) = &*notifier;
         *text.lock().unwrap_or_else(PoisonError::into_inner) += &String::from_utf8_lossy(bytes);
-        heard.notify_one();
+        written.notify_one();
     };
-    let running = sandbox.run(shell("echo $$ >&2; exec sleep 1000"), &mut tell);
+    let running = sandbox.run(shell("echo $$ >&2; exec sleep 1000"), &mut capture);
     tokio::select! {
         ended = running => anyhow::bail!("{ended:?}"),
-        () = told.1.notified() => {}
+        () = captured.1.notified() => {}
     }
-    let pid = told.0.lock().unwrap_or_else(PoisonError::into_inner).trim().to_owned();
+    let pid = captured.0.lock().unwrap_or_else(PoisonError::into_inner).trim().to_owned();
     let status = format!("/proc/{pid}/status");
-    // It is killed at once; between that and its end it is of nobody's interest.
+    // The process is killed immediately. Wait until it is a zombie or gone.
     while std::fs::read_to_string(&status).is_ok_and(|status| !status.contains("State:\tZ")) {
         tokio::task::yield_now().await;
     }

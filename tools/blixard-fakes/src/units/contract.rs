@@ -1,7 +1,6 @@
-//! What every [`UnitManager`] must do, as one sequence that the fake and the real one both pass.
+//! Contract tests for every [`UnitManager`], run against the fake and the real implementation.
 //!
-//! Owns: the promises of the port. Refuses to know: whose they are; programs and directories come
-//! as parameters. A check waits for changes and never sleeps; [`TIMEOUT`] only bounds a failure.
+//! Programs and directories are parameters. No check sleeps; [`TIMEOUT`] only bounds a failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,35 +15,34 @@ use blixard_types::unit::RunUnitName;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::StreamExt;
 
-/// How long a change may take to come.
+/// Maximum wait for a change.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where the contract's units live and what they execute.
+/// The directories and programs that the contract's units use.
 #[derive(Debug, Clone)]
 pub struct Fixture {
-    /// The directory below which working directories are made, absolute. Not below `/tmp`, of which
-    /// each unit has its own.
+    /// Absolute parent of the working directories. Must not be under `/tmp`, which is private to each unit.
     pub state_dir: String,
-    /// The directory below which runtime directories are made, below `/run`.
+    /// Parent of the runtime directories, under `/run`.
     pub runtime_dir: String,
-    /// A program, with arguments, that runs until it is killed.
+    /// A command that runs until it is killed.
     pub runs: Vec<String>,
-    /// A program, with arguments, that runs until it is killed and never notifies.
+    /// A command that runs until it is killed and never reports readiness.
     pub never_ready: Vec<String>,
-    /// A program, with arguments, that exits with an error at once.
+    /// A command that exits immediately with an error.
     pub fails: Vec<String>,
-    /// A program, with arguments, that exits with status 0 at once.
+    /// A command that exits immediately with status 0.
     pub completes: Vec<String>,
-    /// The path of no program.
+    /// A command whose program does not exist.
     pub missing: Vec<String>,
 }
 
 impl Fixture {
-    /// A unit for this vm that executes `argv`, at epoch 3 and generation 7, never restarted.
+    /// Returns a unit for the VM that runs `argv` at epoch 3 and generation 7 and is never restarted.
     pub fn unit(&self, vm: &VmId, argv: &[String]) -> TransientUnit {
         TransientUnit {
             name: RunUnitName::of(vm),
-            description: format!("contract of units: {vm}"),
+            description: format!("unit manager contract test: {vm}"),
             slice: "blixard-contract.slice".to_owned(),
             account: None,
             argv: argv.to_vec(),
@@ -73,39 +71,39 @@ impl Fixture {
     }
 }
 
-/// Checks all promises, one after another, on units of the tenant `contract`.
+/// Runs all checks in sequence, on units of the tenant `contract`.
 pub async fn unit_manager_contract(manager: &dyn UnitManager, fixture: &Fixture) -> Result<()> {
     let contract = Contract { manager, fixture };
     contract
-        .a_started_unit_is_seen_with_its_placement()
+        .started_unit_reports_placement()
         .await
-        .context("a started unit is seen with its placement")?;
+        .context("a started unit reports its placement")?;
     contract
-        .a_unit_that_runs_is_not_started_again()
+        .second_start_is_rejected()
         .await
-        .context("a unit that runs is not started again")?;
+        .context("a running unit cannot be started again")?;
     contract
-        .a_stopped_unit_is_gone_and_can_be_started_again()
+        .stopped_unit_can_be_started_again()
         .await
-        .context("a stopped unit is gone and can be started again")?;
+        .context("a stopped unit is unloaded and can be started again")?;
     contract
-        .stopping_what_is_not_loaded_is_no_error()
+        .stopping_unloaded_unit_succeeds()
         .await
-        .context("stopping what is not loaded is no error")?;
-    contract.a_start_that_is_stopped_ends_at_once().await.context("a start that is stopped ends at once")?;
+        .context("stopping an unloaded unit succeeds")?;
+    contract.stop_cancels_pending_start().await.context("a stop cancels a pending start")?;
     contract
-        .starts_and_stops_are_announced_to_everyone()
+        .all_subscribers_see_changes()
         .await
-        .context("starts and stops are announced to everyone")?;
-    contract.a_program_that_fails_ends_its_unit().await.context("a program that fails ends its unit")?;
+        .context("all subscribers see starts and stops")?;
+    contract.failing_program_ends_unit().await.context("a failing program ends its unit")?;
     contract
-        .how_a_program_that_runs_once_has_ended_is_seen_until_it_is_stopped()
+        .exit_state_is_visible_until_stop()
         .await
-        .context("how a program that runs once has ended is seen until it is stopped")?;
+        .context("the exit state is visible until the unit is stopped")?;
     contract
-        .a_program_that_is_missing_leaves_nothing()
+        .missing_program_leaves_no_unit()
         .await
-        .context("a program that is missing leaves nothing")
+        .context("a missing program leaves no unit")
 }
 
 struct Contract<'a> {
@@ -114,10 +112,10 @@ struct Contract<'a> {
 }
 
 impl Contract<'_> {
-    async fn a_started_unit_is_seen_with_its_placement(&self) -> Result<()> {
+    async fn started_unit_reports_placement(&self) -> Result<()> {
         let vm = vm("seen-1")?;
         self.start(&vm, &self.fixture.runs).await?;
-        let unit = self.seen(&vm).await?.context("it is not observed")?;
+        let unit = self.seen(&vm).await?.context("the unit is not observed")?;
         ensure!(unit.state == UnitState::Active, "{unit:?}");
         ensure!(unit.epoch == Some(Epoch(3)), "{unit:?}");
         ensure!(unit.generation == Some(GenerationNumber(7)), "{unit:?}");
@@ -125,7 +123,7 @@ impl Contract<'_> {
         self.stop(&vm).await
     }
 
-    async fn a_start_that_is_stopped_ends_at_once(&self) -> Result<()> {
+    async fn stop_cancels_pending_start(&self) -> Result<()> {
         let vm = vm("boots")?;
         let start_timeout_ms = 2 * u64::try_from(TIMEOUT.as_millis())?;
         let unit = self.fixture.unit(&vm, &self.fixture.never_ready);
@@ -134,19 +132,19 @@ impl Contract<'_> {
         let stopping = async {
             let boots = |unit: Option<&ObservedUnit>| unit.is_some_and(|unit| unit.main_pid.is_some());
             let seen = until(self.manager, &mut changes, &vm, boots).await?;
-            ensure!(seen.is_some_and(|unit| unit.state == UnitState::Activating), "it does not boot");
+            ensure!(seen.is_some_and(|unit| unit.state == UnitState::Activating), "the unit is not activating");
             self.stop(&vm).await
         };
         let starting = tokio::time::timeout(TIMEOUT, self.manager.start(unit));
         let (started, stopped) = tokio::join!(starting, stopping);
         stopped?;
-        let started = started.context("the start goes on")?;
-        ensure!(matches!(started, Err(UnitError::Job { .. })), "the start gave {started:?}");
-        ensure!(self.seen(&vm).await?.is_none(), "something is left of it");
+        let started = started.context("the start was not cancelled")?;
+        ensure!(matches!(started, Err(UnitError::Job { .. })), "the start returned {started:?}");
+        ensure!(self.seen(&vm).await?.is_none(), "the unit is still loaded");
         Ok(())
     }
 
-    async fn a_unit_that_runs_is_not_started_again(&self) -> Result<()> {
+    async fn second_start_is_rejected(&self) -> Result<()> {
         let vm = vm("twice")?;
         self.start(&vm, &self.fixture.runs).await?;
         let before = self.seen(&vm).await?;
@@ -154,27 +152,27 @@ impl Contract<'_> {
         let refused = again
             .as_ref()
             .is_err_and(|error| matches!(error.downcast_ref(), Some(UnitError::Refused { .. })));
-        ensure!(refused, "the second start gave {again:?}");
-        ensure!(self.seen(&vm).await? == before, "the first is not as it was");
+        ensure!(refused, "the second start returned {again:?}");
+        ensure!(self.seen(&vm).await? == before, "the second start changed the running unit");
         self.stop(&vm).await
     }
 
-    async fn a_stopped_unit_is_gone_and_can_be_started_again(&self) -> Result<()> {
+    async fn stopped_unit_can_be_started_again(&self) -> Result<()> {
         let vm = vm("again")?;
         for _ in 0..3 {
             self.start(&vm, &self.fixture.runs).await?;
             self.stop(&vm).await?;
             let left = self.seen(&vm).await?;
-            ensure!(left.is_none(), "{left:?} is left");
+            ensure!(left.is_none(), "the unit is still loaded: {left:?}");
         }
         Ok(())
     }
 
-    async fn stopping_what_is_not_loaded_is_no_error(&self) -> Result<()> {
+    async fn stopping_unloaded_unit_succeeds(&self) -> Result<()> {
         self.stop(&vm("nobody")?).await
     }
 
-    async fn starts_and_stops_are_announced_to_everyone(&self) -> Result<()> {
+    async fn all_subscribers_see_changes(&self) -> Result<()> {
         let vm = vm("announced")?;
         let mut listeners = [self.manager.changes(), self.manager.changes()];
         self.start(&vm, &self.fixture.runs).await?;
@@ -190,12 +188,12 @@ impl Contract<'_> {
         Ok(())
     }
 
-    async fn a_program_that_fails_ends_its_unit(&self) -> Result<()> {
+    async fn failing_program_ends_unit(&self) -> Result<()> {
         let vm = vm("fails")?;
         let mut changes = self.manager.changes();
         match self.start(&vm, &self.fixture.fails).await {
             Ok(()) => {}
-            // It may exit before it counts as started.
+            // The program may exit before the start job finishes.
             Err(error) if matches!(error.downcast_ref(), Some(UnitError::Job { .. })) => {}
             Err(error) => return Err(error),
         }
@@ -208,14 +206,14 @@ impl Contract<'_> {
         self.stop(&vm).await
     }
 
-    async fn how_a_program_that_runs_once_has_ended_is_seen_until_it_is_stopped(&self) -> Result<()> {
+    async fn exit_state_is_visible_until_stop(&self) -> Result<()> {
         let vm = vm("once")?;
         let failed = UnitState::Ended { result: "exit-code".to_owned() };
         for (argv, state) in [(&self.fixture.completes, UnitState::Completed), (&self.fixture.fails, failed)]
         {
             let mut changes = self.manager.changes();
             match self.start(&vm, argv).await {
-                // One that has failed by the time it counts as started is no start, and leaves nothing.
+                // If the program fails before the start job finishes, the start fails and leaves no unit.
                 Err(error) if matches!(error.downcast_ref(), Some(UnitError::Job { .. })) => {
                     ensure!(state != UnitState::Completed, "{error:#}");
                     continue;
@@ -224,15 +222,15 @@ impl Contract<'_> {
             }
             let is_seen = |unit: Option<&ObservedUnit>| unit.is_some_and(|unit| unit.state == state);
             self.until(&mut changes, &vm, is_seen).await?;
-            ensure!(self.seen(&vm).await?.is_some_and(|unit| unit.state == state), "it is forgotten");
+            ensure!(self.seen(&vm).await?.is_some_and(|unit| unit.state == state), "the exit state was lost");
             self.stop(&vm).await?;
             let left = self.seen(&vm).await?;
-            ensure!(left.is_none(), "{left:?} is left");
+            ensure!(left.is_none(), "the unit is still loaded: {left:?}");
         }
         Ok(())
     }
 
-    async fn a_program_that_is_missing_leaves_nothing(&self) -> Result<()> {
+    async fn missing_program_leaves_no_unit(&self) -> Result<()> {
         let restarted = RestartPolicy::Always { delay_ms: 50, burst: 5, within_ms: 10_000 };
         for (name, restart) in [("missing", RestartPolicy::Never), ("missing-again", restarted)] {
             let vm = vm(name)?;
@@ -240,9 +238,9 @@ impl Contract<'_> {
             let result = self.manager.start(unit).await;
             let is_expected =
                 matches!(result, Err(UnitError::Job { action: "start", .. } | UnitError::Refused { .. }));
-            ensure!(is_expected, "the start gave {result:?}");
+            ensure!(is_expected, "the start returned {result:?}");
             let left = self.seen(&vm).await?;
-            ensure!(left.is_none(), "{left:?} is left");
+            ensure!(left.is_none(), "the unit is still loaded: {left:?}");
         }
         Ok(())
     }
@@ -269,22 +267,22 @@ impl Contract<'_> {
     }
 }
 
-/// The unit of a vm, if it is loaded.
+/// Returns the VM's unit, if it is loaded. Also checks that `look` agrees with `observe`.
 pub async fn seen(manager: &dyn UnitManager, vm: &VmId) -> Result<Option<ObservedUnit>> {
     let units = manager.observe().await?;
     let all = units.into_iter().find(|unit| unit.vm == *vm);
-    // Between two looks at a unit that changes much may happen; that one knows none that the other lacks may not.
-    let (stranger, asked) = (format!("{vm}-stranger").parse()?, vm.clone());
-    let some = manager.look([stranger, asked].into()).await?;
-    ensure!(some.iter().all(|unit| unit.vm == *vm), "a look gives what was not asked for: {some:?}");
+    // The unit may change between calls, so the results are compared only if `observe` is stable.
+    let (unknown, known) = (format!("{vm}-stranger").parse()?, vm.clone());
+    let some = manager.look([unknown, known].into()).await?;
+    ensure!(some.iter().all(|unit| unit.vm == *vm), "`look` returned a unit that was not requested: {some:?}");
     let again = manager.observe().await?.into_iter().find(|unit| unit.vm == *vm);
     if again == all {
-        ensure!(some.first() == all.as_ref(), "a look gives {some:?} of what is {all:?}");
+        ensure!(some.first() == all.as_ref(), "`look` returned {some:?} but `observe` returned {all:?}");
     }
     Ok(again)
 }
 
-/// Waits for changes of a vm until what is observed after one of them holds.
+/// Waits until the VM's unit satisfies `holds` after a change.
 pub async fn until(
     manager: &dyn UnitManager,
     changes: &mut BoxStream<'static, UnitChange>,
@@ -305,7 +303,7 @@ pub async fn until(
     };
     match tokio::time::timeout(TIMEOUT, waiting).await {
         Ok(result) => result.map(|()| last),
-        Err(_) => anyhow::bail!("no change brought it about; last seen: {last:?}"),
+        Err(_) => anyhow::bail!("timed out waiting for the condition; last observed: {last:?}"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The fake keeps the port's contract, and does what tests tell it to do.
+//! Tests of the fake unit manager: the contract and fault injection.
 
 use blixard_types::unit::StopUnitName;
 use futures_util::StreamExt;
@@ -43,12 +43,12 @@ fn restarted(burst: u32) -> TransientUnit {
 }
 
 #[tokio::test]
-async fn the_fake_keeps_the_contract_of_unit_managers() {
+async fn fake_satisfies_unit_manager_contract() {
     unit_manager_contract(&units(), &fixture()).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_exit_is_followed_by_a_restart_until_the_start_limit() {
+async fn unit_restarts_until_start_limit() {
     let units = units();
     units.start(restarted(2)).await.unwrap();
     units.exit(&vm());
@@ -59,7 +59,7 @@ async fn an_exit_is_followed_by_a_restart_until_the_start_limit() {
 }
 
 #[tokio::test]
-async fn an_injected_failure_changes_nothing_and_is_over_after_one_call() {
+async fn injected_failure_affects_one_call_only() {
     let units = units();
     let unreachable = || UnitError::Unreachable { reason: "because".to_owned() };
     units.fail_next(Operation::Observe, unreachable());
@@ -73,7 +73,7 @@ async fn an_injected_failure_changes_nothing_and_is_over_after_one_call() {
 }
 
 #[tokio::test]
-async fn a_unit_from_before_is_seen_as_it_was_left() {
+async fn adopted_unit_is_observed_unchanged() {
     let units = units();
     let mut changes = units.changes();
     let left = ObservedUnit {
@@ -93,17 +93,17 @@ async fn a_unit_from_before_is_seen_as_it_was_left() {
 }
 
 #[tokio::test]
-async fn a_slow_reader_learns_that_it_has_missed_something() {
+async fn lagging_subscriber_receives_any_change() {
     let units = units();
     let mut changes = units.changes();
-    for _ in 0..=CHANGES_KEPT {
+    for _ in 0..=CHANGE_BUFFER_LEN {
         units.exit(&vm());
     }
     assert_eq!(changes.next().await, Some(UnitChange::Any));
 }
 
 #[tokio::test]
-async fn a_guest_that_is_asked_ends_its_program_unless_it_is_stubborn() {
+async fn shutdown_ends_program_unless_guest_ignores_it() {
     let units = units();
     units.start(restarted(3)).await.unwrap();
     let before = units.unit(&vm()).unwrap();
@@ -120,11 +120,11 @@ async fn a_guest_that_is_asked_ends_its_program_unless_it_is_stubborn() {
         timeout_ms: 1000,
     };
     units.never_shuts_down(&vm(), "no answer");
-    let stubborn = Asked::Runs { reason: "no answer".to_owned() };
-    assert_eq!(units.shutdown(ask()).await.unwrap(), stubborn);
+    let ignores_shutdown = Asked::Runs { reason: "no answer".to_owned() };
+    assert_eq!(units.shutdown(ask()).await.unwrap(), ignores_shutdown);
     assert_eq!(units.unit(&vm()).unwrap(), before);
     let obedient = self::units();
     obedient.start(restarted(3)).await.unwrap();
     assert_eq!(obedient.shutdown(ask()).await.unwrap(), Asked::Ended);
-    assert_eq!(obedient.unit(&vm()).unwrap().restarts, 1, "its policy starts it again");
+    assert_eq!(obedient.unit(&vm()).unwrap().restarts, 1, "the restart policy restarts the unit");
 }

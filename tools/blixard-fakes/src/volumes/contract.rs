@@ -1,26 +1,24 @@
-//! What every [`Volumes`] promises, checked on the real one and on the fake.
+//! Contract tests for every [`Volumes`], run against the fake and the real implementation.
 
 use anyhow::ensure;
 use blixard_core::ports::volumes::{ImageOrigin, Import, VolumeError, VolumeImage, Volumes};
 use blixard_core::state_machine::state::Creation;
 use blixard_types::{Epoch, VmId};
 
-/// What is in a file.
+/// The content of a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Content {
-    /// Its first words.
+    /// The text at the start of the file.
     pub text: String,
-    /// How large it is.
     pub size_mib: u64,
 }
 
-/// The directories of vms, as their guests see them.
+/// Direct access to the files in VM directories.
 pub trait Fixture {
-    /// A file of a vm.
     fn read(&self, vm: &VmId, path: &str) -> Option<Content>;
-    /// Writes into it, and makes it if it is not there.
+    /// Writes to a file, creating it if needed.
     fn write(&self, vm: &VmId, path: &str, text: &str);
-    /// Takes it away.
+    /// Deletes a file.
     fn lose(&self, vm: &VmId, path: &str);
 }
 
@@ -31,9 +29,8 @@ pub fn local(size_mib: u64, instance: u64, made: Creation) -> VolumeImage {
 }
 
 fn image(name: &str, size_mib: u64, origin: ImageOrigin) -> VolumeImage {
-    // Names of the contract are names.
-    #[expect(clippy::expect_used, reason = "a constant of this file")]
-    let volume = name.parse().expect("a name");
+    #[expect(clippy::expect_used, reason = "the names are constants in this file")]
+    let volume = name.parse().expect("a valid volume name");
     let image = format!("disks/{name}.img");
     VolumeImage { name: volume, image, size_mib, origin, fs_type: None, label: None }
 }
@@ -47,30 +44,27 @@ pub fn ephemeral(size_mib: u64, instance: u64) -> VolumeImage {
 const DATA: &str = "disks/data.img";
 const SCRATCH: &str = "disks/scratch.img";
 
-/// Checks all of it.
-///
-/// # Errors
-/// The first promise that is not kept.
+/// Runs all checks and returns the first violation.
 pub async fn keeps(volumes: &dyn Volumes, fixture: &dyn Fixture) -> anyhow::Result<()> {
-    local_ones_stay_and_grow(volumes, fixture, &"shop/db".parse()?).await?;
-    lives_are_not_mixed_up(volumes, fixture, &"lives".parse()?).await?;
-    ephemeral_ones_are_of_a_placement(volumes, fixture, &"build".parse()?).await?;
-    new_ones_are_told(volumes, fixture, &"new".parse()?).await?;
+    local_volumes_persist_and_grow(volumes, fixture, &"shop/db".parse()?).await?;
+    instances_are_kept_separate(volumes, fixture, &"lives".parse()?).await?;
+    ephemeral_volumes_last_one_placement(volumes, fixture, &"build".parse()?).await?;
+    created_volumes_are_reported(volumes, fixture, &"new".parse()?).await?;
     import_is_adopted_at_the_first_start(volumes, fixture, &"moved".parse()?).await?;
     import_keeps_the_disk_that_it_replaces(volumes, fixture, &"restored".parse()?).await?;
     import_is_atomic(volumes, fixture, &"interrupted".parse()?).await?;
     misnamed_import_prevents_an_empty_start(volumes, fixture, &"typo".parse()?).await?;
-    removal_is_of_one_life(volumes, fixture, &"gone".parse()?).await
+    delete_affects_one_instance(volumes, fixture, &"gone".parse()?).await
 }
 
-async fn local_ones_stay_and_grow(
+async fn local_volumes_persist_and_grow(
     volumes: &dyn Volumes,
     fixture: &dyn Fixture,
     vm: &VmId,
 ) -> anyhow::Result<()> {
     let prepare = |wanted: VolumeImage| volumes.prepare(vm.clone(), None, vec![wanted]);
     prepare(local(2, 1, Creation::Reserved)).await?;
-    ensure!(fixture.read(vm, DATA) == Some(Content { text: String::new(), size_mib: 2 }), "it is not made");
+    ensure!(fixture.read(vm, DATA) == Some(Content { text: String::new(), size_mib: 2 }), "the image was not created");
     fixture.write(vm, DATA, "precious");
     let holds = |size_mib| fixture.read(vm, DATA) == Some(Content { text: "precious".to_owned(), size_mib });
     for (size_mib, has, made) in [
@@ -83,18 +77,18 @@ async fn local_ones_stay_and_grow(
         ensure!(holds(has), "{size_mib} MiB of {made:?}: {:?}", fixture.read(vm, DATA));
     }
     volumes.end(vm.clone()).await?;
-    ensure!(holds(5), "the end of a placement takes what is local");
-    // What was promised may be made again; what was made may not.
+    ensure!(holds(5), "ending the placement removed a local volume");
+    // A missing image may be recreated if the volume is reserved, but not if it is created.
     fixture.lose(vm, DATA);
     let missing = prepare(local(5, 1, Creation::Created)).await;
-    ensure!(matches!(missing, Err(VolumeError::Missing { .. })), "an empty one takes its place: {missing:?}");
-    ensure!(fixture.read(vm, DATA).is_none(), "a failure has made one");
+    ensure!(matches!(missing, Err(VolumeError::Missing { .. })), "an empty image replaced the missing one: {missing:?}");
+    ensure!(fixture.read(vm, DATA).is_none(), "a failed prepare created an image");
     prepare(local(5, 1, Creation::Reserved)).await?;
-    ensure!(fixture.read(vm, DATA).is_some(), "what was only promised is not made again");
+    ensure!(fixture.read(vm, DATA).is_some(), "a reserved volume was not recreated");
     Ok(())
 }
 
-async fn lives_are_not_mixed_up(
+async fn instances_are_kept_separate(
     volumes: &dyn Volumes,
     fixture: &dyn Fixture,
     vm: &VmId,
@@ -105,26 +99,26 @@ async fn lives_are_not_mixed_up(
         let foreign = prepare(local(1, 1, made)).await;
         ensure!(
             matches!(foreign, Err(VolumeError::NotImported { .. })),
-            "it takes what is not ours: {foreign:?}"
+            "an unmanaged file was adopted: {foreign:?}"
         );
     }
-    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text == "somebody's"), "it was touched");
+    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text == "somebody's"), "an unmanaged file was modified");
     fixture.lose(vm, DATA);
     prepare(local(1, 1, Creation::Reserved)).await?;
     fixture.write(vm, DATA, "first");
     prepare(local(1, 4, Creation::Reserved)).await?;
-    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text.is_empty()), "a leftover is taken for it");
+    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text.is_empty()), "the image of an earlier instance was reused");
     let aside = || fixture.read(vm, "data.life-1");
-    ensure!(aside().is_some_and(|file| file.text == "first"), "what was given up is not kept");
+    ensure!(aside().is_some_and(|file| file.text == "first"), "the abandoned instance was not kept");
     volumes.delete(vm.clone(), "data".parse()?, Epoch(1)).await?;
-    ensure!(aside().is_none(), "what was given up cannot be removed");
-    ensure!(fixture.read(vm, DATA).is_some(), "the one in its place is removed");
+    ensure!(aside().is_none(), "the abandoned instance was not deleted");
+    ensure!(fixture.read(vm, DATA).is_some(), "the current instance was deleted");
     let other = prepare(local(1, 1, Creation::Created)).await;
-    ensure!(matches!(other, Err(VolumeError::Missing { .. })), "it takes one of another life: {other:?}");
+    ensure!(matches!(other, Err(VolumeError::Missing { .. })), "the image of another instance was used: {other:?}");
     Ok(())
 }
 
-async fn ephemeral_ones_are_of_a_placement(
+async fn ephemeral_volumes_last_one_placement(
     volumes: &dyn Volumes,
     fixture: &dyn Fixture,
     vm: &VmId,
@@ -135,26 +129,26 @@ async fn ephemeral_ones_are_of_a_placement(
     prepare(1, 1).await?;
     fixture.write(vm, SCRATCH, "first");
     prepare(3, 1).await?;
-    ensure!(holds("first", 3), "it is not kept in its placement");
+    ensure!(holds("first", 3), "the data was lost within one placement");
     prepare(2, 1).await?;
-    ensure!(holds("", 2), "it takes more than is asked now: {:?}", fixture.read(vm, SCRATCH));
+    ensure!(holds("", 2), "the image is larger than requested: {:?}", fixture.read(vm, SCRATCH));
     fixture.write(vm, SCRATCH, "first");
     prepare(2, 2).await?;
-    ensure!(holds("", 2), "it is not made anew");
+    ensure!(holds("", 2), "the image was not recreated for a new placement");
     volumes.end(vm.clone()).await?;
     volumes.end(vm.clone()).await?;
-    ensure!(fixture.read(vm, SCRATCH).is_none(), "it outlives its placement");
+    ensure!(fixture.read(vm, SCRATCH).is_none(), "the image outlived its placement");
     Ok(())
 }
 
-async fn new_ones_are_told(volumes: &dyn Volumes, fixture: &dyn Fixture, vm: &VmId) -> anyhow::Result<()> {
+async fn created_volumes_are_reported(volumes: &dyn Volumes, fixture: &dyn Fixture, vm: &VmId) -> anyhow::Result<()> {
     let prepare = |images| volumes.prepare(vm.clone(), None, images);
     let (data, scratch) = (local(1, 1, Creation::Reserved), ephemeral(1, 1));
-    // The second one is somebody else's file.
+    // An unmanaged file occupies the path of the second image.
     fixture.write(vm, SCRATCH, "somebody's");
     let refused = prepare(vec![data.clone(), scratch.clone()]).await;
     ensure!(matches!(refused, Err(VolumeError::Foreign { .. })), "{refused:?}");
-    ensure!(fixture.read(vm, DATA).is_none(), "a failure leaves a new one, of which nobody knows");
+    ensure!(fixture.read(vm, DATA).is_none(), "a failed prepare left an unreported image");
     fixture.lose(vm, SCRATCH);
     let made = prepare(vec![data.clone()]).await?;
     ensure!(made == [data.name.clone()], "{made:?}");
@@ -163,7 +157,7 @@ async fn new_ones_are_told(volumes: &dyn Volumes, fixture: &dyn Fixture, vm: &Vm
     Ok(())
 }
 
-async fn removal_is_of_one_life(
+async fn delete_affects_one_instance(
     volumes: &dyn Volumes,
     fixture: &dyn Fixture,
     vm: &VmId,
@@ -172,13 +166,13 @@ async fn removal_is_of_one_life(
     volumes.prepare(vm.clone(), None, vec![data.clone()]).await?;
     let delete = |instance| volumes.delete(vm.clone(), data.name.clone(), Epoch(instance));
     delete(2).await?;
-    ensure!(fixture.read(vm, DATA).is_some(), "one of another life is removed");
+    ensure!(fixture.read(vm, DATA).is_some(), "another instance was deleted");
     delete(3).await?;
     delete(3).await?;
-    ensure!(fixture.read(vm, DATA).is_none(), "it stays");
+    ensure!(fixture.read(vm, DATA).is_none(), "the image was not deleted");
     volumes.prepare(vm.clone(), None, vec![local(1, 5, Creation::Reserved)]).await?;
-    ensure!(fixture.read(vm, DATA).is_some(), "it is not made after that");
-    // A vm whose directory is gone begins anew.
+    ensure!(fixture.read(vm, DATA).is_some(), "the image was not created after the deletion");
+    // A VM whose directory was removed starts from scratch.
     fixture.lose(vm, DATA);
     volumes.forget(vm.clone()).await?;
     volumes.forget(vm.clone()).await?;
@@ -207,7 +201,7 @@ async fn import_is_adopted_at_the_first_start(
 ) -> anyhow::Result<()> {
     let prepare = |images| volumes.prepare(vm.clone(), None, images);
     store(volumes, import_of(vm, "data")?, "old disk").await?;
-    // The cluster forgets the volumes of a start that fails, and the next start has another life.
+    // The cluster forgets the volumes of a failed start, so the next start uses a new instance.
     fixture.write(vm, SCRATCH, "unknown");
     ensure!(prepare(vec![local(2, 1, Creation::Reserved), ephemeral(1, 1)]).await.is_err());
     fixture.write(vm, DATA, "copied by hand");
@@ -216,7 +210,7 @@ async fn import_is_adopted_at_the_first_start(
     prepare(vec![local(2, 2, Creation::Created)]).await?;
     let found = fixture.read(vm, DATA);
     ensure!(found == Some(Content { text: "old disk".to_owned(), size_mib: 2 }), "{found:?}");
-    ensure!(text_of(fixture, vm, "data.replaced-1") == "copied by hand", "the file in its place is lost");
+    ensure!(text_of(fixture, vm, "data.replaced-1") == "copied by hand", "the replaced file was lost");
     Ok(())
 }
 
