@@ -1,9 +1,7 @@
-//! The disk of a node, in memory: it forgets what was not synced, fails, fills up and loses power.
+//! A node's in-memory disk. It can lose unsynced writes, fail, fill up and lose power.
 //!
-//! Owns what a crash leaves. Which of the writes since the last sync it leaves depends on where they
-//! are and on a number, not on their order, so that one seed gives one outcome whatever order a
-//! database writes its pages in. A handle to the disk works until the power goes; after that, new
-//! ones are taken.
+//! Which unsynced writes survive a crash depends on their offsets and a seed, not on their order. One seed therefore
+//! gives one outcome, in whatever order the database writes its pages. A power loss invalidates all open handles.
 
 mod contents;
 mod files;
@@ -19,7 +17,7 @@ use contents::DiskContents;
 pub use contents::Keep;
 use files::{DiskFiles, Tree};
 
-/// A disk; clones are the same disk.
+/// A simulated disk. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct Disk(Arc<Mutex<Inner>>);
 
@@ -27,74 +25,71 @@ pub struct Disk(Arc<Mutex<Inner>>);
 struct Inner {
     log: DiskContents,
     tree: Tree,
-    /// Counts the times that the power went; a handle is of one.
+    /// Number of power losses so far. A handle is valid only while this is unchanged.
     powered: u64,
     on: bool,
     trouble: Trouble,
-    /// The power goes after so many more writes, and leaves this.
+    /// A scheduled power loss: the number of writes until it happens, and what survives.
     cut: Option<(u64, Keep)>,
     writes: u64,
 }
 
-/// What is wrong with a disk.
+/// An injected disk fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Trouble {
-    /// Nothing.
     #[default]
     None,
-    /// Syncs fail, and what was to be synced is lost in part.
+    /// Syncs fail, and some of the unsynced data is lost.
     SyncsFail(Keep),
-    /// Nothing can be written that was not there.
+    /// Writes that need space fail.
     Full,
-    /// A sync of the log makes only that durable which the one before should have: what was written
-    /// last is acknowledged too early.
+    /// A sync of the log persists only the data of the previous sync, so the latest writes are acknowledged too early.
     Lies,
 }
 
 impl Disk {
-    /// Switches it on, unless it is: handles that are taken now work.
+    /// Powers the disk on, so that new handles work.
     pub fn power_on(&self) {
         self.lock().on = true;
     }
 
-    /// Takes the power away: what is left is as `keep` says, and all handles are dead.
+    /// Cuts the power and invalidates all handles. `keep` decides which unsynced writes survive.
     pub fn power_off(&self, keep: Keep) {
         self.lock().power_off(keep);
     }
 
-    /// Takes the power away in the midst of what is written next.
+    /// Schedules a power loss after this many more writes.
     pub fn power_off_after(&self, writes: u64, keep: Keep) {
         self.lock().cut = Some((writes, keep));
     }
 
-    /// Whether it has power.
     pub fn is_on(&self) -> bool {
         self.lock().on
     }
 
-    /// Makes something go wrong from now on, or nothing any more.
+    /// Sets or clears the injected fault.
     pub fn trouble(&self, trouble: Trouble) {
         self.lock().trouble = trouble;
     }
 
-    /// A disk of its own with what this one's log part holds now.
+    /// Returns an independent disk with a copy of the current log.
     #[must_use]
     pub fn copied(&self) -> Self {
         let log = self.lock().log.copied();
         Self(Arc::new(Mutex::new(Inner { log, on: true, ..Inner::default() })))
     }
 
-    /// How many writes were made to it.
+    /// Returns the number of writes so far.
     pub fn writes(&self) -> u64 {
         self.lock().writes
     }
 
-    /// The part that holds the log.
+    /// Returns the file that holds the log.
     pub fn log(&self) -> Box<dyn DiskFile> {
         Box::new(Part { powered: self.lock().powered, disk: self.clone(), which: Which::Log })
     }
 
-    /// The part that holds checkpoints.
+    /// Returns the file system that holds checkpoints.
     pub fn files(&self) -> SharedFiles {
         Arc::new(DiskFiles { powered: self.lock().powered, disk: self.clone() })
     }
@@ -103,7 +98,7 @@ impl Disk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The disk, for someone who took a handle when it was powered for this time.
+    /// Locks the disk, or fails if it lost power since the handle was opened.
     fn as_of(&self, powered: u64) -> Result<MutexGuard<'_, Inner>, io::Error> {
         let inner = self.lock();
         if inner.on && inner.powered == powered { Ok(inner) } else { Err(gone()) }
@@ -111,7 +106,7 @@ impl Disk {
 }
 
 fn gone() -> io::Error {
-    io::Error::other("the power went")
+    io::Error::other("the disk lost power")
 }
 
 impl Inner {
@@ -134,7 +129,7 @@ impl Inner {
         self.tree.crash(keep);
     }
 
-    /// Counts a step that changes something; the power may go before it.
+    /// Counts a mutating operation. A scheduled power loss may happen before it.
     fn step(&mut self) -> Result<(), io::Error> {
         self.writes += 1;
         if let Some((left, keep)) = &mut self.cut {
@@ -148,13 +143,13 @@ impl Inner {
         Ok(())
     }
 
-    /// A step that takes space.
+    /// Counts an operation that needs free space.
     fn grow(&mut self) -> Result<(), io::Error> {
         self.step()?;
         if self.trouble == Trouble::Full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
-    /// Whether a sync is to be done; a lie if it says that it was.
+    /// Applies the injected fault to a sync.
     fn sync(&mut self) -> Result<Sync, io::Error> {
         self.step()?;
         match self.trouble {
@@ -169,7 +164,7 @@ impl Inner {
     }
 }
 
-/// What a sync does.
+/// Whether a sync persists everything or lags one sync behind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sync {
     Real,

@@ -1,7 +1,8 @@
-//! All that has happened, also what servers have forgotten by now, and which placements are over.
+//! The complete event history, including events that servers have dropped, and the placements that have ended.
 //!
-//! Written by whoever drives the simulation, after every moment, from the state that has come furthest; what watchers
-//! and clients were told is compared with it. Events are part of the state, and states are compared by themselves.
+//! The simulation driver updates it after every step, from the most advanced replica. What watchers and clients
+//! received is checked against it. Events are part of the replicated state, which is compared between replicas
+//! separately.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,12 +15,12 @@ use blixard_types::{Epoch, NodeId, Revision, VmId};
 
 use crate::server::value_in;
 
-/// An event without the name of its node, which is told as it is when that is asked for.
+/// Strips the node name, which is resolved when the event is read and may change.
 pub(crate) fn lasting(event: Event) -> Event {
     Event { node_name: String::new(), ..event }
 }
 
-/// A chronicle; clones are the same.
+/// Clones share the same history.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct EventHistory(Arc<Mutex<Inner>>);
 
@@ -27,16 +28,16 @@ pub(crate) struct EventHistory(Arc<Mutex<Inner>>);
 struct Inner {
     up_to: Revision,
     events: Vec<Event>,
-    /// More has happened in one moment than servers keep.
+    /// Set if one step produced more events than servers retain.
     lost: bool,
-    /// The newest placement of each vm that is over.
+    /// The newest ended epoch of each VM.
     over: BTreeMap<VmId, Epoch>,
-    /// The newest one of those that were deleted.
+    /// The newest epoch of any deleted VM.
     retired: Epoch,
 }
 
 impl EventHistory {
-    /// Writes down what a server knows besides.
+    /// Records the replica's events that are not yet in the history.
     pub(crate) fn look(&self, replica: &Replica) {
         let mut inner = self.lock();
         replica.read(|state| {
@@ -54,33 +55,32 @@ impl EventHistory {
         });
     }
 
-    /// Whether a placement has ended: such a one never runs again.
+    /// Returns whether a placement has ended. It must never run again.
     pub(crate) fn is_over(&self, vm: &VmId, epoch: Epoch) -> bool {
         let inner = self.lock();
         epoch <= inner.over.get(vm).copied().unwrap_or(inner.retired)
     }
 
-    /// What has happened, in order; none if that is not known.
+    /// Returns all events in order, or `None` if some were lost.
     pub(crate) fn events(&self) -> Option<Vec<Event>> {
         let inner = self.lock();
         (!inner.lost).then(|| inner.events.clone())
     }
 
-    /// The highest number of a node that has spoken.
+    /// Returns the highest ID of any node that has opened a session.
     pub(crate) fn joined(&self) -> u64 {
         let inner = self.lock();
         let spoken = inner.events.iter().filter(|event| event.kind == "session-opened");
         spoken.filter_map(|event| event.node).max().unwrap_or_default()
     }
 
-    /// The nodes that were removed.
     pub(crate) fn removed(&self) -> BTreeSet<NodeId> {
         let inner = self.lock();
         let removed = inner.events.iter().filter(|event| event.kind == "node-removed");
         removed.filter_map(|event| event.node.map(NodeId)).collect()
     }
 
-    /// How often something of a kind has happened.
+    /// Returns the number of events of this kind.
     pub(crate) fn count(&self, kind: &str) -> usize {
         self.lock().events.iter().filter(|event| event.kind == kind).count()
     }
@@ -92,7 +92,7 @@ impl EventHistory {
         self.events().map(|events| events.iter().filter_map(value).collect())
     }
 
-    /// The nodes that there were at a revision, with their names.
+    /// Returns the IDs and names of the nodes that existed at a revision.
     pub(crate) fn nodes_at(&self, revision: u64) -> BTreeSet<(u64, String)> {
         let mut nodes = BTreeMap::new();
         for event in self.lock().events.iter().filter(|event| event.revision <= revision) {

@@ -1,7 +1,7 @@
-//! Where vms are executed: that no vm is on two hosts at once, no placement on two hosts at any time, and none once it is
-//! over.
+//! Checks where VMs run: no VM on two hosts at once, no epoch on two hosts ever, and no start of an epoch that has
+//! ended.
 //!
-//! Looked at outside of all nodes, on the simulation's own time, in the units of all machines.
+//! The checks run outside the nodes, on simulation time, and inspect the units of all machines.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use crate::invariants::Violation;
 use crate::machine::Executed;
 use crate::shared::Shared;
 
-/// What was executed; clones are the same.
+/// All VM executions so far. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Executions(Arc<Mutex<Inner>>);
 
@@ -23,10 +23,10 @@ struct Inner {
 }
 
 impl Executions {
-    /// Looks at what has just begun on a node, beside all that runs.
+    /// Checks a new execution against everything that is running.
     pub(crate) fn begun(&self, node: NodeId, run: &Executed, shared: &Shared) {
         let (vm, epoch) = (run.vm.to_string(), run.epoch.0);
-        // Before the log ends a placement its host has seen to it that nothing starts any more, or holds no lease.
+        // The log ends a placement only after its host has blocked further starts or lost its lease.
         if shared.event_history.is_over(&run.vm, run.epoch) {
             shared.invariants.violate(Violation::RunsAfterEpochEnded { vm: vm.clone(), epoch, node });
         }
@@ -44,7 +44,7 @@ impl Executions {
         }
     }
 
-    /// How many there were.
+    /// Returns the number of executions so far.
     pub(crate) fn count(&self) -> u64 {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).count
     }

@@ -1,32 +1,29 @@
-//! What clients asked and what they were told: a history of operations on registers.
+//! A history of client operations on registers.
 //!
-//! Owns the order of their beginnings and ends. All nodes are in one thread, so that a counter is a
-//! clock that everybody agrees on.
+//! It records the order in which operations begin and end. All nodes run in one thread, so a counter serves as a global
+//! clock.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// One operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
-    /// What was asked.
     pub action: Action,
-    /// When it was asked.
+    /// When the request was sent.
     pub begun: u64,
-    /// When it was answered; none if it never was, so that it may have happened at any time since.
+    /// When the response arrived. `None` if it never did, so the operation may take effect at any later time.
     pub ended: Option<u64>,
 }
 
-/// What is done to a register. Every value is written once.
+/// An operation on a register. Every written value is unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// Sets it.
     Write(u64),
-    /// Finds this in it; nothing was ever written otherwise.
+    /// The value that was read, or `None` if the register was never written.
     Read(Option<u64>),
 }
 
-/// A history; clones are the same one.
+/// Clones share the same history.
 #[derive(Debug, Clone, Default)]
 pub struct History(Arc<Mutex<Inner>>);
 
@@ -36,7 +33,7 @@ struct Inner {
     registers: BTreeMap<u64, Vec<Operation>>,
 }
 
-/// A write that was begun.
+/// A write in progress.
 #[derive(Debug)]
 pub struct Begun {
     register: u64,
@@ -44,14 +41,14 @@ pub struct Begun {
 }
 
 impl History {
-    /// The time, which passes.
+    /// Advances the logical clock and returns its value.
     pub fn now(&self) -> u64 {
         let mut inner = self.lock();
         inner.now += 1;
         inner.now
     }
 
-    /// Notes that a write is asked for.
+    /// Records the start of a write.
     pub fn begin(&self, register: u64, value: u64) -> Begun {
         let begun = self.now();
         let mut inner = self.lock();
@@ -60,7 +57,7 @@ impl History {
         Begun { register, at: operations.len() - 1 }
     }
 
-    /// Notes that it was acknowledged.
+    /// Records that the write was acknowledged.
     pub fn acknowledge(&self, write: &Begun) {
         let now = self.now();
         let mut inner = self.lock();
@@ -70,7 +67,7 @@ impl History {
         }
     }
 
-    /// Notes a read that was answered.
+    /// Records a completed read.
     pub fn read(&self, register: u64, found: Option<u64>, begun: u64) {
         let ended = Some(self.now());
         let operation = Operation { action: Action::Read(found), begun, ended };

@@ -23,11 +23,10 @@ use crate::server::Channels;
 use crate::shared::Shared;
 use crate::workload::address_of;
 
-/// What a host has: every vm fits on each of them, so that one may be the last.
+/// Host capacity: large enough for all VMs, so that one surviving host can run them all.
 const CPUS: u32 = 8;
 const MEMORY_MIB: u64 = 16 << 10;
 
-/// Makes it.
 pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) -> Host {
     let node = server.node;
     let (net, grounds) = (shared.net.clone(), Arc::clone(&shared.grounds));
@@ -71,7 +70,7 @@ fn facts() -> NodeFacts {
     }
 }
 
-/// The way to the leader, whoever that is, this node included.
+/// Connects to the current leader, which may be this node.
 struct Leader {
     log: SharedConsensus,
     channels: Channels,
@@ -90,7 +89,7 @@ impl ServerAccess for Leader {
     }
 }
 
-/// The guests of a machine: one that runs mostly answers.
+/// Health probe for a machine's guests. A running guest responds most of the time.
 struct Guests {
     machine: SimMachine,
     rng: SeededRng,

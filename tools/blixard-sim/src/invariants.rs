@@ -1,7 +1,7 @@
-//! What must never happen, looked for while it might.
+//! Safety invariants, checked throughout a run.
 //!
-//! Owns what all nodes together have shown so far: who led which term, and what stands at which index.
-//! A node shows this each time it applies an entry, restores a state, or says who leads.
+//! The checker records the leader of each term and the entry at each index. Nodes report to it whenever they apply an
+//! entry, restore a state or see a leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -12,128 +12,99 @@ use blixard_types::{LogPosition, NodeId};
 
 use crate::linear::NotLinearizable;
 
-/// A promise that was broken.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
-    /// Two nodes led one term.
+    /// Two nodes were leader in the same term.
     TwoLeaders {
-        /// The term.
         term: u64,
-        /// Who.
         leaders: [NodeId; 2],
     },
-    /// Two nodes applied different entries at one index, or one did at different times.
+    /// Different entries were applied at the same index, by two nodes or by one node at different times.
     Diverged {
-        /// Who noticed.
+        /// The node that applied the later entry.
         node: NodeId,
-        /// Where.
         index: u64,
-        /// What was there before, and what is there now: term and value.
+        /// The earlier and the later entry, each as term and value.
         entries: [(u64, u64); 2],
     },
-    /// A node went back in its log, or left entries out, without a restart.
+    /// A node applied entries out of order without a restart.
     OutOfOrder {
-        /// Who.
         node: NodeId,
-        /// The last index it had applied, and the next it did.
+        /// The last applied index and the one applied next.
         indexes: [u64; 2],
     },
-    /// A write was acknowledged, and is not in the state at the end.
+    /// An acknowledged write is missing from the final state.
     Lost {
-        /// Whose state.
         node: NodeId,
-        /// What was written.
         value: u64,
     },
-    /// The states of two nodes differ at the end.
+    /// The final states of two nodes differ.
     StatesDiffer {
-        /// Who.
         nodes: [NodeId; 2],
     },
     /// The logs that two nodes have on disk differ in an entry that both have applied.
     LogsDiffer {
-        /// Who.
         nodes: [NodeId; 2],
-        /// Where.
         index: u64,
     },
-    /// No order of the operations on a register explains what was read.
+    /// No order of the operations on a register explains the values read.
     NotLinearizable {
-        /// Which register.
         register: u64,
         /// Where the search ended.
         why: NotLinearizable,
     },
-    /// A node stopped, or did not start, though nothing was done to its disk.
+    /// A node stopped or failed to start without an injected disk fault.
     Stopped {
-        /// Who.
         node: NodeId,
-        /// What it said.
         reason: String,
     },
-    /// A task of a node has panicked. Its program goes on without it, as if it were well.
+    /// A task panicked. The node keeps running without it and appears healthy.
     Panicked {
-        /// Whose.
         node: NodeId,
-        /// What it said.
         reason: String,
     },
     /// One write was applied twice.
     Twice {
-        /// In whose state.
         node: NodeId,
-        /// What was written.
         value: u64,
     },
-    /// A watcher was not told what happened.
-    NotTold {
-        /// Who.
+    /// A watcher missed an event.
+    MissedEvent {
         watcher: NodeId,
-        /// When it happened.
         revision: u64,
     },
-    /// A watcher was told something that it had been told, or something older.
-    ToldAgain {
-        /// Who.
+    /// A watcher received a duplicate or out-of-order event.
+    DuplicateEvent {
         watcher: NodeId,
-        /// Of when.
         revision: u64,
     },
-    /// A watcher was told something that has not happened.
-    ToldOtherwise {
-        /// Who.
+    /// A watcher received an event that did not happen.
+    UnexpectedEvent {
         watcher: NodeId,
-        /// Up to when.
+        /// The last revision that was compared.
         revision: u64,
     },
-    /// A vm is executed on two hosts at once.
+    /// A VM ran on two hosts at once.
     RunsTwice {
-        /// The vm.
         vm: String,
-        /// The hosts, and at which epochs.
+        /// Each host with its epoch.
         on: [(NodeId, u64); 2],
     },
-    /// A placement was executed on two hosts.
+    /// One epoch ran on two hosts.
     EpochTwice {
-        /// The vm.
         vm: String,
-        /// The epoch.
         epoch: u64,
-        /// The hosts.
         nodes: [NodeId; 2],
     },
-    /// A placement was executed after the log had ended it.
+    /// A placement was started after the log had ended it.
     RunsAfterEpochEnded {
-        /// The vm.
         vm: String,
-        /// The epoch.
         epoch: u64,
-        /// The host.
         node: NodeId,
     },
-    /// All was healed, and yet nothing can be written or the nodes do not agree.
+    /// All faults were healed, but writes still fail or the nodes do not converge.
     Stuck {
-        /// What was waited for.
         waiting_for: String,
     },
 }
@@ -153,7 +124,7 @@ impl fmt::Display for Violation {
                 write!(out, "node {node} applied index {next} after index {last}")
             }
             Self::Lost { node, value } => {
-                write!(out, "value {value} was acknowledged, and node {node} does not have it")
+                write!(out, "value {value} was acknowledged but is missing on node {node}")
             }
             Self::StatesDiffer { nodes: [one, other] } => {
                 write!(out, "the states of nodes {one} and {other} differ")
@@ -168,37 +139,37 @@ impl fmt::Display for Violation {
                 why.stuck
             ),
             Self::Stopped { node, reason } => {
-                write!(out, "node {node} stopped though its disk is well: {reason}")
+                write!(out, "node {node} stopped without a disk fault: {reason}")
             }
-            Self::Panicked { node, reason } => write!(out, "a task of node {node} has panicked: {reason}"),
-            Self::Twice { node, value } => write!(out, "value {value} was written twice, says node {node}"),
-            Self::NotTold { watcher, revision } => {
-                write!(out, "watcher {watcher} was not told of revision {revision}")
+            Self::Panicked { node, reason } => write!(out, "a task on node {node} panicked: {reason}"),
+            Self::Twice { node, value } => write!(out, "value {value} was applied twice on node {node}"),
+            Self::MissedEvent { watcher, revision } => {
+                write!(out, "watcher {watcher} missed revision {revision}")
             }
-            Self::ToldAgain { watcher, revision } => {
-                write!(out, "watcher {watcher} was told of revision {revision} again")
+            Self::DuplicateEvent { watcher, revision } => {
+                write!(out, "watcher {watcher} received revision {revision} twice")
             }
-            Self::ToldOtherwise { watcher, revision } => {
-                write!(out, "watcher {watcher} was told what did not happen, up to revision {revision}")
+            Self::UnexpectedEvent { watcher, revision } => {
+                write!(out, "watcher {watcher} received events that did not happen, up to revision {revision}")
             }
             Self::RunsTwice { vm, on: [(one, first), (other, second)] } => write!(
                 out,
-                "vm {vm} is executed on node {one} at epoch {first} and on node {other} at epoch {second}"
+                "VM {vm} runs on node {one} at epoch {first} and on node {other} at epoch {second}"
             ),
             Self::EpochTwice { vm, epoch, nodes: [one, other] } => {
-                write!(out, "epoch {epoch} of vm {vm} was executed on nodes {one} and {other}")
+                write!(out, "epoch {epoch} of VM {vm} ran on nodes {one} and {other}")
             }
             Self::RunsAfterEpochEnded { vm, epoch, node } => {
-                write!(out, "node {node} has executed vm {vm} at epoch {epoch}, which was over")
+                write!(out, "node {node} started VM {vm} at epoch {epoch}, which had ended")
             }
             Self::Stuck { waiting_for } => {
-                write!(out, "all is healed, and still: {waiting_for}")
+                write!(out, "no progress after all faults were healed: {waiting_for}")
             }
         }
     }
 }
 
-/// What was seen; clones see the same.
+/// Collects observations and violations. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct InvariantChecker(Arc<Mutex<Inner>>);
 
@@ -210,7 +181,7 @@ struct Inner {
 }
 
 impl InvariantChecker {
-    /// Looks at who leads; returns whether that is news.
+    /// Checks the reported leader. Returns whether it is the first report for this term.
     pub fn raft_status(&self, raft_status: &RaftStatus) -> bool {
         let Some(leader) = raft_status.leader else { return false };
         let mut inner = self.lock();
@@ -225,7 +196,7 @@ impl InvariantChecker {
         }
     }
 
-    /// Looks at an entry that a node applies after all up to `last`.
+    /// Checks an entry that a node applies after index `last`.
     pub fn applied(&self, node: NodeId, last: u64, position: LogPosition, value: u64) {
         let mut inner = self.lock();
         if position.index <= last && last != 0 {
@@ -234,7 +205,7 @@ impl InvariantChecker {
         inner.entry(node, position.index, (position.term, value));
     }
 
-    /// Looks at a state that a node restores: index, term and value of all its entries.
+    /// Checks a restored state, given as the index, term and value of each entry.
     pub fn restored(&self, node: NodeId, entries: &[(u64, u64, u64)]) {
         let mut inner = self.lock();
         for (index, term, value) in entries {
@@ -242,22 +213,21 @@ impl InvariantChecker {
         }
     }
 
-    /// Notes what was found otherwise.
+    /// Records a violation that was found elsewhere.
     pub fn violate(&self, violation: Violation) {
         self.lock().violate(violation);
     }
 
-    /// All that was found.
     pub fn violations(&self) -> Vec<Violation> {
         self.lock().violations.clone()
     }
 
-    /// In how many terms somebody led.
+    /// Returns the number of terms that had a leader.
     pub fn terms(&self) -> usize {
         self.lock().leaders.len()
     }
 
-    /// How many nodes led.
+    /// Returns the number of distinct leaders.
     pub fn leaders(&self) -> usize {
         self.lock().leaders.values().collect::<BTreeSet<_>>().len()
     }
@@ -276,7 +246,7 @@ impl Inner {
     }
 
     fn violate(&mut self, violation: Violation) {
-        // A cluster that has come apart says so at every entry.
+        // A diverged cluster reports a violation for every entry, so cap the list.
         if self.violations.len() < 20 && !self.violations.contains(&violation) {
             self.violations.push(violation);
         }

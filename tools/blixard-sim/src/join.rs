@@ -1,4 +1,4 @@
-//! A machine that joins the cluster of a token, as `blixardd` does it, but for TLS.
+//! Joins a machine to the cluster with a token, as `blixardd` does but without TLS.
 
 use std::time::Duration;
 
@@ -12,12 +12,12 @@ use crate::invariants::Violation;
 use crate::server::{self, Channels};
 use crate::shared::{Phase, Shared};
 
-/// What says that a machine is a member.
+/// Marker file that exists once the machine has joined.
 const MEMBER: &str = "member";
-/// How long a server may take to answer.
+/// Timeout for a join request.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Joins, unless it has. With the same key each time, so that it is let in once.
+/// Joins unless already a member. Every attempt uses the same key, so the node is admitted only once.
 pub(crate) async fn join(shared: &Shared, id: NodeId) {
     let Some(machine) = shared.machine(id) else { return };
     let member = machine.dir().join(MEMBER);
@@ -32,12 +32,12 @@ pub(crate) async fn join(shared: &Shared, id: NodeId) {
             continue;
         };
         let Some(server) = rng.pick(&shared.founders()) else { continue };
-        let asked = files
+        let prepared = files
             .next_key()
             .map_err(anyhow::Error::from)
             .and_then(|key| Ok((request(&token, id, &key)?, key)));
-        let (request, key) = match asked {
-            Ok(asked) => asked,
+        let (request, key) = match prepared {
+            Ok(prepared) => prepared,
             Err(error) => break Err(error),
         };
         let mut client = JoinServiceClient::new(channels.make(server));
@@ -48,7 +48,7 @@ pub(crate) async fn join(shared: &Shared, id: NodeId) {
     match done.and_then(|()| Ok(std::fs::write(member, "")?)) {
         Ok(()) => shared.event(&format!("node {id} has joined")),
         Err(error) => {
-            let reason = format!("it has not joined: {error:#}");
+            let reason = format!("the node failed to join: {error:#}");
             shared.invariants.violate(Violation::Stopped { node: id, reason });
         }
     }
@@ -64,7 +64,7 @@ fn request(token: &JoinToken, id: NodeId, key: &NodeKey) -> anyhow::Result<JoinR
     })
 }
 
-/// It has to be let in as the node that it is taken for here.
+/// Stores the credentials. The assigned node ID must match the simulated one.
 fn keep(
     token: &JoinToken,
     files: &KeyFiles,
@@ -76,9 +76,9 @@ fn keep(
     let identity = Credentials::new(key, &response.certificate, &root)?.identity();
     anyhow::ensure!(
         root.fingerprint() == token.fingerprint,
-        "its answer is of another authority than the token"
+        "the response's root certificate does not match the token"
     );
-    anyhow::ensure!(identity.node == id && response.node == id.0, "it was let in as node {}", identity.node);
+    anyhow::ensure!(identity.node == id && response.node == id.0, "the node was admitted as node {}", identity.node);
     files.save_root(&root)?;
     files.save_credentials(key, &response.certificate)?;
     files.remove_next_key()?;

@@ -1,25 +1,23 @@
-//! A cluster in one thread, and what can go wrong with it.
+//! Deterministic simulation of a cluster in one thread.
 //!
-//! Owns a deterministic simulation of the consensus of `blixard-raft` as it ships: the same log,
-//! the same checkpoints, the same openraft, on disks, files, a network, clocks and random numbers that
-//! follow from a seed. A run forms a cluster, lets things go wrong, heals all, and then asks for
-//! liveness; [`Violation`]s are the promises that it saw broken. Nothing here is part of a shipped
-//! binary.
+//! It runs the shipped consensus code of `blixard-raft` (log, checkpoints and openraft) on disks, a network, clocks and
+//! random numbers that all derive from a seed. A run forms a cluster, injects faults, heals them and then checks
+//! liveness. Each broken invariant is a [`Violation`]. Nothing here is part of a shipped binary.
 //!
-//! | module | owns |
+//! | module | purpose |
 //! |---|---|
-//! | [`profile`] | what goes wrong in a run, and how often |
-//! | [`simulation`] | a run from its beginning to its report |
+//! | [`profile`] | which faults a run injects, and how often |
+//! | [`simulation`] | a run from start to report |
 //! | [`net`] | the network |
-//! | [`disk`] | the disk of a node, and what a crash leaves of it |
-//! | [`invariants`] | the promises, looked at all the time |
-//! | `server` | the code of a server on a node, its clients, and watchers |
-//! | `machine`, `host` | the machine under a node, and the host agent on it |
-//! | `join` | a machine that joins |
-//! | `workload` | who deploys, stops, starts and moves vms |
-//! | `event_history` | all that has happened |
-//! | `executions` | that no vm is executed twice, or when its placement is over |
-//! | [`history`], [`linear`] | what clients saw, and whether it is linearizable |
+//! | [`disk`] | a node's disk, and what survives a crash |
+//! | [`invariants`] | the invariants that are checked throughout a run |
+//! | `server` | the server code on a node, its clients and watchers |
+//! | `machine`, `host` | the machine under a node, and its host agent |
+//! | `join` | joining a machine to the cluster |
+//! | `workload` | a client that deploys, stops, starts and moves VMs |
+//! | `event_history` | the complete event history |
+//! | `executions` | checks that no VM runs twice or after its placement has ended |
+//! | [`history`], [`linear`] | what clients observed, and whether it is linearizable |
 
 pub mod disk;
 mod event_history;

@@ -1,33 +1,32 @@
-//! Is a history of one register linearizable?
+//! Checks whether the history of one register is linearizable.
 //!
-//! The search of Wing and Gong (1993) with the memory of Lowe (2017): operations are put in an order
-//! that respects who ended before whom, one by one; a set of operations already placed that left the
-//! same value is not tried twice. Registers are independent, so each is checked by itself.
-//!
-//! Knows nothing of where a history comes from.
+//! This is the search of Wing and Gong (1993) with the memoization of Lowe (2017). Operations are placed one by one in
+//! an order that respects real time. A set of placed operations that leaves the same value is never tried twice.
+//! Registers are independent, so each is checked separately.
 
 use std::collections::BTreeSet;
 
 use crate::history::{Action, Operation};
 
-/// Why a history is not linearizable: the order that got furthest.
+/// Why a history is not linearizable: the longest valid order that was found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NotLinearizable {
-    /// As far as the search got.
+    /// The operations that could be ordered.
     pub placed: Vec<Operation>,
-    /// What could come next, and none of them does.
+    /// The next operations, none of which fits.
     pub stuck: Vec<Operation>,
 }
 
-/// Finds an order of the operations in which every read finds the last write before it. Every write has a
-/// value of its own, which keeps the search short: see `Search::next`.
+/// Finds an order of the operations in which every read returns the preceding write.
+///
+/// Every written value must be unique, which keeps the search short (see `Search::next`).
 pub fn check(operations: &[Operation]) -> Result<(), NotLinearizable> {
     let operations = relevant(operations);
     let read = values_read(&operations);
     Search { operations: &operations, read, seen: BTreeSet::new(), furthest: Vec::new() }.run()
 }
 
-/// A write that was never answered and whose value nobody found need not have happened.
+/// Drops unanswered writes whose value was never read: they need not have happened.
 fn relevant(operations: &[Operation]) -> Vec<Operation> {
     let found = values_read(operations);
     let counts = |operation: &&Operation| match operation.action {
@@ -48,15 +47,15 @@ fn values_read(operations: &[Operation]) -> BTreeSet<u64> {
 }
 
 struct Search<'a> {
-    /// By their beginning.
+    /// Sorted by start time.
     operations: &'a [Operation],
-    /// The values that somebody found.
+    /// The values that were read.
     read: BTreeSet<u64>,
     seen: BTreeSet<(Placed, Option<u64>)>,
     furthest: Vec<usize>,
 }
 
-/// Which operations were placed: all before `first` and these after it.
+/// The placed operations: all before `first`, plus those in `beyond`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Placed {
     first: usize,
@@ -78,11 +77,11 @@ impl Placed {
     }
 }
 
-/// A step of the search that can be taken back.
+/// A backtracking point of the search.
 struct Step {
     placed: Placed,
     value: Option<u64>,
-    /// What can come next and was not tried.
+    /// The candidates that have not been tried.
     next: Vec<usize>,
 }
 
@@ -117,7 +116,8 @@ impl Search<'_> {
         Err(self.failure())
     }
 
-    /// What may come next: it began before all others ended, and a read finds what is there.
+    /// Returns the candidates for the next operation. A candidate began before all other unplaced operations ended and,
+    /// if it is a read, returned the current value.
     fn next(&self, placed: &Placed, value: Option<u64>) -> Vec<usize> {
         let mut open = Vec::new();
         let mut first_end = u64::MAX;
@@ -134,7 +134,7 @@ impl Search<'_> {
             Some(Action::Read(found)) => found == value,
             _ => true,
         };
-        // While somebody has yet to find the value that is there, a write would hide it for good.
+        // While a read of the current value is unplaced, a write would make it impossible to place.
         let wanted = |at: usize| {
             self.operations.get(at).map(|operation| operation.action) == Some(Action::Read(value))
         };
@@ -142,7 +142,7 @@ impl Search<'_> {
             open.retain(|at| wanted(*at));
             return open.into_iter().rev().collect();
         }
-        // Otherwise a write that nobody finds may as well come now: nothing is lost by it.
+        // Otherwise it is always safe to place a write whose value is never read.
         let unread = |at: &usize| match self.operations.get(*at).map(|operation| operation.action) {
             Some(Action::Write(value)) => !self.read.contains(&value),
             _ => false,
@@ -150,7 +150,7 @@ impl Search<'_> {
         if let Some(at) = open.iter().copied().find(unread) {
             return vec![at];
         }
-        // The last is tried first: the earliest, which is right most often.
+        // Candidates are popped from the end, so the earliest, which is most often right, is tried first.
         open.into_iter().rev().filter(fits).collect()
     }
 
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_find_the_last_write() {
+    fn reads_return_last_write() {
         holds(&[]);
         holds(&[read(None, 1, 2), write(7, 3, 4), read(Some(7), 5, 6)]);
         fails(&[write(7, 1, 2), read(None, 3, 4)]);
@@ -201,19 +201,19 @@ mod tests {
     }
 
     #[test]
-    fn a_read_beside_a_write_finds_either() {
+    fn concurrent_read_returns_old_or_new_value() {
         holds(&[write(7, 1, 4), read(None, 2, 3)]);
         holds(&[write(7, 1, 4), read(Some(7), 2, 3)]);
     }
 
     #[test]
-    fn what_was_read_is_not_unread() {
+    fn later_read_cannot_return_older_value() {
         fails(&[write(1, 1, 2), write(2, 3, 9), read(Some(2), 4, 5), read(Some(1), 6, 7)]);
         holds(&[write(1, 1, 2), write(2, 3, 9), read(Some(1), 4, 5), read(Some(2), 6, 7)]);
     }
 
     #[test]
-    fn a_write_without_an_answer_happened_late_early_or_never() {
+    fn unanswered_write_may_apply_later_or_never() {
         holds(&[write(1, 1, 2), lost(2, 3), read(Some(1), 4, 5), read(Some(2), 20, 21)]);
         holds(&[write(1, 1, 2), lost(2, 3), read(Some(1), 4, 5)]);
         fails(&[write(1, 1, 2), lost(2, 3), read(Some(2), 4, 5), read(Some(1), 6, 7)]);
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn many_at_once_are_decided() {
+    fn many_concurrent_writes_are_checked_quickly() {
         let mut operations: Vec<_> = (1..=40).map(|value| write(value, value, 100 + value)).collect();
         operations.push(read(Some(17), 200, 201));
         holds(&operations);

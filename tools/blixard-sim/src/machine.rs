@@ -1,8 +1,9 @@
-//! The machine under a simulated node: what a daemon finds there, and leaves behind.
+//! The machine under a simulated node.
 //!
-//! Owns: what outlives a daemon (units, the holder of leases, epochs that are over, interfaces), what outlives a boot,
-//! too (volumes, the store), and the clock, which is off by less than 1 %. PID 1 does what it is asked a while later,
-//! whatever has become of who asked; the holder's kill takes its time within the grace. Driven from outside of all daemons.
+//! Some state survives a daemon restart (units, the lease watchdog, epoch tombstones, interfaces), and some also
+//! survives a reboot (volumes, the store). The clock drifts by less than 1 %. systemd runs each job after a delay, even
+//! if the requester has died, and the watchdog's kill takes a random time within the grace period. The simulation
+//! driver steps the machine from outside the daemons.
 
 mod closures;
 mod lease_watchdog;
@@ -35,21 +36,21 @@ pub(crate) use lease_watchdog::Watchdog;
 pub(crate) use systemd::Systemd;
 use systemd::{Job, Starting};
 
-/// When simulated time begins.
+/// The wall-clock time at which the simulation begins.
 const EPOCH_MS: u64 = 1_700_000_000_000;
-/// How long a machine takes to come up, so that no clock begins with nothing.
-const UP_MS: u64 = 10_000;
-/// The most that a clock is off, in parts of a million: less than the 1 % that leases allow for.
-const OFF_PPM: u64 = 9_000;
-/// How long a kill of what the lease allowed may take: within the grace of fast leases.
-const KILL_TAKES_MS: u64 = 400;
+/// Uptime at boot, so that no clock starts at zero.
+const BOOT_UPTIME_MS: u64 = 10_000;
+/// Maximum clock drift in parts per million: less than the 1 % that leases allow for.
+const MAX_DRIFT_PPM: u64 = 9_000;
+/// Maximum duration of the watchdog's kill: within the grace period of the fast lease timings.
+const MAX_KILL_MS: u64 = 400;
 
-/// The time of the simulation, for whoever is in a node and for who drives all of them. Clones are the same.
+/// Simulation time, readable both inside nodes and by the driver. Clones share the same value.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Now(Arc<AtomicU64>);
 
 impl Now {
-    /// Tells those outside of nodes.
+    /// Sets the time for code that runs outside the nodes.
     pub(crate) fn set(&self, now: Duration) {
         self.0.store(u64::try_from(now.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
@@ -59,12 +60,12 @@ impl Now {
     }
 }
 
-/// The clocks of a machine since it was booted.
+/// A machine's clocks since its last boot.
 #[derive(Debug, Clone)]
 pub(crate) struct MachineClock {
     now: Now,
     booted: Duration,
-    /// Of a million that pass, as many it counts.
+    /// Clock rate: microseconds counted per second of simulation time.
     per_million: u64,
     ahead_ms: u64,
 }
@@ -73,7 +74,7 @@ impl MachineClock {
     fn counted(&self) -> u64 {
         let passed = self.now.get().saturating_sub(self.booted);
         let micros = u64::try_from(passed.as_micros()).unwrap_or(u64::MAX);
-        UP_MS + micros.saturating_mul(self.per_million) / 1_000_000_000
+        BOOT_UPTIME_MS + micros.saturating_mul(self.per_million) / 1_000_000_000
     }
 }
 
@@ -92,7 +93,7 @@ impl Clock for MachineClock {
     }
 }
 
-/// A vm's program has been executed.
+/// One execution of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Executed {
     pub(crate) vm: VmId,
@@ -100,7 +101,7 @@ pub(crate) struct Executed {
     pub(crate) generation: GenerationNumber,
 }
 
-/// A machine; clones are the same one.
+/// Clones share the same machine.
 #[derive(Clone)]
 pub(crate) struct SimMachine(Arc<Inner>);
 
@@ -114,7 +115,7 @@ struct Inner {
     state: Mutex<State>,
 }
 
-/// What a boot begins anew.
+/// State that is reset at boot.
 struct State {
     boots: u64,
     broken: Option<BrokenRule>,
@@ -123,9 +124,9 @@ struct State {
     watchdog: FakeWatchdog,
     networks: FakeNetworks,
     jobs: Vec<Job>,
-    /// Starts whose programs have yet to say that they are ready.
+    /// Start jobs whose programs have not yet reported readiness.
     starting: Vec<Starting>,
-    /// When the kill is done that the end of a lease has begun.
+    /// When the kill that follows a lease expiry completes.
     killed_at: Option<Duration>,
 }
 
@@ -148,7 +149,7 @@ impl State {
         self.units.observe().now_or_never().and_then(Result::ok).unwrap_or_default()
     }
 
-    /// Whether something runs under a lease that is not held any more.
+    /// Returns whether a unit runs under a lease that is no longer held.
     fn has_lapsed(&self) -> bool {
         if self.broken == Some(BrokenRule::OutlivesItsLease) {
             return false;
@@ -162,7 +163,7 @@ impl State {
         self.killed_at.is_some() || self.has_lapsed()
     }
 
-    /// Kills the cgroup of all that may stop; systemd then stops their units, which are bound to the holder's.
+    /// Kills the cgroup of all fenced VMs. systemd then stops their units, which are bound to the watchdog's.
     fn kill(&self) {
         for unit in self.observed().iter().filter(|unit| !unit.environment.contains_key(ENV_KEPT)) {
             drop(self.units.stop(RunUnitName::of(&unit.vm)).now_or_never());
@@ -171,13 +172,13 @@ impl State {
 }
 
 impl SimMachine {
-    /// A machine that is up.
+    /// Creates a booted machine.
     pub(crate) fn new(now: Now, rng: SeededRng, broken: Option<BrokenRule>) -> std::io::Result<Self> {
         let dir = tempfile::tempdir()?;
         let clock = MachineClock {
             now: now.clone(),
             booted: now.get(),
-            per_million: 1_000_000 - OFF_PPM + rng.below(2 * OFF_PPM),
+            per_million: 1_000_000 - MAX_DRIFT_PPM + rng.below(2 * MAX_DRIFT_PPM),
             ahead_ms: rng.below(300),
         };
         let state = Mutex::new(State::booted(1, clock, broken));
@@ -185,23 +186,23 @@ impl SimMachine {
         Ok(Self(Arc::new(Inner { now, rng, nix, accounts, volumes, dir, state })))
     }
 
-    /// The power goes, and comes back: nothing runs, and nobody knows what did.
+    /// Simulates a power cycle: all units and epoch tombstones are lost.
     pub(crate) fn reboot(&self) {
         let mut state = self.state();
         let clock = MachineClock { booted: self.0.now.get(), ..state.clock.clone() };
         *state = State::booted(state.boots + 1, clock, state.broken);
-        // A folder that was never made is as empty.
+        // The directory may not exist.
         drop(std::fs::remove_dir_all(self.epochs()));
     }
 
-    /// PID 1 does what is due, and the holder of leases what it is there for. Gives what was executed.
+    /// Runs the systemd jobs that are due and the lease watchdog. Returns the new executions.
     pub(crate) fn step(&self) -> Vec<Executed> {
         let now = self.0.now.get();
-        let executed = self.work_off(now);
+        let executed = self.run_due_jobs(now);
         let mut state = self.state();
         match state.killed_at {
             None if state.has_lapsed() => {
-                state.killed_at = Some(now + self.0.rng.millis(0, KILL_TAKES_MS));
+                state.killed_at = Some(now + self.0.rng.millis(0, MAX_KILL_MS));
             }
             Some(at) if at <= now => {
                 state.kill();
@@ -212,7 +213,7 @@ impl SimMachine {
         executed
     }
 
-    /// The vms that run, and what of them.
+    /// Returns the running VMs.
     pub(crate) fn running(&self) -> Vec<Executed> {
         let executes = |unit: ObservedUnit| {
             let runs = matches!(unit.state, UnitState::Active | UnitState::Activating);
@@ -222,7 +223,7 @@ impl SimMachine {
         self.state().observed().into_iter().filter_map(executes).collect()
     }
 
-    /// The hypervisor of one of them exits.
+    /// Makes a VM's hypervisor exit.
     pub(crate) fn let_exit(&self, vm: &VmId) {
         self.state().units.exit(vm);
     }
@@ -247,12 +248,12 @@ impl SimMachine {
         self.0.volumes.clone()
     }
 
-    /// The kernel's id of this boot.
+    /// The kernel's boot ID.
     pub(crate) fn boot_id(&self) -> String {
         format!("boot-{}", self.state().boots)
     }
 
-    /// A folder that outlives a boot.
+    /// A directory that survives reboots.
     pub(crate) fn dir(&self) -> PathBuf {
         self.0.dir.path().to_owned()
     }
@@ -261,7 +262,7 @@ impl SimMachine {
         self.0.dir.path().join("epochs")
     }
 
-    /// Where its host agent keeps what belongs to vms.
+    /// The host agent's directory layout.
     pub(crate) fn layout(&self) -> HostLayout {
         HostLayout {
             state_dir: self.0.dir.path().join("state").display().to_string(),

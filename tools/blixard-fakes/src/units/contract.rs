@@ -169,7 +169,7 @@ impl Contract<'_> {
     }
 
     async fn stopping_unloaded_unit_succeeds(&self) -> Result<()> {
-        self.stop(&vm("nobody")?).await
+        self.stop(&vm("unloaded")?).await
     }
 
     async fn all_subscribers_see_changes(&self) -> Result<()> {

@@ -94,7 +94,7 @@ async fn instances_are_kept_separate(
     vm: &VmId,
 ) -> anyhow::Result<()> {
     let prepare = |wanted: VolumeImage| volumes.prepare(vm.clone(), None, vec![wanted]);
-    fixture.write(vm, DATA, "somebody's");
+    fixture.write(vm, DATA, "unmanaged");
     for made in [Creation::Reserved, Creation::Created] {
         let foreign = prepare(local(1, 1, made)).await;
         ensure!(
@@ -102,7 +102,7 @@ async fn instances_are_kept_separate(
             "an unmanaged file was adopted: {foreign:?}"
         );
     }
-    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text == "somebody's"), "an unmanaged file was modified");
+    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text == "unmanaged"), "an unmanaged file was modified");
     fixture.lose(vm, DATA);
     prepare(local(1, 1, Creation::Reserved)).await?;
     fixture.write(vm, DATA, "first");
@@ -145,7 +145,7 @@ async fn created_volumes_are_reported(volumes: &dyn Volumes, fixture: &dyn Fixtu
     let prepare = |images| volumes.prepare(vm.clone(), None, images);
     let (data, scratch) = (local(1, 1, Creation::Reserved), ephemeral(1, 1));
     // An unmanaged file occupies the path of the second image.
-    fixture.write(vm, SCRATCH, "somebody's");
+    fixture.write(vm, SCRATCH, "unmanaged");
     let refused = prepare(vec![data.clone(), scratch.clone()]).await;
     ensure!(matches!(refused, Err(VolumeError::Foreign { .. })), "{refused:?}");
     ensure!(fixture.read(vm, DATA).is_none(), "a failed prepare left an unreported image");

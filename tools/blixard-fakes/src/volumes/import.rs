@@ -67,7 +67,7 @@ impl State {
         self.files.insert(key(number), file);
     }
 
-    /// Splits the images into those for which an imported disk waits, and the others.
+    /// Splits the images into those with a pending imported disk and the rest.
     pub(super) fn split_imported(
         &self,
         vm: &VmId,

@@ -1,27 +1,25 @@
-//! Bytes at offsets, and which of them are safe.
+//! File contents that track which writes have been synced.
 
 use std::io;
 
 use crate::rng::mixed;
 
-/// Bytes that are written as one, or not.
+/// The size of an atomic write, in bytes.
 const SECTOR: usize = 512;
 
-/// What a crash leaves of the writes since the last sync.
+/// Which unsynced writes survive a crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keep {
-    /// Nothing.
     Nothing,
-    /// Some of them, whole; which ones depends on the number.
+    /// Some whole writes, selected by the seed.
     Some(u64),
-    /// Some sectors of them.
+    /// Some sectors of the writes, selected by the seed.
     Torn(u64),
-    /// All of them.
     All,
 }
 
 impl Keep {
-    /// Whether a write, or a name, is kept.
+    /// Returns whether the write or directory entry at `place` survives.
     pub(super) fn keeps(self, place: u64) -> bool {
         match self {
             Self::Nothing => false,
@@ -33,16 +31,15 @@ impl Keep {
     }
 }
 
-/// Bytes at offsets.
 #[derive(Debug, Default)]
 pub(super) struct DiskContents {
-    /// As the running program sees it.
+    /// The contents that the running program sees.
     bytes: Vec<u8>,
-    /// As it was at the last sync.
+    /// The contents at the last sync.
     synced: Vec<u8>,
-    /// Writes since then.
+    /// Writes since the last sync.
     unsynced: Vec<(usize, Vec<u8>)>,
-    /// How many of these a sync has claimed to have synced.
+    /// How many of those writes a sync has falsely reported as durable.
     claimed: usize,
 }
 
@@ -71,7 +68,7 @@ impl DiskContents {
         Ok(())
     }
 
-    /// The same bytes, all of them safe.
+    /// Returns a fully synced copy.
     pub(super) fn copied(&self) -> Self {
         Self { bytes: self.bytes.clone(), synced: self.bytes.clone(), ..Self::default() }
     }
@@ -82,7 +79,7 @@ impl DiskContents {
         self.claimed = 0;
     }
 
-    /// Makes what the sync before has claimed durable, and claims the rest.
+    /// Persists the writes that the previous sync reported, and only reports the rest as durable.
     pub(super) fn sync_late(&mut self) {
         self.synced.resize(self.bytes.len(), 0);
         for (start, data) in self.unsynced.drain(..self.claimed) {
@@ -95,7 +92,7 @@ impl DiskContents {
         self.claimed = 0;
         let mut left = std::mem::take(&mut self.synced);
         if keep != Keep::Nothing {
-            // The length is metadata, which file systems write in their own time.
+            // The length is metadata, which file systems write independently of the data.
             left.resize(self.bytes.len(), 0);
         }
         for (start, data) in self.unsynced.drain(..) {
@@ -115,7 +112,7 @@ impl DiskContents {
     }
 }
 
-/// Writes what fits: a file may have been cut shorter after the write.
+/// Writes as much as fits, because the file may have been truncated after the write.
 fn put(bytes: &mut [u8], start: usize, data: &[u8]) {
     if let Some(target) = bytes.get_mut(start..) {
         let length = target.len().min(data.len());

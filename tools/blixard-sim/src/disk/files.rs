@@ -1,4 +1,4 @@
-//! Files by name: contents are safe when synced, names when their directory is.
+//! A simulated file system. Contents are durable after a file sync, and names after a directory sync.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -9,7 +9,6 @@ use blixard_raft::{DiskFile, Files, NewFile};
 
 use super::{Disk, DiskContents, Inner, Keep, Part, Which};
 
-/// All files.
 #[derive(Debug, Default)]
 pub(super) struct Tree {
     pub(super) contents: BTreeMap<u64, DiskContents>,
@@ -37,7 +36,7 @@ impl Tree {
         self.synced.extend(here.map(|(path, file)| (path.clone(), *file)));
     }
 
-    /// A change of a name may have reached the disk or not, each by itself.
+    /// Each unsynced change to a name survives or is lost independently.
     pub(super) fn crash(&mut self, keep: Keep) {
         let touched: BTreeSet<PathBuf> = self.names.keys().chain(self.synced.keys()).cloned().collect();
         for path in touched {
@@ -61,7 +60,7 @@ fn place(path: &Path) -> u64 {
     hasher.finish()
 }
 
-/// The files of a disk, while it has power.
+/// A handle to a disk's files, valid until the next power loss.
 #[derive(Debug)]
 pub(super) struct DiskFiles {
     pub(super) disk: Disk,
@@ -141,7 +140,7 @@ impl Files for DiskFiles {
     }
 }
 
-/// An open file. What it holds stays while the disk has power, whatever happens to its name.
+/// An open file. It stays usable until the next power loss, even if it is renamed or removed.
 struct Open {
     file: Part,
     at: u64,

@@ -1,4 +1,4 @@
-//! What both kinds of files promise, and what this disk forgets.
+//! Tests of the `Files` contract and of the simulated disk's crash behaviour.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -25,8 +25,8 @@ fn written(files: &dyn Files, path: &Path, bytes: &[u8]) {
     file.sync().unwrap();
 }
 
-/// What checkpoints rely on, of the operating system's files and of these.
-fn keeps_the_contract(files: &dyn Files, root: &Path) {
+/// Checks the behaviour that checkpoints rely on, for both real and simulated files.
+fn check_files_contract(files: &dyn Files, root: &Path) {
     let directory = root.join("a/b");
     assert_eq!(files.list(&directory).unwrap_err().kind(), io::ErrorKind::NotFound);
     assert_eq!(files.create(&directory.join("x")).err().unwrap().kind(), io::ErrorKind::NotFound);
@@ -60,18 +60,18 @@ fn keeps_the_contract(files: &dyn Files, root: &Path) {
 }
 
 #[test]
-fn real_files_keep_the_contract() {
+fn real_files_satisfy_contract() {
     let root = tempfile::tempdir().unwrap();
-    keeps_the_contract(&RealFiles, root.path());
+    check_files_contract(&RealFiles, root.path());
 }
 
 #[test]
-fn files_in_memory_keep_the_contract() {
-    keeps_the_contract(new_disk().files().as_ref(), Path::new("/"));
+fn simulated_files_satisfy_contract() {
+    check_files_contract(new_disk().files().as_ref(), Path::new("/"));
 }
 
 #[test]
-fn a_crash_takes_contents_and_names_that_were_not_synced() {
+fn crash_loses_unsynced_contents_and_names() {
     let disk = new_disk();
     let files = disk.files();
     let root = Path::new("/d");
@@ -83,7 +83,7 @@ fn a_crash_takes_contents_and_names_that_were_not_synced() {
     files.rename(&root.join("kept"), &root.join("renamed")).unwrap();
 
     disk.power_off(Keep::Nothing);
-    assert!(files.list(root).is_err(), "a handle outlives the power");
+    assert!(files.list(root).is_err(), "a handle survived the power loss");
     disk.power_on();
 
     let files = disk.files();
@@ -93,7 +93,7 @@ fn a_crash_takes_contents_and_names_that_were_not_synced() {
 }
 
 #[test]
-fn a_crash_takes_writes_of_the_log_that_were_not_synced() {
+fn crash_loses_unsynced_log_writes() {
     let disk = new_disk();
     let log = disk.log();
     log.set_size(4096).unwrap();
@@ -111,7 +111,7 @@ fn a_crash_takes_writes_of_the_log_that_were_not_synced() {
 }
 
 #[test]
-fn a_torn_write_is_old_in_one_sector_and_new_in_another() {
+fn torn_write_mixes_old_and_new_sectors() {
     let torn = (0..64).any(|number| {
         let disk = new_disk();
         let log = disk.log();
@@ -127,7 +127,7 @@ fn a_torn_write_is_old_in_one_sector_and_new_in_another() {
 }
 
 #[test]
-fn trouble_is_what_it_says() {
+fn injected_faults_behave_as_documented() {
     let disk = new_disk();
     let log = disk.log();
     log.set_size(10).unwrap();
@@ -140,7 +140,7 @@ fn trouble_is_what_it_says() {
     log.sync().unwrap_err();
     let mut found = [9];
     log.read(0, &mut found).unwrap();
-    assert_eq!(found, [0], "what a failed sync did not write is gone");
+    assert_eq!(found, [0], "a failed sync loses the unsynced data");
     disk.trouble(Trouble::Lies);
     log.write(0, b"x").unwrap();
     log.sync().unwrap();
@@ -151,5 +151,5 @@ fn trouble_is_what_it_says() {
     assert!(!disk.is_on());
     disk.power_on();
     disk.log().read(0, &mut found).unwrap();
-    assert_eq!(found, *b"x", "the last sync was a lie");
+    assert_eq!(found, *b"x", "the last sync was not durable");
 }

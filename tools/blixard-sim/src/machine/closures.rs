@@ -1,4 +1,4 @@
-//! Closures of other simulated machines: copied from store to store, where the network lets it.
+//! Copies closures between the stores of simulated machines, if the network allows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use blixard_types::{ClosureRef, NodeId};
 use super::SimMachine;
 use crate::net::Net;
 
-/// The way of one machine to what the others have.
+/// Fetches closures from other machines.
 pub(crate) struct Closures {
     pub(crate) net: Net,
     pub(crate) node: NodeId,
@@ -23,20 +23,20 @@ impl Closures {
     async fn from(&self, peer: NodeId, closure: &ClosureRef) -> Result<(), PeerFault> {
         let broken = |reason: &str| PeerFault::Broken(reason.to_owned());
         let (Some(here), Some(there)) = (self.grounds.get(&self.node), self.grounds.get(&peer)) else {
-            return Err(broken("there is no such node"));
+            return Err(broken("no such node"));
         };
         let reachable = || self.net.is_open(self.node, peer);
         if !reachable() {
-            return Err(broken("it does not answer"));
+            return Err(broken("the peer is unreachable"));
         }
         tokio::time::sleep(here.0.rng.millis(20, 400)).await;
         if !reachable() {
-            return Err(broken("it has fallen silent"));
+            return Err(broken("the peer stopped responding"));
         }
         let manifest = there.nix().closure(closure.root.clone()).await;
-        let manifest = manifest.map_err(|_| broken("it does not have it"))?;
+        let manifest = manifest.map_err(|_| broken("the peer does not have the closure"))?;
         if manifest.closure_ref().ok().as_ref() != Some(closure) {
-            return Err(PeerFault::Lied("another closure".to_owned()));
+            return Err(PeerFault::Lied("a different closure".to_owned()));
         }
         for record in manifest.records() {
             here.nix().add_record(record.clone());

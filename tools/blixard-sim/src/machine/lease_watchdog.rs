@@ -1,4 +1,4 @@
-//! The holder of a machine's lease, as its agent speaks to it.
+//! The host agent's connection to a simulated machine's lease watchdog.
 
 use std::time::Duration;
 
@@ -8,10 +8,10 @@ use blixard_types::lease_watchdog::{LeaseName, Until};
 
 use super::SimMachine;
 
-/// Pause before a holder whose predecessor still kills is looked for again.
-const AGAIN: Duration = Duration::from_millis(5);
+/// Poll interval while the previous watchdog is still killing VMs.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Whichever holder this machine has: the next one begins once the one before has killed what it was to.
+/// The machine's current watchdog. A new one starts only after the previous one has finished its kill.
 pub(crate) struct Watchdog(pub(crate) SimMachine);
 
 impl LeaseWatchdog for Watchdog {
@@ -19,7 +19,7 @@ impl LeaseWatchdog for Watchdog {
         Box::pin(async move {
             tokio::time::sleep(self.0.0.rng.millis(0, 5)).await;
             while self.0.state().is_killing() {
-                tokio::time::sleep(AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             let watchdog = self.0.state().watchdog.clone();
             watchdog.hold(until).await

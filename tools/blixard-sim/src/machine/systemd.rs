@@ -143,7 +143,7 @@ impl SimMachine {
     }
 
     /// Does what is due.
-    pub(super) fn work_off(&self, now: Duration) -> Vec<Executed> {
+    pub(super) fn run_due_jobs(&self, now: Duration) -> Vec<Executed> {
         let mut state = self.state();
         let (mut due, later): (Vec<_>, Vec<_>) = state.jobs.drain(..).partition(|job| job.due <= now);
         state.jobs = later;

@@ -117,13 +117,13 @@ impl Told {
             let mut told = story.events.iter();
             let missed = due.iter().find(|event| !told.any(|told| told == **event));
             if let Some(event) = missed {
-                found.push(Violation::NotTold { watcher, revision: event.revision });
+                found.push(Violation::MissedEvent { watcher, revision: event.revision });
             } else if story.events.len() != due.len() {
-                found.push(Violation::ToldOtherwise { watcher, revision: story.whole });
+                found.push(Violation::UnexpectedEvent { watcher, revision: story.whole });
             }
             let wrong = story.lists.iter().find(|list| event_history.nodes_at(list.revision) != list.nodes);
             if let Some(list) = wrong {
-                found.push(Violation::ToldOtherwise { watcher, revision: list.revision });
+                found.push(Violation::UnexpectedEvent { watcher, revision: list.revision });
             }
         }
         found
@@ -174,7 +174,7 @@ async fn follow(
             }
             Some(Answer::Compacted(compacted)) => {
                 if compacted.oldest <= after {
-                    shared.invariants.violate(Violation::ToldOtherwise { watcher: me, revision: after });
+                    shared.invariants.violate(Violation::UnexpectedEvent { watcher: me, revision: after });
                 }
                 // Some may have been told before the rest was forgotten.
                 let after = shared.told.story(me, Story::begin_again);
@@ -205,6 +205,6 @@ async fn list(shared: &Shared, me: NodeId, channel: Channel, after: u64) -> Resu
 fn heard(shared: &Shared, me: NodeId, event: Event) {
     let revision = event.revision;
     if shared.told.story(me, |story| story.hear(event)) {
-        shared.invariants.violate(Violation::ToldAgain { watcher: me, revision });
+        shared.invariants.violate(Violation::DuplicateEvent { watcher: me, revision });
     }
 }
