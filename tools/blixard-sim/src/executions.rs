@@ -30,7 +30,7 @@ impl Executions {
         if shared.event_history.is_over(&run.vm, run.epoch) {
             shared.invariants.violate(Violation::RunsAfterEpochEnded { vm: vm.clone(), epoch, node });
         }
-        for (&other, machine) in shared.grounds.iter().filter(|(other, _)| **other != node) {
+        for (&other, machine) in shared.sim_machines.iter().filter(|(other, _)| **other != node) {
             for there in machine.running().iter().filter(|there| there.vm == run.vm) {
                 let on = [(other, there.epoch.0), (node, epoch)];
                 shared.invariants.violate(Violation::RunsTwice { vm: vm.clone(), on });

@@ -29,7 +29,7 @@ const MEMORY_MIB: u64 = 16 << 10;
 
 pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) -> Host {
     let node = server.node;
-    let (net, grounds) = (shared.net.clone(), Arc::clone(&shared.grounds));
+    let (net, sim_machines) = (shared.net.clone(), Arc::clone(&shared.sim_machines));
     let channels = Channels::new(net.clone(), node);
     Host {
         hello: Hello { node, daemon: DaemonId(server.entropy.id()), boot: machine.boot_id(), facts: facts() },
@@ -46,7 +46,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
         volumes: Arc::new(machine.volumes()),
         gauge: None,
         store: Arc::new(machine.nix()),
-        closures: Arc::new(Closures { net, node, grounds }),
+        closures: Arc::new(Closures { net, node, sim_machines }),
         journal: Arc::new(FakeJournal::new()),
         probe: Arc::new(Guests { machine: machine.clone(), rng: shared.rng.fork() }),
         clock: machine.clock(),

@@ -1,12 +1,12 @@
-//! `blixard-sim`: runs simulations with one seed after the other, until one fails or time is up.
+//! `blixard-sim` runs simulations seed by seed until one fails or the time limit is reached.
 //!
-//! Owns the command line; `cargo xtask sim` starts it.
+//! `cargo xtask sim` starts it.
 
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
     clippy::disallowed_methods,
-    reason = "a tool for the terminal, which takes the time it needs"
+    reason = "a command-line tool that prints and measures real time"
 )]
 
 use std::process::ExitCode;
@@ -16,24 +16,24 @@ use blixard_sim::{BrokenRule, FaultProfile, Report, run};
 use clap::{Parser, ValueEnum};
 
 #[derive(Parser)]
-#[command(name = "cargo xtask sim", about = "Run simulations of a cluster", disable_version_flag = true)]
+#[command(name = "cargo xtask sim", about = "Run cluster simulations", disable_version_flag = true)]
 struct Arguments {
-    /// How many seeds, of each shape
+    /// Number of seeds per profile
     #[arg(long, default_value_t = 100)]
     seeds: u64,
     /// The first seed
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// This seed alone, with all that happened
+    /// Run only this seed, and print its events
     #[arg(long, conflicts_with_all = ["seeds", "from", "minutes"])]
     seed: Option<u64>,
-    /// Stop after so many minutes
+    /// Stop after this many minutes
     #[arg(long)]
     minutes: Option<u64>,
-    /// This shape alone; without a name, all of them
+    /// Run only this profile [default: all profiles]
     #[arg(long, alias = "shape")]
     profile: Option<String>,
-    /// Break a rule on purpose, and stop when it is noticed
+    /// Break a rule on purpose, and stop when the violation is detected
     #[arg(long)]
     broken: Option<Rule>,
 }
@@ -42,21 +42,21 @@ struct Arguments {
 enum Rule {
     /// Acknowledge before fsync
     Fsync,
-    /// Forget the vote over a restart
+    /// Forget the vote across a restart
     Vote,
-    /// A restarted leader goes on in its old term
+    /// Let a restarted leader continue in its old term
     Restore,
-    /// Forwarding takes each attempt for a call of its own
+    /// Give every forwarding attempt a new request ID
     Forward,
-    /// A watcher goes on one revision too late
+    /// Resume a watch one revision too late
     Watch,
-    /// A leader grants leases without asking the others
+    /// Grant leases without confirming leadership with a quorum
     Grant,
-    /// A host is told that a vm is gone before it is
+    /// Report a VM as stopped before it has stopped
     Stop,
-    /// What runs under a lease goes on when that is over
+    /// Keep VMs running after their lease has expired
     Lease,
-    /// A start does not look whether its epoch is over
+    /// Start VMs without checking the epoch tombstone
     Over,
 }
 
@@ -78,8 +78,8 @@ impl Rule {
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    match shapes(&arguments) {
-        Ok(shapes) => simulate(&arguments, &shapes),
+    match profiles(&arguments) {
+        Ok(profiles) => simulate(&arguments, &profiles),
         Err(error) => {
             eprintln!("error: {error}");
             ExitCode::FAILURE
@@ -87,21 +87,21 @@ fn main() -> ExitCode {
     }
 }
 
-fn shapes(arguments: &Arguments) -> Result<Vec<FaultProfile>, String> {
-    let shapes = match &arguments.profile {
+fn profiles(arguments: &Arguments) -> Result<Vec<FaultProfile>, String> {
+    let profiles = match &arguments.profile {
         None => FaultProfile::all(),
         Some(name) => vec![FaultProfile::named(name).ok_or_else(|| {
             let known: Vec<_> = FaultProfile::all().iter().map(|profile| profile.name).collect();
-            format!("there is no shape `{name}`; there are {}", known.join(", "))
+            format!("unknown profile `{name}`; available profiles: {}", known.join(", "))
         })?],
     };
     Ok(match arguments.broken {
-        None => shapes,
-        Some(rule) => shapes.into_iter().map(|profile| profile.breaking(rule.broken())).collect(),
+        None => profiles,
+        Some(rule) => profiles.into_iter().map(|profile| profile.breaking(rule.broken())).collect(),
     })
 }
 
-fn simulate(arguments: &Arguments, shapes: &[FaultProfile]) -> ExitCode {
+fn simulate(arguments: &Arguments, profiles: &[FaultProfile]) -> ExitCode {
     let begun = Instant::now();
     let limit = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let seeds = match arguments.seed {
@@ -110,7 +110,7 @@ fn simulate(arguments: &Arguments, shapes: &[FaultProfile]) -> ExitCode {
     };
     let mut runs = 0_u64;
     for seed in seeds {
-        for profile in shapes {
+        for profile in profiles {
             let report = run(profile, seed);
             runs += 1;
             if arguments.seed.is_some() {
@@ -120,32 +120,32 @@ fn simulate(arguments: &Arguments, shapes: &[FaultProfile]) -> ExitCode {
             }
             println!("{report}");
             if !report.violations.is_empty() {
-                return found(&report, arguments.broken);
+                return report_violations(&report, arguments.broken);
             }
         }
         if limit.is_some_and(|limit| begun.elapsed() >= limit) {
             break;
         }
     }
-    println!("{runs} runs in {:.0} s: all promises were kept", begun.elapsed().as_secs_f64());
+    println!("{runs} runs in {:.0} s: no invariant was violated", begun.elapsed().as_secs_f64());
     if arguments.broken.is_some() {
-        eprintln!("error: a rule was broken, and nothing was noticed");
+        eprintln!("error: a rule was broken on purpose, but no violation was detected");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
 }
 
-fn found(report: &Report, broken: Option<Rule>) -> ExitCode {
+fn report_violations(report: &Report, broken: Option<Rule>) -> ExitCode {
     for violation in &report.violations {
-        println!("BROKEN: {violation}");
+        println!("VIOLATION: {violation}");
     }
     match broken {
         None => {
-            eprintln!("error: a promise was broken\nrepro: {}", report.repro());
+            eprintln!("error: an invariant was violated\nrepro: {}", report.repro());
             ExitCode::FAILURE
         }
         Some(rule) => {
-            println!("noticed ({rule:?}): seed {}", report.seed);
+            println!("detected ({rule:?}): seed {}", report.seed);
             ExitCode::SUCCESS
         }
     }

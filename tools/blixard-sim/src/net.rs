@@ -1,9 +1,8 @@
-//! The network between nodes: bytes that come late, get lost, pass one way only, or not at all.
+//! The simulated network. It can delay or lose messages and cut links in one or both directions.
 //!
-//! Owns what a connection is to its two ends: messages arrive whole and in order, and once one of them
-//! is lost nothing arrives after it; both ends notice after a while, as TCP's do. A node that is down
-//! refuses at once. Refuses to know what the bytes mean; it keeps a digest of all that was
-//! delivered, by which two runs are compared.
+//! On a connection, messages arrive whole and in order. Once one is lost, nothing more arrives, and both ends notice
+//! after a delay, as with TCP. A node that is down refuses connections immediately. The network keeps a digest of
+//! everything delivered, which is used to compare two runs.
 
 mod carry;
 mod serve;
@@ -27,13 +26,13 @@ use carry::{Connection, Stamped, pumped, received};
 pub(crate) use serve::serve;
 pub(crate) use stream::End;
 
-/// The network; clones are the same one.
+/// Clones share the same network.
 #[derive(Debug, Clone)]
 pub struct Net(Arc<Mutex<Inner>>);
 
 #[derive(Debug)]
 struct Inner {
-    inboxes: BTreeMap<NodeId, mpsc::UnboundedSender<Parcel>>,
+    inboxes: BTreeMap<NodeId, mpsc::UnboundedSender<Delivery>>,
     links: BTreeMap<(NodeId, NodeId), Link>,
     rng: SeededRng,
     digest: u64,
@@ -43,11 +42,10 @@ struct Inner {
 /// One direction between two nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Link {
-    /// Nothing passes.
     pub cut: bool,
-    /// The shortest and the longest a message takes, in milliseconds.
+    /// Minimum and maximum message delay, in milliseconds.
     pub delay: (u64, u64),
-    /// How many of a thousand messages are lost.
+    /// Messages lost per thousand.
     pub loses: u64,
 }
 
@@ -57,45 +55,45 @@ impl Default for Link {
     }
 }
 
-/// What is asked of a node.
-enum Parcel {
+/// A request to a node.
+enum Delivery {
     Call { from: NodeId, call: PeerCall, message: Stamped, answer: oneshot::Sender<Answer> },
     Append { messages: Incoming, answers: mpsc::UnboundedSender<Stamped>, back: Connection },
     Snapshot { from: NodeId, pieces: Incoming, answer: oneshot::Sender<Answer> },
     Stream { end: End },
 }
 
-/// An answer on its way, or lost.
+/// A response in flight, or `None` if it was lost.
 type Answer = Option<Result<Stamped, PeerError>>;
 
 impl Net {
-    /// A network whose delays and losses follow from the dice.
+    /// Creates a network whose delays and losses are drawn from `rng`.
     pub fn new(rng: SeededRng) -> Self {
         let (inboxes, links) = (BTreeMap::new(), BTreeMap::new());
         Self(Arc::new(Mutex::new(Inner { inboxes, links, rng, digest: 0, delivered: 0 })))
     }
 
-    /// Peers as this node reaches them.
+    /// Returns the transport that the node `from` uses.
     pub fn transport(&self, from: NodeId) -> SharedPeerTransport {
         Arc::new(NetTransport { net: self.clone(), from })
     }
 
-    /// Changes one direction.
+    /// Changes one direction of a link.
     pub fn change(&self, from: NodeId, to: NodeId, change: impl FnOnce(&mut Link)) {
         change(self.lock().links.entry((from, to)).or_default());
     }
 
-    /// Makes every link whole.
+    /// Removes all faults from all links.
     pub fn heal(&self) {
         self.lock().links.clear();
     }
 
-    /// Whether a node is up and what one says reaches it, and the other way.
+    /// Returns whether `to` is up and the link is open in both directions.
     pub(crate) fn is_open(&self, from: NodeId, to: NodeId) -> bool {
-        self.spool(from, &PeerAddress { node: to, address: String::new() }).is_ok()
+        self.inbox(from, &PeerAddress { node: to, address: String::new() }).is_ok()
     }
 
-    /// How many messages were delivered, and a digest of them and of when.
+    /// Returns the number of delivered messages and a digest of their contents and arrival times.
     pub fn digest(&self) -> (u64, u64) {
         let inner = self.lock();
         (inner.delivered, inner.digest)
@@ -106,18 +104,18 @@ impl Net {
         self.lock().inboxes.remove(&node);
     }
 
-    fn plug(&self, node: NodeId) -> mpsc::UnboundedReceiver<Parcel> {
-        // Bounded by what the peers send at once: each waits for answers, or fills a bounded stream.
-        let (spool, parcels) = mpsc::unbounded_channel();
-        self.lock().inboxes.insert(node, spool);
-        parcels
+    fn plug(&self, node: NodeId) -> mpsc::UnboundedReceiver<Delivery> {
+        // Bounded in practice: each peer either waits for responses or fills a bounded stream.
+        let (inbox, deliveries) = mpsc::unbounded_channel();
+        self.lock().inboxes.insert(node, inbox);
+        deliveries
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stamps a message with when it arrives; none if it is lost.
+    /// Stamps a message with its arrival time. Returns `None` if it is lost.
     fn send(&self, from: NodeId, to: NodeId, message: Bytes) -> Option<Stamped> {
         let inner = self.lock();
         let link = inner.links.get(&(from, to)).copied().unwrap_or_default();
@@ -126,7 +124,7 @@ impl Net {
         (!lost).then(|| Stamped { message, at: now() + delay })
     }
 
-    /// Waits for a message to arrive; it does not if the link is cut by then.
+    /// Waits for a message's arrival time. Returns `None` if the link is cut by then.
     async fn arrive(&self, from: NodeId, to: NodeId, stamped: Stamped) -> Option<Bytes> {
         tokio::time::sleep(stamped.at.saturating_sub(now())).await;
         let mut inner = self.lock();
@@ -143,34 +141,33 @@ impl Net {
         Some(stamped.message)
     }
 
-    /// How long an end takes to notice that nothing comes any more.
+    /// Sleeps for the time it takes to detect a dead connection.
     async fn silence(&self) {
         let wait = self.lock().rng.millis(200, 600);
         tokio::time::sleep(wait).await;
     }
 
-    fn spool(&self, from: NodeId, peer: &PeerAddress) -> Result<mpsc::UnboundedSender<Parcel>, PeerError> {
+    fn inbox(&self, from: NodeId, peer: &PeerAddress) -> Result<mpsc::UnboundedSender<Delivery>, PeerError> {
         let inner = self.lock();
         let cut = |from, to| inner.links.get(&(from, to)).is_some_and(|link| link.cut);
         let reason = if cut(from, peer.node) || cut(peer.node, from) {
             "the link is cut"
         } else {
             match inner.inboxes.get(&peer.node) {
-                Some(spool) => return Ok(spool.clone()),
-                None => "nobody listens",
+                Some(inbox) => return Ok(inbox.clone()),
+                None => "the peer is not listening",
             }
         };
         Err(PeerError::Unreachable { node: peer.node, reason: reason.to_owned() })
     }
 }
 
-/// The time of the simulation.
 fn now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }
 
 fn broken(node: NodeId) -> PeerError {
-    PeerError::Broken { node, reason: "nothing comes any more".to_owned() }
+    PeerError::Broken { node, reason: "the connection timed out".to_owned() }
 }
 
 #[derive(Debug)]
@@ -180,7 +177,7 @@ struct NetTransport {
 }
 
 impl NetTransport {
-    /// Waits for an answer that may never come.
+    /// Waits for a response, which may have been lost.
     async fn answered(
         net: Net,
         link: (NodeId, NodeId),
@@ -208,15 +205,15 @@ impl PeerTransport for NetTransport {
         messages: Outgoing,
     ) -> BoxFuture<'static, Result<Incoming, PeerError>> {
         let (net, me, node) = (self.net.clone(), self.from, peer.node);
-        let spool = self.net.spool(me, peer);
+        let inbox = self.net.inbox(me, peer);
         Box::pin(async move {
-            let spool = spool?;
+            let inbox = inbox?;
             let there = Connection::new(net.clone(), me, node);
             let back = there.reverse();
             let (answers, arriving) = mpsc::unbounded_channel();
             let (pump, messages) = pumped(messages, there);
-            let parcel = Parcel::Append { messages, answers, back: back.clone() };
-            spool.send(parcel).map_err(|_| broken(node))?;
+            let delivery = Delivery::Append { messages, answers, back: back.clone() };
+            inbox.send(delivery).map_err(|_| broken(node))?;
             Ok(received(arriving, back, Some(pump)))
         })
     }
@@ -228,12 +225,12 @@ impl PeerTransport for NetTransport {
         message: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (net, from, node) = (self.net.clone(), self.from, peer.node);
-        let spool = self.net.spool(from, peer);
+        let inbox = self.net.inbox(from, peer);
         Box::pin(async move {
-            let spool = spool?;
+            let inbox = inbox?;
             let (answer, answered) = oneshot::channel();
             if let Some(message) = net.send(from, node, message) {
-                spool.send(Parcel::Call { from, call, message, answer }).map_err(|_| broken(node))?;
+                inbox.send(Delivery::Call { from, call, message, answer }).map_err(|_| broken(node))?;
             }
             Self::answered(net, (from, node), answered).await
         })
@@ -245,13 +242,13 @@ impl PeerTransport for NetTransport {
         pieces: Outgoing,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (net, from, node) = (self.net.clone(), self.from, peer.node);
-        let spool = self.net.spool(from, peer);
+        let inbox = self.net.inbox(from, peer);
         Box::pin(async move {
-            let spool = spool?;
+            let inbox = inbox?;
             let (answer, answered) = oneshot::channel();
             let there = Connection::new(net.clone(), from, node);
             let (pump, pieces) = pumped(pieces.boxed(), there);
-            spool.send(Parcel::Snapshot { from, pieces, answer }).map_err(|_| broken(node))?;
+            inbox.send(Delivery::Snapshot { from, pieces, answer }).map_err(|_| broken(node))?;
             let answer = Self::answered(net, (from, node), answered).await;
             drop(pump);
             answer

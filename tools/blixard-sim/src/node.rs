@@ -1,4 +1,4 @@
-//! The program of a simulated node: consensus, clients beside it, and who watches.
+//! The program of a simulated node: Raft, local clients and a status watcher.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -24,15 +24,15 @@ use crate::registers::{Registers, Set};
 use crate::server;
 use crate::shared::{Machine, Order, Phase, Shared, Status};
 
-/// Few, so that they are contended for.
+/// Few, so that clients contend for them.
 const REGISTERS: u64 = 4;
-/// Of each node. Only those of the leader get far.
+/// Clients per node. Only those on the leader succeed.
 const CLIENTS: u64 = 3;
-/// Small, so that a run empties it into redb many times.
+/// Small, so that a run flushes the WAL into redb many times.
 const WAL_SECTORS: u32 = 16;
-/// Entries between two comparisons of states: a thread computes their digests, whose time no seed decides.
-const NEVER: u64 = u64::MAX;
-/// After this a client no longer waits.
+/// Disables the state digest check: digests are computed on a thread whose timing the seed does not control.
+const DIGEST_INTERVAL: u64 = u64::MAX;
+/// Client timeout.
 const TIMEOUT: Duration = Duration::from_millis(800);
 
 /// Runs a node until its host crashes.
@@ -47,7 +47,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
             (Machine::Registers(Arc::clone(&registers)), registers)
         }
         Program::Servers | Program::Cluster => {
-            let replica = Arc::new(Replica::with_digest_interval(NEVER));
+            let replica = Arc::new(Replica::with_digest_interval(DIGEST_INTERVAL));
             (Machine::Server(Arc::clone(&replica)), replica)
         }
     };
@@ -69,7 +69,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
     let (ends, served) = mpsc::unbounded_channel();
     tasks.spawn(net::serve(shared.net.clone(), id, Arc::new(node.clone()), ends));
     tasks.spawn(watch(shared.clone(), id, node.clone()));
-    tasks.spawn(obey(shared.clone(), node.clone(), taken));
+    tasks.spawn(execute_orders(shared.clone(), node.clone(), taken));
     match machine {
         Machine::Registers(registers) => {
             for _ in 0..CLIENTS {
@@ -81,7 +81,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
     while let Some(ended) = tasks.join_next().await {
         if let Err(Ok(panic)) = ended.map_err(JoinError::try_into_panic) {
             let reason = message(&*panic).to_owned();
-            shared.event(&format!("a task of node {id} has panicked: {reason}"));
+            shared.event(&format!("a task on node {id} panicked: {reason}"));
             shared.invariants.violate(Violation::Panicked { node: id, reason });
         }
     }
@@ -90,7 +90,7 @@ pub(crate) async fn run(shared: Shared, id: NodeId) -> turmoil::Result {
 
 fn message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a message")
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("(no message)")
 }
 
 fn start_server(
@@ -101,11 +101,11 @@ fn start_server(
     ends: mpsc::UnboundedReceiver<net::End>,
     tasks: &mut JoinSet<()>,
 ) {
-    let Some((server, asks)) = server::compose(shared, id, node, replica) else { return };
+    let Some((server, requests)) = server::compose(shared, id, node, replica) else { return };
     let builds = BuildsInFlight::default();
     tasks.spawn(server::serve(server.clone(), builds.clone(), ends));
     if let Some(machine) = shared.machine(id) {
-        server::start_duties((shared, node), &server, builds, asks, tasks);
+        server::start_duties((shared, node), &server, builds, requests, tasks);
         tasks.spawn(run_agent(shared.clone(), host::compose(shared, &server, &machine)));
     }
     if shared.phase() == Phase::Forming && id == NodeId(1) {
@@ -114,14 +114,14 @@ fn start_server(
     server::start_clients(shared, &server, tasks);
 }
 
-/// A daemon ends with its agent, and is started again.
+/// The daemon exits when its host agent does, and is then restarted.
 async fn run_agent(shared: Shared, host: Host) {
     let id = host.hello.node;
     let Err(error) = blixard_host::run(host).await else { return };
     let replaced = matches!(error, AgentError::Replaced);
-    let reason = format!("its agent has ended: {:#}", anyhow::Error::from(error));
+    let reason = format!("the host agent exited: {:#}", anyhow::Error::from(error));
     if replaced {
-        shared.event(&format!("node {id} has stopped: {reason}"));
+        shared.event(&format!("node {id} stopped: {reason}"));
         shared.set_status(id, Status::Failed);
     } else {
         failed(&shared, id, &reason);
@@ -145,14 +145,14 @@ fn options(shared: &Shared, id: NodeId) -> RaftOptions {
 }
 
 fn failed(shared: &Shared, id: NodeId, reason: &str) {
-    shared.event(&format!("node {id} has stopped: {reason}"));
+    shared.event(&format!("node {id} stopped: {reason}"));
     shared.set_status(id, Status::Failed);
     if !shared.troubled(id) && shared.disk(id).is_on() {
         shared.invariants.violate(Violation::Stopped { node: id, reason: reason.to_owned() });
     }
 }
 
-/// Looks at every standing.
+/// Reports every Raft status to the invariant checker.
 async fn watch(shared: Shared, id: NodeId, node: RaftNode) {
     let mut raft_statuses = node.raft_statuses();
     while let Some(raft_status) = raft_statuses.next().await {
@@ -167,14 +167,14 @@ async fn watch(shared: Shared, id: NodeId, node: RaftNode) {
     }
 }
 
-/// Writes and reads, as fast as people would, until told to be quiet.
+/// Writes and reads at a moderate rate until the quiet phase.
 async fn client(shared: Shared, node: RaftNode, machine: Arc<Registers>) {
     let rng = shared.rng.fork();
     while shared.phase() != Phase::Quiet {
         tokio::time::sleep(rng.millis(5, 60)).await;
-        // Who does not lead refuses; asked now and then all the same.
-        let asks = node.raft_status().leads() || rng.chance(100);
-        if !asks || shared.phase() == Phase::Forming {
+        // Followers reject requests, but send them one occasionally anyway.
+        let requests = node.raft_status().leads() || rng.chance(100);
+        if !requests || shared.phase() == Phase::Forming {
             continue;
         }
         let register = rng.below(REGISTERS);
@@ -207,8 +207,8 @@ async fn write(shared: &Shared, node: &RaftNode, register: u64) {
     }
 }
 
-/// Does as an operator asks. What does not succeed is asked again, or not.
-async fn obey(shared: Shared, node: RaftNode, mut orders: mpsc::UnboundedReceiver<Order>) {
+/// Carries out operator requests. Failed requests are not retried here.
+async fn execute_orders(shared: Shared, node: RaftNode, mut orders: mpsc::UnboundedReceiver<Order>) {
     while let Some(order) = orders.recv().await {
         if !node.raft_status().leads() {
             continue;
@@ -221,7 +221,7 @@ async fn obey(shared: Shared, node: RaftNode, mut orders: mpsc::UnboundedReceive
                 tokio::time::timeout(4 * TIMEOUT, change_members(&node, members)).await.is_ok_and(|done| done)
             }
         };
-        shared.event(&format!("{order:?}: {}", if done { "done" } else { "not done" }));
+        shared.event(&format!("{order:?}: {}", if done { "done" } else { "failed" }));
     }
 }
 

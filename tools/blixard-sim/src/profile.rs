@@ -1,6 +1,6 @@
-//! What goes wrong in a run, how often, and for how long.
+//! Fault profiles: which faults a run injects, how often and for how long.
 //!
-//! A shape is plain data; with a seed it is a run.
+//! A profile is plain data. A profile and a seed determine a run.
 
 use std::time::Duration;
 
@@ -9,8 +9,8 @@ use Fault::{
     Split, Storm, SyncsFail,
 };
 
-/// What befalls servers, also those that are hosts.
-const OF_SERVERS: &[(Fault, u64)] = &[
+/// Faults for servers, including servers that are also hosts.
+const SERVER_FAULTS: &[(Fault, u64)] = &[
     (Crash, 4),
     (PowerCut, 2),
     (SyncsFail, 1),
@@ -26,21 +26,22 @@ const OF_SERVERS: &[(Fault, u64)] = &[
 /// A kind of run.
 #[derive(Debug, Clone)]
 pub struct FaultProfile {
-    /// Its name, as `cargo xtask sim --profile` takes it.
+    /// The name for `cargo xtask sim --profile`.
     pub name: &'static str,
-    /// Nodes, numbered from 1.
+    /// Number of nodes. IDs start at 1.
     pub nodes: u64,
-    /// How many of them, the first, vote at the beginning.
+    /// Number of initial voters, which have the lowest IDs.
     pub voters: u64,
-    /// How many of them, the last, join while things go wrong; as many others are then removed.
+    /// Number of nodes, with the highest IDs, that join during the fault phase. The same number of others are then
+    /// removed.
     pub spare: u64,
     /// Entries between checkpoints.
     pub checkpoint_every: u64,
-    /// For how long things go wrong.
+    /// Duration of the fault phase.
     pub chaos: Duration,
-    /// The time between two of them, in milliseconds.
+    /// Minimum and maximum time between faults, in milliseconds.
     pub pause: (u64, u64),
-    /// What goes wrong, and how often beside the others.
+    /// The faults and their relative weights.
     pub faults: Vec<(Fault, u64)>,
     /// What runs on the nodes.
     pub program: Program,
@@ -51,104 +52,102 @@ pub struct FaultProfile {
 /// What runs on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Program {
-    /// Consensus of registers.
+    /// Raft with a register state machine.
     Registers,
-    /// The code of a server, and machines that watch what happens.
+    /// The server code, plus watchers on separate machines.
     Servers,
-    /// The same with the leader's duties, host agents, and people who deploy.
+    /// Like `Servers`, plus leader tasks, host agents and a deployment workload.
     Cluster,
 }
 
 impl Program {
-    /// Whether nodes run the code of a server.
+    /// Returns whether nodes run the server code.
     pub(crate) fn serves(self) -> bool {
         self != Self::Registers
     }
 
-    /// Whether nodes run vms.
+    /// Returns whether nodes run VMs.
     pub(crate) fn hosts(self) -> bool {
         self == Self::Cluster
     }
 }
 
-/// Something that goes wrong.
+/// An injected fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
     /// One node is cut off from all others.
     CutOff,
-    /// The nodes fall into two groups.
+    /// The nodes are partitioned into two groups.
     Split,
-    /// What one says does not reach another.
+    /// A link is cut in one direction.
     OneWay,
-    /// Messages from one to another take long.
+    /// A link delays messages in one direction.
     Slow,
-    /// Messages from one to another get lost.
+    /// A link loses messages in one direction.
     Lossy,
-    /// All links are whole again.
+    /// All links are restored.
     Heal,
-    /// A node crashes; its disk forgets what was not synced, or part of it.
+    /// A node crashes, and its disk loses some or all unsynced writes.
     Crash,
-    /// All nodes crash at one moment.
+    /// All nodes crash at once.
     CrashAll,
-    /// The power of a node goes in the midst of writing.
+    /// A node loses power in the middle of writing.
     PowerCut,
-    /// Syncs of a node's disk fail.
+    /// Syncs on a node's disk fail.
     SyncsFail,
     /// A node's disk is full.
     Full,
-    /// The leadership is handed over.
+    /// Leadership is transferred.
     HandOver,
-    /// Other members are wanted.
+    /// The membership is changed.
     Members,
-    /// The daemon of a node is killed; the machine goes on.
+    /// A node's daemon is killed while its machine keeps running.
     Daemon,
-    /// The hypervisor of a vm exits.
+    /// A VM's hypervisor exits.
     Exit,
-    /// So much is written that servers forget what happened before.
+    /// A burst of writes makes servers drop their older events.
     Storm,
 }
 
-/// A rule that is broken on purpose, to see that it is noticed.
+/// A rule that is broken on purpose, to verify that the simulation detects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokenRule {
     /// The last batch of writes is acknowledged before it is synced.
     AcknowledgesBeforeSync,
-    /// A restarted node does not know whom it voted for.
+    /// A restarted node forgets its vote.
     ForgetsItsVote,
-    /// A restarted leader goes on in its old term.
+    /// A restarted leader continues in its old term.
     RestoresLeadership,
-    /// A call that is proposed again is taken for another one.
+    /// A retried proposal gets a new request ID.
     ForwardsAsNewCalls,
-    /// A watcher goes on one revision too late.
+    /// A watcher resumes one revision too late.
     ResumesTooLate,
-    /// A leader grants leases without asking the others whether it still leads.
+    /// A leader grants leases without confirming its leadership with a quorum.
     GrantsUnasked,
-    /// A host is told that a vm is gone before it is.
+    /// The host agent sees a VM as stopped before it has stopped.
     StopsTooEarly,
-    /// What runs under a lease goes on when that is over.
+    /// VMs keep running after their lease has expired.
     OutlivesItsLease,
-    /// A start does not look whether its epoch is over.
+    /// A start does not check the epoch tombstone.
     IgnoresTombstone,
 }
 
 impl FaultProfile {
-    /// Whether openraft's own default is kept, which this program does not.
+    /// Returns whether to use openraft's default of restoring leadership, which Blixard disables.
     pub(crate) fn restores_leadership(&self) -> bool {
         self.broken == Some(BrokenRule::RestoresLeadership)
     }
 
-    /// The same with a rule broken.
+    /// Returns this profile with a rule broken.
     #[must_use]
     pub fn breaking(self, rule: BrokenRule) -> Self {
         Self { broken: Some(rule), ..self }
     }
 
-    /// The shape of this name.
     pub fn named(name: &str) -> Option<Self> {
         Self::all().into_iter().find(|profile| profile.name == name)
     }
 
-    /// Every one.
     pub fn all() -> Vec<Self> {
         vec![
             Self::partitions(),
@@ -163,7 +162,7 @@ impl FaultProfile {
         ]
     }
 
-    fn of_three(name: &'static str, faults: &[(Fault, u64)]) -> Self {
+    fn three_nodes(name: &'static str, faults: &[(Fault, u64)]) -> Self {
         Self {
             name,
             nodes: 3,
@@ -178,13 +177,13 @@ impl FaultProfile {
         }
     }
 
-    /// The network is bad; nodes stay up.
+    /// Network faults only. Nodes stay up.
     pub fn partitions() -> Self {
         let faults = [(CutOff, 3), (Split, 2), (OneWay, 4), (Slow, 3), (Lossy, 3), (Heal, 5), (HandOver, 2)];
-        Self { nodes: 5, voters: 5, ..Self::of_three("partitions", &faults) }
+        Self { nodes: 5, voters: 5, ..Self::three_nodes("partitions", &faults) }
     }
 
-    /// Nodes crash one by one, and the network is bad.
+    /// Nodes crash one at a time, with network faults.
     pub fn crashes() -> Self {
         let faults = [
             (Crash, 6),
@@ -196,49 +195,49 @@ impl FaultProfile {
             (Heal, 4),
             (HandOver, 1),
         ];
-        Self::of_three("crashes", &faults)
+        Self::three_nodes("crashes", &faults)
     }
 
-    /// All nodes crash at once, again and again.
+    /// All nodes crash at once, repeatedly.
     pub fn all_killed() -> Self {
         let faults = [(CrashAll, 5), (Crash, 1), (Slow, 2), (Heal, 2)];
-        Self { pause: (200, 900), ..Self::of_three("all-killed", &faults) }
+        Self { pause: (200, 900), ..Self::three_nodes("all-killed", &faults) }
     }
 
     /// Disks fail, fill up and lose power.
     pub fn disks() -> Self {
         let faults = [(SyncsFail, 3), (Full, 3), (PowerCut, 5), (Crash, 2), (CutOff, 1), (Heal, 2)];
-        Self { checkpoint_every: 25, ..Self::of_three("disks", &faults) }
+        Self { checkpoint_every: 25, ..Self::three_nodes("disks", &faults) }
     }
 
-    /// Servers crash, are cut off and lose their disks' last writes, under clients of each and watchers.
+    /// Servers crash, are partitioned and lose unsynced writes while clients and watchers use them.
     pub fn servers() -> Self {
-        let faults = [OF_SERVERS, &[(Storm, 1)]].concat();
-        Self { program: Program::Servers, ..Self::of_three("servers", &faults) }
+        let faults = [SERVER_FAULTS, &[(Storm, 1)]].concat();
+        Self { program: Program::Servers, ..Self::three_nodes("servers", &faults) }
     }
 
-    /// Machines, daemons and hypervisors die, and the network is bad, while people deploy, move and stop vms.
+    /// Machines, daemons and hypervisors die, with network faults, while VMs are deployed, moved and stopped.
     pub fn cluster() -> Self {
-        let faults = [OF_SERVERS, &[(Daemon, 4), (Exit, 2)]].concat();
+        let faults = [SERVER_FAULTS, &[(Daemon, 4), (Exit, 2)]].concat();
         let (chaos, pause) = (Duration::from_secs(18), (100, 1800));
-        Self { program: Program::Cluster, chaos, pause, ..Self::of_three("cluster", &faults) }
+        Self { program: Program::Cluster, chaos, pause, ..Self::three_nodes("cluster", &faults) }
     }
 
-    /// The same while one server joins, and another one is removed.
+    /// Like `cluster`, while one server joins and another is removed.
     pub fn renewal() -> Self {
         Self { name: "renewal", nodes: 4, spare: 1, ..Self::cluster() }
     }
 
-    /// Hosts, and the leader among them, are cut off for longer than they are waited for.
+    /// Hosts, including the leader, are cut off for long enough to be declared lost.
     pub fn fencing() -> Self {
         let faults = vec![(CutOff, 6), (OneWay, 2), (Daemon, 2), (Crash, 1), (HandOver, 1), (Heal, 3)];
         let (chaos, pause) = (Duration::from_secs(20), (500, 5000));
         Self { name: "fencing", chaos, pause, faults, ..Self::cluster() }
     }
 
-    /// Members come and go, in a bad network and with crashes.
+    /// Members are added and removed, with network faults and crashes.
     pub fn members() -> Self {
         let faults = [(Members, 6), (HandOver, 2), (Crash, 2), (CutOff, 2), (OneWay, 1), (Heal, 5)];
-        Self { nodes: 5, checkpoint_every: 30, ..Self::of_three("members", &faults) }
+        Self { nodes: 5, checkpoint_every: 30, ..Self::three_nodes("members", &faults) }
     }
 }

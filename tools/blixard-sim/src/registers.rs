@@ -1,4 +1,4 @@
-//! The replicated machine of a simulated node: registers, and every entry that made them.
+//! A replicated state machine of registers that also records every applied entry.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,13 +12,11 @@ use crate::invariants::InvariantChecker;
 /// Sets a register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Set {
-    /// Which.
     pub register: u64,
-    /// To what.
     pub value: u64,
 }
 
-/// What the log has made.
+/// The replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     registers: BTreeMap<u64, u64>,
@@ -32,18 +30,17 @@ impl State {
         self.entries.iter().any(|entry| entry.2 == value)
     }
 
-    /// How many writes there were.
+    /// Returns the number of writes.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there were none.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 }
 
-/// The machine of one node, from one start to the next.
+/// One node's state machine. It is recreated at every start.
 #[derive(Debug)]
 pub struct Registers {
     node: NodeId,
@@ -52,17 +49,14 @@ pub struct Registers {
 }
 
 impl Registers {
-    /// An empty machine.
     pub fn new(node: NodeId, invariants: InvariantChecker) -> Arc<Self> {
         Arc::new(Self { node, invariants, state: Mutex::default() })
     }
 
-    /// What is in a register.
     pub fn get(&self, register: u64) -> Option<u64> {
         self.lock().registers.get(&register).copied()
     }
 
-    /// A copy of the state.
     pub fn state(&self) -> State {
         self.lock().clone()
     }

@@ -1,8 +1,8 @@
-//! A node that runs the code of a server: its state, its log through the leader, and gRPC.
+//! A node that runs the server code: replicated state, forwarding to the leader, and gRPC.
 //!
-//! Owns the composition, as `blixardd` does for real, and clients beside it that write and read here, whoever
-//! leads. The registers they use are names of nodes: a new name is a command that is not harmless when it is
-//! applied twice, and each makes an event. Nodes that are hosts, too, have the leader's duties and build; others build nothing.
+//! It is composed as in `blixardd`. Local clients write and read through it, whichever node leads. Their registers are
+//! node names: a rename is not idempotent, and each one produces an event. Nodes that are also hosts run the leader
+//! tasks and a builder.
 
 mod channels;
 mod outside;
@@ -42,20 +42,20 @@ use outside::{NoConsoles, Outside};
 use renumbering::Renumbering;
 use unasked::Unasked;
 
-/// Few, so that they are contended for.
+/// Few, so that clients contend for them.
 const REGISTERS: u64 = 4;
-/// The first of the nodes whose names are registers.
+/// ID of the first node whose name serves as a register.
 const FIRST_REGISTER: u64 = 1000;
-/// Clients of each node; where people ask for other things, too, one that asks less.
+/// Clients per node. Profiles with a VM workload use one slower client instead.
 const CLIENTS: u64 = 2;
-/// Writes of a storm: more than servers keep events.
+/// Number of writes in a storm: more than the number of events that servers retain.
 const STORM: u64 = EVENTS_KEPT as u64 + 100;
-/// How many of them are under way at once.
-const STORM_AT_ONCE: usize = 64;
-/// After this a client no longer waits.
+/// Number of concurrent writes in a storm.
+const STORM_CONCURRENCY: usize = 64;
+/// Client timeout.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a server is made of, here.
+/// Builds a server from simulated parts.
 pub(crate) fn compose(
     shared: &Shared,
     id: NodeId,
@@ -70,7 +70,7 @@ pub(crate) fn compose(
     let peers = Arc::new(Channels::new(shared.net.clone(), id));
     let machine = shared.machine(id);
     let clock: Arc<dyn Clock> = machine.as_ref().map_or(outside.clone(), SimMachine::clock);
-    let (leases, asks) = LeaseManagerHandle::new();
+    let (leases, lease_requests) = LeaseManagerHandle::new();
     let server = Server {
         node: id,
         version: "simulated",
@@ -90,10 +90,10 @@ pub(crate) fn compose(
         },
         entropy: outside,
     };
-    Some((server, asks))
+    Some((server, lease_requests))
 }
 
-/// Nobody has keys where there are no machines.
+/// Nodes without a simulated machine have no keys.
 fn keys(machine: Option<&SimMachine>) -> KeyFiles {
     match machine {
         Some(machine) => KeyFiles::below(&machine.dir()),
@@ -108,12 +108,12 @@ fn builder(machine: &SimMachine, outside: &Outside) -> Option<Builder> {
     Some(Builder { spool, evaluator, store, signer })
 }
 
-/// What a server does besides answering, as `blixardd` starts it.
+/// Starts a server's background tasks, as `blixardd` does.
 pub(crate) fn start_duties(
     (shared, node): (&Shared, &RaftNode),
     server: &Server,
     builds: BuildsInFlight,
-    asks: LeaseRequests,
+    lease_requests: LeaseRequests,
     tasks: &mut JoinSet<()>,
 ) -> Option<()> {
     let timings = Some(Profile::Fast.timings());
@@ -124,7 +124,7 @@ pub(crate) fn start_duties(
     let granting = Server { log, ..server.clone() };
     tasks.spawn(leader::run(server.clone()));
     tasks.spawn(leader::members::run(server.clone()));
-    tasks.spawn(leader::leases::run(granting, asks, timings));
+    tasks.spawn(leader::leases::run(granting, lease_requests, timings));
     tasks.spawn(leader::digest_check::run(server.clone()));
     let (name, announced) = (name(&node_name(server.node))?, server.clone());
     tasks.spawn(async move {
@@ -142,17 +142,16 @@ pub(crate) fn every_role() -> Roles {
     [Role::Server, Role::Host, Role::Builder].into()
 }
 
-/// What a node is called.
 pub(crate) fn node_name(node: NodeId) -> String {
     format!("server-{node}")
 }
 
-/// Where it is said to be.
+/// The node's advertised address.
 pub(crate) fn address(node: NodeId) -> Option<NodeAddress> {
     format!("{}:7000", node_name(node)).parse().ok()
 }
 
-/// Serves whoever connects, until dropped.
+/// Serves gRPC on incoming connections until dropped.
 pub(crate) async fn serve(server: Server, builds: BuildsInFlight, ends: mpsc::UnboundedReceiver<End>) {
     let services = services(&server, builds, Arc::new(NoConsoles));
     let incoming = stream::unfold(ends, |mut ends| async {
@@ -166,7 +165,7 @@ pub(crate) async fn serve(server: Server, builds: BuildsInFlight, ends: mpsc::Un
         .add_service(services.deploy)
         .add_service(services.placement)
         .add_service(services.vm);
-    // It ends with the node's network.
+    // Returns when the node leaves the network.
     drop(router.serve_with_incoming(incoming).await);
 }
 
@@ -174,7 +173,7 @@ fn name(text: &str) -> Option<NodeName> {
     text.parse().ok()
 }
 
-/// Gives a new cluster its first state.
+/// Initializes the state of a new cluster.
 pub(crate) async fn prepare(shared: Shared, server: Server) {
     let mut commands = vec![Command::InitCluster {
         cluster: ClusterId([1; 16]),
@@ -199,15 +198,15 @@ pub(crate) async fn prepare(shared: Shared, server: Server) {
     }
 }
 
-/// Whether a state is one that clients can work with.
+/// Returns whether the cluster is ready for clients.
 pub(crate) fn is_prepared(state: &ClusterState, servers: usize) -> bool {
     state.nodes.len() >= servers
         && state.nodes.values().all(|node| node.address.is_none() || node.session.is_some())
 }
 
-/// The clients of one node.
+/// Starts one node's clients.
 pub(crate) fn start_clients(shared: &Shared, server: &Server, tasks: &mut JoinSet<()>) {
-    // Where registers are nodes, a machine that joins could not know its number before.
+    // Registers use up node IDs, so the ID of a joining machine would be unpredictable.
     if shared.profile.spare > 0 {
         return;
     }
@@ -218,7 +217,7 @@ pub(crate) fn start_clients(shared: &Shared, server: &Server, tasks: &mut JoinSe
     }
 }
 
-/// Writes and reads here, whoever leads, until told to be quiet.
+/// Writes and reads through this server, whichever node leads, until the quiet phase.
 async fn client(shared: Shared, server: Server, (least, most): (u64, u64)) {
     let rng = shared.rng.fork();
     while shared.phase() != Phase::Quiet {
@@ -263,20 +262,20 @@ fn register_of(state: &ClusterState, register: u64) -> Option<u64> {
     value_in(state.nodes.get(&NodeId(FIRST_REGISTER + register))?.name.as_str())
 }
 
-/// The value that a name stands for, if it is a register's.
+/// Returns the register value that a node name encodes, if any.
 pub(crate) fn value_in(name: &str) -> Option<u64> {
     name.strip_prefix('v')?.parse().ok()
 }
 
-/// Writes many values at once, which nobody reads: servers forget what happened before.
+/// Writes many values that are never read, so that servers drop their older events.
 async fn storm(server: &Server, shared: &Shared) {
     let write = |nth: u64| async move {
         let Some(name) = name(&format!("w{}", shared.fresh_value())) else { return };
         let node = NodeId(FIRST_REGISTER + REGISTERS + nth % REGISTERS);
         let command = Command::RegisterNode { node, name, roles: [Role::Builder].into() };
         let proposer = server.proposer();
-        // What does not get through in time is missed by nobody.
+        // Writes that time out do not matter.
         drop(tokio::time::timeout(TIMEOUT, proposer.propose(proposer.fresh_request(), command)).await);
     };
-    stream::iter(0..STORM).for_each_concurrent(STORM_AT_ONCE, write).await;
+    stream::iter(0..STORM).for_each_concurrent(STORM_CONCURRENCY, write).await;
 }

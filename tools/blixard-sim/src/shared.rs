@@ -20,7 +20,7 @@ use crate::net::Net;
 use crate::profile::FaultProfile;
 use crate::registers::Registers;
 use crate::rng::SeededRng;
-use crate::server::watcher::Told;
+use crate::server::watcher::WatcherLogs;
 use crate::workload::Progress;
 
 /// What a run is about.
@@ -73,12 +73,12 @@ pub(crate) struct Shared {
     pub(crate) net: Net,
     pub(crate) invariants: InvariantChecker,
     pub(crate) history: History,
-    pub(crate) told: Told,
+    pub(crate) received: WatcherLogs,
     pub(crate) event_history: EventHistory,
     storms: Arc<AtomicU64>,
     pub(crate) disks: Arc<BTreeMap<NodeId, Disk>>,
     /// The machines of hosts, if nodes are some.
-    pub(crate) grounds: Arc<BTreeMap<NodeId, SimMachine>>,
+    pub(crate) sim_machines: Arc<BTreeMap<NodeId, SimMachine>>,
     pub(crate) executions: Executions,
     pub(crate) workload: Progress,
     pub(crate) time: Now,
@@ -99,7 +99,7 @@ impl Shared {
         let rng = SeededRng::new(seed);
         let nodes = (1..=profile.nodes).map(NodeId);
         let (time, net) = (Now::default(), Net::new(rng.fork()));
-        let grounds = if profile.program.hosts() { grounds(&profile, &time, &rng) } else { BTreeMap::new() };
+        let sim_machines = if profile.program.hosts() { sim_machines(&profile, &time, &rng) } else { BTreeMap::new() };
         let inner = Inner {
             phase: Phase::Forming,
             statuses: BTreeMap::new(),
@@ -112,11 +112,11 @@ impl Shared {
             rng,
             invariants: InvariantChecker::default(),
             history: History::default(),
-            told: Told::default(),
+            received: WatcherLogs::default(),
             event_history: EventHistory::default(),
             storms: Arc::default(),
             disks: Arc::new(nodes.map(|node| (node, Disk::default())).collect()),
-            grounds: Arc::new(grounds),
+            sim_machines: Arc::new(sim_machines),
             executions: Executions::default(),
             workload: Progress::default(),
             time,
@@ -146,7 +146,7 @@ impl Shared {
     }
 
     pub(crate) fn machine(&self, node: NodeId) -> Option<SimMachine> {
-        self.grounds.get(&node).cloned()
+        self.sim_machines.get(&node).cloned()
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -229,7 +229,7 @@ impl Shared {
     }
 }
 
-fn grounds(profile: &FaultProfile, now: &Now, rng: &SeededRng) -> BTreeMap<NodeId, SimMachine> {
+fn sim_machines(profile: &FaultProfile, now: &Now, rng: &SeededRng) -> BTreeMap<NodeId, SimMachine> {
     // A machine without a folder for its files runs nothing, which is noticed.
     let machine = |node| Some((NodeId(node), SimMachine::new(now.clone(), rng.fork(), profile.broken).ok()?));
     (1..=profile.nodes).filter_map(machine).collect()

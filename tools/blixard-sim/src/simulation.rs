@@ -130,8 +130,8 @@ pub fn run(profile: &FaultProfile, seed: u64) -> Report {
         acknowledged: shared.history.acknowledged().len(),
         terms: shared.invariants.terms(),
         crashes: simulation.crashes,
-        resumed: shared.told.resumed(),
-        compacted: shared.told.compacted(),
+        resumed: shared.received.resumed(),
+        compacted: shared.received.compacted(),
         executions: shared.executions.count(),
         hosts_lost: shared.event_history.count("node-lost"),
         desired_state_requests: shared.workload.granted(),
@@ -232,7 +232,7 @@ impl Simulation {
 
     /// The machines below the nodes do what is due there.
     fn machines(&self) {
-        for (&id, machine) in self.shared.grounds.iter() {
+        for (&id, machine) in self.shared.sim_machines.iter() {
             for run in machine.step() {
                 let (vm, epoch, generation) = (&run.vm, run.epoch, run.generation);
                 self.event(&format!("node {id} executes {vm}, epoch {epoch}, generation {generation}"));

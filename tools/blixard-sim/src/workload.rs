@@ -259,7 +259,7 @@ impl Workload {
         let flake = FakeFlake::Vms(flake.collect());
         let mut source =
             FlakeSource { id: "git+https://example.org/machines".to_owned(), ..FlakeSource::default() };
-        for machine in self.shared.grounds.values() {
+        for machine in self.shared.sim_machines.values() {
             let locked = machine.nix().add_flake(&format!("source-{version}"), flake.clone());
             (source.path, source.nar_hash) = (locked.path.to_string(), locked.nar_hash.to_string());
         }

@@ -16,13 +16,13 @@ use crate::net::Net;
 pub(crate) struct Closures {
     pub(crate) net: Net,
     pub(crate) node: NodeId,
-    pub(crate) grounds: Arc<BTreeMap<NodeId, SimMachine>>,
+    pub(crate) sim_machines: Arc<BTreeMap<NodeId, SimMachine>>,
 }
 
 impl Closures {
     async fn from(&self, peer: NodeId, closure: &ClosureRef) -> Result<(), PeerFault> {
         let broken = |reason: &str| PeerFault::Broken(reason.to_owned());
-        let (Some(here), Some(there)) = (self.grounds.get(&self.node), self.grounds.get(&peer)) else {
+        let (Some(here), Some(there)) = (self.sim_machines.get(&self.node), self.sim_machines.get(&peer)) else {
             return Err(broken("no such node"));
         };
         let reachable = || self.net.is_open(self.node, peer);

@@ -1,7 +1,7 @@
-//! PID 1 of a simulated machine: it does what it is asked, later.
+//! systemd on a simulated machine: it runs each job after a random delay.
 //!
-//! Owns: when. A start that was asked for may be carried out long after its daemon is gone, and what it executes looks
-//! first whether it still may, as `blixard-lease run` does.
+//! A start may run long after the daemon that requested it has died. The started program first checks whether it is
+//! still allowed to run, as `blixard-lease run` does.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use crate::profile::BrokenRule;
 
 type Reply<T> = oneshot::Sender<Result<T, UnitError>>;
 
-/// What is executed in place of a program that may not be started any more.
+/// Executed instead of a program that is no longer allowed to start.
 const REFUSED: &str = "refused";
 
-/// Something that PID 1 was asked.
+/// A queued systemd job.
 pub(super) struct Job {
     due: Duration,
     work: Work,
@@ -38,7 +38,7 @@ enum Work {
     Shutdown(Box<GracefulStop>, Reply<Asked>),
 }
 
-/// A start that is under way, and who waits for it.
+/// A start in progress, and the channel for its result.
 pub(super) struct Starting {
     start: BoxFuture<'static, Result<(), UnitError>>,
     reply: Reply<()>,
@@ -54,11 +54,11 @@ impl Job {
     }
 }
 
-/// The service manager, as an agent speaks to it.
+/// The host agent's view of the service manager.
 pub(crate) struct Systemd(pub(crate) SimMachine);
 
 impl Systemd {
-    /// Asks, and waits for what comes of it; for ever, if the machine is gone by then.
+    /// Queues a job and waits for its result. Never returns if the machine reboots first.
     async fn ask<T>(&self, delay: Duration, work: impl FnOnce(Reply<T>) -> Work) -> Result<T, UnitError> {
         let (reply, answer) = oneshot::channel();
         let due = self.0.0.now.get() + delay;
@@ -69,8 +69,10 @@ impl Systemd {
         }
     }
 
-    /// Mostly at once; now and then PID 1 has much else to do, and more often where something is broken that shows
-    /// when it is late. What is over can be started only if all that was asked for after that start is done before it.
+    /// Returns a job's delay: usually short, occasionally long.
+    ///
+    /// Long delays are more frequent when the rule under test only breaks with late jobs. An ended epoch can start only
+    /// if every job queued after that start runs before it.
     fn delay(&self, most: u64, first_start: bool) -> Duration {
         let rng = &self.0.0.rng;
         let late = match self.0.state().broken {
@@ -93,7 +95,7 @@ impl UnitManager for Systemd {
         Box::pin(async move {
             let gone = self.ask(self.delay(3000, false), |reply| Work::Stop(unit, reply));
             if self.0.stops_too_early() {
-                // Asked, and not waited for.
+                // The broken rule: request the stop, but do not wait for it.
                 return gone.now_or_never().unwrap_or(Ok(()));
             }
             gone.await
@@ -137,12 +139,11 @@ impl SimMachine {
         self.state().broken == Some(BrokenRule::StopsTooEarly)
     }
 
-    /// Whether it is to start something later than that.
+    /// Returns whether a start job is due later than `at`.
     pub(crate) fn starts_after(&self, at: Duration) -> bool {
         self.state().jobs.iter().any(|job| job.due > at && matches!(job.work, Work::Start(..)))
     }
 
-    /// Does what is due.
     pub(super) fn run_due_jobs(&self, now: Duration) -> Vec<Executed> {
         let mut state = self.state();
         let (mut due, later): (Vec<_>, Vec<_>) = state.jobs.drain(..).partition(|job| job.due <= now);
@@ -150,38 +151,38 @@ impl SimMachine {
         due.sort_by_key(|job| job.due);
         let mut executed = Vec::new();
         for job in due {
-            // Who asked may be gone.
+            // The requester may have died.
             match job.work {
                 Work::Start(unit, reply) => state.execute(*unit, reply, &mut executed),
                 Work::Stop(unit, reply) => {
-                    drop(reply.send(at_once(state.units.stop(unit))));
+                    drop(reply.send(poll_once(state.units.stop(unit))));
                 }
                 Work::Shutdown(order, reply) => {
-                    drop(reply.send(at_once(state.units.shutdown(*order))));
+                    drop(reply.send(poll_once(state.units.shutdown(*order))));
                 }
             }
         }
         for Starting { mut start, reply } in std::mem::take(&mut state.starting) {
             let started = start.as_mut().now_or_never();
-            state.go_on(start, started, reply);
+            state.reply_or_wait(start, started, reply);
         }
         executed
     }
 }
 
-/// The fake's operations take no time.
-fn at_once<T>(operation: BoxFuture<'_, Result<T, UnitError>>) -> Result<T, UnitError> {
+/// Polls an operation of the fake, which always completes immediately.
+fn poll_once<T>(operation: BoxFuture<'_, Result<T, UnitError>>) -> Result<T, UnitError> {
     operation.now_or_never().unwrap_or_else(|| {
-        let (action, result) = ("ask", "the fake has waited".to_owned());
+        let (action, result) = ("ask", "the fake did not complete immediately".to_owned());
         Err(UnitError::Job { action, unit: String::new(), result })
     })
 }
 
 impl State {
-    /// Starts a unit, whose program ends at once where it may not run any more.
+    /// Starts a unit. Its program fails immediately if it is no longer allowed to run.
     fn execute(&mut self, mut unit: TransientUnit, reply: Reply<()>, executed: &mut Vec<Executed>) {
         let program = self.executes(&unit.argv).map(<[String]>::to_vec);
-        let may = program.is_some();
+        let allowed = program.is_some();
         self.units.program(REFUSED, FakeProgram::Fails);
         unit.argv = program.unwrap_or_else(|| vec![REFUSED.to_owned()]);
         let number = |name: &str| unit.environment.get(name)?.parse().ok();
@@ -189,47 +190,47 @@ impl State {
         let units = self.units.clone();
         let mut start: BoxFuture<'static, _> = Box::pin(async move { units.start(unit).await });
         let started = start.as_mut().now_or_never();
-        let runs = may && !matches!(started, Some(Err(_)));
+        let runs = allowed && !matches!(started, Some(Err(_)));
         if let Some(((vm, epoch), generation)) = run.filter(|_| runs) {
             executed.push(Executed { vm, epoch: Epoch(epoch), generation: GenerationNumber(generation) });
         }
-        self.go_on(start, started, reply);
+        self.reply_or_wait(start, started, reply);
     }
 
-    /// Tells who waits for a start how it has ended, once it has.
-    fn go_on(
+    /// Replies if the start has finished, and otherwise keeps it pending.
+    fn reply_or_wait(
         &mut self,
         start: BoxFuture<'static, Result<(), UnitError>>,
         started: Option<Result<(), UnitError>>,
         reply: Reply<()>,
     ) {
         match started {
-            // Who asked may be gone.
+            // The requester may have died.
             Some(started) => drop(reply.send(started)),
             None => self.starting.push(Starting { start, reply }),
         }
     }
 
-    /// What `blixard-lease run`, which is what a unit starts, executes when it has looked: nothing, where that may not run
-    /// any more.
+    /// Emulates the checks of `blixard-lease run`. Returns the program to execute, or `None` if it is no longer allowed
+    /// to run.
     fn executes<'a>(&self, argv: &'a [String]) -> Option<&'a [String]> {
         let [_, _, under, mark, epoch, program @ ..] = argv else { return None };
         let (under, epoch) = (under.parse::<StartUnder>().ok()?, epoch.parse::<u64>().ok()?);
         let mark = Path::new(mark);
         let over = match std::fs::read_to_string(mark) {
             Ok(text) => text.trim_end().parse().unwrap_or(u64::MAX),
-            // Epochs begin with 1.
+            // Epochs start at 1.
             Err(_) => 0,
         };
         if epoch <= over && self.broken != Some(BrokenRule::IgnoresTombstone) {
             return None;
         }
-        let may = match under {
+        let allowed = match under {
             StartUnder::Lease(lease) => self.watchdog.held().is_some_and(|(held, _)| held == lease),
             StartUnder::Kept => true,
             StartUnder::Alone => !mark.with_file_name(EPOCHS_LEASED).exists(),
         };
-        may.then_some(program)
+        allowed.then_some(program)
     }
 }
 
@@ -241,7 +242,7 @@ mod tests {
     use crate::machine::Now;
     use crate::rng::SeededRng;
 
-    /// Lets PID 1 work, as the simulation does from outside of all daemons.
+    /// Steps the machine, as the simulation driver does.
     async fn work(now: &Now, machine: &SimMachine) {
         const STEP: Duration = Duration::from_millis(10);
         let mut passed = Duration::ZERO;
@@ -254,10 +255,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_pid_1_that_takes_its_time_keeps_the_contract_of_unit_managers() {
+    async fn delayed_systemd_satisfies_unit_manager_contract() {
         let now = Now::default();
         let machine = SimMachine::new(now.clone(), SeededRng::new(1), None).unwrap();
-        // As a host agent asks for it: by way of `blixard-lease run`.
+        // Wrapped in `blixard-lease run`, as the host agent does.
         let argv = |program: &str, does| {
             machine.state().units.program(program, does);
             ["blixard-lease", "run", "kept", "/nowhere/mark", "3", program].map(str::to_owned).to_vec()

@@ -1,4 +1,4 @@
-//! One direction of a connection: messages in order, until one is lost.
+//! One direction of a connection: messages arrive in order until one is lost.
 
 use std::time::Duration;
 
@@ -11,17 +11,17 @@ use tokio::task::JoinHandle;
 
 use super::{Net, broken};
 
-/// How many messages are on their way at once.
+/// Maximum number of messages in flight.
 const WINDOW: usize = 64;
 
-/// A message, and when it arrives.
+/// A message with its arrival time.
 #[derive(Debug)]
 pub(super) struct Stamped {
     pub(super) message: Bytes,
     pub(super) at: Duration,
 }
 
-/// One direction of a connection. Clones are the same one; both directions break at once.
+/// One direction of a connection. Clones share the same state, and both directions break together.
 #[derive(Debug, Clone)]
 pub(super) struct Connection {
     net: Net,
@@ -44,7 +44,7 @@ impl Connection {
         self.doomed.send_replace(true);
     }
 
-    /// Sends one more message; none if it, or one before it, is lost. It does not overtake.
+    /// Sends a message, which never overtakes earlier ones. Returns `None` if it or an earlier one is lost.
     pub(super) fn send(&self, message: Bytes, before: &mut Duration) -> Option<Stamped> {
         if *self.doomed.borrow() {
             return None;
@@ -66,10 +66,10 @@ impl Connection {
         arrived
     }
 
-    /// Waits until the connection has broken, and this end has noticed.
+    /// Waits until the connection has broken and this end has noticed.
     pub(super) async fn broken(&self) {
         let mut doomed = self.doomed.subscribe();
-        // The sender is here: it does not close.
+        // Cannot fail: `self` holds the sender.
         drop(doomed.wait_for(|doomed| *doomed).await);
         self.net.silence().await;
     }
@@ -81,7 +81,7 @@ pub(super) struct Pump(JoinHandle<()>);
 
 impl Pump {
     pub(super) fn start(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "its handle stops it when dropped")]
+        #[expect(clippy::disallowed_methods, reason = "the task is aborted when its handle is dropped")]
         Self(tokio::task::spawn(work))
     }
 }
@@ -92,7 +92,7 @@ impl Drop for Pump {
     }
 }
 
-/// Sends all of these as long as the pump is kept, and gives what arrives of them.
+/// Sends the messages until the pump is dropped. Also returns the stream that the receiver sees.
 pub(super) fn pumped(mut messages: Outgoing, there: Connection) -> (Pump, Incoming) {
     let (sender, arriving) = mpsc::channel(WINDOW);
     let arriving = stream::unfold(arriving, |mut arriving: mpsc::Receiver<Stamped>| async {
@@ -108,14 +108,14 @@ pub(super) fn pumped(mut messages: Outgoing, there: Connection) -> (Pump, Incomi
             }
         }
         if *there.doomed.borrow() {
-            // Who receives does not learn of an end that was not sent.
+            // On a broken connection the receiver must not see a clean end of stream.
             std::future::pending::<()>().await;
         }
     };
     (Pump::start(pump), incoming)
 }
 
-/// What arrives of the answers.
+/// Returns the responses as the caller receives them.
 pub(super) fn received(
     answers: mpsc::UnboundedReceiver<Stamped>,
     back: Connection,
@@ -136,7 +136,7 @@ fn incoming(arriving: Arriving, way: Connection, pump: Option<Pump>) -> Incoming
             match arriving.next().await {
                 Some(stamped) => match way.arrive(stamped).await {
                     Some(message) => Some(message),
-                    // Noticed below.
+                    // `way.broken()` below reports the error.
                     None => std::future::pending().await,
                 },
                 None => None,

@@ -1,4 +1,4 @@
-//! A node that answers its peers, in its own runtime.
+//! Serves peer requests in a node's own runtime.
 
 use std::time::Duration;
 
@@ -9,46 +9,46 @@ use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Answer, End, Net, Parcel};
+use super::{Answer, End, Net, Delivery};
 
-/// Answers until dropped, or until the node is unplugged. Connections of bytes are for `ends` to serve.
+/// Serves requests until dropped or until the node is unplugged. Byte stream connections are passed to `ends`.
 pub(crate) async fn serve(
     net: Net,
     me: NodeId,
     endpoint: SharedPeerEndpoint,
     ends: mpsc::UnboundedSender<End>,
 ) {
-    let mut parcels = net.plug(me);
+    let mut deliveries = net.plug(me);
     let mut handlers = JoinSet::new();
-    while let Some(parcel) = parcels.recv().await {
+    while let Some(delivery) = deliveries.recv().await {
         while handlers.try_join_next().is_some() {}
-        match parcel {
-            // Where nobody serves it, it is closed.
-            Parcel::Stream { end } => drop(ends.send(end)),
-            parcel => drop(handlers.spawn(handle(net.clone(), me, endpoint.clone(), parcel))),
+        match delivery {
+            // Dropping the connection closes it if no server is running.
+            Delivery::Stream { end } => drop(ends.send(end)),
+            delivery => drop(handlers.spawn(handle(net.clone(), me, endpoint.clone(), delivery))),
         }
     }
 }
 
-async fn handle(net: Net, me: NodeId, endpoint: SharedPeerEndpoint, parcel: Parcel) {
-    match parcel {
-        Parcel::Stream { .. } => {}
-        Parcel::Call { from, call, message, answer } => {
+async fn handle(net: Net, me: NodeId, endpoint: SharedPeerEndpoint, delivery: Delivery) {
+    match delivery {
+        Delivery::Stream { .. } => {}
+        Delivery::Call { from, call, message, answer } => {
             let Some(message) = net.arrive(from, me, message).await else { return };
             let answered = endpoint.answer(call, message).await;
-            // Who no longer waits does not need it.
+            // The caller may have stopped waiting.
             drop(answer.send(reply(&net, me, from, answered)));
         }
-        Parcel::Snapshot { from, pieces, answer } => {
+        Delivery::Snapshot { from, pieces, answer } => {
             let answered = endpoint.take_snapshot(arriving(pieces)).await;
             drop(answer.send(reply(&net, me, from, answered)));
         }
-        Parcel::Append { messages, answers, back } => {
+        Delivery::Append { messages, answers, back } => {
             let mut given = endpoint.append(arriving(messages));
             let mut before = Duration::ZERO;
             while let Some(Ok(answer)) = given.next().await {
                 let Some(stamped) = back.send(answer, &mut before) else {
-                    // The other end does not learn of an end that was not sent.
+                    // On a broken connection the other end must not see a clean end of stream.
                     return answers.closed().await;
                 };
                 if answers.send(stamped).is_err() {
@@ -59,7 +59,7 @@ async fn handle(net: Net, me: NodeId, endpoint: SharedPeerEndpoint, parcel: Parc
     }
 }
 
-/// The messages as the node takes them.
+/// Converts incoming messages to the endpoint's stream type.
 fn arriving(messages: Incoming) -> Arriving {
     messages.map(|message| message.map_err(|gone| SenderGone { reason: gone.to_string() })).boxed()
 }

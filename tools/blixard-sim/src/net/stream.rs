@@ -1,7 +1,7 @@
-//! Connections of bytes between two nodes, for gRPC as it is served.
+//! Byte stream connections between two nodes, for gRPC.
 //!
-//! Owns a connection in the caller's runtime: what one end writes arrives at the other, later and in order,
-//! or the connection breaks. What is in it is left out of the digest: HTTP puts the real date in its headers.
+//! A connection runs in the caller's runtime. Bytes arrive delayed and in order, or the connection breaks. They are
+//! left out of the network digest, because HTTP headers contain the real date.
 
 use std::io;
 use std::pin::Pin;
@@ -18,11 +18,11 @@ use tokio::io::{
 use tonic::transport::server::Connected;
 
 use super::carry::{Connection, Pump};
-use super::{Net, Parcel};
+use super::{Net, Delivery};
 
-/// Bytes that wait at one end: more than an answer has.
+/// Buffer size at each end: larger than any response.
 const WINDOW_BYTES: usize = 256 * 1024;
-/// Bytes that travel as one message.
+/// Maximum number of bytes per simulated message.
 const PIECE_BYTES: usize = 16 * 1024;
 
 /// One end of a connection.
@@ -34,18 +34,18 @@ pub(crate) struct End {
 }
 
 impl Net {
-    /// Connects to what a node serves.
+    /// Connects to a node's gRPC server.
     pub(crate) async fn connect(&self, from: NodeId, to: NodeId) -> io::Result<End> {
         let refused = |error| io::Error::new(io::ErrorKind::ConnectionRefused, error);
-        let spool = self.spool(from, &PeerAddress { node: to, address: String::new() }).map_err(refused)?;
+        let inbox = self.inbox(from, &PeerAddress { node: to, address: String::new() }).map_err(refused)?;
         let round_trip = self.lock().rng.millis(2, 10);
         tokio::time::sleep(round_trip).await;
         let there = Connection::new(self.clone(), from, to);
         let (near, inner_near) = duplex(WINDOW_BYTES);
         let (far, inner_far) = duplex(WINDOW_BYTES);
         let far = End { io: far, peer: from, _pump: None };
-        spool
-            .send(Parcel::Stream { end: far })
+        inbox
+            .send(Delivery::Stream { end: far })
             .map_err(|_| io::Error::from(io::ErrorKind::ConnectionRefused))?;
         let (near_reads, near_writes) = split(inner_near);
         let (far_reads, far_writes) = split(inner_far);
@@ -62,7 +62,7 @@ impl Net {
     }
 }
 
-/// Carries bytes until the one end is closed. Does not end once something is lost.
+/// Copies bytes until one end is closed. Never returns once a message is lost.
 async fn carry(mut from: impl AsyncRead + Unpin, way: &Connection, mut to: impl AsyncWrite + Unpin) {
     let mut piece = vec![0; PIECE_BYTES];
     let mut before = Duration::ZERO;
@@ -108,7 +108,7 @@ impl AsyncWrite for End {
     }
 }
 
-/// Who calls is what a certificate would say.
+/// Identifies the caller, as its certificate would.
 impl Connected for End {
     type ConnectInfo = CallingNode;
 

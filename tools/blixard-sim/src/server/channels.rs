@@ -14,10 +14,10 @@ use tower::service_fn;
 
 use crate::net::Net;
 
-/// After this a silent peer is asked whether it lives, and given up: as for real, and sooner.
-const SILENCE: Duration = Duration::from_millis(500);
+/// Connect and keep-alive timeout. It works as in production, but is shorter.
+const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Channels from one node, each made when it is first needed.
+/// Channels from one node, created on first use.
 pub(crate) struct Channels {
     net: Net,
     from: NodeId,
@@ -29,13 +29,13 @@ impl Channels {
         Self { net, from, made: Mutex::default() }
     }
 
-    /// A channel that connects when it is used.
+    /// Returns a shared channel that connects lazily.
     pub(crate) fn to(&self, node: NodeId) -> Channel {
         let mut made = self.made.lock().unwrap_or_else(PoisonError::into_inner);
         made.entry(node).or_insert_with(|| self.make(node)).clone()
     }
 
-    /// One that nobody else uses.
+    /// Returns a new, unshared channel.
     pub(crate) fn make(&self, node: NodeId) -> Channel {
         let (net, from) = (self.net.clone(), self.from);
         let connect = service_fn(move |_| {
@@ -43,9 +43,9 @@ impl Channels {
             async move { net.connect(from, node).await.map(TokioIo::new) }
         });
         Endpoint::from_static("http://node.simulated")
-            .connect_timeout(SILENCE)
-            .http2_keep_alive_interval(SILENCE)
-            .keep_alive_timeout(SILENCE)
+            .connect_timeout(TIMEOUT)
+            .http2_keep_alive_interval(TIMEOUT)
+            .keep_alive_timeout(TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connect)
     }

@@ -1,4 +1,4 @@
-//! What a simulated server finds outside of itself: time, random numbers, a disk with room, no consoles.
+//! A simulated server's environment: clock, random numbers, free disk space and no consoles.
 
 use blixard_core::ports::{BootMillis, Clock, Entropy, RawMillis, UnixMillis};
 use blixard_proto::v1::console_service_client::ConsoleServiceClient;
@@ -10,10 +10,10 @@ use tonic::transport::Channel;
 
 use crate::rng::SeededRng;
 
-/// When simulated time begins.
+/// The wall-clock time at which the simulation begins.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
-/// Clocks are the simulation's, and numbers follow from its seed.
+/// Uses the simulation's clock and seeded random numbers.
 #[derive(Debug)]
 pub(super) struct Outside {
     pub(super) rng: SeededRng,
@@ -49,11 +49,11 @@ impl Disk for Outside {
     }
 }
 
-/// Nobody has a console.
+/// Console access that always fails.
 pub(super) struct NoConsoles;
 
 impl ConsoleAccess for NoConsoles {
     fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("there are no consoles"))))
+        Box::pin(std::future::ready(Err(Status::unavailable("the simulation has no consoles"))))
     }
 }

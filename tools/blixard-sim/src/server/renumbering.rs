@@ -1,4 +1,4 @@
-//! A rule broken on purpose: a log that takes each attempt for a call of its own.
+//! A rule broken on purpose: every attempt of a proposal counts as a separate request.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 
 use super::outside::Outside;
 
-/// Proposes under a new request id, whatever id the call had.
+/// Replaces the request ID of every proposal with a new one.
 pub(super) struct Renumbering {
     node: RaftNode,
     outside: Arc<Outside>,

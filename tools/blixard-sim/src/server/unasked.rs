@@ -1,4 +1,4 @@
-//! A rule broken on purpose: a log whose leader believes that it leads, and asks nobody.
+//! A rule broken on purpose: the leader does not confirm its leadership with a quorum.
 
 use blixard_core::ports::BoxStream;
 use blixard_core::ports::consensus::{Applied, Consensus, LinearizeError, ProposeError, RaftStatus};
@@ -6,7 +6,7 @@ use blixard_raft::RaftNode;
 use blixard_types::LogPosition;
 use futures_util::future::BoxFuture;
 
-/// Says what it has applied, whoever leads by now.
+/// Linearizes from local state, even if another node has become leader.
 pub(super) struct Unasked(pub(super) RaftNode);
 
 impl Consensus for Unasked {

@@ -1,8 +1,8 @@
-//! Watchers: machines of their own that follow what happens, at one server after another.
+//! Watchers: separate machines that follow the event stream, moving from server to server.
 //!
-//! Owns what each was told. One goes on at another server when its connection breaks, and now and then of its own
-//! accord, after the last revision that it was told whole: a revision may have several events, and a connection breaks
-//! between any two. One that has fallen too far behind begins again with a list, which has to be what had happened by then.
+//! A watcher changes servers when its connection breaks, and occasionally at random. It resumes after the last revision
+//! that it received completely, because a revision can have several events and a connection can break between any two.
+//! A watcher that has fallen too far behind restarts from a list, which must match the history at that revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,27 +20,27 @@ use crate::profile::BrokenRule;
 use crate::rng::SeededRng;
 use crate::shared::{Phase, Shared};
 
-/// The machines that watch, numbered after all nodes.
+/// The watchers' IDs, which are higher than those of all nodes.
 pub(crate) const WATCHERS: [NodeId; 3] = [NodeId(101), NodeId(102), LAZY];
-/// One that mostly looks elsewhere while things go wrong.
+/// A watcher that is mostly disconnected during the fault phase.
 const LAZY: NodeId = NodeId(103);
 
-/// What watchers were told; clones are the same.
+/// What each watcher has received. Clones share the same state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Told(Arc<Mutex<BTreeMap<NodeId, Story>>>);
+pub(crate) struct WatcherLogs(Arc<Mutex<BTreeMap<NodeId, WatchLog>>>);
 
 #[derive(Debug, Clone, Default)]
-struct Story {
+struct WatchLog {
     events: Vec<Event>,
-    /// Up to here all was told.
+    /// The last revision that was received completely.
     whole: u64,
-    /// How often it was gone on with at some server.
+    /// How many times the watch was resumed.
     resumed: u64,
-    /// Where a list stands for what was forgotten.
+    /// The lists that replaced compacted events.
     lists: Vec<List>,
 }
 
-/// The nodes as they were listed to one who had fallen behind.
+/// The node list that a watcher received after falling behind.
 #[derive(Debug, Clone)]
 struct List {
     after: u64,
@@ -48,16 +48,16 @@ struct List {
     nodes: BTreeSet<(u64, String)>,
 }
 
-impl Story {
-    /// What follows the last whole revision is told again.
-    fn begin_again(&mut self) -> u64 {
+impl WatchLog {
+    /// Discards the events after the last complete revision, which will be sent again.
+    fn rewind(&mut self) -> u64 {
         let whole = self.whole;
         self.events.retain(|event| event.revision <= whole);
         whole
     }
 
-    /// Takes one more; whether it had been told, or is older.
-    fn hear(&mut self, event: Event) -> bool {
+    /// Records an event. Returns whether it is a duplicate or out of order.
+    fn record(&mut self, event: Event) -> bool {
         let last = self.events.last().map_or(0, |last| last.revision);
         let again = event.revision <= self.whole
             || event.revision < last
@@ -65,17 +65,17 @@ impl Story {
                 .events
                 .iter()
                 .rev()
-                .take_while(|told| told.revision == event.revision)
-                .any(|told| *told == event);
+                .take_while(|received| received.revision == event.revision)
+                .any(|received| *received == event);
         if event.revision > last {
-            // The one before has come to its end.
+            // The previous revision is now complete.
             self.whole = self.whole.max(last);
         }
         self.events.push(event);
         again
     }
 
-    /// The events that it should have been told.
+    /// Returns the events that the watcher should have received.
     fn due<'a>(&self, happened: &'a [Event]) -> Vec<&'a Event> {
         let listed = |event: &Event| {
             self.lists.iter().any(|list| list.after < event.revision && event.revision <= list.revision)
@@ -84,44 +84,44 @@ impl Story {
     }
 }
 
-impl Told {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Story>> {
+impl WatcherLogs {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, WatchLog>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn story<T>(&self, watcher: NodeId, look: impl FnOnce(&mut Story) -> T) -> T {
+    fn log<T>(&self, watcher: NodeId, look: impl FnOnce(&mut WatchLog) -> T) -> T {
         look(self.lock().entry(watcher).or_default())
     }
 
-    /// Whether every watcher was told all up to this revision.
+    /// Returns whether every watcher has received everything up to this revision.
     pub(crate) fn all_up_to(&self, revision: Revision) -> bool {
-        WATCHERS.iter().all(|watcher| self.story(*watcher, |story| story.whole >= revision.0))
+        WATCHERS.iter().all(|watcher| self.log(*watcher, |log| log.whole >= revision.0))
     }
 
-    /// How often watchers have gone on.
+    /// Returns how many times watchers resumed.
     pub(crate) fn resumed(&self) -> u64 {
-        self.lock().values().map(|story| story.resumed).sum()
+        self.lock().values().map(|log| log.resumed).sum()
     }
 
-    /// How often one had fallen too far behind.
+    /// Returns how many times a watcher fell too far behind.
     pub(crate) fn compacted(&self) -> u64 {
-        self.lock().values().map(|story| story.lists.len() as u64).sum()
+        self.lock().values().map(|log| log.lists.len() as u64).sum()
     }
 
-    /// Compares what watchers were told with what has happened.
+    /// Compares what watchers received with the event history.
     pub(crate) fn check(&self, event_history: &EventHistory) -> Vec<Violation> {
         let Some(happened) = event_history.events() else { return Vec::new() };
         let mut found = Vec::new();
-        for (&watcher, story) in self.lock().iter() {
-            let due = story.due(&happened);
-            let mut told = story.events.iter();
-            let missed = due.iter().find(|event| !told.any(|told| told == **event));
+        for (&watcher, log) in self.lock().iter() {
+            let due = log.due(&happened);
+            let mut received = log.events.iter();
+            let missed = due.iter().find(|event| !received.any(|received| received == **event));
             if let Some(event) = missed {
                 found.push(Violation::MissedEvent { watcher, revision: event.revision });
-            } else if story.events.len() != due.len() {
-                found.push(Violation::UnexpectedEvent { watcher, revision: story.whole });
+            } else if log.events.len() != due.len() {
+                found.push(Violation::UnexpectedEvent { watcher, revision: log.whole });
             }
-            let wrong = story.lists.iter().find(|list| event_history.nodes_at(list.revision) != list.nodes);
+            let wrong = log.lists.iter().find(|list| event_history.nodes_at(list.revision) != list.nodes);
             if let Some(list) = wrong {
                 found.push(Violation::UnexpectedEvent { watcher, revision: list.revision });
             }
@@ -130,7 +130,7 @@ impl Told {
     }
 }
 
-/// Watches until its host ends.
+/// Watches until the simulated host stops.
 pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
     let rng = shared.rng.fork();
     let channels = Channels::new(shared.net.clone(), me);
@@ -138,7 +138,7 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
     loop {
         let lazy = me == LAZY && shared.phase() == Phase::Chaos;
         tokio::time::sleep(if lazy { rng.millis(500, 3000) } else { rng.millis(10, 200) }).await;
-        // Never the same twice: it may not have noticed yet that its watcher has gone.
+        // Never use the same server twice in a row: it may not have noticed the disconnect yet.
         let others: Vec<NodeId> = shared.nodes().into_iter().filter(|node| Some(*node) != last).collect();
         let Some(server) = rng.pick(&others) else { continue };
         last = Some(server);
@@ -158,26 +158,26 @@ async fn follow(
     channels: &Channels,
     server: NodeId,
 ) -> Result<(), tonic::Status> {
-    let mut after = shared.told.story(me, Story::begin_again);
+    let mut after = shared.received.log(me, WatchLog::rewind);
     if shared.profile.broken == Some(BrokenRule::ResumesTooLate) && after > 0 {
         after += 1;
     }
     let request = WatchRequest { after_revision: Some(after), ..WatchRequest::default() };
     let channel = channels.make(server);
     let mut answers = ClusterServiceClient::new(channel.clone()).watch(request).await?.into_inner();
-    shared.told.story(me, |story| story.resumed += 1);
+    shared.received.log(me, |log| log.resumed += 1);
     while let Some(answer) = answers.message().await? {
         match answer.answer {
-            Some(Answer::Event(event)) => heard(shared, me, lasting(event)),
+            Some(Answer::Event(event)) => on_event(shared, me, lasting(event)),
             Some(Answer::CaughtUp(revision)) => {
-                shared.told.story(me, |story| story.whole = story.whole.max(revision));
+                shared.received.log(me, |log| log.whole = log.whole.max(revision));
             }
             Some(Answer::Compacted(compacted)) => {
                 if compacted.oldest <= after {
                     shared.invariants.violate(Violation::UnexpectedEvent { watcher: me, revision: after });
                 }
-                // Some may have been told before the rest was forgotten.
-                let after = shared.told.story(me, Story::begin_again);
+                // Some events may have arrived before the rest were compacted.
+                let after = shared.received.log(me, WatchLog::rewind);
                 return list(shared, me, channel, after).await;
             }
             None => {}
@@ -186,25 +186,25 @@ async fn follow(
     Ok(())
 }
 
-/// What is there now, in place of how it came to be.
+/// Lists the current nodes, in place of the events that were missed.
 async fn list(shared: &Shared, me: NodeId, channel: Channel, after: u64) -> Result<(), tonic::Status> {
     let listed =
         ClusterServiceClient::new(channel).list_nodes(ListNodesRequest::default()).await?.into_inner();
     let nodes = listed.nodes.into_iter().map(|node| (node.id, node.name)).collect();
     let revision = listed.revision;
     shared.event(&format!(
-        "watcher {me} has missed what came after revision {after}, and goes on after {revision}"
+        "watcher {me} missed the events after revision {after} and resumes after {revision}"
     ));
-    shared.told.story(me, |story| {
-        story.lists.push(List { after, revision, nodes });
-        story.whole = revision;
+    shared.received.log(me, |log| {
+        log.lists.push(List { after, revision, nodes });
+        log.whole = revision;
     });
     Ok(())
 }
 
-fn heard(shared: &Shared, me: NodeId, event: Event) {
+fn on_event(shared: &Shared, me: NodeId, event: Event) {
     let revision = event.revision;
-    if shared.told.story(me, |story| story.hear(event)) {
+    if shared.received.log(me, |log| log.record(event)) {
         shared.invariants.violate(Violation::DuplicateEvent { watcher: me, revision });
     }
 }

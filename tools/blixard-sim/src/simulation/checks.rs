@@ -46,7 +46,7 @@ pub(super) fn replicas(shared: &Shared) -> Vec<(NodeId, Arc<Replica>)> {
 /// Whether the watchers were told all that the servers know.
 pub(super) fn watchers_know(shared: &Shared) -> bool {
     let applied = |(_, replica): &(_, Arc<Replica>)| replica.read(|state| state.applied.revision());
-    replicas(shared).iter().map(applied).max().is_none_or(|newest| shared.told.all_up_to(newest))
+    replicas(shared).iter().map(applied).max().is_none_or(|newest| shared.received.all_up_to(newest))
 }
 
 fn servers(shared: &Shared) {
@@ -69,7 +69,7 @@ fn servers(shared: &Shared) {
             }
         }
     }
-    for violation in shared.told.check(&shared.event_history) {
+    for violation in shared.received.check(&shared.event_history) {
         shared.invariants.violate(violation);
     }
     if let Some(((one, first), others)) = replicas.split_first() {

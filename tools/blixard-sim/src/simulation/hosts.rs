@@ -36,14 +36,14 @@ fn as_the_state_says(shared: &Shared, state: &ClusterState) -> Result<(), String
             return Err(format!("{id} is said to run on node {node}, and does not"));
         }
     }
-    let executed: usize = shared.grounds.values().map(|machine| machine.running().len()).sum();
+    let executed: usize = shared.sim_machines.values().map(|machine| machine.running().len()).sum();
     if executed as u64 == VMS { Ok(()) } else { Err(format!("{executed} vms are executed")) }
 }
 
 /// What is not well with hosts and people, in words; nothing where nodes are none.
 pub(super) fn trouble(shared: &Shared) -> String {
     let mut said = String::new();
-    if shared.grounds.is_empty() {
+    if shared.sim_machines.is_empty() {
         return said;
     }
     if let Err(reason) = settled(shared) {
