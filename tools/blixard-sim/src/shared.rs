@@ -1,4 +1,4 @@
-//! What the nodes of one simulation and its driver share. All of it is in one thread.
+//! State shared between the nodes of a simulation and its driver, all in one thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,20 +23,19 @@ use crate::rng::SeededRng;
 use crate::server::watcher::WatcherLogs;
 use crate::workload::Progress;
 
-/// What a run is about.
+/// The phase of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub(crate) enum Phase {
     /// The cluster is being formed.
     Forming,
-    /// Things go wrong.
+    /// Faults are being injected.
     Chaos,
-    /// Nothing goes wrong any more; clients go on.
+    /// All faults are healed, and clients keep running.
     Healed,
     /// Clients have stopped.
     Quiet,
 }
 
-/// How a node is.
 pub(crate) enum Status {
     Starting,
     Up {
@@ -44,28 +43,28 @@ pub(crate) enum Status {
         machine: Machine,
         orders: mpsc::UnboundedSender<Order>,
     },
-    /// It has stopped by itself, or did not start.
+    /// The node stopped on its own, or failed to start.
     Failed,
     Down,
 }
 
-/// What a node's log makes.
+/// A node's state machine.
 #[derive(Clone)]
 pub(crate) enum Machine {
     Registers(Arc<Registers>),
     Server(Arc<Replica>),
 }
 
-/// What an operator asks of a node.
+/// An operator request. A node that is not the leader ignores it.
 #[derive(Debug, Clone)]
 pub(crate) enum Order {
-    /// Hand the leadership over, if it leads.
+    /// Transfer leadership to this node.
     HandOver(NodeId),
-    /// Make these the members, if it leads.
+    /// Change the membership to these nodes.
     Members(BTreeSet<NodeId>),
 }
 
-/// Clones are the same.
+/// Clones share the same state.
 #[derive(Clone)]
 pub(crate) struct Shared {
     pub(crate) profile: FaultProfile,
@@ -77,7 +76,7 @@ pub(crate) struct Shared {
     pub(crate) event_history: EventHistory,
     storms: Arc<AtomicU64>,
     pub(crate) disks: Arc<BTreeMap<NodeId, Disk>>,
-    /// The machines of hosts, if nodes are some.
+    /// The simulated machines. Empty unless the nodes are hosts.
     pub(crate) sim_machines: Arc<BTreeMap<NodeId, SimMachine>>,
     pub(crate) executions: Executions,
     pub(crate) workload: Progress,
@@ -89,7 +88,7 @@ pub(crate) struct Shared {
 struct Inner {
     phase: Phase,
     statuses: BTreeMap<NodeId, Status>,
-    /// Disks that something was done to since their node started.
+    /// Nodes whose disk has had a fault injected since they started.
     troubled: BTreeSet<NodeId>,
     events: Vec<String>,
 }
@@ -129,13 +128,13 @@ impl Shared {
         self.disks.keys().copied().collect()
     }
 
-    /// Those that are there from the beginning.
+    /// Returns the initial members.
     pub(crate) fn founders(&self) -> Vec<NodeId> {
         let founders = self.profile.nodes - self.profile.spare;
         self.nodes().into_iter().filter(|node| node.0 <= founders).collect()
     }
 
-    /// Those that are members in the end, or are not yet known to be none.
+    /// Returns the nodes that are not known to have been removed.
     pub(crate) fn remaining(&self) -> Vec<NodeId> {
         let removed = self.event_history.removed();
         self.nodes().into_iter().filter(|node| !removed.contains(node)).collect()
@@ -166,7 +165,6 @@ impl Shared {
         self.lock().statuses.insert(node, status);
     }
 
-    /// The nodes that are up.
     pub(crate) fn up(&self) -> Vec<(NodeId, RaftNode, Machine)> {
         let up = |(id, status): (&NodeId, &Status)| match status {
             Status::Up { node, machine, .. } => Some((*id, node.clone(), machine.clone())),
@@ -177,7 +175,7 @@ impl Shared {
 
     pub(crate) fn order(&self, to: NodeId, order: Order) {
         if let Some(Status::Up { orders, .. }) = self.lock().statuses.get(&to) {
-            // A node that has just stopped takes no orders.
+            // Fails if the node has just stopped.
             drop(orders.send(order));
         }
     }
@@ -194,22 +192,22 @@ impl Shared {
         self.lock().troubled.remove(&node);
     }
 
-    /// Somebody is to write much.
+    /// Requests a burst of writes.
     pub(crate) fn call_for_storm(&self) {
         self.storms.store(1, Ordering::Relaxed);
     }
 
-    /// Whether that is who asks.
+    /// Returns whether the caller should perform the requested burst.
     pub(crate) fn take_storm(&self) -> bool {
         self.storms.swap(0, Ordering::Relaxed) > 0
     }
 
-    /// A value that was never written.
+    /// Returns a value that has never been written.
     pub(crate) fn fresh_value(&self) -> u64 {
         self.values.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    /// Notes what happened, with the time.
+    /// Logs an event with the simulation time.
     pub(crate) fn event(&self, what: &str) {
         let at = turmoil::sim_elapsed().map_or_else(String::new, |at| format!("{:.3} ", at.as_secs_f64()));
         self.lock().events.push(format!("{at}{what}"));
@@ -219,7 +217,7 @@ impl Shared {
         self.lock().events.clone()
     }
 
-    /// How long a disk takes.
+    /// Returns a source of disk latencies.
     pub(crate) fn pace(&self) -> Arc<dyn Pace> {
         Arc::new(DiskPace(self.rng.fork()))
     }
@@ -230,7 +228,7 @@ impl Shared {
 }
 
 fn sim_machines(profile: &FaultProfile, now: &Now, rng: &SeededRng) -> BTreeMap<NodeId, SimMachine> {
-    // A machine without a folder for its files runs nothing, which is noticed.
+    // If the temporary directory cannot be created, the machine is missing and the run fails.
     let machine = |node| Some((NodeId(node), SimMachine::new(now.clone(), rng.fork(), profile.broken).ok()?));
     (1..=profile.nodes).filter_map(machine).collect()
 }
@@ -239,7 +237,7 @@ fn sim_machines(profile: &FaultProfile, now: &Now, rng: &SeededRng) -> BTreeMap<
 struct DiskPace(SeededRng);
 
 impl Pace for DiskPace {
-    /// A disk that is mostly quick.
+    /// Usually fast, occasionally slow.
     fn next(&self) -> Duration {
         if self.0.chance(20) { self.0.millis(20, 120) } else { self.0.millis(0, 6) }
     }

@@ -1,12 +1,13 @@
-//! One run: a cluster is formed, things go wrong, all is healed, and then it has to work.
+//! One run: form a cluster, inject faults, heal them, then check that the cluster works.
 //!
 //! ```text
-//! Forming ─► Chaos ─► Healed ─► Quiet ─► checked
-//!               (faults)   (something is written)  (all agree)
+//! Forming ─► Chaos ─► Healed ─► Quiet ─► final checks
+//!           (faults)  (a write   (all nodes
+//!                      succeeds)  agree)
 //! ```
 //!
-//! turmoil gives each node a host with a runtime and a clock of its own, in this thread; a crash drops
-//! the runtime with all that runs on it. Time passes as fast as it can be computed.
+//! turmoil gives each node a host with its own runtime and clock, all in this thread. A crash drops the runtime and all
+//! its tasks. Time advances as fast as it can be computed.
 
 mod chaos;
 mod checks;
@@ -32,48 +33,45 @@ use crate::server::watcher::{self, WATCHERS};
 use crate::shared::{Order, Phase, Shared, Status};
 use crate::workload::{self, WORKLOAD};
 
-/// How far a host goes before the next has its turn.
+/// How far one host advances before the next one runs.
 const TICK: Duration = Duration::from_millis(2);
-/// How long forming, and each step after the chaos, may take in simulated time.
+/// Simulated time limit for forming the cluster, and for each step after the fault phase.
 const LIMIT: Duration = Duration::from_secs(30);
-/// The same where nodes are hosts: one that could not fetch a copy while links were cut tries again after 30 s, and a vm
-/// that is to go there waits for that.
-const LIMIT_OF_HOSTS: Duration = Duration::from_mins(1);
-/// How long a machine stays on that is no member any more.
+/// The limit when nodes are hosts. A host that could not fetch a closure during a partition retries after 30 s, and a
+/// VM that is moving there waits for that.
+const LIMIT_WITH_HOSTS: Duration = Duration::from_mins(1);
+/// How long a removed machine stays powered on.
 const RETIRED_AFTER: Duration = Duration::from_secs(4);
-/// How soon a daemon is mostly back where PID 1 is late with a start, in milliseconds.
-const BACK_WITHIN_MS: u64 = 300;
+/// How quickly a daemon usually restarts while systemd has a delayed start pending, in milliseconds.
+const QUICK_RESTART_MS: u64 = 300;
 
-/// What a run has shown.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
-    /// The shape's name.
     pub profile: &'static str,
-    /// The seed.
     pub seed: u64,
-    /// The promises that were broken.
     pub violations: Vec<Violation>,
-    /// What happened, in order.
+    /// The event log, in order.
     pub events: Vec<String>,
-    /// How many messages arrived, and a digest of what and when.
+    /// Number of delivered messages, and a digest of their contents and arrival times.
     pub digest: (u64, u64),
-    /// How many writes were acknowledged.
+    /// Number of acknowledged writes.
     pub acknowledged: usize,
-    /// In how many terms somebody led.
+    /// Number of terms that had a leader.
     pub terms: usize,
-    /// How often a node went down.
+    /// Number of times a node went down.
     pub crashes: u64,
-    /// How often watchers went on at some server.
+    /// Number of times a watcher resumed.
     pub resumed: u64,
-    /// How often one of them had fallen too far behind.
+    /// Number of times a watcher fell too far behind.
     pub compacted: u64,
-    /// How often a vm's program was executed.
+    /// Number of VM starts.
     pub executions: u64,
-    /// How often a host was given up.
+    /// Number of times a host was declared lost.
     pub hosts_lost: usize,
-    /// How many wishes of people were granted.
+    /// Number of workload requests that were accepted.
     pub desired_state_requests: u64,
-    /// How long it took, in simulated time.
+    /// Duration in simulated time.
     pub elapsed: Duration,
 }
 
@@ -81,7 +79,7 @@ impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "{} seed {}: {} writes acknowledged, {} terms led, {} crashes, {} messages, {:.1} s",
+            "{} seed {}: {} writes acknowledged, {} terms with a leader, {} crashes, {} messages, {:.1} s",
             self.profile,
             self.seed,
             self.acknowledged,
@@ -91,13 +89,14 @@ impl fmt::Display for Report {
             self.elapsed.as_secs_f64()
         )?;
         if self.compacted > 0 {
-            write!(out, ", {} watchers had to list", self.compacted)?;
+            write!(out, ", {} watcher resyncs", self.compacted)?;
         }
         if self.executions > 0 {
             let Self { executions, hosts_lost, desired_state_requests, .. } = self;
             write!(
                 out,
-                ", {executions} starts of vms, {hosts_lost} hosts lost, {desired_state_requests} wishes granted"
+                ", {executions} VM starts, {hosts_lost} hosts lost, {desired_state_requests} requests \
+                 accepted"
             )?;
         }
         Ok(())
@@ -105,13 +104,13 @@ impl fmt::Display for Report {
 }
 
 impl Report {
-    /// How to see this again.
+    /// Returns the command that reproduces this run.
     pub fn repro(&self) -> String {
         format!("cargo xtask sim --profile {} --seed {}", self.profile, self.seed)
     }
 }
 
-/// Runs a shape with a seed.
+/// Runs a profile with a seed.
 pub fn run(profile: &FaultProfile, seed: u64) -> Report {
     blixard_raft::draw_from_seed(seed);
     let shared = Shared::new(profile.clone(), seed);
@@ -143,9 +142,9 @@ struct Simulation {
     sim: Sim<'static>,
     shared: Shared,
     rng: SeededRng,
-    /// When nodes that are down start again.
+    /// When each node that is down will restart.
     restarts: BTreeMap<NodeId, Duration>,
-    /// When nodes that were removed are switched off.
+    /// When each removed node will be powered off.
     retired: BTreeMap<NodeId, Duration>,
     crashes: u64,
 }
@@ -157,7 +156,7 @@ fn host(node: NodeId) -> String {
 impl Simulation {
     fn new(shared: Shared, seed: u64) -> Self {
         let mut builder = turmoil::Builder::new();
-        // The driver says when it ends.
+        // The driver decides when the run ends.
         builder.rng_seed(seed).tick_duration(TICK).simulation_duration(Duration::from_hours(24));
         let mut sim = builder.build();
         for id in shared.nodes() {
@@ -179,7 +178,7 @@ impl Simulation {
         Self { sim, shared, rng, restarts: BTreeMap::new(), retired: BTreeMap::new(), crashes: 0 }
     }
 
-    /// Everybody goes on for a moment, and what has to be restarted is.
+    /// Advances all hosts by one tick, and restarts the nodes that are due.
     fn step(&mut self) {
         if let Err(error) = self.sim.step() {
             let waiting_for = format!("the simulation itself failed: {error}");
@@ -187,7 +186,7 @@ impl Simulation {
         }
         let now = self.sim.elapsed();
         self.shared.time.set(now);
-        self.machines();
+        self.step_machines();
         for (_, replica) in checks::replicas(&self.shared) {
             self.shared.event_history.look(&replica);
         }
@@ -212,7 +211,7 @@ impl Simulation {
         self.retire();
     }
 
-    /// A machine that was removed is switched off, a while later.
+    /// Powers off removed machines after a delay.
     fn retire(&mut self) {
         if self.shared.profile.spare == 0 {
             return;
@@ -222,7 +221,7 @@ impl Simulation {
             if *self.retired.entry(id).or_insert(now + RETIRED_AFTER) <= now
                 && self.restarts.insert(id, Duration::MAX) != Some(Duration::MAX)
             {
-                self.event(&format!("node {id} is switched off for ever"));
+                self.event(&format!("node {id} is powered off permanently"));
                 self.down(id, Keep::All);
                 self.restarts.insert(id, Duration::MAX);
                 self.shared.machine(id).iter().for_each(SimMachine::reboot);
@@ -230,20 +229,20 @@ impl Simulation {
         }
     }
 
-    /// The machines below the nodes do what is due there.
-    fn machines(&self) {
+    /// Runs the jobs that are due on each machine.
+    fn step_machines(&self) {
         for (&id, machine) in self.shared.sim_machines.iter() {
             for run in machine.step() {
                 let (vm, epoch, generation) = (&run.vm, run.epoch, run.generation);
-                self.event(&format!("node {id} executes {vm}, epoch {epoch}, generation {generation}"));
+                self.event(&format!("node {id} starts {vm}, epoch {epoch}, generation {generation}"));
                 self.shared.executions.begun(id, &run, &self.shared);
             }
         }
     }
 
-    /// Steps until this holds; a violation if it does not within the limit.
+    /// Steps until the condition holds. Records a violation if the time limit is reached first.
     fn until(&mut self, waiting_for: &str, holds: impl Fn(&Shared) -> bool) -> bool {
-        let wait_limit = if self.shared.profile.program.hosts() { LIMIT_OF_HOSTS } else { LIMIT };
+        let wait_limit = if self.shared.profile.program.hosts() { LIMIT_WITH_HOSTS } else { LIMIT };
         let limit = self.sim.elapsed() + wait_limit;
         while self.sim.elapsed() < limit {
             self.step();
@@ -268,7 +267,7 @@ impl Simulation {
         self.until("the first node leads", |shared| {
             shared.up().iter().any(|(id, node, _)| *id == first && node.raft_status().leads())
         });
-        // Where there are duties of a leader, one of them is to add the others.
+        // When the leader tasks run, one of them adds the other nodes.
         if !self.shared.profile.program.hosts() {
             self.shared.order(first, Order::Members(voters));
         }
@@ -278,14 +277,14 @@ impl Simulation {
             let formed = up.iter().filter(|(_, node, _)| node.raft_status().voters == wanted).count();
             formed as u64 == shared.profile.voters
         });
-        self.until("the servers have a state", |shared| {
+        self.until("the cluster state is initialized", |shared| {
             let servers = shared.founders().len();
             let replicas = checks::replicas(shared);
             replicas.iter().all(|(_, replica)| replica.read(|state| server::is_prepared(state, servers)))
         });
         if self.shared.profile.program.hosts() {
             self.shared.workload.begin();
-            self.until("every vm runs", |shared| {
+            self.until("every VM runs", |shared| {
                 shared.workload.has_deployed() && hosts::settled(shared).is_ok()
             });
         }
@@ -299,21 +298,21 @@ impl Simulation {
         }
     }
 
-    /// The daemon dies, and all that the machine has stays as it is.
+    /// Kills the daemon and leaves the machine running.
     fn kill_daemon(&mut self, id: NodeId) {
         self.event(&format!("the daemon of node {id} is killed"));
-        let late = self.is_late(id);
+        let late = self.has_delayed_start(id);
         self.down(id, Keep::All);
-        // The next daemon knows nothing of that start, and may have ended its placement before PID 1 is done.
+        // The next daemon does not know about the pending start, and may end the placement before systemd runs it.
         if late && self.rng.chance(700) {
-            let back = self.sim.elapsed() + self.rng.millis(20, BACK_WITHIN_MS);
+            let back = self.sim.elapsed() + self.rng.millis(20, QUICK_RESTART_MS);
             self.restarts.insert(id, back);
         }
     }
 
-    /// Whether PID 1 of a node is to start something later than another daemon could be there.
-    fn is_late(&self, id: NodeId) -> bool {
-        let back = self.sim.elapsed() + Duration::from_millis(BACK_WITHIN_MS);
+    /// Returns whether the node has a start job that is due after a new daemon could be running.
+    fn has_delayed_start(&self, id: NodeId) -> bool {
+        let back = self.sim.elapsed() + Duration::from_millis(QUICK_RESTART_MS);
         self.shared.machine(id).is_some_and(|machine| machine.starts_after(back))
     }
 
@@ -323,7 +322,7 @@ impl Simulation {
         self.shared.net.unplug(id);
         self.shared.set_status(id, Status::Down);
         self.sim.crash(host(id));
-        // Hosts now and then stay away for longer than they are waited for.
+        // Hosts sometimes stay down long enough to be declared lost.
         let long = self.shared.profile.program.hosts() && self.rng.chance(350);
         let after = if long { self.rng.millis(2500, 9000) } else { self.rng.millis(20, 1500) };
         self.restarts.insert(id, self.sim.elapsed() + after);
@@ -343,7 +342,7 @@ impl Simulation {
         self.sim.bounce(host(id));
     }
 
-    /// Things go wrong for a while.
+    /// Runs the fault phase.
     fn chaos(&mut self) {
         if self.shared.profile.broken == Some(BrokenRule::AcknowledgesBeforeSync) {
             for id in self.shared.nodes() {
@@ -363,7 +362,7 @@ impl Simulation {
         }
     }
 
-    /// All is healed, and the cluster has to work.
+    /// Heals all faults and checks that the cluster works.
     fn settle(&mut self) {
         self.heal_all();
         self.shared.enter(Phase::Healed);
@@ -373,25 +372,25 @@ impl Simulation {
         let written = self.until("a write is acknowledged", |shared| acknowledged(shared) > before);
         if written {
             if self.shared.profile.faults.iter().any(|(fault, _)| *fault == chaos::MEMBERS) {
-                self.gather();
+                self.restore_membership();
             }
             if self.shared.profile.program.hosts() {
-                self.until("people are heard", |shared| shared.workload.is_done());
-                self.until("every vm runs once, where it should", |shared| hosts::settled(shared).is_ok());
+                self.until("the workload is done", |shared| shared.workload.is_done());
+                self.until("every VM runs exactly once, on its assigned host", |shared| hosts::settled(shared).is_ok());
             }
             self.shared.enter(Phase::Quiet);
             self.until("all nodes agree", checks::agree);
             self.until("the logs are written", checks::written);
-            self.until("the watchers know", checks::watchers_know);
+            self.until("the watchers have caught up", checks::watchers_caught_up);
         }
         checks::at_the_end(&self.shared);
     }
 
-    /// All nodes become members.
-    fn gather(&mut self) {
+    /// Makes all nodes members again.
+    fn restore_membership(&mut self) {
         let wanted = self.shared.nodes();
         let deadline = self.sim.elapsed() + LIMIT;
-        let mut asked = self.sim.elapsed();
+        let mut next_request = self.sim.elapsed();
         while self.sim.elapsed() < deadline {
             self.step();
             if self.shared.up().iter().filter(|(_, node, _)| node.raft_status().voters == wanted).count()
@@ -399,8 +398,8 @@ impl Simulation {
             {
                 return;
             }
-            if self.sim.elapsed() >= asked {
-                asked += Duration::from_secs(1);
+            if self.sim.elapsed() >= next_request {
+                next_request += Duration::from_secs(1);
                 for id in self.shared.nodes() {
                     self.shared.order(id, Order::Members(wanted.iter().copied().collect()));
                 }

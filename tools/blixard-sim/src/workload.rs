@@ -1,7 +1,7 @@
-//! People: a machine of its own that deploys, stops, starts and moves vms, at one server after another.
+//! The workload: a separate machine that deploys, stops, starts and moves VMs through random servers.
 //!
-//! Owns: what is asked for, and that in the end every vm is to run. A call that is not answered is made again with
-//! its request id, at another server.
+//! At the end it requests that every VM runs. An unanswered call is retried with the same request ID on a random
+//! server.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,20 +24,19 @@ use crate::rng::SeededRng;
 use crate::server::Channels;
 use crate::shared::{Phase, Shared};
 
-/// The machine they sit at, numbered after all nodes and watchers.
+/// The workload machine's ID, which is higher than those of all nodes and watchers.
 pub(crate) const WORKLOAD: NodeId = NodeId(201);
-/// How many vms there are.
+/// Number of VMs.
 pub(crate) const VMS: u64 = 4;
-/// How long one server may take to answer.
+/// Timeout for one call to one server.
 const TIMEOUT: Duration = Duration::from_millis(2500);
-/// Pause between two looks at what has come of it.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How long a token is good for.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Lifetime of a join token.
 const TOKEN_MS: u64 = 3_600_000;
-/// How long something is asked for while things go wrong.
-const PERSISTENCE: Duration = Duration::from_secs(6);
+/// How long a request is retried during the fault phase.
+const RETRY_PERIOD: Duration = Duration::from_secs(6);
 
-/// How far they are; clones are the same.
+/// The workload's progress. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Progress(Arc<Inner>);
 
@@ -52,41 +51,41 @@ struct Inner {
 }
 
 impl Progress {
-    /// There is a cluster: from now on they ask for something.
+    /// Starts the workload, once the cluster is formed.
     pub(crate) fn begin(&self) {
         self.0.begins.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the first vms are defined.
+    /// Returns whether the first deployment was accepted.
     pub(crate) fn has_deployed(&self) -> bool {
         self.0.deployed.load(Ordering::Relaxed)
     }
 
-    /// Whether all is asked for that is to be in the end.
+    /// Returns whether all final requests were accepted.
     pub(crate) fn is_done(&self) -> bool {
         self.0.done.load(Ordering::Relaxed)
     }
 
-    /// With what a machine joins.
+    /// Returns the join token, once it exists.
     pub(crate) fn token(&self) -> Option<JoinToken> {
         self.0.token.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How many of their wishes were accepted.
+    /// Returns the number of accepted requests.
     pub(crate) fn granted(&self) -> u64 {
         self.0.granted.load(Ordering::Relaxed)
     }
 
-    /// What they were told last that was no consent.
+    /// Returns the most recent error.
     pub(crate) fn last_refusal(&self) -> String {
         self.0.last.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
-/// Something that somebody wants.
+/// A user request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Wish {
-    /// New versions of these.
+enum UserRequest {
+    /// Deploy new versions of these VMs.
     Deploy(Vec<u64>),
     Restart(u64),
     Stop(u64),
@@ -94,9 +93,9 @@ enum Wish {
     Delete(u64),
     Drain(NodeId),
     Open(NodeId),
-    /// A server for good.
+    /// Remove a server permanently.
     Remove(NodeId),
-    /// A token for a machine.
+    /// Create a join token.
     Token,
 }
 
@@ -104,134 +103,134 @@ fn name(vm: u64) -> String {
     format!("vm-{vm}")
 }
 
-/// Where a vm answers.
+/// Returns the address of a VM's health check.
 pub(crate) fn address_of(vm: &VmId) -> String {
     format!("10.0.0.{}:80", vm.name().to_string().trim_start_matches("vm-"))
 }
 
 struct Workload {
-    lot: u64,
+    removal_seed: u64,
     shared: Shared,
     channels: Channels,
     rng: SeededRng,
 }
 
-/// Wishes until its host ends.
+/// Runs the workload until its simulated host stops.
 pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
     let (channels, rng) = (Channels::new(shared.net.clone(), me), shared.rng.fork());
-    let workload = Workload { lot: rng.number(), shared: shared.clone(), channels, rng };
+    let workload = Workload { removal_seed: rng.number(), shared: shared.clone(), channels, rng };
     while !shared.workload.0.begins.load(Ordering::Relaxed) {
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     if shared.profile.spare > 0 {
-        workload.insist(&Wish::Token).await;
+        workload.retry_until_accepted(&UserRequest::Token).await;
     }
-    workload.insist(&Wish::Deploy((1..=VMS).collect())).await;
+    workload.retry_until_accepted(&UserRequest::Deploy((1..=VMS).collect())).await;
     shared.workload.0.deployed.store(true, Ordering::Relaxed);
     while shared.phase() < Phase::Healed {
         tokio::time::sleep(workload.rng.millis(200, 2500)).await;
         if shared.phase() == Phase::Chaos
-            && let Some(wish) = workload.draw()
+            && let Some(action) = workload.draw()
         {
-            let outcome = tokio::time::timeout(PERSISTENCE, workload.ask(&wish)).await;
+            let outcome = tokio::time::timeout(RETRY_PERIOD, workload.ask(&action)).await;
             let outcome = match outcome {
                 Ok(Ok(())) => "granted".to_owned(),
                 Ok(Err(refusal)) => format!("refused: {}", refusal.message()),
-                Err(_) => "not answered".to_owned(),
+                Err(_) => "no response".to_owned(),
             };
-            shared.event(&format!("people: {wish:?}: {outcome}"));
+            shared.event(&format!("workload: {action:?}: {outcome}"));
         }
     }
-    // First, or the vms of the server that goes have nowhere to go.
-    let goes = workload.goes();
-    for node in shared.remaining().into_iter().filter(|&node| Some(node) != goes) {
-        workload.insist(&Wish::Open(node)).await;
+    // Open the other nodes first, so that the VMs of the removed server have somewhere to go.
+    let leaving = workload.leaving();
+    for node in shared.remaining().into_iter().filter(|&node| Some(node) != leaving) {
+        workload.retry_until_accepted(&UserRequest::Open(node)).await;
     }
     workload.renew().await;
-    workload.insist(&Wish::Deploy((1..=VMS).collect())).await;
+    workload.retry_until_accepted(&UserRequest::Deploy((1..=VMS).collect())).await;
     for vm in 1..=VMS {
-        workload.insist(&Wish::Run(vm)).await;
+        workload.retry_until_accepted(&UserRequest::Run(vm)).await;
     }
-    shared.event("people: every vm is to run");
+    shared.event("workload: all VMs are set to run");
     shared.workload.0.done.store(true, Ordering::Relaxed);
     std::future::pending().await
 }
 
 impl Workload {
-    fn draw(&self) -> Option<Wish> {
+    fn draw(&self) -> Option<UserRequest> {
         let (vm, node) = (1 + self.rng.below(VMS), self.rng.pick(&self.shared.remaining())?);
-        if let Some(goes) =
-            self.goes().filter(|_| self.shared.event_history.joined() == self.shared.profile.nodes)
+        if let Some(leaving) =
+            self.leaving().filter(|_| self.shared.event_history.joined() == self.shared.profile.nodes)
             && self.rng.chance(300)
         {
-            return Some(if self.rng.chance(500) { Wish::Drain(goes) } else { Wish::Remove(goes) });
+            return Some(if self.rng.chance(500) { UserRequest::Drain(leaving) } else { UserRequest::Remove(leaving) });
         }
         Some(match self.rng.below(100) {
-            0..=29 => Wish::Deploy((1..=VMS).filter(|_| self.rng.chance(500)).collect()),
-            30..=44 => Wish::Restart(vm),
-            45..=54 => Wish::Stop(vm),
-            55..=69 => Wish::Run(vm),
-            70..=76 => Wish::Delete(vm),
-            77..=84 => Wish::Drain(node),
-            _ => Wish::Open(node),
+            0..=29 => UserRequest::Deploy((1..=VMS).filter(|_| self.rng.chance(500)).collect()),
+            30..=44 => UserRequest::Restart(vm),
+            45..=54 => UserRequest::Stop(vm),
+            55..=69 => UserRequest::Run(vm),
+            70..=76 => UserRequest::Delete(vm),
+            77..=84 => UserRequest::Drain(node),
+            _ => UserRequest::Open(node),
         })
     }
 
-    /// Once the machine that joins is in, another one goes.
+    /// Removes a server once the new machine has joined.
     async fn renew(&self) {
-        let Some(goes) = self.goes() else { return };
+        let Some(leaving) = self.leaving() else { return };
         while self.shared.event_history.joined() < self.shared.profile.nodes {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        // It may have been asked for before, and be done at any time.
-        while !self.shared.event_history.removed().contains(&goes) {
-            for wish in [Wish::Drain(goes), Wish::Remove(goes)] {
-                if let Err(refusal) = self.ask(&wish).await {
-                    self.heard(&wish, refusal.message());
+        // The removal may have been requested earlier, and can complete at any time.
+        while !self.shared.event_history.removed().contains(&leaving) {
+            for action in [UserRequest::Drain(leaving), UserRequest::Remove(leaving)] {
+                if let Err(refusal) = self.ask(&action).await {
+                    self.record_error(&action, refusal.message());
                 }
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The server that is to go, if one is.
-    fn goes(&self) -> Option<NodeId> {
+    /// Returns the server to remove, if the profile removes one.
+    fn leaving(&self) -> Option<NodeId> {
         let servers = self.shared.founders();
-        let which = usize::try_from(self.lot % servers.len().max(1) as u64).ok()?;
+        let which = usize::try_from(self.removal_seed % servers.len().max(1) as u64).ok()?;
         servers.get(which).copied().filter(|_| self.shared.profile.spare > 0)
     }
 
-    /// Until it is granted.
-    async fn insist(&self, wish: &Wish) {
-        while let Err(refusal) = self.ask(wish).await {
-            self.heard(wish, refusal.message());
+    /// Retries until the request is accepted.
+    async fn retry_until_accepted(&self, action: &UserRequest) {
+        while let Err(refusal) = self.ask(action).await {
+            self.record_error(action, refusal.message());
             tokio::time::sleep(self.rng.millis(50, 300)).await;
         }
     }
 
-    fn heard(&self, wish: &Wish, what: &str) {
+    fn record_error(&self, action: &UserRequest, what: &str) {
         let mut last = self.shared.workload.0.last.lock().unwrap_or_else(PoisonError::into_inner);
-        *last = format!("{wish:?}: {what}");
+        *last = format!("{action:?}: {what}");
     }
 
-    /// Until it is answered.
-    async fn ask(&self, wish: &Wish) -> Result<(), Status> {
+    /// Retries until a server gives a final response.
+    async fn ask(&self, action: &UserRequest) -> Result<(), Status> {
         let request = self.request_id();
-        let source = match wish {
-            Wish::Deploy(vms) => Some(self.flake(vms)),
+        let source = match action {
+            UserRequest::Deploy(vms) => Some(self.flake(vms)),
             _ => None,
         };
         loop {
             let Some(server) = self.rng.pick(&self.shared.remaining()) else { return Ok(()) };
-            let asked = tokio::time::timeout(TIMEOUT, self.call(server, wish, &request, source.as_ref()));
+            let asked = tokio::time::timeout(TIMEOUT, self.call(server, action, &request, source.as_ref()));
             match asked.await {
                 Ok(Ok(())) => {
                     self.shared.workload.0.granted.fetch_add(1, Ordering::Relaxed);
                     return Ok(());
                 }
                 Ok(Err(status)) if is_final(&status) => return Err(status),
-                Ok(Err(status)) => self.heard(wish, &format!("server {server}: {status}")),
-                Err(_) => self.heard(wish, &format!("server {server} does not answer")),
+                Ok(Err(status)) => self.record_error(action, &format!("server {server}: {status}")),
+                Err(_) => self.record_error(action, &format!("server {server} did not respond")),
             }
             tokio::time::sleep(self.rng.millis(20, 200)).await;
         }
@@ -242,7 +241,7 @@ impl Workload {
         halves.iter().flat_map(|half| half.to_be_bytes()).collect()
     }
 
-    /// A flake that is in every server's store, as if it had been uploaded there.
+    /// Adds a flake to every server's store, as if it had been uploaded.
     fn flake(&self, vms: &[u64]) -> FlakeSource {
         let version = self.shared.fresh_value();
         let flake = vms.iter().map(|vm| {
@@ -269,7 +268,7 @@ impl Workload {
     async fn call(
         &self,
         server: NodeId,
-        wish: &Wish,
+        action: &UserRequest,
         request: &Bytes,
         source: Option<&FlakeSource>,
     ) -> Result<(), Status> {
@@ -289,32 +288,32 @@ impl Workload {
             max_parallel,
             ..SetAdmissionRequest::default()
         };
-        match wish {
-            Wish::Deploy(_) => return self.deploy(server, request_id, source.cloned()).await,
-            Wish::Restart(vm) => {
+        match action {
+            UserRequest::Deploy(_) => return self.deploy(server, request_id, source.cloned()).await,
+            UserRequest::Restart(vm) => {
                 let asked = RestartVmRequest { request_id, vm: name(*vm), ..RestartVmRequest::default() };
                 drop(vms.restart(asked).await?);
             }
-            Wish::Stop(vm) => drop(vms.set_desired(desired(vm, Desired::Stopped)).await?),
-            Wish::Run(vm) => drop(vms.set_desired(desired(vm, Desired::Running)).await?),
-            Wish::Delete(vm) => {
+            UserRequest::Stop(vm) => drop(vms.set_desired(desired(vm, Desired::Stopped)).await?),
+            UserRequest::Run(vm) => drop(vms.set_desired(desired(vm, Desired::Running)).await?),
+            UserRequest::Delete(vm) => {
                 let asked = DeleteVmRequest { request_id, vm: name(*vm), ..DeleteVmRequest::default() };
                 drop(vms.delete(asked).await?);
             }
-            Wish::Remove(node) => {
+            UserRequest::Remove(node) => {
                 let asked = RemoveNodeRequest { request_id, node: node.to_string(), wait_ms: 0 };
                 drop(cluster.remove_node(asked).await?);
             }
-            Wish::Token => return self.make_token(request_id).await,
-            Wish::Drain(node) => {
+            UserRequest::Token => return self.make_token(request_id).await,
+            UserRequest::Drain(node) => {
                 drop(cluster.set_admission(eligibility(node, Admission::Draining, 2)).await?)
             }
-            Wish::Open(node) => drop(cluster.set_admission(eligibility(node, Admission::Open, 0)).await?),
+            UserRequest::Open(node) => drop(cluster.set_admission(eligibility(node, Admission::Open, 0)).await?),
         }
         Ok(())
     }
 
-    /// At the first server itself, which has the authority's key from then on: nobody else lets servers in.
+    /// Creates the token on the first server, which then holds the CA key. No other node can admit servers.
     async fn make_token(&self, request_id: Bytes) -> Result<(), Status> {
         let there = Channels::new(self.shared.net.clone(), NodeId(1));
         let mut first = ClusterServiceClient::new(there.to(NodeId(1)));
@@ -326,7 +325,7 @@ impl Workload {
         Ok(())
     }
 
-    /// Until it is accepted; the deployment then goes on by itself.
+    /// Returns once the deployment is accepted. It then continues on its own.
     async fn deploy(
         &self,
         server: NodeId,
@@ -341,11 +340,11 @@ impl Workload {
                 return Ok(());
             }
         }
-        Err(Status::unavailable("it has ended before it was accepted"))
+        Err(Status::unavailable("the deployment stream ended before it was accepted"))
     }
 }
 
-/// Whether asking again is of no use.
+/// Returns whether a retry would be pointless.
 fn is_final(status: &Status) -> bool {
     let codes = [Code::InvalidArgument, Code::NotFound, Code::AlreadyExists, Code::FailedPrecondition];
     codes.contains(&status.code())

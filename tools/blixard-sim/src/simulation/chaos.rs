@@ -1,4 +1,4 @@
-//! What goes wrong next.
+//! Selects and injects faults.
 
 use blixard_types::NodeId;
 
@@ -8,23 +8,23 @@ use crate::net::Link;
 use crate::profile::Fault;
 use crate::shared::Order;
 
-/// The fault after which members have to be gathered.
+/// The fault after which the full membership must be restored.
 pub(super) const MEMBERS: Fault = Fault::Members;
 
-fn is_of_a_disk(fault: Fault) -> bool {
+fn is_disk_fault(fault: Fault) -> bool {
     matches!(fault, Fault::PowerCut | Fault::SyncsFail | Fault::Full)
 }
 
 impl Simulation {
-    /// Makes one thing go wrong.
+    /// Injects one random fault.
     pub(super) fn fault(&mut self) {
         let nodes = self.shared.nodes();
         let Some(one) = self.rng.pick(&nodes) else { return };
         let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != one).collect();
         let Some(other) = self.rng.pick(&others) else { return };
         let Some(fault) = self.draw() else { return };
-        // What has no power cannot fail; a disk without trouble is found at the next start.
-        if self.restarts.contains_key(&one) && is_of_a_disk(fault) {
+        // Skip disk faults on a node that is down: its disk must be healthy at the next start.
+        if self.restarts.contains_key(&one) && is_disk_fault(fault) {
             return;
         }
         match fault {
@@ -44,39 +44,39 @@ impl Simulation {
             Fault::CrashAll => nodes.iter().for_each(|node| self.crash_if_up(*node)),
             Fault::PowerCut => {
                 let (writes, keep) = (self.rng.below(60), self.keep());
-                self.event(&format!("the power of node {one} goes after {writes} writes"));
+                self.event(&format!("node {one} will lose power after {writes} writes"));
                 self.shared.trouble(one);
                 self.shared.disk(one).power_off_after(writes, keep);
             }
-            Fault::SyncsFail => self.spoil(one, Trouble::SyncsFail(self.keep())),
-            Fault::Full => self.spoil(one, Trouble::Full),
+            Fault::SyncsFail => self.inject_disk_fault(one, Trouble::SyncsFail(self.keep())),
+            Fault::Full => self.inject_disk_fault(one, Trouble::Full),
             Fault::HandOver => {
-                self.event(&format!("node {one} is to lead"));
+                self.event(&format!("leadership is transferred to node {one}"));
                 for node in &nodes {
                     self.shared.order(*node, Order::HandOver(one));
                 }
             }
-            Fault::Members => self.other_members(&nodes),
+            Fault::Members => self.change_members(&nodes),
             Fault::Daemon => self.kill_some_daemon(one),
             Fault::Exit => self.exit_one(one),
             Fault::Storm => {
-                self.event("much is written");
+                self.event("a write storm begins");
                 self.shared.call_for_storm();
             }
         }
     }
 
-    /// A daemon dies: where PID 1 is late with a start, if it is anywhere, or else here.
+    /// Kills a daemon, preferably on a node with a delayed start, and otherwise on `or`.
     fn kill_some_daemon(&mut self, or: NodeId) {
         let mut late = self.shared.nodes();
-        late.retain(|&node| !self.restarts.contains_key(&node) && self.is_late(node));
+        late.retain(|&node| !self.restarts.contains_key(&node) && self.has_delayed_start(node));
         let node = self.rng.pick(&late).unwrap_or(or);
         if !self.restarts.contains_key(&node) {
             self.kill_daemon(node);
         }
     }
 
-    /// The hypervisor of one of the node's vms exits.
+    /// Makes the hypervisor of one of the node's VMs exit.
     fn exit_one(&self, node: NodeId) {
         let Some(machine) = self.shared.machine(node) else { return };
         let running = machine.running();
@@ -115,7 +115,7 @@ impl Simulation {
         }
     }
 
-    fn spoil(&self, node: NodeId, trouble: Trouble) {
+    fn inject_disk_fault(&self, node: NodeId, trouble: Trouble) {
         self.event(&format!("disk of node {node}: {trouble:?}"));
         self.shared.trouble(node);
         self.shared.disk(node).trouble(trouble);
@@ -126,7 +126,7 @@ impl Simulation {
         self.shared.net.change(from, to, change);
     }
 
-    /// Nothing passes between these and the others.
+    /// Cuts all links between this group and the other nodes.
     fn split(&self, group: &[NodeId]) {
         self.event(&format!("{group:?} are cut off"));
         for from in self.shared.nodes() {
@@ -138,26 +138,25 @@ impl Simulation {
         }
     }
 
-    fn other_members(&self, nodes: &[NodeId]) {
+    fn change_members(&self, nodes: &[NodeId]) {
         let mut wanted: Vec<NodeId> = nodes.to_vec();
         while wanted.len() > 3 && self.rng.chance(600) {
             let gone = usize::try_from(self.rng.below(wanted.len() as u64)).unwrap_or(0);
             wanted.remove(gone);
         }
-        self.event(&format!("members are to be {wanted:?}"));
+        self.event(&format!("the membership is changed to {wanted:?}"));
         for node in nodes {
             self.shared.order(*node, Order::Members(wanted.iter().copied().collect()));
         }
     }
 
-    /// Nothing goes wrong any more.
     pub(super) fn heal_all(&mut self) {
-        self.event("all is healed");
+        self.event("all faults are healed");
         self.shared.net.heal();
         for id in self.shared.nodes() {
             let disk = self.shared.disk(id);
             if self.shared.troubled(id) && disk.is_on() {
-                // A disk in trouble, or about to lose power, is replaced by itself.
+                // A restart clears a disk fault or a scheduled power loss.
                 self.crash_if_up(id);
             }
         }

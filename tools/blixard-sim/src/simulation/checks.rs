@@ -1,4 +1,4 @@
-//! What has to hold when all has come to rest.
+//! Checks for the end of a run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::linear;
 use crate::log_corruption;
 use crate::shared::{Machine, Shared};
 
-/// Whether all nodes are up, follow one leader and have applied all that it has.
+/// Returns whether all nodes are up and have applied the leader's whole log.
 pub(super) fn agree(shared: &Shared) -> bool {
     let up = shared.up();
     let raft_statuses: Vec<_> = up.iter().map(|(_, node, _)| node.raft_status()).collect();
@@ -22,7 +22,7 @@ pub(super) fn agree(shared: &Shared) -> bool {
         && raft_statuses.iter().all(|raft_status| raft_status.applied == last && raft_status.last_log == last)
 }
 
-/// Looks for what was lost, what differs, and what was read that cannot have been there.
+/// Checks for lost writes, diverged states or logs, and reads that are not linearizable.
 pub(super) fn at_the_end(shared: &Shared) {
     registers(shared);
     servers(shared);
@@ -34,7 +34,7 @@ pub(super) fn at_the_end(shared: &Shared) {
     }
 }
 
-/// The servers, if the nodes are some.
+/// Returns the replicas of the running servers. Empty for the register program.
 pub(super) fn replicas(shared: &Shared) -> Vec<(NodeId, Arc<Replica>)> {
     let replica = |(id, _, machine)| match machine {
         Machine::Server(replica) => Some((id, replica)),
@@ -43,8 +43,8 @@ pub(super) fn replicas(shared: &Shared) -> Vec<(NodeId, Arc<Replica>)> {
     shared.up().into_iter().filter_map(replica).collect()
 }
 
-/// Whether the watchers were told all that the servers know.
-pub(super) fn watchers_know(shared: &Shared) -> bool {
+/// Returns whether the watchers have received every event.
+pub(super) fn watchers_caught_up(shared: &Shared) -> bool {
     let applied = |(_, replica): &(_, Arc<Replica>)| replica.read(|state| state.applied.revision());
     replicas(shared).iter().map(applied).max().is_none_or(|newest| shared.received.all_up_to(newest))
 }
@@ -103,7 +103,7 @@ fn registers(shared: &Shared) {
     }
 }
 
-/// Whether no two logs differ any more. What a quorum has is applied also where the disk is not done with it.
+/// Returns whether all logs on disk match. A node may apply a committed entry before its own disk has written it.
 pub(super) fn written(shared: &Shared) -> bool {
     differences(shared).is_empty()
 }
@@ -114,8 +114,7 @@ fn logs(shared: &Shared) {
     }
 }
 
-/// Compares, byte for byte, the entries that nodes have on disk and have applied. For each two nodes the first index
-/// at which they differ.
+/// Compares the applied entries on disk, byte for byte. Returns the first differing index for each pair of nodes.
 fn differences(shared: &Shared) -> Vec<([NodeId; 2], u64)> {
     let log = |(id, node, _): &(NodeId, blixard_raft::RaftNode, _)| {
         let applied = node.raft_status().applied.map_or(0, |position| position.index);

@@ -1,4 +1,4 @@
-//! Whether every vm is where it should be, runs there, and nowhere else.
+//! Checks that every VM runs on its assigned host and nowhere else.
 
 use std::fmt::Write as _;
 
@@ -9,49 +9,49 @@ use crate::machine::Executed;
 use crate::shared::Shared;
 use crate::workload::VMS;
 
-/// Whether they are, and else the first thing that is not so.
+/// Returns the first mismatch, if any.
 pub(super) fn settled(shared: &Shared) -> Result<(), String> {
     let replicas = checks::replicas(shared);
     let newest = replicas.iter().max_by_key(|(_, replica)| replica.read(|state| state.applied));
     let (_, replica) = newest.ok_or("no server is up")?;
-    replica.read(|state| as_the_state_says(shared, state))
+    replica.read(|state| matches_state(shared, state))
 }
 
-fn as_the_state_says(shared: &Shared, state: &ClusterState) -> Result<(), String> {
+fn matches_state(shared: &Shared, state: &ClusterState) -> Result<(), String> {
     let defined = state.vms.len() as u64;
     if defined != VMS {
-        return Err(format!("{defined} vms are defined"));
+        return Err(format!("{defined} VMs are defined"));
     }
     for (id, vm) in &state.vms {
         let Run::Placed { node, epoch, phase: Phase::Running { generation, health } } = &vm.run else {
-            return Err(format!("{id} does not run: {:?}", vm.run));
+            return Err(format!("{id} is not running: {:?}", vm.run));
         };
         let well = vm.desired == Desired::Running && *health == HealthStatus::Healthy;
         if !well || *generation != vm.target {
-            return Err(format!("{id} is not well: {:?}", vm.run));
+            return Err(format!("{id} is not healthy at its target generation: {:?}", vm.run));
         }
-        let said = Executed { vm: id.clone(), epoch: *epoch, generation: *generation };
-        let executed = shared.machine(*node).is_some_and(|machine| machine.running().contains(&said));
+        let text = Executed { vm: id.clone(), epoch: *epoch, generation: *generation };
+        let executed = shared.machine(*node).is_some_and(|machine| machine.running().contains(&text));
         if !executed {
-            return Err(format!("{id} is said to run on node {node}, and does not"));
+            return Err(format!("{id} is recorded as running on node {node}, but is not running there"));
         }
     }
     let executed: usize = shared.sim_machines.values().map(|machine| machine.running().len()).sum();
-    if executed as u64 == VMS { Ok(()) } else { Err(format!("{executed} vms are executed")) }
+    if executed as u64 == VMS { Ok(()) } else { Err(format!("{executed} VMs are running")) }
 }
 
-/// What is not well with hosts and people, in words; nothing where nodes are none.
+/// Describes any problem with the hosts or the workload. Empty unless the nodes are hosts.
 pub(super) fn trouble(shared: &Shared) -> String {
-    let mut said = String::new();
+    let mut text = String::new();
     if shared.sim_machines.is_empty() {
-        return said;
+        return text;
     }
     if let Err(reason) = settled(shared) {
-        // Writing to a string does not fail.
-        let _ = write!(said, " ({reason})");
+        // Writing to a `String` cannot fail.
+        let _ = write!(text, " ({reason})");
     }
     if !shared.workload.is_done() {
-        let _ = write!(said, " (people were told: {})", shared.workload.last_refusal());
+        let _ = write!(text, " (last workload error: {})", shared.workload.last_refusal());
     }
-    said
+    text
 }

@@ -1,12 +1,12 @@
-//! What was acknowledged is never lost.
+//! Acknowledged writes are never lost.
 
 use blixard_sim::FaultProfile;
 
 use super::kept;
 
 #[test]
-fn no_acknowledged_write_is_lost_when_disks_fail_fill_up_or_lose_power() {
+fn disk_faults_lose_no_acknowledged_write() {
     let reports = kept(&FaultProfile::disks(), 1..=2);
     let acknowledged: usize = reports.iter().map(|report| report.acknowledged).sum();
-    assert!(acknowledged > 50, "hardly anything was written: {acknowledged}");
+    assert!(acknowledged > 50, "too few writes: {acknowledged}");
 }

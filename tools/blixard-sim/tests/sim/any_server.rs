@@ -1,12 +1,12 @@
-//! Calls to any server reach the leader, are applied once, and are linearizable with all others.
+//! Calls to any server reach the leader, are applied once and are linearizable.
 
 use blixard_sim::FaultProfile;
 
 use super::kept;
 
 #[test]
-fn writes_and_reads_at_any_server_are_linearizable_and_applied_once() {
+fn forwarded_calls_are_linearizable_and_applied_once() {
     let reports = kept(&FaultProfile::servers(), 3..=4);
     let acknowledged: usize = reports.iter().map(|report| report.acknowledged).sum();
-    assert!(acknowledged > 50, "hardly anything was written: {acknowledged}");
+    assert!(acknowledged > 50, "too few writes: {acknowledged}");
 }

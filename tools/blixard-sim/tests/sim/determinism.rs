@@ -1,4 +1,4 @@
-//! A seed is a run: the same one every time.
+//! The same seed always produces the same run.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ fn repeats(profile: &FaultProfile) {
 }
 
 #[test]
-fn two_runs_of_a_seed_see_the_same_events_and_the_same_bytes_whatever_crashes() {
+fn runs_with_crashes_are_deterministic() {
     repeats(&FaultProfile::disks());
     repeats(&FaultProfile::all_killed());
 }
 
 #[test]
-fn two_runs_of_a_seed_of_servers_over_grpc_are_the_same() {
+fn server_runs_over_grpc_are_deterministic() {
     repeats(&FaultProfile::servers());
 }
 
 #[test]
-fn two_runs_of_a_seed_of_hosts_are_the_same() {
+fn host_runs_are_deterministic() {
     repeats(&FaultProfile { chaos: Duration::from_secs(8), ..FaultProfile::cluster() });
 }
 
 #[test]
-fn another_seed_is_another_run() {
+fn different_seeds_produce_different_runs() {
     let profile = FaultProfile::crashes();
     assert_ne!(run(&profile, 3).digest, run(&profile, 4).digest);
 }

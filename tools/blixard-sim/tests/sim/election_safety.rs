@@ -1,12 +1,12 @@
-//! At most one node leads in a term.
+//! Each term has at most one leader.
 
 use blixard_sim::FaultProfile;
 
 use super::kept;
 
 #[test]
-fn at_most_one_leads_in_a_term_however_the_network_falls_apart() {
+fn partitions_never_produce_two_leaders_per_term() {
     let reports = kept(&FaultProfile::partitions(), 1..=1);
     let terms: usize = reports.iter().map(|report| report.terms).sum();
-    assert!(terms > 1, "hardly anybody was elected: {terms} terms");
+    assert!(terms > 1, "too few elections: {terms} terms");
 }

@@ -1,10 +1,10 @@
-//! Writes and linearizable reads, by quorum and by lease, look as if they happened one after the other.
+//! Writes and reads, by quorum or by lease, are linearizable.
 
 use blixard_sim::FaultProfile;
 
 use super::kept;
 
 #[test]
-fn reads_and_writes_are_linearizable_while_nodes_crash_and_links_break() {
+fn operations_stay_linearizable_under_crashes_and_partitions() {
     kept(&FaultProfile::crashes(), 1..=2);
 }

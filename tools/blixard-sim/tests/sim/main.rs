@@ -1,4 +1,4 @@
-//! The promises of consensus, one file each, with fixed seeds; `cargo xtask sim` runs many more.
+//! One file per invariant, with fixed seeds. `cargo xtask sim` runs many more.
 
 mod acknowledged_writes;
 mod any_server;
@@ -15,8 +15,8 @@ use std::ops::RangeInclusive;
 
 use blixard_sim::{FaultProfile, Report, run};
 
-/// Runs a shape with these seeds; every promise is looked at in every run.
-fn kept(profile: &FaultProfile, seeds: RangeInclusive<u64>) -> Vec<Report> {
+/// Runs a profile with these seeds, and asserts that no invariant is violated.
+fn run_clean(profile: &FaultProfile, seeds: RangeInclusive<u64>) -> Vec<Report> {
     let seen = |seed| {
         let report = run(profile, seed);
         let broken: Vec<_> = report.violations.iter().map(ToString::to_string).collect();

@@ -1,10 +1,10 @@
-//! Members come and go, and no promise goes with them.
+//! Membership changes violate no invariant.
 
 use blixard_sim::FaultProfile;
 
 use super::kept;
 
 #[test]
-fn changes_of_members_keep_every_promise_and_can_be_finished_by_another_leader() {
+fn membership_changes_are_safe_across_leader_changes() {
     kept(&FaultProfile::members(), 1..=1);
 }

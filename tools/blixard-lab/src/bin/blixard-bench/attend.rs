@@ -1,7 +1,6 @@
-//! Hosts that only say that they are there: each asks for its grant as often as it is told to.
+//! Simulated hosts that only send heartbeats and receive grants.
 //!
-//! Owns: streams as a host agent has them, with what it holds and runs in each heartbeat. Refuses to run anything:
-//! what is granted is taken to run.
+//! Each has a stream like a host agent's. Nothing is started: every granted VM is reported as running.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -23,27 +22,27 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::idle::{FIRST_HOST, NODE};
 
-/// Hosts that share a connection: as many connections as files may be open on most machines would be too many.
+/// Hosts per connection. One connection each would exceed the usual limit on open files.
 const PER_CONNECTION: u32 = 50;
-/// As with the default times.
+/// The default heartbeat interval.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Where the leader is
+    /// Address of the leader
     endpoint: String,
-    /// How many hosts there are
+    /// Number of hosts
     #[arg(long)]
     hosts: u32,
 }
 
-/// What was seen, of all hosts together.
+/// Results for all hosts together.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Figures {
     whole: usize,
-    /// When each heartbeat was sent, in milliseconds since 1970, and how long its grant took, in microseconds; of one
-    /// that has none, how long there was none.
+    /// For each heartbeat: the Unix time of sending in milliseconds, and the wait for its grant in microseconds. For an
+    /// unanswered heartbeat, the wait so far.
     waits: Vec<(u64, u64)>,
 }
 
@@ -51,7 +50,7 @@ struct Figures {
 struct Seen {
     waits: Vec<(u64, u64)>,
     whole: usize,
-    /// Heartbeats without an answer, by their numbers.
+    /// Unanswered heartbeats, by sequence number.
     open: BTreeMap<u64, (u64, Instant)>,
 }
 
@@ -67,7 +66,7 @@ impl Seen {
         }
     }
 
-    /// What is without an answer for longer than the pause between two heartbeats is late, whatever may come.
+    /// Counts heartbeats that have been unanswered for more than one interval as late.
     fn ended(mut self) -> Self {
         let late = self.open.iter().filter(|(_, (_, since))| since.elapsed() > HEARTBEAT);
         for n in late.map(|(&n, _)| n).collect::<Vec<_>>() {
@@ -77,7 +76,7 @@ impl Seen {
     }
 }
 
-/// Attends until the leader ends.
+/// Runs the hosts until the leader exits.
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     let mut hosts = Vec::new();
     let mut channel: Option<Channel> = None;
@@ -88,7 +87,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         }
         if let Some(channel) = channel.clone() {
             let (node, hosts_of_all) = (NodeId(FIRST_HOST + u64::from(number)), arguments.hosts);
-            // Their heartbeats are spread over the pause between two.
+            // Spread the heartbeats over the interval.
             let phase = HEARTBEAT * number / hosts_of_all;
             hosts.push(tokio::spawn(async move { host(channel, node, phase).await }));
         }
@@ -167,7 +166,7 @@ async fn host(channel: Channel, node: NodeId, phase: Duration) -> anyhow::Result
                         }
                     }
                 }
-                // The leader has seen enough.
+                // The leader has finished measuring.
                 Ok(None) | Err(_) => return Ok(seen.ended()),
             }
         }

@@ -1,4 +1,4 @@
-//! How long it takes until somebody accepts a write again.
+//! Measures the time until any node accepts a write again.
 
 use std::time::{Duration, Instant};
 
@@ -11,9 +11,9 @@ use crate::etcd::PutRequest;
 use crate::etcd::kv_client::KvClient;
 use crate::load::endpoint;
 
-/// How often each endpoint is asked anew. What was asked before goes on: an answer to it counts too.
-const EVERY: Duration = Duration::from_millis(5);
-/// When there is nothing to wait for any more.
+/// Interval between writes to each endpoint. Earlier writes stay pending, and their responses count too.
+const INTERVAL: Duration = Duration::from_millis(5);
+/// Overall timeout.
 const LIMIT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(endpoints: &[String]) -> anyhow::Result<()> {
@@ -30,18 +30,18 @@ pub(crate) async fn run(endpoints: &[String]) -> anyhow::Result<()> {
 }
 
 async fn first_write(clients: &[KvClient<Channel>]) -> anyhow::Result<()> {
-    let mut asked = JoinSet::new();
-    let mut turns = tokio::time::interval(EVERY);
+    let mut pending = JoinSet::new();
+    let mut turns = tokio::time::interval(INTERVAL);
     loop {
         tokio::select! {
             _ = turns.tick() => {
                 for client in clients {
                     let mut client = client.clone();
                     let put = PutRequest { key: Bytes::from_static(b"failover"), value: Bytes::from_static(b"1") };
-                    asked.spawn(async move { client.put(put).await });
+                    pending.spawn(async move { client.put(put).await });
                 }
             }
-            Some(answer) = asked.join_next() => {
+            Some(answer) = pending.join_next() => {
                 if answer?.is_ok() {
                     return Ok(());
                 }

@@ -1,8 +1,8 @@
-//! A leader that many hosts attend while nothing happens, and what that costs it.
+//! Measures what an idle cluster with many hosts costs its leader.
 //!
-//! Owns: the composition of a real server, consensus on disk, leases and placement among it, behind plain gRPC; a
-//! caller says which node it is, where the daemon asks its certificate. The figures are of this process, as the
-//! kernel counts them. The hosts are another one ([`crate::attend`]).
+//! This is a real server, with Raft on disk, leases and placement, behind plain gRPC. A caller states its node ID in a
+//! header instead of a certificate. The figures are the kernel's accounting for this process. The hosts run in another
+//! process ([`crate::attend`]).
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -32,51 +32,50 @@ use tonic::transport::Channel;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Status};
 
-/// Says which node calls.
+/// The header that names the calling node.
 pub(crate) const NODE: &str = "x-bench-node";
 
-/// The server itself runs no vms.
+/// The server's node ID. It runs no VMs.
 const HERE: NodeId = NodeId(1);
-/// The number of the first host.
+/// Node ID of the first host.
 pub(crate) const FIRST_HOST: u64 = 2;
-/// Vms of one command.
+/// VMs per deploy command.
 const PER_COMMAND: u64 = 50;
 const PAUSE: Duration = Duration::from_millis(200);
-/// What was begun by the last placement is over by then.
+/// Time for the work from the last placement to finish.
 const SETTLED_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Where it keeps its log
+    /// Directory for the log
     #[arg(long)]
     dir: PathBuf,
-    /// Where hosts reach it
+    /// Address to listen on for hosts
     #[arg(long)]
     listen: SocketAddr,
-    /// How many hosts there are
+    /// Number of hosts
     #[arg(long)]
     hosts: u64,
-    /// How many vms they run
+    /// Number of VMs
     #[arg(long)]
     vms: u64,
-    /// For how long it is looked at, in seconds
+    /// Measurement duration, in seconds
     #[arg(long, default_value_t = 20)]
     seconds: u32,
 }
 
-/// What it took.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Figures {
-    /// Processor time of a second, in milliseconds.
+    /// CPU time per second, in milliseconds.
     cpu_ms: f64,
-    /// The same while there are no vms yet.
+    /// The same, before any VM is deployed.
     cpu_ms_without_vms: f64,
     /// Memory, in MiB.
     memory_mib: f64,
-    /// Entries that were appended meanwhile.
+    /// Log entries appended during the measurement.
     entries: u64,
-    /// From when on, and until when, vms were deployed and placed, in milliseconds since 1970.
+    /// Start and end of deploying and placing the VMs, as Unix time in milliseconds.
     placing: (u64, u64),
 }
 
@@ -90,22 +89,22 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     while !node.raft_status().leads() {
         tokio::time::sleep(PAUSE).await;
     }
-    let (desk, asks) = LeaseManagerHandle::new();
-    let server = server(&node, replica, desk, &arguments.dir)?;
+    let (lease_manager, lease_requests) = LeaseManagerHandle::new();
+    let server = server(&node, replica, lease_manager, &arguments.dir)?;
     prepare(&server, arguments.hosts).await?;
     let made = services(&server, BuildsInFlight::default(), Arc::new(Outside));
     let host = tonic::service::interceptor::InterceptedService::new(made.host, named);
     let serving = tonic::transport::Server::builder()
         .add_service(host)
         .serve_with_incoming(TcpIncoming::from(listener).with_nodelay(Some(true)));
-    // Each is a task, as in the daemon.
+    // Each runs as its own task, as in the daemon.
     let mut duties = tokio::task::JoinSet::new();
-    duties.spawn(leader::leases::run(server.clone(), asks, None));
+    duties.spawn(leader::leases::run(server.clone(), lease_requests, None));
     duties.spawn(leader::run(server.clone()));
     let measured = measure(&server, &arguments);
     tokio::select! {
-        served = serving => served.context("the server has ended"),
-        _ = duties.join_next() => anyhow::bail!("a duty of the leader has ended"),
+        served = serving => served.context("the server stopped"),
+        _ = duties.join_next() => anyhow::bail!("a leader task stopped"),
         figures = measured => {
             println!("{}", serde_json::to_string(&figures?)?);
             Ok(())
@@ -113,10 +112,10 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
     }
 }
 
-/// What a certificate says for real.
+/// Takes the caller's identity from a header. In production it comes from the certificate.
 fn named(mut request: Request<()>) -> Result<Request<()>, Status> {
     let node = request.metadata().get(NODE).and_then(|node| node.to_str().ok()?.parse().ok());
-    let node = node.ok_or_else(|| Status::unauthenticated("who calls?"))?;
+    let node = node.ok_or_else(|| Status::unauthenticated("the node header is missing"))?;
     request.extensions_mut().insert(CallingNode(NodeId(node)));
     Ok(request)
 }
@@ -163,7 +162,7 @@ async fn prepare(server: &Server, hosts: u64) -> anyhow::Result<()> {
 
 async fn propose(server: &Server, command: Command) -> anyhow::Result<()> {
     let proposer = server.proposer();
-    proposer.propose(proposer.fresh_request(), command).await.map(drop).context("a command is refused")
+    proposer.propose(proposer.fresh_request(), command).await.map(drop).context("a command was rejected")
 }
 
 async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figures> {
@@ -173,7 +172,7 @@ async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figur
         attending == hosts && state.unfenced().next().is_none()
     };
     until(server, attend).await;
-    let (cpu_ms_without_vms, _) = look(server, arguments.seconds).await?;
+    let (cpu_ms_without_vms, _) = measure_idle(server, arguments.seconds).await?;
     let base_revision = server.clock.wall().0;
     for first in (0..arguments.vms).step_by(usize::try_from(PER_COMMAND)?) {
         let last = (first + PER_COMMAND).min(arguments.vms);
@@ -185,12 +184,12 @@ async fn measure(server: &Server, arguments: &Arguments) -> anyhow::Result<Figur
     }
     until(server, |state| state.vms.values().all(|vm| vm.run.host().is_some())).await;
     let placing = (base_revision, server.clock.wall().0);
-    let (cpu_ms, entries) = look(server, arguments.seconds).await?;
+    let (cpu_ms, entries) = measure_idle(server, arguments.seconds).await?;
     Ok(Figures { cpu_ms, cpu_ms_without_vms, memory_mib: memory_mib()?, entries, placing })
 }
 
-/// Processor time of a second while nothing happens, in milliseconds, and how many entries were appended.
-async fn look(server: &Server, seconds: u32) -> anyhow::Result<(f64, u64)> {
+/// Returns the idle CPU time per second in milliseconds, and the number of entries appended.
+async fn measure_idle(server: &Server, seconds: u32) -> anyhow::Result<(f64, u64)> {
     let last = || server.log.raft_status().last_log.map_or(0, |position| position.index);
     tokio::time::sleep(SETTLED_AFTER).await;
     let (entries, before) = (last(), cpu_ms()?);
@@ -213,10 +212,10 @@ fn definition(number: u64) -> anyhow::Result<VmDefinition> {
     Ok(VmDefinition { vm, drv: root, system: "x86_64-linux".to_owned(), closure, spec })
 }
 
-/// Processor time of this process, as `/proc/self/stat` has it in hundredths of a second.
+/// Returns this process's CPU time. `/proc/self/stat` counts it in hundredths of a second.
 fn cpu_ms() -> anyhow::Result<f64> {
     let stat = std::fs::read_to_string("/proc/self/stat")?;
-    let fields = stat.rsplit(')').next().context("no name")?.split_whitespace();
+    let fields = stat.rsplit(')').next().context("no process name in /proc/self/stat")?.split_whitespace();
     let ticks = fields.skip(11).take(2).map(str::parse::<u32>).sum::<Result<u32, _>>()?;
     Ok(f64::from(ticks) * 10.0)
 }
@@ -228,7 +227,7 @@ fn memory_mib() -> anyhow::Result<f64> {
     Ok(f64::from(kib) / 1024.0)
 }
 
-/// The machine, and nobody else.
+/// The real clock, with stubs for the server's other ports.
 struct Outside;
 
 fn millis_since_boot() -> u64 {
@@ -268,12 +267,12 @@ impl Disk for Outside {
 
 impl PeerChannels for Outside {
     fn channel(&self, _: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("there is nobody else"))))
+        Box::pin(std::future::ready(Err(Status::unavailable("the benchmark has no peers"))))
     }
 }
 
 impl ConsoleAccess for Outside {
     fn of(&self, _: NodeId) -> BoxFuture<'_, Result<ConsoleServiceClient<Channel>, Status>> {
-        Box::pin(std::future::ready(Err(Status::unavailable("there are no consoles"))))
+        Box::pin(std::future::ready(Err(Status::unavailable("the benchmark has no consoles"))))
     }
 }

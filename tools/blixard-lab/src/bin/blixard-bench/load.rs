@@ -1,4 +1,4 @@
-//! The load: callers that each write, wait for the answer, and write again.
+//! Closed-loop load: each caller writes, waits for the response and writes again.
 
 use std::time::{Duration, Instant};
 
@@ -13,27 +13,27 @@ use crate::etcd::kv_client::KvClient;
 use crate::etcd::maintenance_client::MaintenanceClient;
 use crate::etcd::{PutRequest, StatusRequest};
 
-/// Callers that share a connection: a program that uses a store has one or a few.
+/// Callers per connection. A typical client uses only one or a few connections.
 const CALLERS_PER_CONNECTION: usize = 64;
 
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Whom to ask, as http://host:port
+    /// Target, as http://host:port
     #[arg(long)]
     endpoint: String,
-    /// How many callers
+    /// Number of concurrent callers
     #[arg(long)]
     callers: usize,
-    /// How long it counts, in milliseconds
+    /// Measurement duration, in milliseconds
     #[arg(long)]
     measure_ms: u64,
-    /// How long it runs before that, in milliseconds
+    /// Warm-up duration, in milliseconds
     #[arg(long, default_value_t = 0)]
     warm_ms: u64,
-    /// Bytes of a value
+    /// Value size, in bytes
     #[arg(long, default_value_t = 300)]
     value: usize,
-    /// How many different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
     /// Write each key once and stop
@@ -41,12 +41,11 @@ pub(crate) struct Arguments {
     fill: bool,
 }
 
-/// What came of it.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// Acknowledged while it counted.
+    /// Writes acknowledged during the measurement.
     writes: usize,
-    /// Acknowledged in all.
+    /// Writes acknowledged, including the warm-up.
     all_writes: usize,
     errors: usize,
     seconds: f64,
@@ -55,7 +54,7 @@ struct Report {
     max_us: u32,
 }
 
-/// What one caller saw.
+/// One caller's results.
 #[derive(Default)]
 struct Seen {
     latencies: Vec<u32>,
@@ -68,7 +67,7 @@ pub(crate) fn endpoint(address: &str) -> anyhow::Result<Endpoint> {
 }
 
 pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
-    ensure!(arguments.callers > 0, "no callers");
+    ensure!(arguments.callers > 0, "--callers must be at least 1");
     let mut channels = Vec::new();
     for _ in 0..arguments.callers.div_ceil(CALLERS_PER_CONNECTION) {
         channels.push(endpoint(&arguments.endpoint)?.connect().await.context("cannot connect")?);
@@ -142,7 +141,7 @@ async fn call(mut client: KvClient<Channel>, mut plan: Plan) -> Seen {
         match answer {
             Err(_) => {
                 seen.errors += 1;
-                // The other side is asked again at once, but others get their turn.
+                // Retry immediately, but let other tasks run first.
                 tokio::task::yield_now().await;
                 continue;
             }
@@ -156,7 +155,7 @@ async fn call(mut client: KvClient<Channel>, mut plan: Plan) -> Seen {
     }
 }
 
-/// Prints which of these leads.
+/// Prints the index of the endpoint that is the leader.
 pub(crate) async fn leader(endpoints: &[String]) -> anyhow::Result<()> {
     for (number, address) in endpoints.iter().enumerate() {
         let Ok(channel) = endpoint(address)?.connect().await else { continue };
@@ -167,5 +166,5 @@ pub(crate) async fn leader(endpoints: &[String]) -> anyhow::Result<()> {
             return Ok(());
         }
     }
-    anyhow::bail!("none of these leads")
+    anyhow::bail!("none of the endpoints is the leader")
 }

@@ -1,4 +1,4 @@
-//! What is in a node's log, read from outside.
+//! Prints the index and hash of each entry in a node's log file.
 
 use std::path::Path;
 
