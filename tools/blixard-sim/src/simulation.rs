@@ -166,7 +166,7 @@ impl Simulation {
         }
         if shared.profile.program.hosts() {
             let shared = shared.clone();
-            sim.host("people", move || workload::run(shared.clone(), WORKLOAD));
+            sim.host("workload", move || workload::run(shared.clone(), WORKLOAD));
         }
         if shared.profile.program.serves() {
             for watcher in WATCHERS {

@@ -222,8 +222,8 @@ impl Workload {
         };
         loop {
             let Some(server) = self.rng.pick(&self.shared.remaining()) else { return Ok(()) };
-            let asked = tokio::time::timeout(TIMEOUT, self.call(server, action, &request, source.as_ref()));
-            match asked.await {
+            let body = tokio::time::timeout(TIMEOUT, self.call(server, action, &request, source.as_ref()));
+            match body.await {
                 Ok(Ok(())) => {
                     self.shared.workload.0.granted.fetch_add(1, Ordering::Relaxed);
                     return Ok(());
@@ -291,18 +291,18 @@ impl Workload {
         match action {
             UserRequest::Deploy(_) => return self.deploy(server, request_id, source.cloned()).await,
             UserRequest::Restart(vm) => {
-                let asked = RestartVmRequest { request_id, vm: name(*vm), ..RestartVmRequest::default() };
-                drop(vms.restart(asked).await?);
+                let body = RestartVmRequest { request_id, vm: name(*vm), ..RestartVmRequest::default() };
+                drop(vms.restart(body).await?);
             }
             UserRequest::Stop(vm) => drop(vms.set_desired(desired(vm, Desired::Stopped)).await?),
             UserRequest::Run(vm) => drop(vms.set_desired(desired(vm, Desired::Running)).await?),
             UserRequest::Delete(vm) => {
-                let asked = DeleteVmRequest { request_id, vm: name(*vm), ..DeleteVmRequest::default() };
-                drop(vms.delete(asked).await?);
+                let body = DeleteVmRequest { request_id, vm: name(*vm), ..DeleteVmRequest::default() };
+                drop(vms.delete(body).await?);
             }
             UserRequest::Remove(node) => {
-                let asked = RemoveNodeRequest { request_id, node: node.to_string(), wait_ms: 0 };
-                drop(cluster.remove_node(asked).await?);
+                let body = RemoveNodeRequest { request_id, node: node.to_string(), wait_ms: 0 };
+                drop(cluster.remove_node(body).await?);
             }
             UserRequest::Token => return self.make_token(request_id).await,
             UserRequest::Drain(node) => {
@@ -318,8 +318,8 @@ impl Workload {
         let there = Channels::new(self.shared.net.clone(), NodeId(1));
         let mut first = ClusterServiceClient::new(there.to(NodeId(1)));
         first.init(InitRequest {}).await?;
-        let asked = CreateTokenRequest { request_id, ttl_ms: TOKEN_MS, ..CreateTokenRequest::default() };
-        let token = first.create_token(asked).await?.into_inner().token;
+        let body = CreateTokenRequest { request_id, ttl_ms: TOKEN_MS, ..CreateTokenRequest::default() };
+        let token = first.create_token(body).await?.into_inner().token;
         let token = token.parse().map_err(|error| Status::internal(format!("{error}")))?;
         *self.shared.workload.0.token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
         Ok(())
@@ -333,8 +333,8 @@ impl Workload {
         source: Option<FlakeSource>,
     ) -> Result<(), Status> {
         let mut client = DeployServiceClient::new(self.channels.to(server));
-        let asked = DeployRequest { request_id, source, ..DeployRequest::default() };
-        let mut events = client.deploy(asked).await?.into_inner();
+        let body = DeployRequest { request_id, source, ..DeployRequest::default() };
+        let mut events = client.deploy(body).await?.into_inner();
         while let Some(event) = events.message().await? {
             if matches!(event.event, Some(Event::Accepted(_))) {
                 return Ok(());

@@ -1,7 +1,6 @@
-//! `bench`: figures, always beside a peer that does the same work in the same run.
+//! `cargo xtask bench`: benchmarks, judged against a peer tool in the same run or against a fixed limit.
 //!
-//! Owns the registry and the form of the result; each benchmark is a file under `bench/` with an entry
-//! in [`ALL`].
+//! Each benchmark is a file under `bench/` with an entry in [`ALL`].
 
 mod closure;
 mod deploy_overhead;
@@ -20,14 +19,13 @@ use blixard_e2e::Workspace;
 
 pub(crate) use outcome::Outcome;
 
-/// A benchmark that can be run by its name.
+/// A benchmark that can be run by name.
 pub(crate) struct Bench {
     name: &'static str,
     measures: &'static str,
     run: fn(&Workspace) -> anyhow::Result<Outcome>,
 }
 
-/// Every benchmark.
 const ALL: &[Bench] = &[
     deploy_overhead::BENCH,
     raft_vs_etcd::BENCH,
@@ -42,7 +40,7 @@ const ALL: &[Bench] = &[
     idle_cost::BENCH,
 ];
 
-/// Runs one; exits with a failure when it misses what it must reach.
+/// Runs a benchmark, and exits with a failure if it misses a required value.
 pub(crate) fn bench(name: Option<&str>, json: bool) -> anyhow::Result<ExitCode> {
     let Some(name) = name else {
         return Ok(list());
@@ -70,7 +68,7 @@ fn find<'a>(benches: &'a [Bench], name: &str) -> anyhow::Result<&'a Bench> {
     benches.iter().find(|bench| bench.name == name).with_context(|| {
         let known: Vec<&str> = benches.iter().map(|bench| bench.name).collect();
         let known = if known.is_empty() { "none yet".to_owned() } else { known.join(", ") };
-        format!("there is no benchmark {name:?}; there is: {known}")
+        format!("unknown benchmark {name:?}; available benchmarks: {known}")
     })
 }
 
@@ -79,13 +77,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unknown_benchmark_is_refused_with_those_that_there_are() {
+    fn unknown_benchmark_error_lists_available_ones() {
         let bench = |name| Bench { name, measures: "", run: |_| Ok(Outcome::new("", 1)) };
         let benches = [bench("first"), bench("second")];
         assert_eq!(find(&benches, "second").unwrap().name, "second");
         assert_eq!(
             find(&benches, "third").err().unwrap().to_string(),
-            "there is no benchmark \"third\"; there is: first, second"
+            "unknown benchmark \"third\"; available benchmarks: first, second"
         );
         assert!(find(&[], "third").err().unwrap().to_string().ends_with("none yet"));
     }

@@ -1,10 +1,9 @@
-//! `closure-copy`, `closure-small`, `closure-rtt`: a closure to a host that has nothing, beside Nix.
+//! `closure-copy`, `closure-small`, `closure-rtt`: copy a closure to an empty host, compared with Nix.
 //!
-//! Two hosts. One serves the closure: to us by the daemon's own server, to Nix as a binary cache in
-//! files, uncompressed, by the web server of this machine. The other fetches into an empty store, by
-//! turns with us and with Nix, the one that goes first changing with each round. Every run gets an empty
-//! `/nix` of its own, because removing a large store makes the next run slow; what was cached of the
-//! binary cache is wiped; everything to be read is read before, and disks are synced.
+//! One host serves the closure: to Blixard through the daemon's own server, and to Nix as an uncompressed file binary
+//! cache over HTTP. The other host fetches it with each tool, alternating which goes first. Every run gets a new, empty
+//! `/nix`, because deleting a large store slows down the next run. Before each run, Nix's binary cache metadata is
+//! deleted, the source data is read into the page cache, and the disks are synced.
 
 mod far;
 
@@ -25,17 +24,17 @@ use crate::step;
 
 pub(super) const COPY: Bench = Bench {
     name: "closure-copy",
-    measures: "1,500 paths, 1.1 GB to an empty store, beside `nix-store --realise` from a binary cache",
+    measures: "1,500 paths, 1.1 GB to an empty store, compared with `nix-store --realise` from a binary cache",
     run: |workspace| run(workspace, &COPY_CASE),
 };
 pub(super) const SMALL: Bench = Bench {
     name: "closure-small",
-    measures: "1,000 paths, 10 MB to an empty store, beside `nix copy`",
+    measures: "1,000 paths, 10 MB to an empty store, compared with `nix copy`",
     run: |workspace| run(workspace, &SMALL_CASE),
 };
 pub(super) const RTT: Bench = Bench {
     name: "closure-rtt",
-    measures: "1,000 paths, 10 MB at a round trip of 20 ms, beside `nix copy`",
+    measures: "1,000 paths, 10 MB with a 20 ms round trip, compared with `nix copy`",
     run: |workspace| run(workspace, &RTT_CASE),
 };
 
@@ -43,7 +42,7 @@ const LAB: &str = "/usr/local/bin/blixard-closure-lab";
 const ROOT: &str = "/nix/var/nix/gcroots/blixard/vms/default/lab/1";
 const OURS: u16 = 7000;
 const THEIRS: u16 = 7100;
-/// What our ends may hold, in MiB: 32 for the transfer beside what a process of tokio needs anyway.
+/// Memory limit for each end, in MiB: 32 for the transfer, plus the baseline of a tokio process.
 const MEMORY_MIB: f64 = 96.0;
 
 struct Case {
@@ -53,7 +52,7 @@ struct Case {
     files: u32,
     rounds: u32,
     round_trip_ms: u32,
-    /// The peer's command, but for the root.
+    /// The Nix command, without the root path.
     peer: &'static str,
     must: f64,
     goal: f64,
@@ -84,11 +83,11 @@ const SMALL_CASE: Case = Case {
 const RTT_CASE: Case =
     Case { name: "closure-rtt", rounds: 2, round_trip_ms: 20, must: 0.1, goal: 0.06, ..SMALL_CASE };
 
-/// The hosts and what they know of each other.
-struct Bed<'a> {
+/// The two hosts and the closure to copy.
+struct Setup<'a> {
     source: &'a Host,
     target: &'a Host,
-    /// Where the source is reached.
+    /// The source's address.
     address: &'a str,
     root: String,
     reference: String,
@@ -107,15 +106,15 @@ fn measure(workspace: &Workspace, test_cluster: &TestCluster, case: &Case) -> an
     let (source, target) = (test_cluster.host(0)?, test_cluster.host(1)?);
     for host in [source, target] {
         host.copy_in(&lab, LAB, 0o755)?;
-        // Nix works on the store itself, as root: no daemon holds an old /nix.
+        // Nix accesses the store directly as root, so that no daemon keeps an old /nix open.
         host.shell("systemctl stop nix-daemon.socket nix-daemon.service; mkdir -p /scratch")?;
     }
     let Case { paths, bytes, files, .. } = case;
     let make =
         format!("{LAB} make --name bench --paths {paths} --bytes {bytes} --files {files} --root {ROOT}");
-    let root = step::step("making the closure", || source.shell(&make))?.trim().to_owned();
+    let root = step::step("creating the closure", || source.shell(&make))?.trim().to_owned();
     let cache = format!("nix copy --to 'file:///scratch/cache?compression=none' {root}");
-    step::step("making the binary cache", || source.shell(&cache))?;
+    step::step("creating the binary cache", || source.shell(&cache))?;
     let reference = source.run_ok(&[LAB, "reference", &root])?.trim().to_owned();
     let far = match case.round_trip_ms {
         0 => None,
@@ -128,20 +127,20 @@ fn measure(workspace: &Workspace, test_cluster: &TestCluster, case: &Case) -> an
     if let Some(far) = &far {
         far.check(target, THEIRS)?;
     }
-    let bed = Bed { source, target, address, root, reference };
-    compare(&bed, case)
+    let setup = Setup { source, target, address, root, reference };
+    compare(&setup, case)
 }
 
-fn compare(bed: &Bed<'_>, case: &Case) -> anyhow::Result<Outcome> {
+fn compare(setup: &Setup<'_>, case: &Case) -> anyhow::Result<Outcome> {
     let (mut pairs, mut memory) = (Vec::new(), 0_f64);
     for round in 0..case.rounds {
         let (ours, peer);
         if round % 2 == 0 {
-            ours = bed.ours(round)?;
-            peer = bed.peer(round, case)?;
+            ours = setup.ours(round)?;
+            peer = setup.peer(round, case)?;
         } else {
-            peer = bed.peer(round, case)?;
-            ours = bed.ours(round)?;
+            peer = setup.peer(round, case)?;
+            ours = setup.ours(round)?;
         }
         memory = memory.max(ours.memory_mib);
         step::say(&format!("round {round}: ours {:.2} s, Nix {peer:.2} s", ours.seconds));
@@ -151,8 +150,8 @@ fn compare(bed: &Bed<'_>, case: &Case) -> anyhow::Result<Outcome> {
     let Case { must, goal, .. } = *case;
     outcome.add_rounds(&Rounds { metric: "closure into an empty store", unit: "s", pairs, must, goal });
     let limit = |metric, ours| Limit { metric, unit: "MiB", ours, must: MEMORY_MIB };
-    outcome.add_limit(&limit("peak memory of who fetches", memory), Better::Lower);
-    outcome.add_limit(&limit("peak memory of who serves", bed.serving_memory()?), Better::Lower);
+    outcome.add_limit(&limit("peak memory of the fetcher", memory), Better::Lower);
+    outcome.add_limit(&limit("peak memory of the server", setup.serving_memory()?), Better::Lower);
     Ok(outcome)
 }
 
@@ -161,19 +160,19 @@ struct Ours {
     memory_mib: f64,
 }
 
-/// Times a command line, in microseconds; what it said goes to standard error.
+/// Prints a command's duration in microseconds. The command's output goes to standard error.
 const TIMED: &str = r#"begun=$EPOCHREALTIME
 eval "$1" >/tmp/timed.log 2>&1 || { tail -n 20 /tmp/timed.log >&2; exit 1; }
 echo $(( ${EPOCHREALTIME/./} - ${begun/./} )); cat /tmp/timed.log >&2"#;
 
-impl Bed<'_> {
+impl Setup<'_> {
     fn ours(&self, round: u32) -> anyhow::Result<Ours> {
         self.empty_store(&format!("ours-{round}"))?;
         let address = format!("{}:{OURS}", self.address);
         let command = format!("{LAB} fetch --closure '{}' --peer {address}", self.reference);
-        let (seconds, said) = self.timed(&command)?;
-        let peak = said.lines().find_map(|line| line.strip_prefix("fetched; peak ")?.strip_suffix(" KiB"));
-        let memory_mib = peak.context("no peak of memory")?.parse::<f64>()? / 1024.0;
+        let (seconds, printed) = self.timed(&command)?;
+        let peak = printed.lines().find_map(|line| line.strip_prefix("fetched; peak ")?.strip_suffix(" KiB"));
+        let memory_mib = peak.context("the output has no peak memory")?.parse::<f64>()? / 1024.0;
         Ok(Ours { seconds, memory_mib })
     }
 
@@ -188,9 +187,9 @@ impl Bed<'_> {
         let output = self.target.run(&["bash", "-c", TIMED, "timed", command])?;
         ensure!(output.status.success(), "{}", output.unexpected("failed"));
         let seconds = output.stdout.trim().parse::<f64>()? / 1e6;
-        // The same closure in both cases.
+        // Both tools must produce the same closure.
         let reference = self.target.run_ok(&[LAB, "reference", &self.root])?;
-        ensure!(reference.trim() == self.reference, "another closure arrived: {reference}");
+        ensure!(reference.trim() == self.reference, "a different closure arrived: {reference}");
         Ok((seconds, output.stderr))
     }
 
@@ -204,23 +203,23 @@ impl Bed<'_> {
         Ok(())
     }
 
-    /// Ends the server, which then says what it had at most.
+    /// Stops the server, which then prints its peak memory.
     fn serving_memory(&self) -> anyhow::Result<f64> {
         self.source.run_ok(&["systemctl", "stop", "ours"])?;
-        let said = self.source.run_ok(&["journalctl", "--unit=ours", "--output=cat", "--no-pager"])?;
-        let peak = said.lines().find_map(|line| line.strip_prefix("peak ")?.strip_suffix(" KiB"));
-        Ok(peak.with_context(|| format!("no peak of memory: {said}"))?.parse::<f64>()? / 1024.0)
+        let printed = self.source.run_ok(&["journalctl", "--unit=ours", "--output=cat", "--no-pager"])?;
+        let peak = printed.lines().find_map(|line| line.strip_prefix("peak ")?.strip_suffix(" KiB"));
+        Ok(peak.with_context(|| format!("the output has no peak memory: {printed}"))?.parse::<f64>()? / 1024.0)
     }
 }
 
-/// Serves the binary cache's files over HTTP, as a host's process, by this machine's Python.
+/// Serves the binary cache over HTTP with this machine's Python, in the host's network namespace.
 struct WebServer(Child);
 
 impl WebServer {
     fn start(source: &Host, address: &str) -> anyhow::Result<Self> {
         let dir = source.see("/scratch/cache")?;
         let leader = far::leader(source)?;
-        // Keeps connections open, and serves many at once, as nginx would.
+        // Uses keep-alive and serves requests concurrently, as nginx would.
         let program = "import sys, functools as f, http.server as h\n\
             class K(h.SimpleHTTPRequestHandler):\n protocol_version = 'HTTP/1.1'\n log_message = lambda *a: None\n\
             h.ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), f.partial(K, directory=sys.argv[3])).serve_forever()";
@@ -233,12 +232,12 @@ impl WebServer {
             .spawn()
             .context("cannot start python3 as the web server")?;
         let server = Self(child);
-        blixard_e2e::wait::until("the web server to answer", Duration::from_secs(20), || {
-            let asked = source.run(&["curl", "-sf", &format!("http://{address}:{THEIRS}/nix-cache-info")])?;
-            Ok(if asked.status.success() {
+        blixard_e2e::wait::until("the web server to respond", Duration::from_secs(20), || {
+            let response = source.run(&["curl", "-sf", &format!("http://{address}:{THEIRS}/nix-cache-info")])?;
+            Ok(if response.status.success() {
                 blixard_e2e::wait::Seen::Done(())
             } else {
-                blixard_e2e::wait::Seen::Instead(asked.unexpected("did not answer").to_string())
+                blixard_e2e::wait::Seen::Instead(response.unexpected("did not respond").to_string())
             })
         })?;
         Ok(server)

@@ -1,10 +1,10 @@
-//! `deploy-overhead`: what Blixard adds to building and starting.
+//! `deploy-overhead`: the time that Blixard adds to building and starting.
 //!
-//! One host, 20 runners that only sleep, their closures built. Ours is `blixard deploy`, until it exits;
-//! the peer is a shell script that does `nix build` of the same attributes and `systemd-run` of each,
-//! with the limits and the sandbox that Blixard gives, until all are active. By turns, each on a tree
-//! that was never evaluated; then each again on the same tree: ours with everything running, the
-//! script after its units were stopped, because it would refuse to start what runs.
+//! One host runs 20 prebuilt runners that only sleep. `blixard deploy` is compared with a shell script that runs
+//! `nix build` on the same attributes and `systemd-run` for each, with Blixard's limits and sandbox, until all units
+//! are active. The two alternate, each on a source tree that has never been evaluated. Each then runs again on the same
+//! tree: Blixard with everything running, and the script after its units were stopped, because it cannot start a
+//! running unit.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "deploy-overhead",
-    measures: "20 vms: first and unchanged deploy beside `nix build` and `systemd-run`; the daemon's memory",
+    measures: "20 VMs: first and unchanged deploy, compared with `nix build` and `systemd-run`; daemon memory",
     run,
 };
 
@@ -30,7 +30,7 @@ const VMS: u32 = 20;
 const ROUNDS: u32 = 5;
 const SETTLE_LIMIT: Duration = Duration::from_mins(3);
 
-/// Times a command line on the host, in seconds.
+/// Prints a command's duration in microseconds.
 const TIMED: &str = r#"begun=$EPOCHREALTIME
 "$@" >/tmp/timed.log 2>&1 || { cat /tmp/timed.log >&2; exit 1; }
 echo $(( ${EPOCHREALTIME/./} - ${begun/./} ))"#;
@@ -64,11 +64,11 @@ done
 systemctl --quiet is-active $(seq --format='peer-%g.service' "$2")
 "#;
 
-/// The accounts of the peer's units are there before; Blixard makes those of its vms.
+/// The script's accounts are created in advance. Blixard creates the accounts of its VMs itself.
 const ACCOUNTS: &str =
     "for n in $(seq \"$1\"); do useradd --system --user-group --no-create-home \"peer-$n\"; done";
 
-/// Seconds of one round.
+/// The durations of one round, in seconds.
 struct Round {
     first: (f64, f64),
     again: (f64, f64),
@@ -76,7 +76,7 @@ struct Round {
 
 fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release(workspace)?;
-    step::say("profile: release (what ships); vms: health.activeForMs = 0");
+    step::say("profile: release (as shipped); VMs: health.activeForMs = 0");
     let image = Image::ready(workspace, &mut step::say)?;
     let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
     let outcome = measure(test_cluster.host(0)?, &Binaries::released(workspace)?);
@@ -103,9 +103,9 @@ fn measure(host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {
     let memory = resident_megabytes(host)?;
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     let seconds = |metric, pairs, must, goal| Rounds { metric, unit: "s", pairs, must, goal };
-    outcome.add_rounds(&seconds("deploy of 20 new vms", firsts(&rounds), 1.5, 1.0));
-    outcome.add_rounds(&seconds("deploy of 20 unchanged vms", agains(&rounds), 0.5, 0.2));
-    let memory = Limit { metric: "RSS of the daemon, 20 vms, idle", unit: "MB", ours: memory, must: 60.0 };
+    outcome.add_rounds(&seconds("deploy of 20 new VMs", firsts(&rounds), 1.5, 1.0));
+    outcome.add_rounds(&seconds("deploy of 20 unchanged VMs", repeats(&rounds), 0.5, 0.2));
+    let memory = Limit { metric: "RSS of the daemon, 20 VMs, idle", unit: "MB", ours: memory, must: 60.0 };
     outcome.add_limit(&memory, Better::Lower);
     Ok(outcome)
 }
@@ -114,11 +114,11 @@ fn firsts(rounds: &[Round]) -> Vec<(f64, f64)> {
     rounds.iter().map(|round| round.first).collect()
 }
 
-fn agains(rounds: &[Round]) -> Vec<(f64, f64)> {
+fn repeats(rounds: &[Round]) -> Vec<(f64, f64)> {
     rounds.iter().map(|round| round.again).collect()
 }
 
-/// Both sides, the one that goes first changing with each round; everything is gone afterwards.
+/// Measures both sides, alternating which goes first, and cleans up afterwards.
 fn round(host: &Host, flake: &str, number: u32) -> anyhow::Result<Round> {
     let ours_first = number.is_multiple_of(2);
     let (mut of_ours, mut of_peer) = ((0.0, 0.0), (0.0, 0.0));
@@ -140,7 +140,7 @@ fn round(host: &Host, flake: &str, number: u32) -> anyhow::Result<Round> {
 
 fn timed(host: &Host, argv: &[&str]) -> anyhow::Result<f64> {
     let whole = [&["bash", "-euo", "pipefail", "-c", TIMED, "timed"], argv].concat();
-    let micros: u32 = host.run_ok(&whole)?.trim().parse().context("no number of microseconds")?;
+    let micros: u32 = host.run_ok(&whole)?.trim().parse().context("the output is not a number of microseconds")?;
     Ok(f64::from(micros) / 1e6)
 }
 
@@ -161,7 +161,7 @@ fn delete_ours(host: &Host) -> anyhow::Result<()> {
     host.shell(&delete)?;
     let left = "blixard vm list 2>/dev/null; systemctl list-units --plain --no-legend 'blixard-vm-*'; \
                 find /nix/var/nix/gcroots/blixard -type l";
-    wait::until("all vms, units and roots to go", SETTLE_LIMIT, || {
+    wait::until("all VMs, units and roots to be removed", SETTLE_LIMIT, || {
         let left = host.shell(left)?;
         Ok(if left.contains("sleeper") { Seen::Instead(left) } else { Seen::Done(()) })
     })

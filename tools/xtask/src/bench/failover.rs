@@ -1,7 +1,7 @@
-//! `failover` and `fence-delay`: how long a vm is away when its host dies, and how late a host's fence is.
+//! `failover` and `fence-delay`: a VM's downtime when its host dies, and how late a host fences itself.
 //!
-//! Test hosts on one clock, programs as they ship. The limits are those of docs/SPECIFICATION.md; the worst round
-//! counts. There is no peer in the run: what others take is in their documents, and is minutes.
+//! They use test hosts that share one clock, and release binaries. The worst round is judged against the specified
+//! limits. There is no peer: other orchestrators document failover times of minutes.
 
 use std::time::Duration;
 
@@ -16,22 +16,22 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "failover",
-    measures: "from a host's death until its vm's unit is active elsewhere, with the default and the fast times",
+    measures: "time from a host's death until its VM is active elsewhere, with default and fast lease timings",
     run: deaths,
 };
 
 pub(super) const FENCE: Bench = Bench {
     name: "fence-delay",
-    measures: "how late all of a host is gone after its lease's end, under each load of fence_under_load",
+    measures: "time from lease expiry until all of a host's VMs are gone, under each load of fence_under_load",
     run: delays,
 };
 
 const ROUNDS: u32 = 4;
 
-/// Profile, what is required and what is aimed at, in seconds.
+/// Lease profile, required time and goal, in seconds.
 const PROFILES: [(&str, f64, f64); 2] = [("default", 12.0, 9.5), ("fast", 5.0, 4.4)];
 
-/// G of the default times, in milliseconds, which the fence must keep; 200 is aimed at.
+/// The grace period G of the default lease timings, in milliseconds. Fencing must finish within it.
 const GRACE_MS: f64 = 1000.0;
 const AIM_MS: f64 = 200.0;
 

@@ -1,8 +1,8 @@
-//! `idle-cost`: what a thousand hosts cost their leader while nothing happens.
+//! `idle-cost`: what a thousand idle hosts cost their leader.
 //!
-//! The leader is a process of the production crates with a log on disk; the hosts are another, which sends their
-//! heartbeats over loopback with what they run, without TLS. Ten thousand vms are placed on them. Told per second:
-//! the leader's processor time, from the kernel. No peer: none has such hosts.
+//! The leader is a process built from the production crates, with its log on disk. A second process simulates the hosts
+//! and sends their heartbeats over loopback, without TLS. Ten thousand VMs are placed on them. The leader's CPU time
+//! per second comes from the kernel. There is no comparable peer.
 
 use std::process::{Command, Stdio};
 
@@ -16,7 +16,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "idle-cost",
-    measures: "1,000 hosts with heartbeats and 10,000 vms: processor time and memory of their leader",
+    measures: "1,000 hosts with heartbeats and 10,000 VMs: CPU time and memory of the leader",
     run,
 };
 
@@ -24,17 +24,17 @@ const HOSTS: &str = "1000";
 const VMS: &str = "10000";
 const LISTEN: &str = "127.0.0.1:27440";
 
-/// A quarter of a core, and what a small machine can spare.
+/// A quarter of a core, and an amount of memory that a small machine can spare.
 const CPU_MS: f64 = 250.0;
 const MEMORY_MIB: f64 = 400.0;
-/// A tenth of the pause between two heartbeats.
+/// A tenth of the heartbeat interval.
 const P99_MS: f64 = 100.0;
-/// Half of the pause between two: no host comes near the end of its lease, with fast times neither.
+/// Half the heartbeat interval, so that no host comes close to lease expiry, even with the fast timings.
 const LONGEST_MS: f64 = 500.0;
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct OfLeader {
+struct LeaderResults {
     cpu_ms: f64,
     cpu_ms_without_vms: f64,
     memory_mib: f64,
@@ -44,17 +44,17 @@ struct OfLeader {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct OfHosts {
+struct HostResults {
     whole: usize,
-    /// When a heartbeat was sent, in milliseconds, and what its grant took, in microseconds.
+    /// When each heartbeat was sent, in milliseconds, and the wait for its grant, in microseconds.
     waits: Vec<(u64, u64)>,
 }
 
-/// What grants took, in milliseconds, from the shortest to the longest.
+/// Grant latencies in milliseconds, sorted in ascending order.
 struct Waits(Vec<f64>);
 
 impl Waits {
-    fn of(hosts: &OfHosts, counts: impl Fn(u64) -> bool) -> anyhow::Result<Self> {
+    fn of(hosts: &HostResults, counts: impl Fn(u64) -> bool) -> anyhow::Result<Self> {
         let waits = hosts.waits.iter().filter(|(at, _)| counts(*at));
         let in_ms = waits.map(|(_, micros)| Ok(f64::from(u32::try_from(*micros)?) / 1000.0));
         let mut waits = in_ms.collect::<anyhow::Result<Vec<_>>>()?;
@@ -73,7 +73,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let program = workspace.target().join("release/blixard-bench");
     let data = workspace.target().join("bench-idle-cost");
     if data.exists() {
-        std::fs::remove_dir_all(&data).context("cannot remove what an earlier run has left")?;
+        std::fs::remove_dir_all(&data).context("cannot remove the data of an earlier run")?;
     }
     let leader = Command::new(&program)
         .args(["attended", "--listen", LISTEN, "--hosts", HOSTS, "--vms", VMS, "--dir"])
@@ -94,37 +94,37 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         .spawn()
         .context("cannot start the hosts")?;
     let leader = leader.wait_with_output()?;
-    anyhow::ensure!(leader.status.success(), "the leader has failed");
+    anyhow::ensure!(leader.status.success(), "the leader process failed");
     let hosts = hosts.wait_with_output()?;
-    anyhow::ensure!(hosts.status.success(), "the hosts have failed");
+    anyhow::ensure!(hosts.status.success(), "the hosts process failed");
     std::fs::remove_dir_all(&data).context("cannot remove the leader's log")?;
-    let of_leader: OfLeader =
-        serde_json::from_slice(&leader.stdout).context("the leader gives no figures")?;
-    let of_hosts: OfHosts = serde_json::from_slice(&hosts.stdout).context("the hosts give no figures")?;
+    let of_leader: LeaderResults =
+        serde_json::from_slice(&leader.stdout).context("cannot parse the leader's results")?;
+    let of_hosts: HostResults = serde_json::from_slice(&hosts.stdout).context("cannot parse the hosts' results")?;
     let (from, to) = of_leader.placing;
     let is_placed = |at: u64| (from..=to).contains(&at);
     let all = Waits::of(&of_hosts, |_| true)?;
     let (idle, busy) = (Waits::of(&of_hosts, |at| !is_placed(at))?, Waits::of(&of_hosts, is_placed)?);
     step::say(&format!(
-        "without vms {:.0} ms of processor time a second; {} entries while it was looked at; {} grants, {} of them \
-         whole; vms were placed for {} ms",
+        "{:.0} ms of CPU time per second without VMs; {} entries during the measurement; {} grants, {} of \
+         them full; placing the VMs took {} ms",
         of_leader.cpu_ms_without_vms,
         of_leader.entries,
         all.0.len(),
         of_hosts.whole,
         to - from
     ));
-    for (when, waits) in [("while nothing happens", &idle), ("while vms are placed", &busy)] {
+    for (when, waits) in [("while idle", &idle), ("while VMs are placed", &busy)] {
         let [half, most, longest] = [50, 99, 100].map(|percent| waits.at(percent));
-        step::say(&format!("a grant {when}: p50 {half:.1}, p99 {most:.1}, longest {longest:.1} ms"));
+        step::say(&format!("grant latency {when}: p50 {half:.1}, p99 {most:.1}, max {longest:.1} ms"));
     }
     let mut outcome = Outcome::new(BENCH.name, 1);
     for (metric, unit, ours, must) in [
-        ("processor time of a second", "ms", of_leader.cpu_ms, CPU_MS),
+        ("CPU time per second", "ms", of_leader.cpu_ms, CPU_MS),
         ("memory", "MiB", of_leader.memory_mib, MEMORY_MIB),
         ("p99 from a heartbeat to its grant", "ms", all.at(99), P99_MS),
-        ("the same while vms are placed", "ms", busy.at(99), P99_MS),
-        ("the longest", "ms", all.at(100), LONGEST_MS),
+        ("p99 while VMs are placed", "ms", busy.at(99), P99_MS),
+        ("maximum grant latency", "ms", all.at(100), LONGEST_MS),
     ] {
         outcome.add_limit(&Limit { metric, unit, ours, must }, Better::Lower);
     }

@@ -1,4 +1,4 @@
-//! What a benchmark found: rows of ours beside the peer's, and whether each is good enough. Pure.
+//! Benchmark results: one row per metric, with the peer's value and a verdict. No I/O.
 
 use std::fmt::Write as _;
 
@@ -8,12 +8,12 @@ use serde::Serialize;
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Outcome {
     bench: String,
-    /// How often each side was measured, by turns.
+    /// How many times each side was measured.
     rounds: u32,
     rows: Vec<Row>,
 }
 
-/// Which way is good.
+/// Whether lower or higher values are better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Better {
@@ -21,45 +21,44 @@ pub(crate) enum Better {
     Higher,
 }
 
-/// Figures of both sides, round by round, before they are judged by the median of the rounds' ratios.
+/// Per-round values of both sides. They are judged by the median of the per-round ratios.
 #[derive(Debug, Clone)]
 pub(crate) struct Rounds<'a> {
     pub(crate) metric: &'a str,
     pub(crate) unit: &'a str,
-    /// Ours and the peer's.
+    /// Blixard's value and the peer's.
     pub(crate) pairs: Vec<(f64, f64)>,
-    /// The ratio to the peer that is required.
+    /// The required ratio to the peer.
     pub(crate) must: f64,
-    /// The ratio that is aimed at.
+    /// The target ratio.
     pub(crate) goal: f64,
 }
 
-/// A figure that has a limit and no peer.
+/// A value that has a fixed limit and no peer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limit<'a> {
     pub(crate) metric: &'a str,
     pub(crate) unit: &'a str,
     pub(crate) ours: f64,
-    /// The limit, in the figure's own unit.
+    /// The limit, in the value's unit.
     pub(crate) must: f64,
 }
 
-/// One metric, judged.
+/// One metric with its verdict.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 struct Row {
     metric: String,
     unit: String,
     ours: f64,
-    /// Absent for a figure that has a plain limit.
+    /// `None` for a value with a fixed limit.
     peer: Option<f64>,
-    /// The median of the rounds' `ours / peer`; absent without a peer, and when there is nothing to divide
-    /// by.
+    /// The median of the per-round `ours / peer`. `None` without a peer, or if the ratio is not finite.
     ratio: Option<f64>,
-    /// Of the ratio; of the figure itself if it has no peer.
+    /// Applies to the ratio, or to the value itself if there is no peer.
     must: f64,
     goal: f64,
     better: Better,
-    /// Whether that is at least as good as `must`.
+    /// Whether the result is at least as good as `must`.
     pass: bool,
 }
 
@@ -68,12 +67,12 @@ impl Outcome {
         Self { bench: bench.to_owned(), rounds, rows: Vec::new() }
     }
 
-    /// Adds times beside a peer's, judged: less is better.
+    /// Adds a comparison with the peer in which lower is better.
     pub(crate) fn add_rounds(&mut self, rounds: &Rounds<'_>) {
         self.add_figures(rounds, Better::Lower);
     }
 
-    /// Adds figures beside a peer's, judged.
+    /// Adds a comparison with the peer.
     pub(crate) fn add_figures(&mut self, rounds: &Rounds<'_>, better: Better) {
         let Rounds { metric, unit, pairs, must, goal } = rounds;
         let of = |figure: fn(&(f64, f64)) -> f64| median(pairs.iter().map(figure).collect());
@@ -91,30 +90,30 @@ impl Outcome {
         });
     }
 
-    /// Adds a figure that has a limit, judged.
+    /// Adds a value that has a fixed limit.
     pub(crate) fn add_limit(&mut self, limit: &Limit<'_>, better: Better) {
         self.add_aim(limit, limit.must, better);
     }
 
-    /// As [`Self::add_limit`], with what is aimed at.
+    /// Like [`Self::add_limit`], with a separate goal.
     pub(crate) fn add_aim(&mut self, limit: &Limit<'_>, goal: f64, better: Better) {
         let Limit { metric, unit, ours, must } = *limit;
         let (metric, unit, pass) = (metric.to_owned(), unit.to_owned(), better.reaches(ours, must));
         self.rows.push(Row { metric, unit, ours, peer: None, ratio: None, must, goal, better, pass });
     }
 
-    /// Whether there is something measured, and every metric is as good as it must be.
+    /// Returns whether there is at least one metric and all metrics pass.
     pub(crate) fn passes(&self) -> bool {
         !self.rows.is_empty() && self.rows.iter().all(|row| row.pass)
     }
 
-    /// The rows for a person.
+    /// Formats the rows as a table.
     pub(crate) fn table(&self) -> String {
         let mut table = format!("{} ({} rounds)\n", self.bench, self.rounds);
         for row in &self.rows {
             let ratio = row.ratio.map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
             let verdict = if row.pass { "pass" } else { "FAIL" };
-            // Writing to a string does not fail.
+            // Writing to a `String` cannot fail.
             let peer = row.peer.map_or_else(|| "-".to_owned(), |peer| format!("{peer:.2}"));
             let _ = writeln!(
                 table,
@@ -131,7 +130,7 @@ impl Outcome {
 }
 
 impl Better {
-    /// Whether a figure is as good as the one that is required. What is no number reaches nothing.
+    /// Returns whether a value is at least as good as `must`. NaN never is.
     fn reaches(self, figure: f64, must: f64) -> bool {
         match self {
             Self::Lower => figure <= must,
@@ -140,10 +139,10 @@ impl Better {
     }
 }
 
-/// What a figure must reach that is only reported: anything.
-pub(crate) const ANYTHING: f64 = f64::INFINITY;
+/// The limit of a value that is only reported.
+pub(crate) const NO_LIMIT: f64 = f64::INFINITY;
 
-/// The middle one; the mean of both in the middle of an even number.
+/// Returns the median: for an even count, the mean of the two middle values.
 pub(crate) fn median(mut figures: Vec<f64>) -> Option<f64> {
     figures.sort_by(f64::total_cmp);
     let middle = figures.len() / 2;
@@ -170,13 +169,13 @@ mod tests {
     }
 
     #[test]
-    fn a_time_passes_when_it_is_low_enough_beside_the_peer() {
+    fn time_passes_when_ratio_is_low_enough() {
         assert!(outcome(&[(2.5, 2.0)]).passes());
         assert!(!outcome(&[(2.6, 2.0)]).passes());
     }
 
     #[test]
-    fn a_throughput_passes_when_it_is_high_enough_beside_the_peer() {
+    fn throughput_passes_when_ratio_is_high_enough() {
         let judged = |ours| {
             let mut outcome = Outcome::new("writes", 1);
             let pairs = vec![(ours, 2.0)];
@@ -189,15 +188,15 @@ mod tests {
     }
 
     #[test]
-    fn rounds_are_judged_by_the_median_of_their_ratios() {
-        // One slow minute of the machine counts for one round, on whichever side it fell.
+    fn rounds_are_judged_by_median_ratio() {
+        // A slow minute on the machine affects only one round, whichever side it hits.
         assert!(outcome(&[(1.0, 1.0), (90.0, 1.0), (100.0, 100.0)]).passes());
         assert!(!outcome(&[(2.0, 1.0), (2.0, 1.0), (1.0, 90.0)]).passes());
-        assert!(!outcome(&[(1.0, 1.0), (2.0, 1.0)]).passes(), "half of each is 1.5");
+        assert!(!outcome(&[(1.0, 1.0), (2.0, 1.0)]).passes(), "the median of 1 and 2 is 1.5");
     }
 
     #[test]
-    fn a_figure_with_a_limit_passes_within_it() {
+    fn limited_value_passes_within_its_limit() {
         assert!(limited(60.0, Better::Lower).passes());
         assert!(!limited(60.1, Better::Lower).passes());
         assert!(limited(60.0, Better::Higher).passes());
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_passes_nothing() {
+    fn missing_or_invalid_measurements_fail() {
         assert!(!Outcome::new("copy", 5).passes());
         assert!(!outcome(&[]).passes());
         assert!(!outcome(&[(1.0, 0.0)]).passes());
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_result_is_one_json_object_on_one_line() {
+    fn result_serializes_as_one_json_line() {
         let mut both = outcome(&[(1.0, 2.0)]);
         both.rows.extend(limited(30.0, Better::Lower).rows);
         assert_eq!(
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_names_what_fails() {
+    fn table_marks_failing_rows() {
         assert!(outcome(&[(9.0, 2.0)]).table().contains("ratio 4.50 (must 1.25, goal 1)  FAIL"));
     }
 }

@@ -1,7 +1,7 @@
-//! `raft-bytes`: what a deployed vm costs in the log, beyond its spec.
+//! `raft-bytes`: the Raft log size of a deployed VM, excluding its spec.
 //!
-//! The workbench makes the very command that a builder proposes, for closures of 10, 1,000 and 10,000
-//! paths, encodes it as for the log, and takes its spec away.
+//! `blixard-closure-lab` builds the command that a builder proposes, for closures of 10, 1,000 and 10,000 paths,
+//! encodes it for the log and subtracts the size of the spec.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "raft-bytes",
-    measures: "log bytes of a deployed vm beyond its spec, for closures of 10, 1,000 and 10,000 paths",
+    measures: "log bytes of a deployed VM excluding its spec, for closures of 10, 1,000 and 10,000 paths",
     run,
 };
 
@@ -31,7 +31,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
         let bytes: f64 = String::from_utf8(output.stdout)?.trim().parse()?;
         let least = *first.get_or_insert(bytes);
         outcome.add_limit(&Limit { metric, unit: "bytes", ours: bytes, must: LESS_THAN }, Better::Lower);
-        // A number of more paths may take a byte or two more.
+        // A larger path count may need one or two more bytes.
         let metric = "more than for 10 paths";
         outcome.add_limit(&Limit { metric, unit: "bytes", ours: bytes - least, must: 4.0 }, Better::Lower);
     }

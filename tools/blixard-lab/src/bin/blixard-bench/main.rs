@@ -1,14 +1,13 @@
-//! The processes of the benchmarks, and the writers of end-to-end scenarios. Not shipped; started by
-//! `cargo xtask`.
+//! Helper processes for benchmarks and end-to-end scenarios. Not shipped; `cargo xtask` starts them.
 //!
-//! Owns: a node made of the production crates that answers the part of etcd's API that the load uses,
-//! and the load, which is the same program for both; callers of a real daemon that count what it has
-//! acknowledged; and what is in a log file. Refuses to know how many of each are run: that is xtask's.
+//! It provides a node built from the production crates that implements a subset of etcd's API, a load generator for
+//! both that node and etcd, writers that count what a real daemon acknowledges, and a log file reader. xtask decides
+//! how many of each to run.
 
 #![allow(
     clippy::print_stdout,
     clippy::disallowed_methods,
-    reason = "a tool that measures time and prints what it saw"
+    reason = "a command-line tool that measures time and prints results"
 )]
 
 mod attend;
@@ -35,7 +34,7 @@ mod control {
 }
 
 #[derive(Parser)]
-#[command(name = "blixard-bench", about = "The processes of the benchmarks")]
+#[command(name = "blixard-bench", about = "Helper processes for benchmarks")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -43,29 +42,29 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// A consensus node
+    /// Run a Raft node
     Node(node::Arguments),
-    /// Writes from many callers; prints what came of it as JSON
+    /// Write from many callers, and print the results as JSON
     Load(load::Arguments),
-    /// Prints the position of the leader among these endpoints
+    /// Print the index of the leader among these endpoints
     Leader { endpoints: Vec<String> },
-    /// Waits for a line on standard input, then prints after how many microseconds a write succeeded
+    /// Wait for a line on standard input, then print the microseconds until a write succeeds
     Failover { endpoints: Vec<String> },
-    /// Has the node at this endpoint form a cluster
+    /// Make the node at this endpoint form a cluster
     Form { endpoint: String },
-    /// Has the leader at this endpoint add a member, and waits until it has caught up
+    /// Add a member through the leader at this endpoint, and wait until it has caught up
     Add { endpoint: String, node: u64, address: String },
-    /// Has the leader at this endpoint make these nodes the voters
+    /// Set the voters through the leader at this endpoint
     Voters { endpoint: String, nodes: Vec<u64> },
-    /// Starts and stops vms through a daemon, and counts what was acknowledged
+    /// Start and stop VMs through a daemon, and count the acknowledged writes
     Writers(writers::Arguments),
-    /// Prints the index and the digest of each entry of a log that no daemon has open
+    /// Print the index and digest of each entry in a log that no daemon has open
     Log { file: std::path::PathBuf },
-    /// A leader that hosts attend; prints what it took once nothing happened for a while, as JSON
+    /// Run a leader for simulated hosts, and print its idle cost as JSON
     Attended(idle::Arguments),
-    /// Hosts that attend it; prints how long they waited, as JSON
+    /// Run simulated hosts against that leader, and print their grant latencies as JSON
     Attend(attend::Arguments),
-    /// Prints the counters of our node as JSON
+    /// Print the Blixard node's counters as JSON
     Counters { endpoint: String },
 }
 

@@ -1,4 +1,4 @@
-//! A consensus node of the production crates, asked as etcd is.
+//! A Raft node built from the production crates, behind etcd's API.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -26,24 +26,24 @@ use crate::etcd::{PutRequest, PutResponse, ResponseHeader, StatusRequest, Status
 use crate::load::endpoint;
 use crate::table::Table;
 
-/// A member that lacks fewer entries than this has caught up, while load goes on.
-const CAUGHT_UP: u64 = 1_000;
+/// Under load, a member counts as caught up when it is fewer than this many entries behind.
+const MAX_LAG_ENTRIES: u64 = 1_000;
 
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// Its number
+    /// Node ID
     #[arg(long)]
     id: u64,
-    /// Where it keeps its data
+    /// Data directory
     #[arg(long)]
     dir: PathBuf,
-    /// Where peers reach it
+    /// Address to listen on for peers
     #[arg(long)]
     peers: SocketAddr,
-    /// Where the load reaches it
+    /// Address to listen on for clients
     #[arg(long)]
     clients: SocketAddr,
-    /// Run the consensus on a thread of its own
+    /// Run Raft on a dedicated thread
     #[arg(long)]
     own_thread: bool,
 }
@@ -58,27 +58,27 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
         options.place = Place::OwnThread;
     }
     let node = RaftNode::open(options, Arc::new(Table::default())).await?;
-    let asked = Asked { node: node.clone() };
+    let api = Api { node: node.clone() };
     let for_peers = configure_server(Server::builder())
         .add_service(service(Arc::new(node)))
-        .serve_with_incoming(at_once(peers));
+        .serve_with_incoming(with_no_delay(peers));
     let for_clients = Server::builder()
-        .add_service(KvServer::new(asked.clone()))
-        .add_service(MaintenanceServer::new(asked.clone()))
-        .add_service(ControlServer::new(asked))
-        .serve_with_incoming(at_once(clients));
+        .add_service(KvServer::new(api.clone()))
+        .add_service(MaintenanceServer::new(api.clone()))
+        .add_service(ControlServer::new(api))
+        .serve_with_incoming(with_no_delay(clients));
     tokio::try_join!(for_peers, for_clients)?;
     Ok(())
 }
 
-/// Connections that send what they have at once. The server's own setting is for listeners that it makes
-/// itself: without this, answers wait 40 ms now and then for an acknowledgement of the ones before.
-fn at_once(listener: TcpListener) -> TcpIncoming {
+/// Sets `TCP_NODELAY` on accepted connections. tonic's own setting applies only to listeners that it creates. Without
+/// this, responses occasionally wait 40 ms for a delayed ACK.
+fn with_no_delay(listener: TcpListener) -> TcpIncoming {
     TcpIncoming::from(listener).with_nodelay(Some(true))
 }
 
 #[derive(Clone)]
-struct Asked {
+struct Api {
     node: RaftNode,
 }
 
@@ -87,7 +87,7 @@ fn refused(error: &MembershipError) -> Status {
 }
 
 #[tonic::async_trait]
-impl Kv for Asked {
+impl Kv for Api {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let command = request.into_inner().encode_to_vec();
         match self.node.propose(command).await {
@@ -99,7 +99,7 @@ impl Kv for Asked {
 }
 
 #[tonic::async_trait]
-impl Maintenance for Asked {
+impl Maintenance for Api {
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let raft_status = self.node.raft_status();
         let header = ResponseHeader {
@@ -113,7 +113,7 @@ impl Maintenance for Asked {
 }
 
 #[tonic::async_trait]
-impl Control for Asked {
+impl Control for Api {
     async fn form(&self, _: Request<Empty>) -> Result<Response<Empty>, Status> {
         self.node.form().await.map_err(|error| refused(&error))?;
         Ok(Response::new(Empty {}))
@@ -122,7 +122,7 @@ impl Control for Asked {
     async fn add(&self, request: Request<AddRequest>) -> Result<Response<Empty>, Status> {
         let AddRequest { node, address } = request.into_inner();
         self.node.add_learner(NodeId(node), String::new(), address).await.map_err(|error| refused(&error))?;
-        self.node.caught_up(NodeId(node), CAUGHT_UP).await.map_err(|error| refused(&error))?;
+        self.node.caught_up(NodeId(node), MAX_LAG_ENTRIES).await.map_err(|error| refused(&error))?;
         Ok(Response::new(Empty {}))
     }
 

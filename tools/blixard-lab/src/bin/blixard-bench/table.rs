@@ -1,4 +1,4 @@
-//! A replicated table of keys and values, in memory.
+//! A replicated in-memory key-value table.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,6 @@ use prost::Message as _;
 
 use crate::etcd::PutRequest;
 
-/// The table.
 #[derive(Debug, Default)]
 pub(crate) struct Table(Mutex<BTreeMap<Bytes, Bytes>>);
 
@@ -36,7 +35,7 @@ impl ReplicatedMachine for Table {
         Box::new(move || {
             let mut encoded = Vec::new();
             for (key, value) in captured {
-                // A vector grows.
+                // Encoding into a `Vec` cannot fail.
                 PutRequest { key, value }.encode_length_delimited(&mut encoded).ok();
             }
             encoded

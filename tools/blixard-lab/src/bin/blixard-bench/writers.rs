@@ -1,16 +1,16 @@
-//! Callers that write to a daemon over its socket, as fast as it answers, whatever happens to it.
+//! Writers that call a daemon over its socket as fast as it responds, and keep retrying when it fails.
 //!
-//! Each has a vm of its own. A write is a wish for it, with a request id that stays the same until the
-//! write is acknowledged: so in the end the cluster has counted exactly as many wishes as were
-//! acknowledged, or one was lost or applied twice. What there is to see is in a folder:
+//! Each writer has its own VM. A write sets the VM's desired state, and keeps its request ID until it is acknowledged.
+//! In the end the cluster's count of desired-state requests must equal the acknowledged count; otherwise a write was
+//! lost or applied twice. The scenario and this program communicate through files in a directory:
 //!
-//! | file | who writes it |
-//! |---|---|
-//! | `acknowledged` | this: how many there are so far; renewed all the time |
-//! | `pause` | the scenario: nobody begins another write |
-//! | `idle` | this: all writes that were begun are acknowledged, because of `pause` |
-//! | `end` | the scenario: this ends, once all is acknowledged |
-//! | `result` | this, at its end: a line for each vm, with its name, its count of wishes, and the last one |
+//! | file | written by | meaning |
+//! |---|---|---|
+//! | `acknowledged` | this program | the number of acknowledged writes, updated continuously |
+//! | `pause` | the scenario | start no new write |
+//! | `idle` | this program | paused, and every started write is acknowledged |
+//! | `end` | the scenario | exit once every write is acknowledged |
+//! | `result` | this program, on exit | one line per VM: name, request count and last desired state |
 
 use std::fs;
 use std::io::Read as _;
@@ -26,31 +26,31 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-/// A daemon that answers nothing for so long is asked again.
+/// A call without a response is retried after this time.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Pause after a refusal, and between looks at the folder.
-const AGAIN: Duration = Duration::from_millis(20);
-const SHOW_EVERY: Duration = Duration::from_millis(40);
+/// Delay after a failed call, and between checks of the directory.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+const REPORT_INTERVAL: Duration = Duration::from_millis(40);
 
 #[derive(Args)]
 pub(crate) struct Arguments {
     /// The daemon's socket
     #[arg(long, default_value = "/run/blixard/blixardd.sock")]
     socket: PathBuf,
-    /// Where to say what was acknowledged
+    /// Directory for the status and control files
     #[arg(long)]
     dir: PathBuf,
-    /// Start and stop by turns, instead of stopping what is stopped
+    /// Alternate between start and stop, instead of repeating stop
     #[arg(long)]
     toggle: bool,
-    /// The vms, one for each writer
+    /// The VMs, one per writer
     vms: Vec<String>,
 }
 
 #[derive(Default)]
 struct Seen {
     acknowledged: AtomicUsize,
-    /// Writers that have begun a write.
+    /// Number of writers with a write in progress.
     busy: AtomicUsize,
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn run(arguments: Arguments) -> anyhow::Result<()> {
                 Some(line) => lines.push(line??),
                 None => break,
             },
-            () = sleep(SHOW_EVERY) => show(&dir, &seen)?,
+            () = sleep(REPORT_INTERVAL) => show(&dir, &seen)?,
         }
     }
     show(&dir, &seen)?;
@@ -94,7 +94,7 @@ fn show(dir: &Path, seen: &Seen) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes a file whole.
+/// Writes a file atomically.
 fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     let new = path.with_extension("new");
     fs::write(&new, text)?;
@@ -117,11 +117,11 @@ impl Writer {
             if self.dir.join("end").exists() {
                 return Ok(format!("{} {wishes} {}\n", self.vm, wish.as_str_name()));
             }
-            // Counted first: who then sees no pause is seen by whoever waits for one.
+            // Increment before checking for `pause`, so that `idle` cannot be reported while a write is starting.
             self.seen.busy.fetch_add(1, Ordering::SeqCst);
             if self.dir.join("pause").exists() {
                 self.seen.busy.fetch_sub(1, Ordering::SeqCst);
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
             let start = self.toggle && wish == Desired::Stopped;
@@ -133,18 +133,18 @@ impl Writer {
         }
     }
 
-    /// How many wishes there were before.
+    /// Returns the VM's current count of desired-state requests.
     async fn known(&mut self) -> u64 {
         loop {
             let vm = GetVmRequest { vm: self.vm.clone(), stale: false };
             if let Ok(Ok(vm)) = timeout(TIMEOUT, self.client.get(vm)).await {
                 return vm.into_inner().wishes;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 
-    /// Writes until it is acknowledged.
+    /// Retries the write until it is acknowledged.
     async fn write(&mut self, wish: Desired) -> anyhow::Result<()> {
         let mut id = [0; 16];
         fs::File::open("/dev/urandom")?.read_exact(&mut id)?;
@@ -158,7 +158,7 @@ impl Writer {
             if let Ok(Ok(_)) = timeout(TIMEOUT, self.client.set_desired(request.clone())).await {
                 return Ok(());
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Fetching, from peers that are named by their addresses.
+//! Fetches a closure from peers that are given by address.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::store::{MachineClock, peak_memory_kib, store};
 
-/// Where the daemon has its roots.
+/// The daemon's GC root directory.
 const ROOTS: &str = "/nix/var/nix/gcroots/blixard";
 
 #[derive(Debug, Args)]
@@ -25,24 +25,24 @@ pub(crate) struct FetchArguments {
     /// The closure's reference, as JSON.
     #[arg(long)]
     closure: String,
-    /// Peers, numbered from 1 in this order.
+    /// Peer addresses, numbered from 1 in this order.
     #[arg(long = "peer", required = true)]
     peers: Vec<SocketAddr>,
-    /// Bytes a second.
+    /// Rate limit, in bytes per second.
     #[arg(long)]
     rate: Option<u64>,
-    /// Memory for what is on its way.
+    /// Memory limit for data in flight, in MiB.
     #[arg(long)]
     memory_mib: Option<u64>,
-    /// The root to make once it is there, below gcroots/blixard.
+    /// GC root to create after the fetch, under gcroots/blixard.
     #[arg(long)]
     root: Option<PathBuf>,
-    /// Say each step of the progress.
+    /// Print every progress update.
     #[arg(long)]
     progress: bool,
 }
 
-/// Fetches, roots, and says how it went.
+/// Fetches the closure, adds the GC root and prints the result.
 pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
     let closure: ClosureRef = serde_json::from_str(&arguments.closure)?;
     let peers: BTreeMap<NodeId, SocketAddr> = (1..).map(NodeId).zip(arguments.peers).collect();
@@ -54,9 +54,9 @@ pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
     }
     let peers = Peers { addresses: peers, window: limits.window() };
     let fetcher = Fetcher::new(Arc::new(peers), importer, Arc::new(MachineClock), limits);
-    let told = arguments.progress;
+    let show_progress = arguments.progress;
     let progress: FetchProgress = Arc::new(move |progress| {
-        if told {
+        if show_progress {
             println!("{progress}");
         }
     });
@@ -64,8 +64,8 @@ pub(crate) async fn run(arguments: FetchArguments) -> anyhow::Result<ExitCode> {
     match fetcher.fetch(closure, nodes, progress).await {
         Ok(held) => {
             if let Some(root) = arguments.root {
-                // As the daemon does it: a link alone does not keep a path from a collection that runs already.
-                let name = root.strip_prefix(ROOTS).context("a root of Blixard's")?;
+                // As in the daemon: a symlink alone does not protect a path from a collection that is already running.
+                let name = root.strip_prefix(ROOTS).context("the root must be under gcroots/blixard")?;
                 store().add_root(RootName(name.display().to_string()), path).await?;
             }
             drop(held);

@@ -1,4 +1,4 @@
-//! A peer that cannot be trusted: it serves the truth with one lie in it.
+//! A malicious peer: it serves correct data with one corruption.
 
 use std::pin::Pin;
 
@@ -9,36 +9,36 @@ use clap::ValueEnum;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
 
-/// What is sent instead of the truth.
+/// The corruption to apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Lie {
-    /// A NAR with one bit changed in a file.
+    /// A NAR with one flipped bit.
     Flip,
     /// A NAR that ends early.
     Truncate,
-    /// A NAR that has more bytes than it should.
+    /// A NAR with extra trailing bytes.
     Longer,
-    /// A manifest with one path more.
+    /// A manifest with an extra path.
     ExtraPath,
-    /// A manifest with another hash.
+    /// A manifest with a wrong hash.
     WrongHash,
-    /// A manifest with a path that leads out of the store.
+    /// A manifest with a path outside the store.
     PathOutside,
-    /// A NAR that makes a link and then a folder of the same name, to write through it.
+    /// A NAR with a symlink and then a directory of the same name, to write through the symlink.
     ThroughLink,
-    /// A NAR whose file has more bytes than there are.
+    /// A NAR with a file length that exceeds the data.
     HugeLength,
-    /// A NAR whose name has more bytes than there are.
+    /// A NAR with a name length that exceeds the data.
     HugeName,
     /// A NAR with a file called `..`.
     DotDot,
-    /// A NAR with a file whose name has a slash.
+    /// A NAR with a file name that contains a slash.
     Slash,
-    /// A NAR with a file whose name has a NUL.
+    /// A NAR with a file name that contains a NUL.
     Nul,
     /// The NAR of another path.
     OtherPath,
-    /// A path that was not asked for.
+    /// A path that was not requested.
     Unasked,
 }
 
@@ -72,10 +72,10 @@ impl ClosureService for Liar {
     ) -> Result<Response<Self::FetchStream>, Status> {
         let lie = self.lie;
         let parts = self.honest.fetch(request).await?.into_inner();
-        let mut told = Telling { lie, replaced: None };
+        let mut corrupter = Corrupter { lie, replaced: None };
         let parts = parts.flat_map(move |part| {
             futures_util::stream::iter(match part {
-                Ok(part) => told.tell(part).into_iter().map(Ok).collect::<Vec<_>>(),
+                Ok(part) => corrupter.corrupt(part).into_iter().map(Ok).collect::<Vec<_>>(),
                 Err(status) => vec![Err(status)],
             })
         });
@@ -97,14 +97,14 @@ fn change_manifest(lie: Lie, records: &mut Vec<PathRecord>) {
     }
 }
 
-struct Telling {
+struct Corrupter {
     lie: Lie,
-    /// The path whose NAR is replaced; the first that comes.
+    /// The path whose NAR is corrupted: the first one sent.
     replaced: Option<u32>,
 }
 
-impl Telling {
-    fn tell(&mut self, part: NarPart) -> Vec<NarPart> {
+impl Corrupter {
+    fn corrupt(&mut self, part: NarPart) -> Vec<NarPart> {
         let path = part.path;
         let begins = self.replaced.is_none();
         let replaced = *self.replaced.get_or_insert(path);
@@ -146,7 +146,7 @@ impl Telling {
             Lie::Slash if begins => whole(file_called("../../../etc/evil")),
             Lie::Nul if begins => whole(file_called("a\0b")),
             Lie::Flip | Lie::Longer | Lie::ExtraPath | Lie::WrongHash | Lie::PathOutside => vec![part],
-            // The rest of the one that was replaced.
+            // Drop the remaining parts of the replaced NAR.
             _ => Vec::new(),
         }
     }
@@ -154,7 +154,7 @@ impl Telling {
 
 enum Token {
     Text(&'static str),
-    /// A length that no text follows.
+    /// A length field without the data.
     Length(u64),
 }
 

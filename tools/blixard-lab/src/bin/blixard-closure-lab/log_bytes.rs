@@ -1,4 +1,4 @@
-//! What a deployed vm costs in the log.
+//! Measures the Raft log size of a deployed VM.
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::state_machine::command::{Command, Deploy, Envelope, TakeOver, VmDefinition};
@@ -8,7 +8,7 @@ use blixard_types::{
     DeploymentId, Manifest, NodeId, PathRecord, RequestId, Revision, Sha256Hash, Spec, StorePath,
 };
 
-/// The bytes of the command that deploys one vm whose closure has so many paths, without its spec.
+/// Returns the size of the command that deploys one VM with this many closure paths, excluding its spec.
 pub(crate) fn measure(paths: u32) -> anyhow::Result<usize> {
     let path = |number: u32| -> anyhow::Result<StorePath> {
         let name = format!("/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-microvm-hello-{number:06}");

@@ -1,9 +1,9 @@
-//! A workbench for closures: serves and fetches them without a cluster, and lies on request.
+//! A test tool that serves and fetches closures without a cluster, and corrupts them on request.
 //!
-//! Scenarios and benchmarks run it on test hosts, where it uses the very code of the daemon: its server,
-//! its fetcher, its importer. What it adds are peers by address, and ones that cannot be trusted.
+//! Scenarios and benchmarks run it on test hosts. It uses the daemon's own server, fetcher and importer, and adds peers
+//! that are given by address and malicious peers.
 
-#![allow(clippy::print_stdout, reason = "its output is for the scenario that runs it")]
+#![allow(clippy::print_stdout, reason = "scenarios read its output")]
 
 mod fetch;
 mod lie;
@@ -29,22 +29,22 @@ struct Arguments {
 enum Command {
     /// Prints the reference of a path's closure as JSON.
     Reference {
-        /// The root.
+        /// The closure's root path.
         path: StorePath,
     },
-    /// Makes a closure in the store, of the bytes that a seed gives, and prints its root.
+    /// Creates a closure with deterministic contents in the store, and prints its root.
     Make(make::MakeArguments),
-    /// Prints what a deployed vm costs in the log, beyond its spec.
+    /// Prints the Raft log size of a deployed VM, excluding its spec.
     LogBytes {
-        /// Paths of its closure.
+        /// Number of paths in the closure.
         #[arg(long)]
         paths: u32,
     },
-    /// Serves what the roots below gcroots/blixard keep.
+    /// Serves the closures that are rooted under gcroots/blixard.
     Serve(serve::ServeArguments),
     /// Fetches a closure.
     Fetch(fetch::FetchArguments),
-    /// The importer, which `fetch` starts.
+    /// Runs the importer. `fetch` starts it.
     Import,
 }
 
@@ -68,7 +68,7 @@ fn main() -> anyhow::Result<ExitCode> {
     })
 }
 
-/// As `blixardd import` does it.
+/// Runs the importer as `blixardd import` does.
 fn import() -> anyhow::Result<ExitCode> {
     isolate()?;
     let options =

@@ -1,4 +1,4 @@
-//! Makes closures for tests and benchmarks: real paths, registered, of no use to anybody.
+//! Creates closures for tests and benchmarks: real, registered store paths with meaningless contents.
 //!
 //! A few paths are large and many are small, as in a real closure. The root refers to all others.
 
@@ -20,23 +20,23 @@ const DIGITS: &[u8; 32] = b"0123456789abcdfghijklmnpqrsvwxyz";
 
 #[derive(Debug, Args)]
 pub(crate) struct MakeArguments {
-    /// Tells closures apart.
+    /// Name of the closure. It also seeds the contents.
     #[arg(long)]
     name: String,
     #[arg(long, default_value_t = 12)]
     paths: u32,
-    /// Bytes of all files.
+    /// Total size of all files, in bytes.
     #[arg(long, default_value_t = 1 << 20)]
     bytes: u64,
-    /// Files of each path.
+    /// Files per path.
     #[arg(long, default_value_t = 4)]
     files: u32,
-    /// A link to the root, as a root of the collector.
+    /// Create a GC root at this path.
     #[arg(long)]
     root: Option<PathBuf>,
 }
 
-/// Numbers that look like chance and are the same every time.
+/// Deterministic pseudo-random numbers.
 struct Noise(u64);
 
 impl Noise {
@@ -66,7 +66,7 @@ impl Noise {
 }
 
 pub(crate) fn run(arguments: &MakeArguments) -> anyhow::Result<()> {
-    ensure!(arguments.paths > 0, "a closure has a path at least");
+    ensure!(arguments.paths > 0, "a closure needs at least one path");
     let mut made = BTreeSet::new();
     let mut records = String::new();
     for number in 1..arguments.paths {
@@ -80,12 +80,12 @@ pub(crate) fn run(arguments: &MakeArguments) -> anyhow::Result<()> {
         fs::create_dir(&root)?;
         let listed: Vec<String> = made.iter().map(|path| path.display().to_string()).collect();
         fs::write(root.join("paths"), listed.join("\n"))?;
-        store_away(&root)?;
+        canonicalize_metadata(&root)?;
     }
     record(&mut records, &root, &made)?;
     register(&records)?;
     if let Some(link) = &arguments.root {
-        fs::create_dir_all(link.parent().context("a root is in a folder")?)?;
+        fs::create_dir_all(link.parent().context("the root has no parent directory")?)?;
         let _ = fs::remove_file(link);
         symlink(&root, link)?;
     }
@@ -93,7 +93,7 @@ pub(crate) fn run(arguments: &MakeArguments) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Half of the bytes are in a twentieth of the paths.
+/// A twentieth of the paths hold half of the bytes.
 fn size_of(number: u32, arguments: &MakeArguments) -> u64 {
     let large = u64::from(arguments.paths / 20).max(1);
     let small = u64::from(arguments.paths).saturating_sub(large + 1).max(1);
@@ -126,15 +126,15 @@ fn make(path: &Path, arguments: &MakeArguments, size: u64) -> anyhow::Result<()>
         let mode = if file % 4 == 1 { 0o555 } else { 0o444 };
         fs::set_permissions(&at, Permissions::from_mode(mode))?;
     }
-    store_away(path)
+    canonicalize_metadata(path)
 }
 
-/// Modes and times as Nix has them.
-fn store_away(path: &Path) -> anyhow::Result<()> {
+/// Sets modes and timestamps as Nix does.
+fn canonicalize_metadata(path: &Path) -> anyhow::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
-            store_away(&entry?.path())?;
+            canonicalize_metadata(&entry?.path())?;
         }
         fs::set_permissions(path, Permissions::from_mode(0o555))?;
     } else if metadata.is_file() && metadata.permissions().mode() & 0o100 == 0 {
@@ -162,7 +162,7 @@ fn record(records: &mut String, path: &Path, references: &BTreeSet<PathBuf>) -> 
     Ok(())
 }
 
-#[allow(clippy::disallowed_methods, reason = "a workbench drives programs")]
+#[allow(clippy::disallowed_methods, reason = "a test tool that runs programs")]
 fn register(records: &str) -> anyhow::Result<()> {
     let mut child = Command::new("nix-store").arg("--load-db").stdin(Stdio::piped()).spawn()?;
     child.stdin.take().context("no pipe")?.write_all(records.as_bytes())?;

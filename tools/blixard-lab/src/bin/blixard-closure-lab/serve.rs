@@ -1,4 +1,4 @@
-//! Serving, over plain TCP.
+//! Serves closures over plain TCP.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use crate::store::{MachineClock, peak_memory_kib, store};
 
 #[derive(Debug, Args)]
 pub(crate) struct ServeArguments {
-    /// Where to listen.
+    /// Address to listen on.
     #[arg(long)]
     listen: SocketAddr,
-    /// Bytes a second.
+    /// Rate limit, in bytes per second.
     #[arg(long)]
     rate: Option<u64>,
-    /// What to send instead of the truth.
+    /// The corruption to apply.
     #[arg(long, value_enum)]
     lie: Option<Lie>,
 }
 
-/// Until SIGTERM; then it prints its peak of memory.
+/// Serves until SIGTERM, then prints the peak memory use.
 pub(crate) async fn run(arguments: ServeArguments) -> anyhow::Result<()> {
     let limits = ServeLimits { bytes_per_s: arguments.rate, ..ServeLimits::default() };
     let honest = ClosureServer::new(store(), Arc::new(MachineClock), limits, |_| None);

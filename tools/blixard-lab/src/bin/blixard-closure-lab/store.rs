@@ -1,4 +1,4 @@
-//! The local store, and the clock, as the daemon has them.
+//! The local store and the clock, as the daemon uses them.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use blixard_nix::{NixCli, NixCliOptions};
 use blixard_types::StorePath;
 use rustix::time::{ClockId, clock_gettime};
 
-/// The store by the Nix command line; nothing is evaluated or built here.
+/// Returns the store, accessed through the Nix CLI. Nothing is evaluated or built.
 pub(crate) fn store() -> Arc<dyn NixStore> {
     let sandbox: Arc<dyn Sandbox> = Arc::new(ChildProcesses);
     Arc::new(NixCli::new(NixCliOptions::default(), &sandbox))
@@ -21,7 +21,6 @@ pub(crate) async fn reference(path: StorePath) -> anyhow::Result<String> {
     Ok(serde_json::to_string(&manifest.closure_ref()?)?)
 }
 
-/// The machine's clock.
 #[derive(Debug)]
 pub(crate) struct MachineClock;
 
@@ -45,7 +44,7 @@ fn read(clock: ClockId) -> u64 {
     seconds.unwrap_or_default() * 1000 + nanos.unwrap_or_default() / 1_000_000
 }
 
-/// The most memory that this process has had, in KiB.
+/// Returns this process's peak resident memory, in KiB.
 pub(crate) fn peak_memory_kib() -> anyhow::Result<u64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or_default();

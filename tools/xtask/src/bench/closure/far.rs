@@ -1,7 +1,7 @@
-//! Two hosts that are far from each other: packets between them take their time.
+//! Adds network latency between two hosts.
 //!
-//! A device of the kind `tun` on each host, and between them a process of this machine that hands every
-//! packet on when half of the round trip is over. It is not the kernel's `netem`, which many kernels lack.
+//! Each host gets a `tun` device, and a process on this machine forwards every packet after half the round trip.
+//! `netem` is not used because many kernels lack it.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -9,11 +9,11 @@ use std::process::{Child, Command, Stdio};
 use anyhow::{Context as _, ensure};
 use blixard_e2e::host::Host;
 
-/// The source, by the slow way.
+/// The source's address on the slow link.
 pub(super) const ADDRESS: &str = "192.0.2.1";
 const OTHER: &str = "192.0.2.2";
 
-/// Takes packets off one device and puts them on the other, later.
+/// Forwards packets between the two devices after a delay.
 const PROGRAM: &str = r"
 import collections, ctypes, fcntl, os, select, struct, sys, time
 libc = ctypes.CDLL(None, use_errno=True)
@@ -46,7 +46,7 @@ while True:
             pass
 ";
 
-/// The way between the hosts; it is gone when this is.
+/// The slow link between the hosts. Dropping it removes the link.
 pub(super) struct Far {
     process: Child,
     round_trip_ms: u32,
@@ -62,12 +62,12 @@ impl Far {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .spawn()
-            .context("cannot start python3 between the hosts")?;
-        let mut said = String::new();
+            .context("cannot start python3 for the slow link")?;
+        let mut printed = String::new();
         let stdout = process.stdout.take().context("no pipe")?;
         let far = Self { process, round_trip_ms };
-        BufReader::new(stdout).read_line(&mut said)?;
-        ensure!(said.trim() == "ready", "there is no way between the hosts");
+        BufReader::new(stdout).read_line(&mut printed)?;
+        ensure!(printed.trim() == "ready", "the slow link did not come up");
         for (host, own) in [(source, ADDRESS), (target, OTHER)] {
             host.shell(&format!(
                 "ip address add {own}/30 dev far0; ip link set far0 mtu 1500 txqueuelen 20000 up"
@@ -76,7 +76,7 @@ impl Far {
         Ok(far)
     }
 
-    /// Connecting takes a round trip; what is measured should have been that far away.
+    /// Verifies the latency: a TCP connect must take at least one round trip.
     pub(super) fn check(&self, target: &Host, port: u16) -> anyhow::Result<()> {
         let script = format!(
             "begun=$EPOCHREALTIME; exec 3<>/dev/tcp/{ADDRESS}/{port}; echo $(( ${{EPOCHREALTIME/./}} - ${{begun/./}} ))"
@@ -95,9 +95,9 @@ impl Drop for Far {
     }
 }
 
-/// The first process of a host, as this machine numbers it.
+/// Returns the PID of a host's init process, as seen from this machine.
 pub(super) fn leader(host: &Host) -> anyhow::Result<String> {
     let root = host.see("/")?;
-    let process = root.components().nth(2).context("no process")?;
+    let process = root.components().nth(2).context("the host's root path contains no PID")?;
     Ok(process.as_os_str().to_string_lossy().into_owned())
 }
