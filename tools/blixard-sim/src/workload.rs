@@ -222,8 +222,8 @@ impl Workload {
         };
         loop {
             let Some(server) = self.rng.pick(&self.shared.remaining()) else { return Ok(()) };
-            let body = tokio::time::timeout(TIMEOUT, self.call(server, action, &request, source.as_ref()));
-            match body.await {
+            let call = tokio::time::timeout(TIMEOUT, self.call(server, action, &request, source.as_ref()));
+            match call.await {
                 Ok(Ok(())) => {
                     self.shared.workload.0.granted.fetch_add(1, Ordering::Relaxed);
                     return Ok(());

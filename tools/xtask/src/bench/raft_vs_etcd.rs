@@ -16,7 +16,7 @@ use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use serde::Deserialize;
 
-use super::outcome::{ANYTHING, Better, Limit, Rounds, median};
+use super::outcome::{NO_LIMIT, Better, Limit, Rounds, median};
 use super::{Bench, Outcome};
 use crate::step;
 use group::{Group, Tool};
@@ -175,7 +175,7 @@ fn add_load(outcome: &mut Outcome, callers: u32, rounds: &[(Seen, Seen)]) {
 /// A figure that is told and not judged.
 fn report(outcome: &mut Outcome, metric: &str, unit: &str, pairs: Vec<(f64, f64)>, better: Better) {
     let (must, goal) = match better {
-        Better::Lower => (ANYTHING, 1.0),
+        Better::Lower => (NO_LIMIT, 1.0),
         Better::Higher => (0.0, 1.0),
     };
     outcome.add_figures(&Rounds { metric, unit, pairs, must, goal }, better);
@@ -202,7 +202,7 @@ fn snapshot(outcome: &mut Outcome, ours: &mut Group, plan: Plan) -> anyhow::Resu
     ours.fill(leader, KEYS_OF_50_MB)?;
     let quiet = ours.load(leader, 16, plan.warm_ms, plan.measure_ms)?;
     let (seconds, busy) = ours::add_fourth(ours, leader)?;
-    let told = |metric, unit, ours| Limit { metric, unit, ours, must: ANYTHING };
+    let told = |metric, unit, ours| Limit { metric, unit, ours, must: NO_LIMIT };
     outcome.add_limit(&told("50 MB to a new node, under load", "s", seconds), Better::Lower);
     outcome.add_limit(&told("p99 of writes meanwhile, 16 callers", "ms", busy.p99_us / 1e3), Better::Lower);
     outcome.add_limit(&told("p99 of writes before, 16 callers", "ms", quiet.p99_us / 1e3), Better::Lower);
