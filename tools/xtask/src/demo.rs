@@ -1,4 +1,4 @@
-//! `demo`: deploys a web server in a microVM on a test host, and fetches its page.
+//! `demo`: deploys a web server in a VM on a test host, and fetches its page.
 
 use std::process::ExitCode;
 

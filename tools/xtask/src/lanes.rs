@@ -1,7 +1,7 @@
-//! Scenarios side by side: most of their time is waiting for guests that boot and for leases that end.
+//! Runs scenarios in parallel. They spend most of their time waiting for guests to boot and leases to expire.
 //!
-//! Owns who runs beside whom. Each runs in a process of its own, whose output is shown when it is done, so that
-//! nobody reads two at once. Until then it is in a file, which is also there when the run was cut off.
+//! Each runs in its own process, and its output is printed when it finishes, so outputs never interleave. The output is
+//! also written to a file, which survives an interrupted run.
 
 use std::fs::{self, File};
 use std::process::{Command, ExitCode};
@@ -16,12 +16,12 @@ use blixard_e2e::scenario::{self, Scenario, Tally, Verdict};
 
 use crate::step;
 
-/// Those that load every core by themselves, or promise milliseconds: they run when the others are done.
+/// Scenarios that load every core or assert millisecond timings. They run alone, after the others.
 const ALONE: [&str; 4] = ["systemd_adapter", "all_killed_under_load", "fence_under_load", "server_disk_full"];
-/// The exit code of one that could not run here, as automake has it.
+/// Exit code of a skipped scenario, as in automake.
 const SKIPPED: u8 = 77;
 
-/// Runs these, so many at a time; the last line says how many went how.
+/// Runs the scenarios, `lanes` at a time, and prints a summary as the last line.
 pub(crate) fn run(workspace: &Workspace, image: &Image, scenarios: &[Scenario], lanes: usize) -> Tally {
     let mut tally = Tally::default();
     if lanes < 2 || scenarios.len() < 2 {
@@ -30,9 +30,9 @@ pub(crate) fn run(workspace: &Workspace, image: &Image, scenarios: &[Scenario], 
         }
     } else {
         let is_alone = |one: &&Scenario| ALONE.contains(&one.name);
-        let (alone, beside): (Vec<&Scenario>, Vec<&Scenario>) = scenarios.iter().partition(is_alone);
-        for (group, lanes) in [(beside, lanes), (alone, 1)] {
-            for verdict in side_by_side(workspace, group, lanes) {
+        let (alone, parallel): (Vec<&Scenario>, Vec<&Scenario>) = scenarios.iter().partition(is_alone);
+        for (group, lanes) in [(parallel, lanes), (alone, 1)] {
+            for verdict in run_parallel(workspace, group, lanes) {
                 tally.add(verdict);
             }
         }
@@ -41,7 +41,7 @@ pub(crate) fn run(workspace: &Workspace, image: &Image, scenarios: &[Scenario], 
     tally
 }
 
-/// In the process that [`run`] starts for one of them.
+/// Runs one scenario in the child process that [`run`] starts.
 pub(crate) fn run_here(
     workspace: &Workspace,
     image: &Image,
@@ -55,13 +55,13 @@ pub(crate) fn run_here(
     })
 }
 
-fn side_by_side(workspace: &Workspace, scenarios: Vec<&Scenario>, lanes: usize) -> Vec<Verdict> {
+fn run_parallel(workspace: &Workspace, scenarios: Vec<&Scenario>, lanes: usize) -> Vec<Verdict> {
     let waiting = Mutex::new(scenarios.into_iter());
     let next = || waiting.lock().ok()?.next();
     let lane = || {
         let mut verdicts = Vec::new();
         while let Some(scenario) = next() {
-            verdicts.push(run_apart(workspace, scenario).unwrap_or_else(|error| {
+            verdicts.push(run_in_child(workspace, scenario).unwrap_or_else(|error| {
                 println!("{error:#}\nFAIL {}", scenario.name);
                 Verdict::Failed
             }));
@@ -74,23 +74,23 @@ fn side_by_side(workspace: &Workspace, scenarios: Vec<&Scenario>, lanes: usize) 
     })
 }
 
-fn run_apart(workspace: &Workspace, scenario: &Scenario) -> anyhow::Result<Verdict> {
-    let program = std::env::current_exe().context("where is this program?")?;
+fn run_in_child(workspace: &Workspace, scenario: &Scenario) -> anyhow::Result<Verdict> {
+    let program = std::env::current_exe().context("cannot find the current executable")?;
     let dir = workspace.target().join("e2e");
-    fs::create_dir_all(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let path = dir.join(format!("{}.log", scenario.name));
-    let says = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
-    step::say(&format!("{} begins; what it says is in {}", scenario.name, path.display()));
+    let log_file = File::create(&path).with_context(|| format!("cannot write {}", path.display()))?;
+    step::say(&format!("{} started; its output is in {}", scenario.name, path.display()));
     let mut command = Command::new(program);
-    command.args(["e2e", "--ready", scenario.name]).stdout(says.try_clone()?).stderr(says);
+    command.args(["e2e", "--ready", scenario.name]).stdout(log_file.try_clone()?).stderr(log_file);
     let status = command.status().context("cannot run the scenario")?;
-    let said = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
-    print!("{}", String::from_utf8_lossy(&said));
+    let output = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+    print!("{}", String::from_utf8_lossy(&output));
     Ok(match status.code() {
         Some(0) => Verdict::Passed,
         Some(code) if code == i32::from(SKIPPED) => Verdict::Skipped,
         Some(1) => Verdict::Failed,
-        _ => anyhow::bail!("the scenario's process ended with {status}"),
+        _ => anyhow::bail!("the scenario's process exited with {status}"),
     })
 }
 
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_run_alone_exist() {
+    fn exclusive_scenarios_exist() {
         for name in ALONE {
             assert!(scenario::all().any(|scenario| scenario.name == name), "{name}");
         }

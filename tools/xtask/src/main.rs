@@ -1,13 +1,13 @@
-//! Everything a developer runs: `cargo xtask help`.
+//! Developer tasks; see `cargo xtask help`.
 //!
-//! Owns the commands and how they report; what a test host is, and what a scenario does, is the test
-//! kit's. Nothing here is part of a shipped binary.
+//! This crate defines the commands and their output. Test hosts and scenarios are in `blixard-e2e`. Nothing here is
+//! part of a shipped binary.
 
 #![allow(
     clippy::print_stdout,
     clippy::print_stderr,
     clippy::disallowed_methods,
-    reason = "a tool for the terminal, which runs programs and takes the time they need"
+    reason = "a command-line tool that runs programs and measures real time"
 )]
 
 mod bench;
@@ -28,7 +28,7 @@ use clap::{Parser, Subcommand};
 #[derive(Parser)]
 #[command(
     name = "cargo xtask",
-    about = "Everything a developer of Blixard runs",
+    about = "Developer tasks for Blixard",
     disable_version_flag = true
 )]
 struct Arguments {
@@ -38,11 +38,11 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Check what can be checked without running: format, lints, tidy, documentation. Writes no source
+    /// Run the static checks: formatting, lints, tidy and documentation. Changes no source files
     Verify,
-    /// Format, and apply what clippy can fix by itself
+    /// Format the code and apply clippy's automatic fixes
     Fix,
-    /// Check the rules of this project alone: headers, lengths, layers, tests, manifests
+    /// Check only the project's own rules: headers, file lengths, layers, tests and manifests
     Tidy,
     /// Run every unit test, then the end-to-end scenarios of the main paths (as root)
     Test {
@@ -50,44 +50,44 @@ enum Command {
         #[arg(long)]
         all: bool,
     },
-    /// Run end-to-end scenarios on test hosts (as root); all of them without a name
+    /// Run end-to-end scenarios on test hosts (as root)
     E2e {
-        /// Names of scenarios
+        /// Scenario names [default: all]
         scenarios: Vec<String>,
-        /// List them instead
+        /// List the scenarios instead of running them
         #[arg(long)]
         list: bool,
-        /// How many run at a time: one for each core, if nothing is said
+        /// Number of scenarios to run in parallel [default: one per core, at most 4]
         #[arg(long, value_name = "N")]
         jobs: Option<usize>,
-        /// Everything is built; run this one in this process
+        /// Run one scenario in this process, without building
         #[arg(long, hide = true)]
         ready: bool,
     },
-    /// Run simulations of a cluster with many seeds; `cargo xtask sim -- --help`
+    /// Run cluster simulations with many seeds; see `cargo xtask sim -- --help`
     Sim {
-        /// Passed on: --seeds, --minutes, --profile, --seed, --broken
+        /// Arguments for the simulator: --seeds, --minutes, --profile, --seed, --broken
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Test hosts that stay up, to try things on (as root)
+    /// Manage persistent test hosts for manual testing (as root)
     #[command(subcommand)]
     Testhost(testhost::Command),
-    /// Deploy a microVM with nginx on a test host and fetch its page (as root)
+    /// Deploy a VM with nginx on a test host and fetch its page (as root)
     Demo {
         /// Leave the host up at the end
         #[arg(long)]
         keep: bool,
     },
-    /// Check the flake, the modules and all other Nix of this project on a test host (as root)
+    /// Check the flake, the modules and the project's other Nix code on a test host (as root)
     Nix(nix::Arguments),
     /// Build the Debian package in target/debian; the last line of the output is its path
     Package(package::Arguments),
-    /// Run a benchmark beside its peer; the last line of the output is one JSON object
+    /// Run a benchmark; the last line of the output is a JSON object
     Bench {
-        /// Its name; without one, the benchmarks are listed
+        /// Benchmark name; omit it to list the benchmarks
         name: Option<String>,
-        /// Print nothing but the JSON object
+        /// Print only the JSON object
         #[arg(long)]
         json: bool,
     },

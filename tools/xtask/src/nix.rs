@@ -1,36 +1,36 @@
-//! `nix`: everything of this project that is written in Nix.
+//! `nix`: checks all Nix code in the project.
 
 use std::path::PathBuf;
 use std::process::{Command, ExitCode};
 
 use anyhow::Context as _;
 
-/// The scenarios in which our Nix is used.
+/// The scenarios that use the project's Nix code.
 const SCENARIOS: [&str; 5] =
     ["nix_evaluates", "plain_microvm_nix", "flake_app_deploys", "profiles_boot", "nixos_tests"];
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// A checkout of nix-community/nixpkgs.lib; without it nothing is evaluated, and that is said
+    /// A checkout of nix-community/nixpkgs.lib; without it, evaluation is reported as skipped
     #[arg(long, value_name = "DIR")]
     lib: Option<PathBuf>,
-    /// A checkout of microvm-nix/microvm.nix, likewise
+    /// A checkout of microvm-nix/microvm.nix; the checks that need it are skipped without it
     #[arg(long, value_name = "DIR")]
     microvm: Option<PathBuf>,
-    /// Write the snapshots and the options' pages, instead of comparing them
+    /// Update the snapshots and option pages instead of comparing them
     #[arg(long)]
     update: bool,
 }
 
-/// Runs this program again for the scenarios, which take what they need from the environment.
+/// Runs the scenarios in a child process, which gets its settings from the environment.
 pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<ExitCode> {
     let scenarios = if arguments.update { &SCENARIOS[..1] } else { &SCENARIOS[..] };
-    let mut e2e = Command::new(std::env::current_exe().context("where is this program?")?);
+    let mut e2e = Command::new(std::env::current_exe().context("cannot find the current executable")?);
     e2e.arg("e2e").args(scenarios);
     let checkouts = [("BLIXARD_NIXPKGS_LIB", &arguments.lib), ("BLIXARD_MICROVM_NIX", &arguments.microvm)];
     for (variable, dir) in checkouts {
         if let Some(dir) = dir {
-            let dir = dir.canonicalize().with_context(|| format!("{} is not there", dir.display()))?;
+            let dir = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
             e2e.env(variable, dir);
         }
     }

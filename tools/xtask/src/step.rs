@@ -1,4 +1,4 @@
-//! One step of a command: say what is done, run it, say how long it took.
+//! Steps of a command: print the name, run the work, print the duration.
 
 use std::process::{Command, Stdio};
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 use anyhow::Context as _;
 use blixard_e2e::Workspace;
 
-/// Prints what the tool does, apart from what the programs it runs print.
+/// Prints a progress line that stands out from the output of child programs.
 pub(crate) fn say(message: &str) {
     println!("==> {message}");
 }
@@ -55,12 +55,12 @@ pub(crate) fn output(command: &mut Command) -> anyhow::Result<String> {
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// Builds the programs as they ship, which takes minutes.
+/// Builds the release binaries, which takes minutes.
 pub(crate) fn build_release(workspace: &Workspace) -> anyhow::Result<()> {
     cargo(workspace, &[INSTALLED.as_slice(), &["--release"]].concat(), &[])
 }
 
-/// What a machine has installed.
+/// Cargo arguments that build the installed programs.
 const INSTALLED: [&str; 7] = ["build", "-p", "blixardd", "-p", "blixard-cli", "-p", "blixard-lease"];
 
 /// Builds the programs that are installed on a machine.
@@ -68,8 +68,9 @@ pub(crate) fn build_blixard(workspace: &Workspace) -> anyhow::Result<()> {
     cargo(workspace, &INSTALLED, &[])
 }
 
-/// Builds those, the workbenches of scenarios, and the tests that need a real systemd or Nix. As part of the whole workspace:
-/// libraries then have the features that they have for all other tests, and are not compiled a second time.
+/// Builds the installed programs, the scenario helpers, and the tests that need a real systemd or Nix.
+///
+/// Building with `--workspace` gives libraries the same features as in all other tests, so they are not compiled twice.
 pub(crate) fn build_for_scenarios(workspace: &Workspace) -> anyhow::Result<()> {
     let programs = ["blixardd", "blixard", "blixard-lease", "blixard-bench", "blixard-closure-lab"];
     let mut words = vec!["build", "--workspace", "--test", "real_systemd", "--test", "real_nix"];

@@ -1,4 +1,4 @@
-//! `test` and `e2e`: everything that runs.
+//! `test`, `e2e` and `sim`: runs the test suites.
 
 use std::process::{Command, ExitCode};
 
@@ -10,8 +10,8 @@ use blixard_e2e::scenario::{self, Needs, Scenario};
 
 use crate::{lanes, step};
 
-/// More than these have not been tried together; their hosts share one kernel and its locks.
-const MOST_LANES: usize = 4;
+/// More parallel scenarios have not been tested. Their hosts share one kernel and its locks.
+const MAX_LANES: usize = 4;
 
 /// The scenarios that only `test --all` runs: fault injection, and others that take minutes. A scenario that is not
 /// listed here runs in CI.
@@ -65,15 +65,15 @@ pub(crate) fn test(all: bool) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     let tests = if has_nextest() {
         let run = step::cargo(&workspace, &["nextest", "run", "--workspace", "--no-fail-fast"], &[]);
-        // nextest runs no examples of the documentation.
+        // nextest does not run doctests.
         run.and(step::cargo(&workspace, &["test", "--quiet", "--workspace", "--doc"], &[]))
     } else {
-        step::say("cargo-nextest is not installed: `cargo test` does as well");
+        step::say("cargo-nextest is not installed; using `cargo test`");
         step::cargo(&workspace, &["test", "--workspace", "--no-fail-fast"], &[])
     };
     // The main scenarios leave the cores idle for part of their time. The long ones run several daemons each, and
     // miss their deadlines on a crowded machine.
-    let lanes = if all { lanes() } else { (lanes() + 1).min(MOST_LANES) };
+    let lanes = if all { lanes() } else { (lanes() + 1).min(MAX_LANES) };
     let scenarios = run_scenarios(&workspace, &selection(all), lanes);
     match (tests, scenarios) {
         (Ok(()), scenarios) => scenarios,
@@ -94,12 +94,12 @@ pub(crate) fn sim(arguments: &[String]) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the scenarios of these names, or all, so many at a time.
+/// Runs the named scenarios, or all of them, `jobs` at a time.
 pub(crate) fn e2e(names: &[String], jobs: Option<usize>) -> anyhow::Result<ExitCode> {
     run_scenarios(&Workspace::here()?, &scenario::select(names)?, jobs.unwrap_or_else(lanes))
 }
 
-/// Runs one for which everything is built, for the process that runs several.
+/// Runs one scenario without building, as a child of the parallel runner.
 pub(crate) fn e2e_here(names: &[String]) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     let image = Image::ready(&workspace, &mut step::say)?;
@@ -107,9 +107,9 @@ pub(crate) fn e2e_here(names: &[String]) -> anyhow::Result<ExitCode> {
     lanes::run_here(&workspace, &image, selected.first().context("no scenario")?)
 }
 
-/// One for each core: a guest without KVM takes one while it boots.
+/// One per core: a guest without KVM uses a full core while it boots.
 fn lanes() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from).min(MOST_LANES)
+    std::thread::available_parallelism().map_or(1, usize::from).min(MAX_LANES)
 }
 
 /// Lists the scenarios.
@@ -126,7 +126,7 @@ fn run_scenarios(workspace: &Workspace, scenarios: &[Scenario], lanes: usize) ->
     if scenarios.iter().any(|scenario| scenario.needs != Needs::TestHosts) {
         step::build_for_scenarios(workspace)?;
     }
-    // Before any scenario starts: a compiler beside them would make leases expire.
+    // Build before any scenario starts: a concurrent compiler would make leases expire.
     if scenarios.iter().any(|scenario| scenario.needs == Needs::Release) {
         step::step("building the last release", || Release::build(workspace))?;
     }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn default_suite_has_a_deployment_and_a_failover() {
+    fn default_suite_covers_deployment_and_failover() {
         let names: Vec<&str> = selection(false).iter().map(|scenario| scenario.name).collect();
         assert!(
             ["real_guest", "real_flakes", "host_killed"].iter().all(|name| names.contains(name)),

@@ -1,4 +1,4 @@
-//! `testhost image | up | enter | down`: hosts that outlive the command, to try things on.
+//! `testhost image | up | enter | down`: persistent test hosts for manual testing.
 
 use std::process::ExitCode;
 
@@ -15,20 +15,20 @@ pub(crate) enum Command {
     Image,
     /// Boot hosts named n1, n2 …, without Blixard
     Up {
-        /// How many
+        /// Number of hosts
         #[arg(default_value_t = 1)]
         count: usize,
     },
-    /// A shell on a host, or one command
+    /// Open a shell on a host, or run one command
     Enter {
-        /// Its name
+        /// Host name
         #[arg(default_value = "n1")]
         host: String,
-        /// The command
+        /// The command to run
         #[arg(last = true)]
         command: Vec<String>,
     },
-    /// End them
+    /// Stop and remove the hosts
     Down,
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Enter { host, command } => enter(&workspace, &host, &command),
         Command::Down => {
             TestCluster::detached(&workspace)?.end()?;
-            step::say("the test hosts are gone");
+            step::say("the test hosts were removed");
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -58,10 +58,10 @@ fn up(workspace: &Workspace, count: usize) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Says how to go on with hosts that stay up.
+/// Prints how to use and stop the hosts.
 pub(crate) fn explain() {
     println!("enter a host:  cargo xtask testhost enter n1 [-- COMMAND…]");
-    println!("end them all:  cargo xtask testhost down");
+    println!("stop them all: cargo xtask testhost down");
 }
 
 fn enter(workspace: &Workspace, host: &str, command: &[String]) -> anyhow::Result<ExitCode> {

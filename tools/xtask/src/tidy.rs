@@ -1,6 +1,6 @@
-//! `tidy`: the rules of this project that no other tool keeps, each with its reason.
+//! `tidy`: project rules that no other tool enforces.
 //!
-//! Every rule is a pure function of texts; this file reads the tree and prints what they find.
+//! Every rule is a pure function of file contents. This module reads the tree and prints the findings.
 
 mod changelog;
 mod layers;
@@ -14,10 +14,10 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-/// A rule that is broken.
+/// A rule violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Finding {
-    /// The file, from the top of the workspace.
+    /// Path relative to the workspace root.
     file: String,
     rule: &'static str,
     /// What is wrong, and why it matters.
@@ -30,22 +30,22 @@ impl fmt::Display for Finding {
     }
 }
 
-/// A text of the workspace.
+/// A file in the workspace.
 #[derive(Debug, Clone)]
 pub(crate) struct Text {
-    /// Its path from the top of the workspace.
+    /// Path relative to the workspace root.
     path: String,
     content: String,
 }
 
-/// Checks the workspace in this folder and prints every finding.
+/// Checks the workspace in this directory and prints every finding.
 pub(crate) fn check_workspace(root: &Path) -> anyhow::Result<()> {
     let texts = read(root)?;
     let findings = check(&texts)?;
     for finding in &findings {
         println!("{finding}");
     }
-    anyhow::ensure!(findings.is_empty(), "tidy: {} rules broken", findings.len());
+    anyhow::ensure!(findings.is_empty(), "tidy: rule violations: {}", findings.len());
     println!("tidy: {} files", texts.len());
     Ok(())
 }
@@ -61,11 +61,11 @@ fn check(texts: &[Text]) -> anyhow::Result<Vec<Finding>> {
     Ok(findings)
 }
 
-/// The texts that a rule may look at.
+/// Reads the files that the rules check.
 fn read(root: &Path) -> anyhow::Result<Vec<Text>> {
     let mut texts = Vec::new();
     for entry in list(root)? {
-        // A workspace of its own, for a nightly compiler: nothing ships from there.
+        // A separate workspace for the nightly compiler. Nothing in it is shipped.
         if entry.file_name().is_some_and(|name| name == "fuzz") {
             continue;
         }

@@ -1,4 +1,4 @@
-//! `verify`, `fix` and `tidy`: what can be known of the source without running it.
+//! `verify`, `fix` and `tidy`: static checks of the source.
 
 mod documented_tests;
 mod linters;
@@ -31,7 +31,7 @@ pub(crate) fn verify() -> anyhow::Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     anyhow::bail!(
-        "not verified:\n{}\nhint: `cargo xtask fix` mends format and simple lints",
+        "verification failed:\n{}\nhint: `cargo xtask fix` fixes formatting and simple lints",
         failures.join("\n")
     )
 }
@@ -44,7 +44,7 @@ fn project_files(workspace: &Workspace) -> anyhow::Result<Vec<String>> {
     Ok(listing.split('\0').filter(|path| workspace.root().join(path).is_file()).map(str::to_owned).collect())
 }
 
-/// Mends what a machine can mend.
+/// Applies clippy's automatic fixes and formats the code.
 pub(crate) fn fix() -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     let clippy = ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
@@ -53,7 +53,7 @@ pub(crate) fn fix() -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Checks the project's own rules alone.
+/// Runs only the project's own rules.
 pub(crate) fn tidy() -> anyhow::Result<ExitCode> {
     step::step("tidy", || tidy::check_workspace(Workspace::here()?.root()))?;
     Ok(ExitCode::SUCCESS)

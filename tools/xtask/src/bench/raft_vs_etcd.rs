@@ -1,10 +1,9 @@
-//! `raft-vs-etcd`: the consensus beside etcd.
+//! `raft-vs-etcd`: Blixard's Raft compared with etcd.
 //!
-//! Three processes of each on loopback, both with their logs on the same disk and fsync on. The load is one
-//! program that speaks etcd's API to both: callers that each write 300 bytes, wait, and write
-//! again, to the leader. The sides take turns, and who goes first changes with each round. Ours is a node
-//! of the production crates (`blixard-raft`, `blixard-peer`) with a table in memory behind it; TLS is
-//! off on both sides.
+//! Each side runs three processes on loopback, with logs on the same disk, fsync on and TLS off. One load generator
+//! uses etcd's API with both: each caller writes 300 bytes to the leader, waits for the response and repeats. The sides
+//! alternate, and the order changes each round. The Blixard node uses the production crates (`blixard-raft`,
+//! `blixard-peer`) with an in-memory table.
 
 mod etcd;
 mod group;
@@ -23,16 +22,16 @@ use group::{Group, Tool};
 
 pub(super) const BENCH: Bench = Bench {
     name: "raft-vs-etcd",
-    measures: "writes beside etcd 3.5: throughput, latency, CPU, memory; failover; a snapshot under load",
+    measures: "writes compared with etcd 3.5: throughput, latency, CPU, memory; failover; a snapshot under load",
     run,
 };
 
 const CALLERS: [u32; 5] = [1, 16, 64, 256, 1000];
 const FAILOVER_MUST_MS: f64 = 400.0;
-/// A state of 50 MB, in keys of 300 bytes.
+/// The number of 300-byte values in a 50 MB state.
 const KEYS_OF_50_MB: u32 = 165_000;
 
-/// How much is measured.
+/// Number and duration of the measurements.
 #[derive(Debug, Clone, Copy)]
 struct Plan {
     rounds: u32,
@@ -42,9 +41,9 @@ struct Plan {
 }
 
 impl Plan {
-    /// What the figures of docs/SPECIFICATION.md come from.
+    /// The plan behind the documented figures.
     const FULL: Self = Self { rounds: 5, warm_ms: 1_000, measure_ms: 3_000, failovers: 7 };
-    /// Enough to see that it runs, with figures that say little.
+    /// A smoke test. Its figures are not meaningful.
     const SHORT: Self = Self { rounds: 1, warm_ms: 300, measure_ms: 1_000, failovers: 1 };
 
     fn chosen() -> Self {
@@ -52,12 +51,12 @@ impl Plan {
     }
 }
 
-/// The ratio of throughputs that is required and aimed at.
+/// Returns the required and the target throughput ratio.
 fn aims(callers: u32) -> (f64, f64) {
     if callers == 1 { (0.85, 1.25) } else { (1.5, 2.2) }
 }
 
-/// What the load saw.
+/// The load generator's results.
 #[derive(Debug, Clone, Deserialize)]
 struct Load {
     writes: f64,
@@ -68,7 +67,7 @@ struct Load {
     p99_us: f64,
 }
 
-/// One side in one round.
+/// One side's results in one round.
 #[derive(Debug, Clone)]
 struct Seen {
     load: Load,
@@ -88,7 +87,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     let etcd = etcd::program(workspace)?;
     let dir = workspace.target().join("bench/raft-vs-etcd");
     if dir.exists() {
-        std::fs::remove_dir_all(&dir).context("cannot remove the last run")?;
+        std::fs::remove_dir_all(&dir).context("cannot remove the data of an earlier run")?;
     }
     let outcome = measure(&tool, &etcd, &dir)?;
     std::fs::remove_dir_all(&dir).context("cannot remove the data of the run")?;
@@ -163,16 +162,16 @@ fn add_load(outcome: &mut Outcome, callers: u32, rounds: &[(Seen, Seen)]) {
     let metric = format!("writes, {callers} callers");
     let throughput = Rounds { metric: &metric, unit: "1/s", pairs: pairs(Seen::throughput), must, goal };
     outcome.add_figures(&throughput, Better::Higher);
-    let mut beside = |what: &str, unit, pairs, better| {
+    let mut add_metric = |what: &str, unit, pairs, better| {
         report(outcome, &format!("{what}, {callers} callers"), unit, pairs, better);
     };
-    beside("p50", "ms", pairs(|seen| seen.load.p50_us / 1e3), Better::Lower);
-    beside("p99", "ms", pairs(|seen| seen.load.p99_us / 1e3), Better::Lower);
-    beside("CPU per write", "us", pairs(|seen| seen.cpu_us_per_write), Better::Lower);
-    beside("writes per fdatasync", "", pairs(|seen| seen.writes_per_sync), Better::Higher);
+    add_metric("p50", "ms", pairs(|seen| seen.load.p50_us / 1e3), Better::Lower);
+    add_metric("p99", "ms", pairs(|seen| seen.load.p99_us / 1e3), Better::Lower);
+    add_metric("CPU per write", "us", pairs(|seen| seen.cpu_us_per_write), Better::Lower);
+    add_metric("writes per fdatasync", "", pairs(|seen| seen.writes_per_sync), Better::Higher);
 }
 
-/// A figure that is told and not judged.
+/// Adds a value that is reported but not judged.
 fn report(outcome: &mut Outcome, metric: &str, unit: &str, pairs: Vec<(f64, f64)>, better: Better) {
     let (must, goal) = match better {
         Better::Lower => (NO_LIMIT, 1.0),
@@ -190,22 +189,22 @@ fn failovers(outcome: &mut Outcome, ours: &mut Group, peer: &mut Group, plan: Pl
     }
     let metric = "leader killed to first write";
     let median = median(pairs.iter().map(|pair| pair.0).collect()).unwrap_or(f64::NAN);
-    let limit = Limit { metric: "median of the same", unit: "ms", ours: median, must: FAILOVER_MUST_MS };
+    let limit = Limit { metric: "median failover time", unit: "ms", ours: median, must: FAILOVER_MUST_MS };
     report(outcome, metric, "ms", pairs, Better::Lower);
     outcome.add_limit(&limit, Better::Lower);
     Ok(())
 }
 
-/// A state of 50 MB goes to a new node while 16 callers write.
+/// Transfers a 50 MB state to a new node while 16 callers write.
 fn snapshot(outcome: &mut Outcome, ours: &mut Group, plan: Plan) -> anyhow::Result<()> {
     let leader = ours.leader()?;
     ours.fill(leader, KEYS_OF_50_MB)?;
     let quiet = ours.load(leader, 16, plan.warm_ms, plan.measure_ms)?;
     let (seconds, busy) = ours::add_fourth(ours, leader)?;
-    let told = |metric, unit, ours| Limit { metric, unit, ours, must: NO_LIMIT };
-    outcome.add_limit(&told("50 MB to a new node, under load", "s", seconds), Better::Lower);
-    outcome.add_limit(&told("p99 of writes meanwhile, 16 callers", "ms", busy.p99_us / 1e3), Better::Lower);
-    outcome.add_limit(&told("p99 of writes before, 16 callers", "ms", quiet.p99_us / 1e3), Better::Lower);
+    let reported = |metric, unit, ours| Limit { metric, unit, ours, must: NO_LIMIT };
+    outcome.add_limit(&reported("50 MB to a new node, under load", "s", seconds), Better::Lower);
+    outcome.add_limit(&reported("p99 of writes meanwhile, 16 callers", "ms", busy.p99_us / 1e3), Better::Lower);
+    outcome.add_limit(&reported("p99 of writes before, 16 callers", "ms", quiet.p99_us / 1e3), Better::Lower);
     let share = (busy.writes / busy.seconds) / (quiet.writes / quiet.seconds);
     let share = Limit { metric: "writes meanwhile ÷ before", unit: "", ours: share, must: 0.0 };
     outcome.add_limit(&share, Better::Higher);

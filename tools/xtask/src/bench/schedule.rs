@@ -1,9 +1,9 @@
-//! `schedule`: how fast placements are decided, on one core.
+//! `schedule`: placement decisions per second on one core.
 //!
-//! A thousand hosts and ten thousand vms; see `crates/blixard-core/examples/schedule.rs`. *Cold* is all of them at
-//! once, from a state that was never read; *steady* is one at a time, each after a change of the state. The peer, in
-//! the same process, looks at every host for every vm, with all that it has to know read before. What `apply` does is
-//! told and not judged.
+//! It uses a thousand hosts and ten thousand VMs; see `crates/blixard-core/examples/schedule.rs`. *Cold* places all VMs
+//! at once, from a state that has never been read. *Steady* places one at a time, each after a state change. The
+//! baseline, in the same process, scans every host for every VM with its inputs precomputed. The speed of `apply` is
+//! reported but not judged.
 
 use std::process::Command;
 
@@ -17,15 +17,16 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "schedule",
-    measures: "1,000 hosts, 10,000 vms: placements decided a second, cold and steady, beside a plain scan; p99",
+    measures: "1,000 hosts, 10,000 VMs: placement decisions per second, cold and steady, compared with a plain \
+         scan; p99",
     run,
 };
 
 const ROUNDS: u32 = 5;
-/// What a core should decide in a second.
+/// Required decisions per second on one core.
 const DECISIONS: f64 = 20_000.0;
 
-/// What one run says.
+/// The output of one run.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Figures {
@@ -50,7 +51,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     }
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     let pairs = rounds.iter().map(|figures| (figures.cold, figures.plain)).collect();
-    let beside = Rounds { metric: "cold decisions, beside a scan", unit: "1/s", pairs, must: 1.0, goal: 5.0 };
+    let beside = Rounds { metric: "cold decisions, against a scan", unit: "1/s", pairs, must: 1.0, goal: 5.0 };
     outcome.add_figures(&beside, Better::Higher);
     // The worst round counts.
     let least = |of: fn(&Figures) -> f64| rounds.iter().map(of).fold(f64::INFINITY, f64::min);
@@ -70,5 +71,5 @@ fn one_round(workspace: &Workspace) -> anyhow::Result<Figures> {
     let output =
         Command::new(&program).output().with_context(|| format!("cannot start {}", program.display()))?;
     anyhow::ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).context("the program gives no figures")
+    serde_json::from_slice(&output.stdout).context("cannot parse the program's results")
 }

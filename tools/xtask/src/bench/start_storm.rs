@@ -1,9 +1,9 @@
-//! `start-storm`: a host that is to start 200 vms at once, as after its boot.
+//! `start-storm`: one host starts 200 VMs at once, as after a reboot.
 //!
-//! One host, 200 runners that only sleep. Ours is the daemon, started while no unit runs: it is granted all of them.
-//! The peer makes bare `StartTransientUnit` calls for units with the same settings, on one connection, with as many
-//! under way as the adapter has, while there is no daemon (`crates/blixard-systemd/examples/bare_starts.rs`). By turns;
-//! the rate of either is what systemd says of its units: from the first that was begun to the last that was active.
+//! The runners only sleep. The daemon is started while no unit runs, and is granted all of them. The baseline
+//! (`crates/blixard-systemd/examples/bare_starts.rs`) runs without the daemon and makes bare `StartTransientUnit` calls
+//! with the same settings and concurrency, on one connection. The two alternate. Each rate comes from systemd's
+//! timestamps, from the first unit that began starting to the last that became active.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::step;
 
 pub(super) const BENCH: Bench = Bench {
     name: "start-storm",
-    measures: "200 vms on one host: units active a second beside bare StartTransientUnit calls",
+    measures: "200 VMs on one host: units started per second, compared with bare StartTransientUnit calls",
     run,
 };
 
@@ -34,7 +34,7 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     step::build_release(workspace)?;
     let bare = ["build", "--release", "-p", "blixard-systemd", "--example", "bare_starts"];
     step::cargo(workspace, &bare, &[])?;
-    step::say("profile: release (what ships); vms: health.activeForMs = 0");
+    step::say("profile: release (as shipped); VMs: health.activeForMs = 0");
     let image = Image::ready(workspace, &mut step::say)?;
     let test_cluster = TestCluster::start(workspace, &image, 1, Lifetime::Attached)?;
     let outcome = measure(workspace, test_cluster.host(0)?, &Binaries::released(workspace)?);
@@ -42,11 +42,11 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
 }
 
 fn measure(workspace: &Workspace, host: &Host, binaries: &Binaries) -> anyhow::Result<Outcome> {
-    // Each asks for a core, as guests do that are mostly idle.
+    // Each VM requests a core, as mostly idle guests do.
     let config = format!("[node]\nname = \"{}\"\n[host]\ncpu_overcommit = 200\n", host.name());
     host.install_blixard_with(binaries, &config)?;
     host.copy_in(&workspace.target().join("release/examples/bare_starts"), BARE, 0o755)?;
-    step::step("deploying 200 vms", || deploy(host))?;
+    step::step("deploying 200 VMs", || deploy(host))?;
     let runner = host.run_ok(&["sh", "-c", "ls -d /nix/store/*-microvm-sleeper-1"])?;
     let program = format!("{}/bin/microvm-run", runner.trim());
     let mut pairs = Vec::new();
@@ -64,7 +64,7 @@ fn measure(workspace: &Workspace, host: &Host, binaries: &Binaries) -> anyhow::R
         pairs.push((of_ours, of_peer));
     }
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
-    let rounds = Rounds { metric: "units active a second, of 200", unit: "1/s", pairs, must: 0.8, goal: 1.0 };
+    let rounds = Rounds { metric: "units started per second, of 200", unit: "1/s", pairs, must: 0.8, goal: 1.0 };
     outcome.add_figures(&rounds, Better::Higher);
     Ok(outcome)
 }
@@ -74,21 +74,21 @@ fn deploy(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["blixard", "deploy", &flake]).map(drop)
 }
 
-/// The daemon starts what it is granted.
+/// Measures the daemon starting its assigned VMs.
 fn ours(host: &Host) -> anyhow::Result<f64> {
     quiet(host)?;
     host.run_ok(&["systemctl", "start", "blixardd"])?;
     rate(host, "default")
 }
 
-/// Calls, and nobody who looks.
+/// Measures the bare calls, with nothing observing the units.
 fn peer(host: &Host, program: &str) -> anyhow::Result<f64> {
     quiet(host)?;
     host.run_ok(&[BARE, &VMS.to_string(), program])?;
     rate(host, "bare")
 }
 
-/// No daemon, and no unit of either.
+/// Stops the daemon and all VM units.
 fn quiet(host: &Host) -> anyhow::Result<()> {
     host.shell("systemctl stop blixardd; systemctl stop 'blixard-vm-*'; systemctl stop blixard-lease")?;
     wait::until("all units to be gone", LIMIT, || {
@@ -97,9 +97,9 @@ fn quiet(host: &Host) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until all units of a tenant are active, and gives how many became so in a second.
+/// Waits until all units of a tenant are active, and returns the starts per second.
 fn rate(host: &Host, tenant: &str) -> anyhow::Result<f64> {
-    // The kernel is asked while they start: to show 200 units keeps PID 1 from starting them.
+    // Poll the cgroup tree during the starts: querying 200 units would slow systemd down.
     let slice = host.see(&format!("/sys/fs/cgroup/blixard.slice/blixard-{tenant}.slice"))?;
     wait::until("all units to have a cgroup", LIMIT, || {
         let entries = std::fs::read_dir(&slice).into_iter().flatten().flatten();
@@ -119,16 +119,16 @@ fn rate(host: &Host, tenant: &str) -> anyhow::Result<f64> {
     })?;
     let begun = spans.iter().map(|(begun, _)| *begun).min().context("no units")?;
     let active = spans.iter().map(|(_, active)| *active).max().context("no units")?;
-    ensure!(active > begun, "systemd's times are {begun} and {active}");
-    let micros = u32::try_from(active - begun).context("an hour is too long")?;
+    ensure!(active > begun, "the last unit became active at {active}, not after the first start at {begun}");
+    let micros = u32::try_from(active - begun).context("the starts took more than an hour")?;
     Ok(f64::from(u32::try_from(VMS)?) * 1e6 / f64::from(micros))
 }
 
-/// When the start of each unit was begun, and when it was active (0: not yet), in microseconds since boot.
+/// Returns when each unit began starting and when it became active (0 if not yet), in microseconds since boot.
 fn units(host: &Host, pattern: &str) -> anyhow::Result<Vec<(u64, u64)>> {
     let begun = "InactiveExitTimestampMonotonic";
-    let asked = format!("{begun},ActiveEnterTimestampMonotonic");
-    let shown = host.run_ok(&["systemctl", "show", "--property", &asked, pattern])?;
+    let properties = format!("{begun},ActiveEnterTimestampMonotonic");
+    let shown = host.run_ok(&["systemctl", "show", "--property", &properties, pattern])?;
     let of = |unit: &str, name: &str| -> Option<u64> {
         unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')?.parse().ok())
     };

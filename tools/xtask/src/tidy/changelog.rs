@@ -1,4 +1,4 @@
-//! The rule of the changelog: there is always a place for the next change.
+//! The changelog must always have an `Unreleased` section.
 
 use super::{Finding, Text};
 
@@ -8,7 +8,7 @@ pub(super) fn check(text: &Text) -> Option<Finding> {
     broken.then(|| Finding {
         file: text.path.clone(),
         rule: "changelog",
-        reason: "no `## Unreleased` heading; a change would have no place to be written down".to_owned(),
+        reason: "the `## Unreleased` heading is missing; add it for the next change".to_owned(),
     })
 }
 
@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changelog_has_a_place_for_the_next_change() {
+    fn changelog_requires_unreleased_heading() {
         let broken = |path: &str, content: &str| {
             check(&Text { path: path.to_owned(), content: content.to_owned() }).is_some()
         };

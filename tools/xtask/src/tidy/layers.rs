@@ -1,11 +1,11 @@
-//! The layers: dependencies point down only.
+//! Layering rules: dependencies point down only.
 //!
 //! ```text
-//! apps ──▶ services ──▶ adapters ──▶ core ──▶ types        tooling may look at all, nobody ships it
+//! apps ──▶ services ──▶ adapters ──▶ core ──▶ types        tooling may use all layers and is never shipped
 //! ```
 //!
-//! Beside the direction: adapters know no adapter but `blixard-proto`, services do not know each other,
-//! and core and types have no crate that brings a clock, a runtime, a network or a disk.
+//! In addition, an adapter may depend on no other adapter except `blixard-proto`, services may not depend on each
+//! other, and core and types may not use a crate that provides a clock, a runtime, a network or a disk.
 
 use super::Finding;
 use super::manifest::Manifest;
@@ -20,7 +20,7 @@ enum Layer {
     Tooling,
 }
 
-/// Where each crate is. A crate that is not here is a finding: it has to be somewhere.
+/// The layer of each crate. A crate that is missing here is reported.
 const LAYERS: &[(&str, Layer)] = &[
     ("blixard-types", Layer::Types),
     ("blixard-core", Layer::Core),
@@ -44,10 +44,10 @@ const LAYERS: &[(&str, Layer)] = &[
     ("xtask", Layer::Tooling),
 ];
 
-/// The one adapter that adapters may know: the generated code and its conversions.
+/// The only adapter that other adapters may use: the generated code and its conversions.
 const SHARED_ADAPTER: &str = "blixard-proto";
 
-/// What core and types may not have.
+/// Crates that core and types may not depend on.
 const IMPURE: [&str; 8] = ["tokio", "rand", "getrandom", "fastrand", "uuid", "tonic", "zbus", "openraft"];
 
 fn layer_of(name: &str) -> Option<Layer> {
@@ -75,21 +75,21 @@ fn check_one(manifest: &Manifest) -> Vec<Finding> {
     let impure = manifest.needs.iter().filter(|need| layer <= Layer::Core && IMPURE.contains(&need.as_str()));
     let impure = impure.map(|need| {
         finding(format!(
-            "{name} ({layer:?}) depends on {need}: what decides is pure, so that it can be replayed"
+            "{name} ({layer:?}) depends on {need}: decision logic must be pure so that it can be replayed"
         ))
     });
     edges.chain(impure).collect()
 }
 
-/// Why a crate of layer `from` may not depend on `need`, which is in layer `to`.
+/// Returns why a crate in layer `from` may not depend on `need` in layer `to`, or `None` if it may.
 fn broken_edge(from: Layer, need: &str, to: Layer) -> Option<&'static str> {
     match (from, to) {
         (Layer::Tooling, _) => None,
-        (_, Layer::Tooling) => Some("tooling is part of no shipped binary; make it a dev-dependency"),
+        (_, Layer::Tooling) => Some("tooling must not be part of a shipped binary; make it a dev-dependency"),
         _ if from > to => None,
         (Layer::Adapter, Layer::Adapter) if need == SHARED_ADAPTER => None,
-        (Layer::Adapter, Layer::Adapter) => Some("an adapter knows one outside thing, and no other adapter"),
-        (Layer::Service, Layer::Service) => Some("services do not know each other; both speak blixard-proto"),
+        (Layer::Adapter, Layer::Adapter) => Some("an adapter wraps one external system and must not depend on another adapter"),
+        (Layer::Service, Layer::Service) => Some("services must not depend on each other; they communicate through blixard-proto"),
         (Layer::App, Layer::App) => Some("an app is composed of lower layers, not of other apps"),
         _ => Some("dependencies point down only"),
     }
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upward_edge_fails_and_names_both_crates_and_layers() {
+    fn upward_edge_error_names_crates_and_layers() {
         assert_eq!(
             reasons("blixard-core", &["blixard-types", "blixard-raft"]),
             ["blixard-core (Core) depends on blixard-raft (Adapter): dependencies point down only"]
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn edges_that_point_down_are_as_they_should_be() {
+    fn downward_edges_are_allowed() {
         assert!(reasons("blixard-core", &["blixard-types", "serde"]).is_empty());
         assert!(reasons("blixard-raft", &["blixard-core", "tokio", "openraft"]).is_empty());
         assert!(reasons("blixardd", &["blixard-server", "blixard-host", "blixard-raft"]).is_empty());
@@ -130,33 +130,33 @@ mod tests {
     }
 
     #[test]
-    fn an_adapter_knows_no_other_adapter_but_the_proto() {
+    fn adapter_may_use_only_proto_adapter() {
         assert!(reasons("blixard-raft", &["blixard-proto"]).is_empty());
         assert_eq!(reasons("blixard-raft", &["blixard-nix"]).len(), 1);
     }
 
     #[test]
-    fn services_and_apps_do_not_know_their_like() {
+    fn services_and_apps_reject_same_layer_edges() {
         assert_eq!(reasons("blixard-server", &["blixard-host"]).len(), 1);
         assert_eq!(reasons("blixardd", &["blixard-cli"]).len(), 1);
     }
 
     #[test]
-    fn tooling_is_shipped_by_nobody() {
+    fn shipped_crates_cannot_depend_on_tooling() {
         for shipped in ["blixard-types", "blixard-server", "blixardd"] {
             assert_eq!(reasons(shipped, &["blixard-fakes"]).len(), 1, "{shipped}");
         }
     }
 
     #[test]
-    fn what_decides_has_no_clock_runtime_network_or_disk() {
+    fn core_and_types_reject_impure_dependencies() {
         for crate_name in ["blixard-core", "blixard-types"] {
             assert_eq!(reasons(crate_name, &["tokio", "rand", "getrandom"]).len(), 3, "{crate_name}");
         }
     }
 
     #[test]
-    fn a_crate_outside_the_table_is_found() {
+    fn crate_without_layer_is_reported() {
         assert_eq!(reasons("blixard-new", &[]).len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! What the rules need of a crate's `Cargo.toml`.
+//! The parts of a crate's `Cargo.toml` that the rules need.
 
 use std::collections::BTreeSet;
 
@@ -6,26 +6,25 @@ use anyhow::Context as _;
 
 use super::{Finding, Text};
 
-/// A crate, by its manifest.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Manifest {
     pub(super) file: String,
     pub(super) name: String,
-    /// What it is built from: dependencies and build-dependencies, of every target.
+    /// Dependencies and build-dependencies, for every target.
     pub(super) needs: BTreeSet<String>,
     pub(super) inherits_lints: bool,
 }
 
-/// The manifests of the crates among these texts.
+/// Parses the crate manifests among these files.
 pub(super) fn parse(texts: &[Text]) -> anyhow::Result<Vec<Manifest>> {
     let manifests = texts.iter().filter(|text| text.path.ends_with("/Cargo.toml"));
-    manifests.map(|text| parse_one(text).with_context(|| format!("{} is no manifest", text.path))).collect()
+    manifests.map(|text| parse_one(text).with_context(|| format!("{} is not a valid manifest", text.path))).collect()
 }
 
 fn parse_one(text: &Text) -> anyhow::Result<Manifest> {
     let table: toml::Table = text.content.parse()?;
     let package = table.get("package").and_then(|package| package.get("name"));
-    let name = package.and_then(toml::Value::as_str).context("it names no package")?;
+    let name = package.and_then(toml::Value::as_str).context("the package name is missing")?;
     let lints = table.get("lints").and_then(|lints| lints.get("workspace"));
     let mut needs = needs_of(&table);
     let targets = table.get("target").and_then(toml::Value::as_table);
@@ -47,12 +46,12 @@ fn needs_of(table: &toml::Table) -> BTreeSet<String> {
     sections.flatten().map(|(name, value)| renamed(value).unwrap_or_else(|| name.clone())).collect()
 }
 
-/// Checks that the crate has the workspace's lints.
+/// Checks that the crate inherits the workspace lints.
 pub(super) fn check_lints(manifest: &Manifest) -> Option<Finding> {
     (!manifest.inherits_lints).then(|| Finding {
         file: manifest.file.clone(),
         rule: "lints",
-        reason: "no `[lints] workspace = true`; the crate would escape the lints of the workspace".to_owned(),
+        reason: "`[lints] workspace = true` is missing, so the workspace lints do not apply to this crate".to_owned(),
     })
 }
 
@@ -66,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_needs_its_dependencies_of_every_kind_but_those_of_its_tests() {
+    fn dependencies_include_all_kinds_except_dev() {
         let manifest = manifest(
             "[dependencies]\nb = \"1\"\nc.workspace = true\nalias = { package = \"d\" }\n[build-dependencies]\ne = \"1\"\n\
              [target.'cfg(unix)'.dependencies]\nf = \"1\"\n[dev-dependencies]\ng = \"1\"\n",
@@ -75,14 +74,14 @@ mod tests {
     }
 
     #[test]
-    fn a_crate_without_the_workspace_lints_is_found() {
+    fn crate_without_workspace_lints_is_reported() {
         assert!(check_lints(&manifest("[lints]\nworkspace = true\n")).is_none());
         assert!(check_lints(&manifest("[lints]\nworkspace = false\n")).is_some());
         assert!(check_lints(&manifest("")).is_some());
     }
 
     #[test]
-    fn the_workspace_itself_is_no_crate() {
+    fn workspace_manifest_is_ignored() {
         let text = Text { path: "Cargo.toml".to_owned(), content: "[workspace]\n".to_owned() };
         assert!(parse(&[text]).unwrap().is_empty());
     }

@@ -1,4 +1,4 @@
-//! The rule of the promises: the command that proves one can be run.
+//! Checks that the test commands in the specification are valid.
 
 use super::{Finding, Text};
 
@@ -24,7 +24,7 @@ fn has_two_filters(arguments: &str) -> bool {
     while let Some(word) = words.next() {
         match word {
             "--" => break,
-            // With the name that follows.
+            // Skip the flag's value.
             "-p" | "--test" => {
                 words.next();
             }
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proof_has_one_filter_or_is_run_by_nextest() {
+    fn multiple_filters_require_nextest() {
         let broken = |proof: &str| {
             let content = format!("| a promise | `first`, `{proof}` |\n");
             !check(&Text { path: "docs/SPECIFICATION.md".to_owned(), content }).is_empty()

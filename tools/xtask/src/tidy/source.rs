@@ -1,16 +1,16 @@
-//! The rules of source files: headers, lengths, what tests may not do, and what may not be named where entries are applied.
+//! Rules for source files: headers, length, sleeping or ignored tests, and nondeterminism in replicated code.
 
 use std::path::Path;
 
 use super::{Finding, Text};
 
-/// The ceiling of a file, tests included in their own files.
+/// Maximum number of lines in a file, including test files.
 const LINES_MAX: usize = 500;
 
 /// Checks one source file.
 pub(super) fn check(text: &Text) -> Vec<Finding> {
     let once = [header(text), length(text)].into_iter().flatten();
-    once.chain(idle_tests(text)).chain(chance(text)).collect()
+    once.chain(idle_tests(text)).chain(nondeterminism(text)).collect()
 }
 
 fn finding(text: &Text, rule: &'static str, reason: String) -> Finding {
@@ -25,7 +25,7 @@ fn is_rust(text: &Text) -> bool {
     has_extension(text, "rs")
 }
 
-/// A module of a crate: not a test, a bench, an example or a build script.
+/// Returns whether the file is a crate module, rather than a test, bench, example or build script.
 fn is_module(text: &Text) -> bool {
     let mut parts = text.path.split('/');
     let in_crate = matches!(parts.next(), Some("crates" | "tools")) && parts.nth(1) == Some("src");
@@ -38,7 +38,7 @@ fn is_tests_file(text: &Text) -> bool {
 
 fn header(text: &Text) -> Option<Finding> {
     (is_module(text) && !text.content.starts_with("//! ")).then(|| {
-        let reason = "it does not open with `//! …`: say what the module owns and what it refuses to know";
+        let reason = "the file does not start with `//! …`; describe the module's purpose";
         finding(text, "header", reason.to_owned())
     })
 }
@@ -48,12 +48,12 @@ fn length(text: &Text) -> Option<Finding> {
     let source = is_rust(text) || has_extension(text, "nix");
     (source && lines > LINES_MAX).then(|| {
         let reason =
-            format!("{lines} lines, {LINES_MAX} is the ceiling: it does more than one thing, split it");
+            format!("{lines} lines exceed the limit of {LINES_MAX}; split the file");
         finding(text, "length", reason)
     })
 }
 
-/// Tests that wait or do not run at all. Looks at the test files, and at `mod tests` in the others.
+/// Finds tests that sleep or are ignored, in test files and in inline `mod tests`.
 fn idle_tests(text: &Text) -> Vec<Finding> {
     if !is_rust(text) {
         return Vec::new();
@@ -70,18 +70,18 @@ fn idle_tests(text: &Text) -> Vec<Finding> {
         .collect()
 }
 
-/// What gives one replica another answer than the next, with the reason.
-const CHANCE: [(&str, &str); 7] = [
+/// Names that can make replicas diverge, each with the reason.
+const NONDETERMINISTIC: [(&str, &str); 7] = [
     ("HashMap", "its order differs from process to process: use BTreeMap"),
     ("HashSet", "its order differs from process to process: use BTreeSet"),
-    ("RandomState", "it is seeded anew in each process"),
+    ("RandomState", "it is seeded differently in each process"),
     ("DefaultHasher", "its result may differ between versions of Rust"),
-    ("SystemTime", "time comes in the command or through `Clock`"),
-    ("Instant", "time comes in the command or through `Clock`"),
-    ("std::env", "the environment is another on each machine"),
+    ("SystemTime", "take the time from the command or from `Clock`"),
+    ("Instant", "take the time from the command or from `Clock`"),
+    ("std::env", "the environment differs between machines"),
 ];
 
-/// All that an entry passes through, from its bytes to the state and its digest.
+/// All code that a log entry passes through, from its bytes to the state and its digest.
 const REPLICATED: [&str; 4] = [
     "crates/blixard-types/src/",
     "crates/blixard-core/src/",
@@ -89,9 +89,8 @@ const REPLICATED: [&str; 4] = [
     "crates/blixard-server/src/replica",
 ];
 
-/// Names there which would let replicas diverge. The dependencies of the pure crates are the business of
-/// [`super::layers`].
-fn chance(text: &Text) -> Vec<Finding> {
+/// Finds nondeterministic names in replicated code. [`super::layers`] checks the dependencies of the pure crates.
+fn nondeterminism(text: &Text) -> Vec<Finding> {
     if !is_module(text) || !REPLICATED.iter().any(|begin| text.path.starts_with(begin)) {
         return Vec::new();
     }
@@ -99,7 +98,7 @@ fn chance(text: &Text) -> Vec<Finding> {
         let code = line.split("//").next().unwrap_or_default();
         let mut words = code.split(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':'));
         words.find_map(|word| {
-            CHANCE.iter().find(|(name, _)| {
+            NONDETERMINISTIC.iter().find(|(name, _)| {
                 word == *name || word.starts_with(&format!("{name}:")) || word.ends_with(&format!(":{name}"))
             })
         })
@@ -117,14 +116,14 @@ fn idle(line: &str) -> Option<(&'static str, &'static str)> {
         return None;
     }
     if code.starts_with("#[ignore") {
-        return Some(("ignored", "a test that is not run proves nothing: mend it or remove it"));
+        return Some(("ignored", "an ignored test proves nothing; fix it or remove it"));
     }
-    // Put together here, so that this line does not find itself.
+    // Built at run time so that this line does not match itself.
     let sleeps = ["thread", "time"].map(|module| format!("{module}::sleep("));
     sleeps
         .iter()
         .any(|sleep| code.contains(sleep.as_str()))
-        .then_some(("sleep", "a test that sleeps is slow or fails by chance: pause the time, or inject it"))
+        .then_some(("sleep", "a test that sleeps is slow or flaky; pause the clock or inject it"))
 }
 
 #[cfg(test)]
@@ -137,10 +136,10 @@ mod tests {
     }
 
     #[test]
-    fn a_module_opens_with_its_header() {
+    fn module_requires_header_comment() {
         for path in ["crates/a/src/lib.rs", "crates/a/src/main.rs", "crates/a/src/b/c.rs"] {
             assert_eq!(rules(path, "use std;\n"), ["header"], "{path}");
-            assert!(rules(path, "//! Owns it.\n").is_empty(), "{path}");
+            assert!(rules(path, "//! Header.\n").is_empty(), "{path}");
         }
     }
 
@@ -154,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_a_ceiling() {
+    fn file_length_is_limited() {
         let lines = |count: usize| "\n".repeat(count);
         assert!(rules("flake.nix", &lines(500)).is_empty());
         assert_eq!(rules("flake.nix", &lines(501)), ["length"]);
@@ -163,21 +162,21 @@ mod tests {
     }
 
     #[test]
-    fn a_test_neither_sleeps_nor_is_ignored() {
+    fn sleeping_and_ignored_tests_are_reported() {
         let sleep = format!("    tokio::time{}(limit).await;\n", "::sleep");
         let ignore = format!("    #[{}]\n", "ignore");
         assert_eq!(rules("crates/a/src/b/tests.rs", &sleep), ["sleep"]);
         assert_eq!(rules("crates/a/tests/b.rs", &ignore), ["ignored"]);
-        let inline = format!("//! Owns it.\nmod tests {{\n{ignore}{sleep}}}\n");
+        let inline = format!("//! Header.\nmod tests {{\n{ignore}{sleep}}}\n");
         assert_eq!(rules("crates/a/src/b.rs", &inline), ["ignored", "sleep"]);
     }
 
     #[test]
-    fn what_is_replicated_has_no_order_or_time_of_its_own() {
+    fn replicated_code_rejects_nondeterministic_names() {
         for line in
             ["use std::collections::HashMap;", "a: HashSet<u8>,", "Instant::now();", "std::env::var(name);"]
         {
-            let content = format!("//! Owns it.\n{line}\n");
+            let content = format!("//! Header.\n{line}\n");
             assert_eq!(rules("crates/blixard-core/src/a.rs", &content), ["chance"], "{line}");
             assert!(rules("crates/blixard-raft/src/a.rs", &content).is_empty(), "{line}");
             assert!(rules("crates/blixard-core/src/a/tests.rs", &content).is_empty(), "{line}");
@@ -195,8 +194,8 @@ mod tests {
     }
 
     #[test]
-    fn code_may_sleep_where_no_test_does() {
-        let sleep = format!("//! Owns it.\nfn f() {{ std::thread{}(limit) }}\n", "::sleep");
+    fn non_test_code_may_sleep() {
+        let sleep = format!("//! Header.\nfn f() {{ std::thread{}(limit) }}\n", "::sleep");
         assert!(rules("crates/a/src/b.rs", &sleep).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! etcd: Debian's package, unpacked below `target/`, not installed.
+//! etcd from Debian's package, unpacked under `target/` rather than installed.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -12,7 +12,7 @@ use blixard_e2e::Workspace;
 use super::group::{Group, Process, Tool};
 use crate::step;
 
-/// The release of Debian that has etcd 3.5 as a package of its own.
+/// A Debian release that packages etcd 3.5.
 const RELEASE: &str = "trixie";
 const PACKAGE: &str = "etcd-server";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
@@ -20,7 +20,7 @@ const NODES: usize = 3;
 const PEER_PORT: usize = 23_380;
 const CLIENT_PORT: usize = 23_480;
 
-/// The program, fetched by apt from this machine's mirror if it is not there yet.
+/// Returns the path of etcd, downloading it with apt from this machine's mirror if needed.
 pub(super) fn program(workspace: &Workspace) -> anyhow::Result<PathBuf> {
     let dir = workspace.target().join("bench/etcd");
     let program = dir.join("root/usr/bin/etcd");
@@ -43,7 +43,7 @@ fn fetch(dir: &Path) -> anyhow::Result<()> {
         "Created-By: Packages",
         "Origin: Debian",
     ]))?;
-    let mirror = mirrors.lines().next().context("apt knows no mirror of Debian; run `apt-get update`")?;
+    let mirror = mirrors.lines().next().context("apt has no Debian mirror; run `apt-get update`")?;
     let sources = dir.join("sources.list");
     fs::write(&sources, format!("deb [signed-by={KEYRING}] {mirror} {RELEASE} main\n"))?;
     let options = [
@@ -60,7 +60,7 @@ fn fetch(dir: &Path) -> anyhow::Result<()> {
     apt(&["download", PACKAGE])?;
     let mut files = fs::read_dir(dir)?.filter_map(|found| Some(found.ok()?.path()));
     let package = files.find(|path| path.extension().is_some_and(|extension| extension == "deb"));
-    let package = package.context("apt has downloaded nothing")?;
+    let package = package.context("apt did not download a package")?;
     output(Command::new("dpkg-deb").arg("-x").arg(package).arg(dir.join("root"))).map(drop)
 }
 
@@ -70,7 +70,7 @@ fn output(command: &mut Command) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Three nodes that are one cluster, with etcd's own settings.
+/// Starts a three-node cluster with etcd's default settings.
 pub(super) fn start(tool: &Tool, program: &Path, dir: &Path) -> anyhow::Result<Group> {
     fs::create_dir_all(dir)?;
     let peer = |number: usize| format!("http://127.0.0.1:{}", PEER_PORT + number);
@@ -100,16 +100,16 @@ pub(super) fn start(tool: &Tool, program: &Path, dir: &Path) -> anyhow::Result<G
     Ok(group)
 }
 
-/// A follower passes writes on, so that one which succeeds shows that it is back.
+/// Followers forward writes, so a successful write shows that the node has rejoined.
 fn rejoined(tool: &Tool, _: &str, _: usize, endpoint: &str) -> anyhow::Result<()> {
     let load = ["load", "--endpoint", endpoint, "--callers", "1", "--measure-ms", "300"];
-    blixard_e2e::wait::until("etcd to be back", std::time::Duration::from_secs(30), || {
+    blixard_e2e::wait::until("etcd to rejoin", std::time::Duration::from_secs(30), || {
         use blixard_e2e::wait::Seen;
         Ok(tool.run(&load).map_or_else(|error| Seen::Instead(error.to_string()), |_| Seen::Done(())))
     })
 }
 
-/// From its metrics.
+/// Reads the fsync count from etcd's metrics.
 fn syncs(_: &Tool, endpoint: &str) -> anyhow::Result<f64> {
     let address = endpoint.trim_start_matches("http://");
     let mut stream = TcpStream::connect(address)?;
@@ -118,5 +118,5 @@ fn syncs(_: &Tool, endpoint: &str) -> anyhow::Result<f64> {
     stream.read_to_string(&mut metrics)?;
     let line =
         metrics.lines().find_map(|line| line.strip_prefix("etcd_disk_wal_fsync_duration_seconds_count "));
-    Ok(line.context("etcd tells no count of fsyncs")?.trim().parse()?)
+    Ok(line.context("etcd's metrics have no fsync count")?.trim().parse()?)
 }

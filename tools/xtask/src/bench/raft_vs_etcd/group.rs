@@ -1,6 +1,6 @@
-//! Processes that are one cluster: what they cost, and what can be done to them.
+//! The processes of one benchmark cluster: their resource use, and operations on them.
 //!
-//! Owns the processes: they are killed when this goes. The load is another process.
+//! The processes are killed on drop. The load generator is a separate process.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
@@ -13,12 +13,12 @@ use blixard_e2e::wait::{self, Seen};
 
 use super::Load;
 
-/// How long a cluster may take to have a leader.
+/// Timeout for electing a leader.
 const LEADER_LIMIT: Duration = Duration::from_secs(30);
-/// The kernel's unit of a process's times, on every Linux that we run on (USER_HZ).
+/// `USER_HZ`, the unit of process times in `/proc`. It is 100 on all supported platforms.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// The program of the benchmark.
+/// The `blixard-bench` program.
 #[derive(Debug, Clone)]
 pub(super) struct Tool(PathBuf);
 
@@ -31,17 +31,17 @@ impl Tool {
         &self.0
     }
 
-    /// Runs it to its end; returns the last line of what it printed.
+    /// Runs the program and returns the last line of its output.
     pub(super) fn run(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let output = Command::new(&self.0).args(arguments).output().context("cannot start blixard-bench")?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        ensure!(output.status.success(), "`blixard-bench {}` failed: {said}", arguments.join(" "));
+        let errors = String::from_utf8_lossy(&output.stderr).into_owned();
+        ensure!(output.status.success(), "`blixard-bench {}` failed: {errors}", arguments.join(" "));
         let printed = String::from_utf8(output.stdout)?;
         Ok(printed.lines().last().unwrap_or_default().to_owned())
     }
 }
 
-/// One process, and how it is started again.
+/// A process and the command line to restart it.
 pub(super) struct Process {
     pub(super) argv: Vec<String>,
     child: Child,
@@ -55,7 +55,7 @@ impl Process {
 }
 
 fn spawn(argv: &[String]) -> anyhow::Result<Child> {
-    let (program, arguments) = argv.split_first().context("a command has a program")?;
+    let (program, arguments) = argv.split_first().context("the command line is empty")?;
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command.spawn().with_context(|| format!("cannot start {program}"))
@@ -68,17 +68,16 @@ impl Drop for Process {
     }
 }
 
-/// How often a node has made its log durable.
+/// Returns how many times a node has synced its log.
 pub(super) type Syncs = fn(&Tool, endpoint: &str) -> anyhow::Result<f64>;
-/// Waits until a node that was started again is one of them.
+/// Waits until a restarted node has rejoined.
 pub(super) type Rejoined = fn(&Tool, leader: &str, number: usize, endpoint: &str) -> anyhow::Result<()>;
 
-/// A cluster.
 pub(super) struct Group {
     pub(super) name: &'static str,
     pub(super) tool: Tool,
     pub(super) processes: Vec<Process>,
-    /// Where the load reaches each.
+    /// The client endpoint of each node.
     pub(super) endpoints: Vec<String>,
     pub(super) syncs: Syncs,
     pub(super) rejoined: Rejoined,
@@ -89,7 +88,7 @@ impl Group {
         self.name
     }
 
-    /// Which of them leads.
+    /// Returns the index of the leader.
     pub(super) fn leader(&self) -> anyhow::Result<usize> {
         let endpoints: Vec<&str> = self.endpoints.iter().map(String::as_str).collect();
         let arguments = [&["leader"], endpoints.as_slice()].concat();
@@ -121,7 +120,7 @@ impl Group {
         Ok(serde_json::from_str(&load)?)
     }
 
-    /// Writes so many keys of 300 bytes.
+    /// Writes this many keys with 300-byte values.
     pub(super) fn fill(&self, to: usize, keys: u32) -> anyhow::Result<()> {
         let (endpoint, keys) = (self.endpoint(to)?, keys.to_string());
         let fixed = ["--callers", "256", "--measure-ms", "0", "--fill", "--keys"];
@@ -132,12 +131,12 @@ impl Group {
         (self.syncs)(&self.tool, self.endpoint(of)?)
     }
 
-    /// Processor time of all of them until now.
+    /// Returns the total CPU time of all processes so far.
     pub(super) fn cpu_seconds(&self) -> anyhow::Result<f64> {
         let mut ticks = 0.0;
         for process in &self.processes {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.child.id()))?;
-            // The name may hold anything, and ends at the last parenthesis.
+            // The process name can contain any character, and ends at the last parenthesis.
             let (_, fields) = stat.rsplit_once(") ").context("no process name in stat")?;
             let mut times = fields.split(' ').skip(11);
             for _ in 0..2 {
@@ -157,8 +156,8 @@ impl Group {
         Ok(kib * 1024.0 / 1e6)
     }
 
-    /// Kills the leader; how many milliseconds until one of the others has acknowledged a write. The killed
-    /// one is back afterwards.
+    /// Kills the leader and returns the milliseconds until another node acknowledges a write. The killed node is then
+    /// restarted.
     pub(super) fn failover(&mut self) -> anyhow::Result<f64> {
         let leader = self.leader()?;
         let others: Vec<&String> = self
@@ -174,9 +173,9 @@ impl Group {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let mut stdin = watcher.stdin.take().context("a piped child has a standard input")?;
-        let mut printed = BufReader::new(watcher.stdout.take().context("and a standard output")?).lines();
-        ensure!(printed.next().context("no watcher")?? == "ready", "the watcher is not ready");
+        let mut stdin = watcher.stdin.take().context("the watcher has no stdin pipe")?;
+        let mut printed = BufReader::new(watcher.stdout.take().context("the watcher has no stdout pipe")?).lines();
+        ensure!(printed.next().context("the watcher printed nothing")?? == "ready", "the watcher is not ready");
         let process = self.processes.get_mut(leader).context("no such process")?;
         process.child.kill()?;
         stdin.write_all(b"killed\n")?;

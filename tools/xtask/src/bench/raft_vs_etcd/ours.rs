@@ -1,4 +1,4 @@
-//! Our nodes.
+//! The Blixard nodes of the benchmark.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,8 +13,8 @@ const NODES: usize = 3;
 const PEER_PORT: usize = 24_380;
 const CLIENT_PORT: usize = 24_480;
 const START_LIMIT: Duration = Duration::from_secs(30);
-/// How long the load goes on beside a snapshot.
-const BESIDE_MS: u32 = 6_000;
+/// Duration of the load during a snapshot transfer.
+const SNAPSHOT_LOAD_MS: u32 = 6_000;
 
 fn peer_address(number: usize) -> String {
     format!("127.0.0.1:{}", PEER_PORT + number)
@@ -39,7 +39,7 @@ fn node(tool: &Tool, dir: &Path, number: usize) -> anyhow::Result<Process> {
     Process::start(argv)
 }
 
-/// Three nodes that are one cluster.
+/// Starts a three-node cluster.
 pub(super) fn start(tool: &Tool, dir: &Path) -> anyhow::Result<Group> {
     std::fs::create_dir_all(dir)?;
     let mut processes = Vec::new();
@@ -48,7 +48,7 @@ pub(super) fn start(tool: &Tool, dir: &Path) -> anyhow::Result<Group> {
     }
     let endpoints: Vec<String> = (0..NODES).map(endpoint).collect();
     let first = endpoint(0);
-    wait::until("our first node", START_LIMIT, || {
+    wait::until("the first Blixard node", START_LIMIT, || {
         Ok(tool
             .run(&["form", &first])
             .map_or_else(|error| Seen::Instead(error.to_string()), |_| Seen::Done(())))
@@ -62,7 +62,7 @@ pub(super) fn start(tool: &Tool, dir: &Path) -> anyhow::Result<Group> {
     Ok(group)
 }
 
-/// Adds a node, or waits for one that is a member to catch up.
+/// Adds a node, or waits for an existing member to catch up.
 fn add(tool: &Tool, leader: &str, number: usize) -> anyhow::Result<()> {
     wait::until("a node to catch up", START_LIMIT, || {
         let added = tool.run(&["add", leader, &(number + 1).to_string(), &peer_address(number)]);
@@ -76,25 +76,25 @@ fn rejoined(tool: &Tool, leader: &str, number: usize, _: &str) -> anyhow::Result
 
 fn syncs(tool: &Tool, endpoint: &str) -> anyhow::Result<f64> {
     let counters: serde_json::Value = serde_json::from_str(&tool.run(&["counters", endpoint])?)?;
-    counters.get("durable_commits").and_then(serde_json::Value::as_f64).context("no counter of commits")
+    counters.get("durable_commits").and_then(serde_json::Value::as_f64).context("the counters have no `durable_commits`")
 }
 
-/// Starts a fourth node under load; how many seconds until it has caught up, and what the load saw.
+/// Adds a fourth node under load. Returns the seconds until it caught up, and the load results.
 pub(super) fn add_fourth(group: &mut Group, leader: usize) -> anyhow::Result<(f64, Load)> {
     let dir = group
         .processes
         .first()
         .and_then(|process| process.argv.iter().skip_while(|argument| *argument != "--dir").nth(1))
-        .context("a node has a directory")?;
-    let dir = Path::new(dir).parent().context("which is in one")?.to_owned();
+        .context("the node has no --dir argument")?;
+    let dir = Path::new(dir).parent().context("the node's directory has no parent")?.to_owned();
     let fourth = node(&group.tool, &dir, NODES)?;
     let endpoint = group.endpoint(leader)?.to_owned();
     let measured = std::thread::scope(|scope| {
-        let beside = scope.spawn(|| group.load(leader, 16, 0, BESIDE_MS));
+        let add_metric = scope.spawn(|| group.load(leader, 16, 0, SNAPSHOT_LOAD_MS));
         let begun = Instant::now();
         add(&group.tool, &endpoint, NODES)?;
         let seconds = begun.elapsed().as_secs_f64();
-        let load = beside.join().map_err(|_| anyhow::anyhow!("the load has panicked"))??;
+        let load = add_metric.join().map_err(|_| anyhow::anyhow!("the load thread panicked"))??;
         anyhow::Ok((seconds, load))
     });
     group.processes.push(fourth);
