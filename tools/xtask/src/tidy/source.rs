@@ -106,7 +106,7 @@ fn nondeterminism(text: &Text) -> Vec<Finding> {
     let lines = text.content.lines().enumerate();
     let lines = lines.filter_map(|(index, line)| named(line).map(|found| (index + 1, found)));
     lines
-        .map(|(line, (name, reason))| finding(text, "chance", format!("line {line}: {name}: {reason}")))
+        .map(|(line, (name, reason))| finding(text, "nondeterminism", format!("line {line}: {name}: {reason}")))
         .collect()
 }
 
@@ -177,13 +177,13 @@ mod tests {
             ["use std::collections::HashMap;", "a: HashSet<u8>,", "Instant::now();", "std::env::var(name);"]
         {
             let content = format!("//! Header.\n{line}\n");
-            assert_eq!(rules("crates/blixard-core/src/a.rs", &content), ["chance"], "{line}");
+            assert_eq!(rules("crates/blixard-core/src/a.rs", &content), ["nondeterminism"], "{line}");
             assert!(rules("crates/blixard-raft/src/a.rs", &content).is_empty(), "{line}");
             assert!(rules("crates/blixard-core/src/a/tests.rs", &content).is_empty(), "{line}");
             for path in
                 ["blixard-proto/src/a.rs", "blixard-server/src/replica.rs", "blixard-server/src/replica/a.rs"]
             {
-                assert_eq!(rules(&format!("crates/{path}"), &content), ["chance"], "{path}: {line}");
+                assert_eq!(rules(&format!("crates/{path}"), &content), ["nondeterminism"], "{path}: {line}");
             }
             assert!(rules("crates/blixard-server/src/service.rs", &content).is_empty(), "{line}");
         }
