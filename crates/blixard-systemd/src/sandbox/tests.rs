@@ -61,7 +61,7 @@ fn written_with(program: &SandboxedProgram, options: &SandboxOptions, memory: Me
 }
 
 #[tokio::test]
-async fn a_confined_program_is_written_as_these_properties() {
+async fn sandbox_unit_properties_match_snapshot() {
     let options = SandboxOptions { user: None, hidden: vec!["/var/lib/blixard".into()] };
     insta::assert_snapshot!(written(&program(), &options));
 }

@@ -45,7 +45,7 @@ fn text(settings: &[Setting]) -> String {
 }
 
 #[test]
-fn a_unit_is_written_as_these_properties() {
+fn vm_unit_properties_match_snapshot() {
     insta::assert_snapshot!(text(&settings(&unit()).unwrap()));
 }
 
