@@ -15,9 +15,9 @@ impl Workspace {
     /// Returns the checkout that this program was built from.
     pub fn here() -> anyhow::Result<Self> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-        let root = root
-            .canonicalize()
-            .with_context(|| format!("this program was built from {}, which no longer exists", root.display()))?;
+        let root = root.canonicalize().with_context(|| {
+            format!("this program was built from {}, which no longer exists", root.display())
+        })?;
         let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), PathBuf::from);
         Ok(Self { root, target })
     }

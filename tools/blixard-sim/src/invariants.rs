@@ -16,10 +16,7 @@ use crate::linear::NotLinearizable;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
     /// Two nodes were leader in the same term.
-    TwoLeaders {
-        term: u64,
-        leaders: [NodeId; 2],
-    },
+    TwoLeaders { term: u64, leaders: [NodeId; 2] },
     /// Different entries were applied at the same index, by two nodes or by one node at different times.
     Diverged {
         /// The node that applied the later entry.
@@ -35,19 +32,11 @@ pub enum Violation {
         indexes: [u64; 2],
     },
     /// An acknowledged write is missing from the final state.
-    Lost {
-        node: NodeId,
-        value: u64,
-    },
+    Lost { node: NodeId, value: u64 },
     /// The final states of two nodes differ.
-    StatesDiffer {
-        nodes: [NodeId; 2],
-    },
+    StatesDiffer { nodes: [NodeId; 2] },
     /// The logs that two nodes have on disk differ in an entry that both have applied.
-    LogsDiffer {
-        nodes: [NodeId; 2],
-        index: u64,
-    },
+    LogsDiffer { nodes: [NodeId; 2], index: u64 },
     /// No order of the operations on a register explains the values read.
     NotLinearizable {
         register: u64,
@@ -55,30 +44,15 @@ pub enum Violation {
         why: NotLinearizable,
     },
     /// A node stopped or failed to start without an injected disk fault.
-    Stopped {
-        node: NodeId,
-        reason: String,
-    },
+    Stopped { node: NodeId, reason: String },
     /// A task panicked. The node keeps running without it and appears healthy.
-    Panicked {
-        node: NodeId,
-        reason: String,
-    },
+    Panicked { node: NodeId, reason: String },
     /// One write was applied twice.
-    Twice {
-        node: NodeId,
-        value: u64,
-    },
+    Twice { node: NodeId, value: u64 },
     /// A watcher missed an event.
-    MissedEvent {
-        watcher: NodeId,
-        revision: u64,
-    },
+    MissedEvent { watcher: NodeId, revision: u64 },
     /// A watcher received a duplicate or out-of-order event.
-    DuplicateEvent {
-        watcher: NodeId,
-        revision: u64,
-    },
+    DuplicateEvent { watcher: NodeId, revision: u64 },
     /// A watcher received an event that did not happen.
     UnexpectedEvent {
         watcher: NodeId,
@@ -92,21 +66,11 @@ pub enum Violation {
         on: [(NodeId, u64); 2],
     },
     /// One epoch ran on two hosts.
-    EpochTwice {
-        vm: String,
-        epoch: u64,
-        nodes: [NodeId; 2],
-    },
+    EpochTwice { vm: String, epoch: u64, nodes: [NodeId; 2] },
     /// A placement was started after the log had ended it.
-    RunsAfterEpochEnded {
-        vm: String,
-        epoch: u64,
-        node: NodeId,
-    },
+    RunsAfterEpochEnded { vm: String, epoch: u64, node: NodeId },
     /// All faults were healed, but writes still fail or the nodes do not converge.
-    Stuck {
-        waiting_for: String,
-    },
+    Stuck { waiting_for: String },
 }
 
 impl fmt::Display for Violation {
@@ -150,7 +114,10 @@ impl fmt::Display for Violation {
                 write!(out, "watcher {watcher} received revision {revision} twice")
             }
             Self::UnexpectedEvent { watcher, revision } => {
-                write!(out, "watcher {watcher} received events that did not happen, up to revision {revision}")
+                write!(
+                    out,
+                    "watcher {watcher} received events that did not happen, up to revision {revision}"
+                )
             }
             Self::RunsTwice { vm, on: [(one, first), (other, second)] } => write!(
                 out,

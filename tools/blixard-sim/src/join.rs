@@ -78,7 +78,11 @@ fn keep(
         root.fingerprint() == token.fingerprint,
         "the response's root certificate does not match the token"
     );
-    anyhow::ensure!(identity.node == id && response.node == id.0, "the node was admitted as node {}", identity.node);
+    anyhow::ensure!(
+        identity.node == id && response.node == id.0,
+        "the node was admitted as node {}",
+        identity.node
+    );
     files.save_root(&root)?;
     files.save_credentials(key, &response.certificate)?;
     files.remove_next_key()?;

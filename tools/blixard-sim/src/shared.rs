@@ -98,7 +98,8 @@ impl Shared {
         let rng = SeededRng::new(seed);
         let nodes = (1..=profile.nodes).map(NodeId);
         let (time, net) = (Now::default(), Net::new(rng.fork()));
-        let sim_machines = if profile.program.hosts() { sim_machines(&profile, &time, &rng) } else { BTreeMap::new() };
+        let sim_machines =
+            if profile.program.hosts() { sim_machines(&profile, &time, &rng) } else { BTreeMap::new() };
         let inner = Inner {
             phase: Phase::Forming,
             statuses: BTreeMap::new(),

@@ -376,7 +376,9 @@ impl Simulation {
             }
             if self.shared.profile.program.hosts() {
                 self.until("the workload is done", |shared| shared.workload.is_done());
-                self.until("every VM runs exactly once, on its assigned host", |shared| hosts::settled(shared).is_ok());
+                self.until("every VM runs exactly once, on its assigned host", |shared| {
+                    hosts::settled(shared).is_ok()
+                });
             }
             self.shared.enter(Phase::Quiet);
             self.until("all nodes agree", checks::agree);

@@ -163,7 +163,11 @@ impl Workload {
             self.leaving().filter(|_| self.shared.event_history.joined() == self.shared.profile.nodes)
             && self.rng.chance(300)
         {
-            return Some(if self.rng.chance(500) { UserRequest::Drain(leaving) } else { UserRequest::Remove(leaving) });
+            return Some(if self.rng.chance(500) {
+                UserRequest::Drain(leaving)
+            } else {
+                UserRequest::Remove(leaving)
+            });
         }
         Some(match self.rng.below(100) {
             0..=29 => UserRequest::Deploy((1..=VMS).filter(|_| self.rng.chance(500)).collect()),
@@ -308,7 +312,9 @@ impl Workload {
             UserRequest::Drain(node) => {
                 drop(cluster.set_admission(eligibility(node, Admission::Draining, 2)).await?)
             }
-            UserRequest::Open(node) => drop(cluster.set_admission(eligibility(node, Admission::Open, 0)).await?),
+            UserRequest::Open(node) => {
+                drop(cluster.set_admission(eligibility(node, Admission::Open, 0)).await?)
+            }
         }
         Ok(())
     }

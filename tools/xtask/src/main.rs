@@ -26,11 +26,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 
 #[derive(Parser)]
-#[command(
-    name = "cargo xtask",
-    about = "Developer tasks for Blixard",
-    disable_version_flag = true
-)]
+#[command(name = "cargo xtask", about = "Developer tasks for Blixard", disable_version_flag = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,

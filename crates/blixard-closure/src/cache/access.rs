@@ -44,10 +44,10 @@ mod tests {
     fn only_bearer_token_or_password_is_accepted() {
         let token = Token::new("secret".to_owned());
         let basic = |pair: &str| format!("Basic {}", BASE64.encode(pair.as_bytes()));
-        for good in
+        for valid in
             ["Bearer secret".to_owned(), "bearer  secret".to_owned(), basic("any:secret"), basic(":secret")]
         {
-            assert!(token.admits(Some(good.as_bytes())), "{good}");
+            assert!(token.admits(Some(valid.as_bytes())), "{valid}");
         }
         for bad in ["", "secret", "Bearer", "Bearer secre", "Bearer secrets", "Digest secret", "Basic !"] {
             assert!(!token.admits(Some(bad.as_bytes())), "{bad}");

@@ -81,7 +81,11 @@ mod like_sysfs {
         let dir = tempfile::tempdir().unwrap();
         contract::keeps(&machine(dir.path())).await.unwrap();
         assert!(driver_of(dir.path(), DISK).ends_with("vfio-pci"));
-        assert_eq!(fs::read_dir(dir.path().join("run/devices")).unwrap().count(), 0, "marks were not removed");
+        assert_eq!(
+            fs::read_dir(dir.path().join("run/devices")).unwrap().count(),
+            0,
+            "marks were not removed"
+        );
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ fn unit() -> TransientUnit {
     let vm: VmId = "acme/web-1".parse().unwrap();
     TransientUnit {
         name: RunUnitName::of(&vm),
-        description: "Blixard vm acme/web-1".to_owned(),
+        description: "Blixard VM acme/web-1".to_owned(),
         slice: "blixard-acme.slice".to_owned(),
         account: None,
         argv: vec!["/nix/store/x/bin/run".to_owned(), "a $b %c".to_owned()],

@@ -28,7 +28,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 pub(super) struct Expected<'a> {
     pub(in crate::scenario) code: i32,
     /// Substrings of standard error.
-    pub(in crate::scenario) says: &'a [&'a str],
+    pub(in crate::scenario) mentions: &'a [&'a str],
     /// A substring of a hint. Empty if no hint is required.
     pub(in crate::scenario) hint: &'a str,
 }
@@ -70,7 +70,7 @@ pub(super) fn check(output: &Output, expected: &Expected<'_>) -> anyhow::Result<
     let stderr = &output.stderr;
     let errors = stderr.lines().filter(|line| line.starts_with("error")).count();
     ensure!(errors == 1, wrong(format!("printed {errors} error lines instead of one")));
-    for words in expected.says {
+    for words in expected.mentions {
         ensure!(stderr.contains(words), wrong(format!("did not print {words:?}")));
     }
     let mut hints = stderr.lines().filter_map(|line| line.strip_prefix("hint: "));

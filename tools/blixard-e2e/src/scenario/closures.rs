@@ -21,7 +21,7 @@ use crate::wait::{self, Seen};
 const LAB: &str = "/usr/local/bin/blixard-closure-lab";
 const ROOT: &str = "/nix/var/nix/gcroots/blixard/vms/default/lab/1";
 /// Output of the latest background fetch. The journal would lag and would include earlier fetches.
-const FETCH_OUTPUT: &str = "/run/fetch.said";
+const FETCH_OUTPUT: &str = "/run/fetch.log";
 const SERVES_LIMIT: Duration = Duration::from_mins(1);
 
 /// Hosts with `blixard-closure-lab`. All but the last have the closure.
@@ -102,19 +102,22 @@ impl Lab {
         self.target()?.shell(&run).map(drop)
     }
 
-    fn said(&self) -> anyhow::Result<String> {
+    fn fetch_output(&self) -> anyhow::Result<String> {
         self.target()?.run_ok(&["cat", FETCH_OUTPUT])
     }
 
     /// Waits until the background fetch prints a matching line, and returns all of its output.
     fn await_line(&self, what: &str, wanted: impl Fn(&str) -> bool) -> anyhow::Result<String> {
         wait::until(what, Duration::from_mins(5), || {
-            let said = self.said()?;
-            if said.lines().any(&wanted) {
-                return Ok(Seen::Done(said));
+            let printed = self.fetch_output()?;
+            if printed.lines().any(&wanted) {
+                return Ok(Seen::Done(printed));
             }
-            ensure!(!said.lines().any(is_final_line), "the fetch ended while waiting for {what}: {said}");
-            Ok(Seen::Instead(said))
+            ensure!(
+                !printed.lines().any(is_final_line),
+                "the fetch ended while waiting for {what}: {printed}"
+            );
+            Ok(Seen::Instead(printed))
         })
     }
 
@@ -128,7 +131,7 @@ impl Lab {
     fn fetched(&self) -> anyhow::Result<String> {
         self.await_line("the fetch to end", is_final_line)?;
         self.await_no_process()?;
-        self.said()
+        self.fetch_output()
     }
 
     /// A running importer protects its paths from garbage collection.

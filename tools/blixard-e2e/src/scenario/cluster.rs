@@ -130,9 +130,9 @@ pub(super) fn await_voters(host: &Host, count: usize) -> anyhow::Result<()> {
 }
 
 /// Returns the leader, according to `queried`.
-pub(super) fn leader<'a>(hosts: &'a [Host], asked: &Host) -> anyhow::Result<&'a Host> {
+pub(super) fn leader<'a>(hosts: &'a [Host], queried: &Host) -> anyhow::Result<&'a Host> {
     let name = wait::until("a leader", LIMIT, || {
-        let status = cluster_status(asked, &[])?;
+        let status = cluster_status(queried, &[])?;
         let leads = members(&status).into_iter().find(|member| text(member, "role") == "leader");
         Ok(match leads {
             Some(member) => Seen::Done(text(&member, "node").to_owned()),

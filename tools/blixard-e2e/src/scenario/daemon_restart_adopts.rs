@@ -65,8 +65,8 @@ fn empty_data_dir_is_rejected(host: &Host) -> anyhow::Result<()> {
         "{}",
         refused.unexpected("bootstrapped a second cluster over running guests")
     );
-    let says = |part| refused.stderr.contains(part);
-    ensure!(says("default/hello, default/world") && says("systemctl stop"), "{}", refused.stderr);
+    let mentions = |part| refused.stderr.contains(part);
+    ensure!(mentions("default/hello, default/world") && mentions("systemctl stop"), "{}", refused.stderr);
     Ok(())
 }
 

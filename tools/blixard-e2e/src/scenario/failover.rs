@@ -142,8 +142,8 @@ impl Trio {
 
     /// Returns the run of a VM on the leader, or on a follower if `leads` is false.
     fn vm_on(&self, leads: bool, vms: &[&str]) -> anyhow::Result<Span> {
-        let asked = self.hosts.first().context("no hosts")?;
-        let leader = super::cluster::leader(&self.hosts, asked)?.name().to_owned();
+        let queried = self.hosts.first().context("no hosts")?;
+        let leader = super::cluster::leader(&self.hosts, queried)?.name().to_owned();
         let runs = vms.iter().map(|vm| self.run_of(vm)).collect::<anyhow::Result<Vec<_>>>()?;
         let shown = format!("the leader is {leader}, runs: {runs:?}");
         runs.into_iter().find(|run| (run.host == leader) == leads).context(shown)
@@ -187,18 +187,18 @@ fn lease_of(host: &Host) -> anyhow::Result<String> {
     Ok(status.split(' ').next().unwrap_or_default().to_owned())
 }
 
-fn await_healthy(asked: &Host, vm: &str) -> anyhow::Result<()> {
+fn await_healthy(queried: &Host, vm: &str) -> anyhow::Result<()> {
     wait::until(&format!("{vm} to be healthy"), LIMIT, || {
-        let shown = asked.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
+        let shown = queried.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
         let healthy = shown.contains("\"status\": \"healthy\"");
         Ok(if healthy { Seen::Done(()) } else { Seen::Instead(shown) })
     })
 }
 
 /// Waits for the event that a lost host has returned.
-fn await_back(asked: &Host) -> anyhow::Result<()> {
+fn await_back(queried: &Host) -> anyhow::Result<()> {
     wait::until("the lost host to be back", LIMIT, || {
-        let events = asked.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout;
+        let events = queried.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout;
         Ok(if events.contains("node-back") { Seen::Done(()) } else { Seen::Instead(events) })
     })
 }
@@ -220,9 +220,9 @@ fn figure(scenario: &str, what: &str, from: Duration, to: Duration) {
 }
 
 /// Waits until a host accepts VMs. Its daemon responds and votes earlier than that.
-fn await_ready(asked: &Host, host: &Host) -> anyhow::Result<()> {
+fn await_ready(queried: &Host, host: &Host) -> anyhow::Result<()> {
     wait::until(&format!("{} to be ready", host.name()), LIMIT, || {
-        let nodes = asked.run(&["blixard", "node", "list"])?;
+        let nodes = queried.run(&["blixard", "node", "list"])?;
         let has = |line: &str, word: &str| line.split_whitespace().any(|one| one == word);
         let ready = nodes.stdout.lines().any(|line| has(line, host.name()) && has(line, "ready"));
         Ok(if ready { Seen::Done(()) } else { Seen::Instead(nodes.stdout + &nodes.stderr) })

@@ -61,8 +61,8 @@ fn deploys_its_own_flake_from_anywhere(host: &Host) -> anyhow::Result<()> {
         ensure!(plan.contains("default/hello"), "in {dir}: {plan}");
     }
     let below = format!("cd {DIR}/blixard/docs && nix run ..#deploy -- --dry-run 2>&1");
-    let said = host.shell(&below)?;
-    ensure!(said.contains("locking .\n"), "the app did not deploy its own directory: {said}");
+    let message = host.shell(&below)?;
+    ensure!(message.contains("locking .\n"), "the app did not deploy its own directory: {message}");
     Ok(())
 }
 

@@ -163,9 +163,9 @@ fn connect(socket: &Path) -> anyhow::Result<UnixStream> {
 /// Waits until the daemon closes the connection.
 fn is_closed(mut stream: UnixStream, what: &str) -> anyhow::Result<()> {
     stream.set_read_timeout(Some(IDLE_LIMIT))?;
-    let mut said = [0; 4096];
+    let mut printed = [0; 4096];
     loop {
-        match stream.read(&mut said) {
+        match stream.read(&mut printed) {
             Ok(0) => return Ok(()),
             Ok(_) => {}
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {

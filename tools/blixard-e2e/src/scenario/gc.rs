@@ -67,8 +67,8 @@ fn root_of_a_user(host: &Host) -> anyhow::Result<String> {
 }
 
 fn collect(host: &Host, options: &[&str]) -> anyhow::Result<serde_json::Value> {
-    let said = host.run_ok(&[&["blixard", "gc", "-o", "json"], options].concat())?;
-    serde_json::from_str(&said).with_context(|| format!("invalid JSON: {said}"))
+    let printed = host.run_ok(&[&["blixard", "gc", "-o", "json"], options].concat())?;
+    serde_json::from_str(&printed).with_context(|| format!("invalid JSON: {printed}"))
 }
 
 fn count(value: &serde_json::Value, key: &str) -> anyhow::Result<usize> {

@@ -47,8 +47,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     unreachable_node_is_reported(&builder, &runner, &witness)
 }
 
-fn dry_run_lists_every_store(asked: &Host, all: &[&Host]) -> anyhow::Result<()> {
-    let output = collect(asked, &["--dry-run", "--keep", "1"])?;
+fn dry_run_lists_every_store(queried: &Host, all: &[&Host]) -> anyhow::Result<()> {
+    let output = collect(queried, &["--dry-run", "--keep", "1"])?;
     let preview = json(&output)?;
     ensure!(output.status.success() && list(&preview, "forgotten").len() == GENERATIONS - 1, "{preview}");
     for host in all {
@@ -63,32 +63,32 @@ fn dry_run_lists_every_store(asked: &Host, all: &[&Host]) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn collects_only_named_node(asked: &Host, named: &Host, garbage: &[String]) -> anyhow::Result<()> {
+fn collects_only_named_node(queried: &Host, named: &Host, garbage: &[String]) -> anyhow::Result<()> {
     let [on_asked, on_named, _] = garbage else { anyhow::bail!("expected three paths") };
-    let output = collect(asked, &["--node", named.name()])?;
+    let output = collect(queried, &["--node", named.name()])?;
     let collected = json(&output)?;
     ensure!(output.status.success() && list(&collected, "stores").len() == 1, "{collected}");
     ensure!(!is_valid(named, on_named), "garbage was not collected: {collected}");
-    ensure!(is_valid(asked, on_asked), "another node's store was collected: {collected}");
-    let unknown = asked.run(&["blixard", "gc", "--node", "missing"])?;
+    ensure!(is_valid(queried, on_asked), "another node's store was collected: {collected}");
+    let unknown = queried.run(&["blixard", "gc", "--node", "missing"])?;
     ensure!(
         unknown.status.code() == Some(5),
         "{}",
         unknown.unexpected("should have rejected the unknown node")
     );
     ensure!(unknown.stderr.contains("blixard node list"), "{}", unknown.stderr);
-    asked.run_ok(&["blixard", "gc", "--dry-run", "--node", "1"]).context("selecting a node by its ID")?;
+    queried.run_ok(&["blixard", "gc", "--dry-run", "--node", "1"]).context("selecting a node by its ID")?;
     Ok(())
 }
 
 /// Runs `gc` on the node that neither builds nor runs VMs.
-fn everywhere(asked: &Host, all: &[&Host; 3], garbage: &[String]) -> anyhow::Result<()> {
+fn everywhere(queried: &Host, all: &[&Host; 3], garbage: &[String]) -> anyhow::Result<()> {
     let [builder, runner, _] = all;
     for host in [builder, runner] {
         let before = host.shell(KEPT)?;
         ensure!(before.trim() == GENERATIONS.to_string(), "{} roots on {}", before.trim(), host.name());
     }
-    let output = collect(asked, &["--keep", "1"])?;
+    let output = collect(queried, &["--keep", "1"])?;
     ensure!(output.status.success(), "{}", output.unexpected("failed"));
     for (host, path) in all.iter().zip(garbage) {
         ensure!(!is_valid(host, path), "garbage is left on {}: {}", host.name(), output.stdout);
@@ -104,19 +104,19 @@ fn everywhere(asked: &Host, all: &[&Host; 3], garbage: &[String]) -> anyhow::Res
     Ok(())
 }
 
-fn unreachable_node_is_reported(asked: &Host, other: &Host, gone: &Host) -> anyhow::Result<()> {
-    let garbage = [leftovers(asked)?, leftovers(other)?];
+fn unreachable_node_is_reported(queried: &Host, other: &Host, gone: &Host) -> anyhow::Result<()> {
+    let garbage = [leftovers(queried)?, leftovers(other)?];
     gone.kill()?;
-    let output = asked.run(&["blixard", "gc"])?;
-    let said = output.unexpected("should have named the unreachable node");
-    ensure!(output.status.code() == Some(3), "{:?}: {said}", output.status.code());
-    ensure!(output.stderr.contains(&format!("garbage collection failed on {}", gone.name())), "{said}");
+    let output = queried.run(&["blixard", "gc"])?;
+    let printed = output.unexpected("should have named the unreachable node");
+    ensure!(output.status.code() == Some(3), "{:?}: {printed}", output.status.code());
+    ensure!(output.stderr.contains(&format!("garbage collection failed on {}", gone.name())), "{printed}");
     ensure!(
         output.stdout.lines().any(|line| line.starts_with(gone.name()) && line.contains(" - ")),
-        "{said}"
+        "{printed}"
     );
-    for (host, path) in [asked, other].into_iter().zip(&garbage) {
-        ensure!(!is_valid(host, path), "garbage is left on {}: {said}", host.name());
+    for (host, path) in [queried, other].into_iter().zip(&garbage) {
+        ensure!(!is_valid(host, path), "garbage is left on {}: {printed}", host.name());
     }
     Ok(())
 }

@@ -54,21 +54,21 @@ impl Guest<'_> {
     }
 
     /// Counts the occurrences of `words` on the console.
-    pub(super) fn said(self, words: &str) -> anyhow::Result<usize> {
+    pub(super) fn console_count(self, words: &str) -> anyhow::Result<usize> {
         self.host.sync_journal()?;
         Ok(self.console()?.matches(words).count())
     }
 
     /// Counts the guest's graceful shutdowns.
     pub(super) fn shutdowns(self) -> anyhow::Result<usize> {
-        self.said(&format!("blixard-guest {} down", self.name))
+        self.console_count(&format!("blixard-guest {} down", self.name))
     }
 
     /// Returns the boot IDs on the console, oldest first.
     pub(super) fn boots(self) -> anyhow::Result<Vec<String>> {
-        let said = format!("blixard-guest {} generation ", self.name);
+        let printed = format!("blixard-guest {} generation ", self.name);
         let console = self.console()?;
-        let lines = console.lines().filter_map(|line| line.split_once(&said)?.1.split_once(" boot "));
+        let lines = console.lines().filter_map(|line| line.split_once(&printed)?.1.split_once(" boot "));
         Ok(lines.map(|(_, boot)| boot.trim().to_owned()).collect())
     }
 
@@ -99,8 +99,8 @@ impl Guest<'_> {
     pub(super) fn await_reason(self, words: &str) -> anyhow::Result<()> {
         wait::until(&format!("{} to report {words:?}", self.name), LIMIT, || {
             let shown = self.shown()?;
-            let told = field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(words));
-            Ok(if told { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
+            let reported = field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(words));
+            Ok(if reported { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
         })
     }
 

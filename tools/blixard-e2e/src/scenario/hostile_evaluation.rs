@@ -178,8 +178,8 @@ fn restarted_daemon_stops_orphaned_evaluation(host: &Host, hostile: &str) -> any
     wait::until("the daemon to restart", STOP_LIMIT, || {
         let answer = host.run(&["blixard", "status"])?;
         let is_back = Daemon::look(host).is_ok_and(|daemon| daemon.pid != killed.pid);
-        let said = answer.stderr.clone();
-        Ok(if is_back && answer.ok().is_ok() { Seen::Done(()) } else { Seen::Instead(said) })
+        let printed = answer.stderr.clone();
+        Ok(if is_back && answer.ok().is_ok() { Seen::Done(()) } else { Seen::Instead(printed) })
     })?;
     nothing_is_left(host)
 }

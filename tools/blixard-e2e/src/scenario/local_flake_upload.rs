@@ -93,21 +93,21 @@ fn deploy(host: &Host, flake: &str) -> anyhow::Result<String> {
 /// Starts a command as the owner in the background.
 fn begin(host: &Host, command: &str) -> anyhow::Result<()> {
     let script = format!(
-        "rm -f /tmp/said; (runuser --login {OWNER} --command '{command}' </dev/null >/tmp/said 2>&1; \
-         echo exit $? >> /tmp/said) >/dev/null 2>&1 &"
+        "rm -f /tmp/deploy.log; (runuser --login {OWNER} --command '{command}' </dev/null >/tmp/deploy.log 2>&1; \
+         echo exit $? >> /tmp/deploy.log) >/dev/null 2>&1 &"
     );
     host.shell(&script).map(drop)
 }
 
-fn said(host: &Host) -> anyhow::Result<String> {
-    host.shell("cat /tmp/said 2>/dev/null || true")
+fn deploy_log(host: &Host) -> anyhow::Result<String> {
+    host.shell("cat /tmp/deploy.log 2>/dev/null || true")
 }
 
 /// Waits for the background command and returns its output.
 fn ended(host: &Host) -> anyhow::Result<String> {
     wait::until("the deploy to end", LIMIT, || {
-        let said = said(host)?;
-        Ok(if said.contains("exit ") { Seen::Done(said) } else { Seen::Instead(said) })
+        let printed = deploy_log(host)?;
+        Ok(if printed.contains("exit ") { Seen::Done(printed) } else { Seen::Instead(printed) })
     })
 }
 

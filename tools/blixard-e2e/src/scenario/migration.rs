@@ -55,9 +55,9 @@ fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {
     let all = ["microvm.volumes[0].image", "microvm.shares[0].source", "microvm.socket"];
     let cases: [(&str, &[&str]); 3] =
         [("refused", &all), ("tiny", &["microvm.mem: 1 is"]), ("laptop", &["not a microvm.nix guest"])];
-    for (name, says) in cases {
+    for (name, mentions) in cases {
         let output = host.run(&["blixard", "deploy", &configuration(name)])?;
-        check(&output, &Expected { code: 7, says, hint: "" })?;
+        check(&output, &Expected { code: 7, mentions, hint: "" })?;
         let repeats = |line: &str| line.matches(&format!("nixosConfigurations.{name}")).count() > 1;
         ensure!(!output.stderr.lines().any(repeats), "the name is repeated: {}", output.stderr);
     }
@@ -66,7 +66,7 @@ fn refusals_name_microvm_options(host: &Host) -> anyhow::Result<()> {
 
 fn bad_disks_are_refused(host: &Host) -> anyhow::Result<()> {
     host.write("/root/disk.qcow2", b"QFI\xfb\0\0\0\x03", 0o600)?;
-    let expected = Expected { code: 6, says: &["qcow2, not raw"], hint: "qemu-img convert" };
+    let expected = Expected { code: 6, mentions: &["qcow2, not raw"], hint: "qemu-img convert" };
     refused(host, &["volume", "import", "moved:data.img", "/root/disk.qcow2"], &expected)?;
     // This caller may use the daemon, which could read the file.
     host.shell(
@@ -81,7 +81,7 @@ fn bad_disks_are_refused(host: &Host) -> anyhow::Result<()> {
     ])?;
     check(
         &output,
-        &Expected { code: 4, says: &["cannot import /srv/private.img"], hint: "can read the file" },
+        &Expected { code: 4, mentions: &["cannot import /srv/private.img"], hint: "can read the file" },
     )
 }
 
@@ -109,9 +109,9 @@ fn socket_in_tmp_is_reached(host: &Host) -> anyhow::Result<()> {
 fn replacing_a_volume_keeps_its_disk(host: &Host) -> anyhow::Result<()> {
     host.shell("truncate -s 64M /root/new.img; mkfs.ext4 -q -L NEW /root/new.img")?;
     let import = ["volume", "import", "moved:data-img", "/root/new.img"];
-    refused(host, &import, &Expected { code: 6, says: &["is running"], hint: "blixard vm stop" })?;
+    refused(host, &import, &Expected { code: 6, mentions: &["is running"], hint: "blixard vm stop" })?;
     host.run_ok(&["blixard", "vm", "stop", "moved"])?;
-    refused(host, &import, &Expected { code: 6, says: &["already has a disk"], hint: "--replace" })?;
+    refused(host, &import, &Expected { code: 6, mentions: &["already has a disk"], hint: "--replace" })?;
     host.shell(&format!("blixard {} --replace; blixard vm start moved", import.join(" ")))?;
     await_label(host, "moved", "NEW")?;
     host.run_ok(&["cmp", OLD_DISK, "/var/lib/blixard/vms/default/moved/data-img.replaced-1"]).map(drop)
@@ -121,7 +121,11 @@ fn disk_copied_by_hand_is_adopted(host: &Host) -> anyhow::Result<()> {
     let home = "/var/lib/blixard/vms/default/copied";
     host.shell(&format!("mkdir {home}; cp {OLD_DISK} {home}/data.img"))?;
     let import = format!("blixard volume import default/copied:data-img {home}/data.img");
-    refused(host, &["deploy", &configuration("copied")], &Expected { code: 8, says: &[&import], hint: "" })?;
+    refused(
+        host,
+        &["deploy", &configuration("copied")],
+        &Expected { code: 8, mentions: &[&import], hint: "" },
+    )?;
     host.shell(&import)?;
     await_label(host, "copied", "OLD")
 }

@@ -146,11 +146,11 @@ fn pretty(json: &str) -> anyhow::Result<String> {
 /// Checks that every invalid setting fails with its expected message.
 fn invalid_cases_are_rejected(host: &Host) -> anyhow::Result<()> {
     let cases = format!("path:{DIR}/cases#refused");
-    let says = evaluate(host, &cases, "builtins.mapAttrs (_: case: case.says)")?;
-    let says: BTreeMap<String, String> = serde_json::from_value(says)?;
-    ensure!(says.len() > 20, "there are only {} cases", says.len());
+    let mentions = evaluate(host, &cases, "builtins.mapAttrs (_: case: case.says)")?;
+    let mentions: BTreeMap<String, String> = serde_json::from_value(mentions)?;
+    ensure!(mentions.len() > 20, "there are only {} cases", mentions.len());
     let mut wrong = Vec::new();
-    for (name, words) in says {
+    for (name, words) in mentions {
         let reference = format!("{cases}.{name}.value");
         let output = host.run(&["nix", "eval", "--json", "--no-write-lock-file", &reference])?;
         if output.status.success() {

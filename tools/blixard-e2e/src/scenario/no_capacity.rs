@@ -101,9 +101,9 @@ fn waits(host: &Host, name: &str, reason: &str) -> anyhow::Result<()> {
     let vm = json(host, &["vm", "show", name])?;
     let pending = vm.get("status").and_then(Value::as_str) == Some("pending");
     ensure!(pending && vm.get("reason").is_some_and(|text| text.to_string().contains(reason)), "{vm}");
-    let told = json(host, &["vm", "explain", name])?;
-    let refusal = told.pointer("/nodes/0/refusal").and_then(Value::as_str).unwrap_or_default();
-    ensure!(refusal.contains(reason) && told.get("best") == Some(&Value::Null), "{told}");
+    let reported = json(host, &["vm", "explain", name])?;
+    let refusal = reported.pointer("/nodes/0/refusal").and_then(Value::as_str).unwrap_or_default();
+    ensure!(refusal.contains(reason) && reported.get("best") == Some(&Value::Null), "{reported}");
     let table = host.run_ok(&["blixard", "vm", "explain", name])?;
     ensure!(table.contains("none is eligible") && table.contains(reason), "{table}");
     Ok(())

@@ -49,7 +49,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     listed.await_boot_after(0)?;
     listed.await_status("healthy")?;
     ensure!(
-        listed.said("reads the store by virtiofs")? == 1,
+        listed.console_count("reads the store by virtiofs")? == 1,
         "the guest did not read the store: {}",
         listed.console()?
     );
@@ -128,9 +128,10 @@ fn has_tap(host: &Host) -> anyhow::Result<bool> {
 /// Waits for the guest's HTTP response through its tap and the bridge.
 fn await_answer(host: &Host) -> anyhow::Result<()> {
     wait::until("the guest to respond on the bridge", ANSWER_LIMIT, || {
-        let said = host.run(&["curl", "--silent", "--show-error", "--max-time", "5", "http://10.78.0.2/"])?;
-        let there = said.stdout.trim() == "hello from web";
-        Ok(if there { Seen::Done(()) } else { Seen::Instead(said.stdout + &said.stderr) })
+        let printed =
+            host.run(&["curl", "--silent", "--show-error", "--max-time", "5", "http://10.78.0.2/"])?;
+        let there = printed.stdout.trim() == "hello from web";
+        Ok(if there { Seen::Done(()) } else { Seen::Instead(printed.stdout + &printed.stderr) })
     })
 }
 
@@ -149,7 +150,7 @@ fn invalid_configurations_are_rejected(host: &Host) -> anyhow::Result<()> {
     ];
     for (name, code, words, hint) in cases {
         let flake = format!("{FLAKE}#nixosConfigurations.{name}");
-        refused(host, &["deploy", &flake], &Expected { code, says: &[words], hint })
+        refused(host, &["deploy", &flake], &Expected { code, mentions: &[words], hint })
             .with_context(|| format!("deploying nixosConfigurations.{name}"))?;
         before.is_kept(host).with_context(|| format!("{name} changed the host"))?;
     }

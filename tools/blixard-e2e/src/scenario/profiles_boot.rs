@@ -76,8 +76,8 @@ fn minimal(guest: Guest<'_>) -> anyhow::Result<()> {
 fn web(guest: Guest<'_>) -> anyhow::Result<()> {
     deploy(guest)?;
     guest.healthy()?;
-    let said = guest.host.run_ok(&["curl", "--silent", "--max-time", "60", "http://10.78.0.2/healthz"])?;
-    ensure!(said.trim() == "healthy", "unexpected response {said}");
+    let printed = guest.host.run_ok(&["curl", "--silent", "--max-time", "60", "http://10.78.0.2/healthz"])?;
+    ensure!(printed.trim() == "healthy", "unexpected response {printed}");
     remove(guest)
 }
 
@@ -86,19 +86,23 @@ fn with_a_volume(guest: Guest<'_>, mount_point: &str, runs: usize) -> anyhow::Re
     deploy(guest)?;
     guest.healthy()?;
     let seen = |by: usize| format!("blixard-volume {mount_point} was seen by {by} runs");
-    ensure!(guest.said(&seen(1))? == 1, "the volume is not new: {}", guest.console()?);
+    ensure!(guest.console_count(&seen(1))? == 1, "the volume is not new: {}", guest.console()?);
     guest.host.run_ok(&["blixard", "vm", "restart", guest.name])?;
     guest.await_boot_after(1)?;
     guest.healthy()?;
     let times = if runs == 1 { 2 } else { 1 };
-    ensure!(guest.said(&seen(runs))? == times, "expected {runs} runs: {}", guest.console()?);
+    ensure!(guest.console_count(&seen(runs))? == times, "expected {runs} runs: {}", guest.console()?);
     remove(guest)
 }
 
 fn worker(guest: Guest<'_>) -> anyhow::Result<()> {
     guest.host.run_ok(&["blixard", "deploy", &format!("{FLAKE}#{}", guest.name)])?;
     let shown = guest.await_status("succeeded")?;
-    ensure!(guest.said("the work is done")? == 1, "the task did not run exactly once: {}", guest.console()?);
+    ensure!(
+        guest.console_count("the work is done")? == 1,
+        "the task did not run exactly once: {}",
+        guest.console()?
+    );
     let kind = field(&shown, "spec").get("kind").and_then(|kind| kind.as_str());
     ensure!(kind.context("the spec has no kind")? == "task", "{shown}");
     guest.host.run_ok(&["blixard", "vm", "delete", guest.name]).map(drop)
@@ -114,6 +118,6 @@ fn failing_worker(guest: Guest<'_>) -> anyhow::Result<()> {
         let over = field(&shown, "status") == "failed" && reason.contains("failed 2 times in a row");
         Ok(if over { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
     })?;
-    ensure!(guest.said("the work fails")? == 2, "expected two runs: {}", guest.console()?);
+    ensure!(guest.console_count("the work fails")? == 2, "expected two runs: {}", guest.console()?);
     guest.host.run_ok(&["blixard", "vm", "delete", guest.name]).map(drop)
 }

@@ -37,7 +37,7 @@ fn web_server(context: &mut Context) -> anyhow::Result<()> {
     let page = host.run_ok(&web_guest::FETCH_PAGE)?;
     ensure!(page.contains("The second generation"), "{page}");
     ensure!(field(&guest.shown()?, "runningGeneration") == 2, "{}", guest.shown()?);
-    let stops = guest.said("reboot: Restarting system")?;
+    let stops = guest.console_count("reboot: Restarting system")?;
     ensure!(stops == 1, "systemd did not shut the first generation down: {}", guest.console()?);
     Ok(())
 }
@@ -56,14 +56,14 @@ fn generated_units(context: &mut Context) -> anyhow::Result<()> {
     let passes = Guest { host, name: "passes" };
     host.run_ok(&["blixard", "deploy", &format!("{flake}#passes")])?;
     passes.await_status("succeeded")?;
-    let runs = passes.said("PID 1 is systemd, in 0::/system.slice/blixard-worker.service")?;
+    let runs = passes.console_count("PID 1 is systemd, in 0::/system.slice/blixard-worker.service")?;
     ensure!(runs == 1, "the script ran {runs} times as a unit: {}", passes.console()?);
 
     let fails = Guest { host, name: "fails" };
     host.run_ok(&["blixard", "deploy", &format!("{flake}#fails")])?;
     fails.await_status("failed")?;
     ensure!(
-        fails.said("the task has started")? == 1,
+        fails.console_count("the task has started")? == 1,
         "the task failed before its script ran: {}",
         fails.console()?
     );

@@ -104,10 +104,10 @@ fn dump(host: &Host) {
         &["systemctl", "list-units", "--no-pager", "--all", "--plain", "--no-legend", "blixard*"],
         &["systemctl", "--no-pager", "--plain", "--no-legend", "--failed"],
     ] {
-        let said = match host.run(argv) {
+        let printed = match host.run(argv) {
             Ok(output) => output.stdout + &output.stderr,
             Err(error) => format!("{error:#}\n"),
         };
-        println!(">>>> {}: {}\n{}", host.name(), argv.join(" "), said.trim_end());
+        println!(">>>> {}: {}\n{}", host.name(), argv.join(" "), printed.trim_end());
     }
 }

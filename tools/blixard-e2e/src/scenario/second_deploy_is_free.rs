@@ -42,12 +42,12 @@ type Vms = BTreeMap<String, Running>;
 
 /// A deployment's output and the Nix commands that it ran.
 struct Deployed {
-    said: String,
+    printed: String,
     calls: Vec<String>,
 }
 
 impl Deployed {
-    fn asked(&self, program_and_verb: &str) -> usize {
+    fn call_count(&self, program_and_verb: &str) -> usize {
         self.calls.iter().filter(|call| call.starts_with(program_and_verb)).count()
     }
 
@@ -55,8 +55,8 @@ impl Deployed {
     fn cost_nothing(&self) -> anyhow::Result<()> {
         let costly = |call: &&String| !call.starts_with("nix-store --check-validity");
         let costly: Vec<&String> = self.calls.iter().filter(costly).collect();
-        ensure!(costly.is_empty(), "Nix was run: {costly:#?}\ndeployment output:\n{}", self.said);
-        ensure!(!self.said.contains("evaluating"), "the flake was evaluated:\n{}", self.said);
+        ensure!(costly.is_empty(), "Nix was run: {costly:#?}\ndeployment output:\n{}", self.printed);
+        ensure!(!self.printed.contains("evaluating"), "the flake was evaluated:\n{}", self.printed);
         Ok(())
     }
 
@@ -64,7 +64,7 @@ impl Deployed {
         for (vm, running) in vms {
             let newest = running.generations.last().context("the VM has no generation")?;
             let line = format!("VM {vm}: unchanged (generation {newest})");
-            ensure!(self.said.contains(&line), "the output lacks {line:?}:\n{}", self.said);
+            ensure!(self.printed.contains(&line), "the output lacks {line:?}:\n{}", self.printed);
         }
         Ok(())
     }
@@ -86,7 +86,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let flake = &fixture::prepare(host, Fixture::Sleepers(VMS))?;
     let first = deploy(host, flake)?;
-    ensure!(first.asked("nix eval") == 1, "expected one evaluation: {:#?}", first.calls);
+    ensure!(first.call_count("nix eval") == 1, "expected one evaluation: {:#?}", first.calls);
     let vms = running(host)?;
     ensure!(vms.len() == VMS as usize, "{vms:?}");
     ensure!(vms.values().all(|vm| vm.generations == [1]), "{vms:?}");
@@ -132,7 +132,7 @@ fn one_guest_changes(host: &Host, flake: &str, before: &Vms) -> anyhow::Result<V
     host.write(&format!("{flake}/changed.nix"), "[ 2 ]\n", 0o644)?;
     dry_run_changes_nothing(host, flake, before)?;
     let changed = deploy(host, flake)?;
-    ensure!(changed.asked("nix eval") == 1, "{:#?}", changed.calls);
+    ensure!(changed.call_count("nix eval") == 1, "{:#?}", changed.calls);
     let after = running(host)?;
     let (name, others) = ("default/sleeper-2", |vms: &Vms| {
         vms.iter().filter(|(vm, _)| *vm != "default/sleeper-2").map(|(k, v)| (k.clone(), v.clone())).collect()
@@ -175,8 +175,8 @@ fn dry_run_changes_nothing(host: &Host, flake: &str, vms: &Vms) -> anyhow::Resul
 fn unrelated_file_changes(host: &Host, flake: &str, vms: &Vms) -> anyhow::Result<()> {
     host.write(&format!("{flake}/notes.txt"), "not an input of any VM\n", 0o644)?;
     let touched = deploy(host, flake)?;
-    ensure!(touched.asked("nix eval") == 1, "{:#?}", touched.calls);
-    ensure!(touched.asked("nix build") == 0, "expected no build: {:#?}", touched.calls);
+    ensure!(touched.call_count("nix eval") == 1, "{:#?}", touched.calls);
+    ensure!(touched.call_count("nix build") == 0, "expected no build: {:#?}", touched.calls);
     touched.reports_unchanged(vms)?;
     same(vms, &running(host)?).context("after a change of an unrelated file")?;
     unchanged(host, flake, vms).context("checking that the new source is cached")
@@ -194,7 +194,7 @@ fn everything_has_been_collected(host: &Host, flake: &str) -> anyhow::Result<()>
     host.run_ok(&["nix-collect-garbage"])?;
     let again = deploy(host, flake)?;
     ensure!(
-        again.asked("nix eval") == 1,
+        again.call_count("nix eval") == 1,
         "expected one evaluation to recreate the derivations: {:#?}",
         again.calls
     );
@@ -209,7 +209,7 @@ fn derivations_are_collected_before_their_build(host: &Host, flake: &str) -> any
     host.run_ok(&["mv", "/usr/local/bin/collecting", "/usr/local/bin/recorded-nix-store"])?;
     host.write(&format!("{flake}/changed.nix"), "[ 2 3 ]\n", 0o644)?;
     let changed = deploy(host, flake).context("with garbage collection between evaluation and build")?;
-    ensure!(changed.asked("nix eval") == 2, "expected a second evaluation: {:#?}", changed.calls);
+    ensure!(changed.call_count("nix eval") == 2, "expected a second evaluation: {:#?}", changed.calls);
     let after = running(host)?;
     ensure!(after.get("default/sleeper-3").is_some_and(|vm| vm.generations.len() == 2), "{after:?}");
     Ok(())
@@ -220,7 +220,7 @@ fn deploy(host: &Host, flake: &str) -> anyhow::Result<Deployed> {
     let output = host.run(&["blixard", "deploy", flake])?;
     ensure!(output.status.success(), output.unexpected("failed"));
     let calls = calls(host)?.lines().map(str::to_owned).collect();
-    Ok(Deployed { said: output.stderr, calls })
+    Ok(Deployed { printed: output.stderr, calls })
 }
 
 /// Returns the Nix calls since the last check. A marker sent through the FIFO shows that all earlier calls are

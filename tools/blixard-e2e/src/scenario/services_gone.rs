@@ -71,7 +71,7 @@ fn without_nix_daemon(host: &Host) -> anyhow::Result<()> {
         &output,
         &Expected {
             code: 7,
-            says: &["cannot connect to socket"],
+            mentions: &["cannot connect to socket"],
             hint: "systemctl status nix-daemon.socket",
         },
     );
@@ -93,7 +93,7 @@ fn with_full_store(host: &Host) -> anyhow::Result<()> {
 }
 
 /// Runs a build on a store with 4 MB of free space.
-fn overfills(host: &Host, script: &str, says: &[&str]) -> anyhow::Result<()> {
+fn overfills(host: &Host, script: &str, mentions: &[&str]) -> anyhow::Result<()> {
     let before = Baseline::of(host)?;
     let big = r#"{ outputs = { self }: {
       microvms.big = derivation { name = "microvm-big"; system = "x86_64-linux"; builder = "/bin/sh"; args = [ "-euc" "SCRIPT" ]; }
@@ -111,7 +111,7 @@ fn overfills(host: &Host, script: &str, says: &[&str]) -> anyhow::Result<()> {
     )?;
     // The database still lists a source that was on the overlay.
     host.shell("nix-store --verify --check-contents --repair >/dev/null 2>&1 || nix-store --verify 2>/dev/null || true")?;
-    check(&output?, &Expected { code: 6, says, hint: "`blixard gc`" })?;
+    check(&output?, &Expected { code: 6, mentions, hint: "`blixard gc`" })?;
     before.is_kept(host)
 }
 
@@ -144,7 +144,7 @@ fn with_restarted_bus(host: &Host) -> anyhow::Result<()> {
     begin_deploy(host, &flake)?;
     wait::until("the evaluation to run", LIMIT, || {
         let units = host.run_ok(&["systemctl", "list-units", "--plain", "--no-legend", EVALUATIONS])?;
-        Ok(if units.is_empty() { Seen::Instead(said(host)?) } else { Seen::Done(()) })
+        Ok(if units.is_empty() { Seen::Instead(deploy_log(host)?) } else { Seen::Done(()) })
     })?;
     host.run_ok(&["systemctl", "restart", "dbus.service"])?;
     let ended = await_end(host)?;
@@ -195,8 +195,8 @@ fn forget(host: &Host) -> anyhow::Result<()> {
 fn deploy_meanwhile(host: &Host, flake: &str, far: &str, repair: &[&str]) -> anyhow::Result<String> {
     begin_deploy(host, flake)?;
     let under_way = wait::until(&format!("the deployment to print {far:?}"), LIMIT, || {
-        let said = said(host)?;
-        Ok(if said.contains(far) { Seen::Done(()) } else { Seen::Instead(said) })
+        let printed = deploy_log(host)?;
+        Ok(if printed.contains(far) { Seen::Done(()) } else { Seen::Instead(printed) })
     });
     host.run_ok(repair)?;
     under_way?;
@@ -205,22 +205,22 @@ fn deploy_meanwhile(host: &Host, flake: &str, far: &str, repair: &[&str]) -> any
 
 fn begin_deploy(host: &Host, flake: &str) -> anyhow::Result<()> {
     let script = format!(
-        "rm -f /root/said /root/ended; \
-         setsid sh -c 'blixard deploy {flake} > /root/said 2>&1; echo exit $? > /root/ended' \
+        "rm -f /root/deploy.log /root/ended; \
+         setsid sh -c 'blixard deploy {flake} > /root/deploy.log 2>&1; echo exit $? > /root/ended' \
          </dev/null >/dev/null 2>&1 &"
     );
     host.shell(&script).map(drop)
 }
 
-fn said(host: &Host) -> anyhow::Result<String> {
-    host.shell("cat /root/said 2>/dev/null || true")
+fn deploy_log(host: &Host) -> anyhow::Result<String> {
+    host.shell("cat /root/deploy.log 2>/dev/null || true")
 }
 
 fn await_end(host: &Host) -> anyhow::Result<String> {
     wait::until("the deploy to end", LIMIT, || {
         let ended = host.shell("cat /root/ended 2>/dev/null || true")?;
-        let said = said(host)?;
-        Ok(if ended.is_empty() { Seen::Instead(said) } else { Seen::Done(said + &ended) })
+        let printed = deploy_log(host)?;
+        Ok(if ended.is_empty() { Seen::Instead(printed) } else { Seen::Done(printed + &ended) })
     })
 }
 
@@ -243,22 +243,22 @@ fn with_full_data_dir(host: &Host) -> anyhow::Result<()> {
              case $verb in stop) echo stopped ;; start) echo running ;; esac > /root/acknowledged; \
            else echo \"$verb $?\" | cat - /root/refusal; exit; fi; \
          done; done; echo nothing was refused";
-    let said =
+    let printed =
         host.run_within(Duration::from_mins(20), &["bash", "-euo", "pipefail", "-c", calls], b"")?.ok()?;
-    let refusal = said.split_once('\n').map_or(("", ""), |(first, rest)| (first, rest));
+    let refusal = printed.split_once('\n').map_or(("", ""), |(first, rest)| (first, rest));
     let (verb, code) = refusal.0.split_once(' ').unwrap_or_default();
-    ensure!(matches!(code, "3" | "6"), "expected exit code 3 or 6 with a full disk: {said}");
+    ensure!(matches!(code, "3" | "6"), "expected exit code 3 or 6 with a full disk: {printed}");
     let errors = refusal.1.lines().filter(|line| line.starts_with("error")).count();
-    ensure!(errors == 1 && refusal.1.contains("hint: "), "expected one error with a hint: {said}");
+    ensure!(errors == 1 && refusal.1.contains("hint: "), "expected one error with a hint: {printed}");
     let journal = wait::until("the daemon to log the cause", LIMIT, || {
         let journal =
             host.run_ok(&["journalctl", "--no-pager", "--output=cat", "--lines=60", "--unit=blixardd"])?;
-        let told = journal.contains("No space left on device");
-        Ok(if told { Seen::Done(journal) } else { Seen::Instead(journal) })
+        let reported = journal.contains("No space left on device");
+        Ok(if reported { Seen::Done(journal) } else { Seen::Instead(journal) })
     })?;
 
     let acknowledged = host.run_ok(&["cat", "/root/acknowledged"])?.trim().to_owned();
-    let asked = if verb == "stop" { "stopped" } else { "running" };
+    let requested = if verb == "stop" { "stopped" } else { "running" };
     host.shell(&format!(
         "rm {DATA}/filler; systemctl reset-failed blixardd.service; systemctl restart blixardd.service"
     ))
@@ -268,8 +268,8 @@ fn with_full_data_dir(host: &Host) -> anyhow::Result<()> {
     let desired = vm.get("desired").and_then(serde_json::Value::as_str).unwrap_or_default();
     // The rejected change may or may not have been written. The acknowledged one must have been.
     ensure!(
-        desired == acknowledged || desired == asked,
-        "{acknowledged} was acknowledged and {asked} was rejected, but the desired state is {desired}"
+        desired == acknowledged || desired == requested,
+        "{acknowledged} was acknowledged and {requested} was rejected, but the desired state is {desired}"
     );
     host.run_ok(&["blixard", "vm", "start", "sleeper-2"])?;
     host.run_ok(&["blixard", "vm", "delete", "sleeper-2"]).map(drop)

@@ -53,9 +53,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 }
 
 /// Checks that the output gives this reason, ignoring line breaks.
-fn is_not_shared(said: &str, directory: &str) -> anyhow::Result<()> {
-    let words = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    ensure!(words.contains(&format!("does not allow sharing {directory}")), "{said}");
+fn is_not_shared(printed: &str, directory: &str) -> anyhow::Result<()> {
+    let words = printed.split_whitespace().collect::<Vec<_>>().join(" ");
+    ensure!(words.contains(&format!("does not allow sharing {directory}")), "{printed}");
     Ok(())
 }
 
@@ -97,8 +97,8 @@ fn sees_its_directories(guest: Guest<'_>, boots: usize) -> anyhow::Result<()> {
         "blixard-share makes no setid files",
         &book,
     ];
-    for said in expected {
-        ensure!(console.contains(said), "the console lacks `{said}`: {console}");
+    for printed in expected {
+        ensure!(console.contains(printed), "the console lacks `{printed}`: {console}");
     }
     let written = guest.host.run_ok(&["cat", "/srv/work/book"])?;
     ensure!(written.lines().count() == boots, "the host sees {written:?}");

@@ -62,9 +62,9 @@ fn removed_vm_needs_prune(host: &Host, flake: &str) -> anyhow::Result<()> {
         ensure!(output.status.success(), "{}", output.unexpected("failed"));
         anyhow::Ok(output.stdout + &output.stderr)
     };
-    let said = deploy(&[])?;
+    let printed = deploy(&[])?;
     let left = "default/world: removed from the flake, kept";
-    ensure!(said.contains(left), "the output lacks {left:?}: {said}");
+    ensure!(printed.contains(left), "the output lacks {left:?}: {printed}");
     let planned = deploy(&["--prune", "--dry-run"])?;
     ensure!(planned.contains("default/world: removed from the flake, pruned"), "{planned}");
     await_state(host, "world", "healthy").context("after the dry run")?;
@@ -137,10 +137,10 @@ fn invalid_flake_is_rejected(host: &Host, fixture: Fixture, cause: &str) -> anyh
 
 /// Waits for a boot line on the console whose boot ID is not in `known`, and returns that ID.
 fn boot_of(host: &Host, vm: &str, known: &[&str]) -> anyhow::Result<String> {
-    let said = format!("blixard-guest {vm} generation 1 boot ");
+    let printed = format!("blixard-guest {vm} generation 1 boot ");
     wait::until(&format!("{vm} to boot"), GUEST_LIMIT, || {
         let log = host.run_ok(&["blixard", "vm", "logs", vm])?;
-        let boots = log.lines().filter_map(|line| line.split_once(&said));
+        let boots = log.lines().filter_map(|line| line.split_once(&printed));
         let fresh = boots.map(|(_, boot)| boot.trim()).find(|boot| !known.contains(boot));
         Ok(match fresh {
             Some(boot) => Seen::Done(boot.to_owned()),

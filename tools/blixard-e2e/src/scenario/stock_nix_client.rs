@@ -72,8 +72,8 @@ impl Setup {
 
     fn wrong_key_is_rejected(&self) -> anyhow::Result<()> {
         let refused = self.client.run(&["bash", "-c", &self.copy(WRONG_KEY, "")])?;
-        let said = refused.unexpected("succeeded");
-        ensure!(!refused.status.success() && refused.stderr.contains("signature"), "{said}");
+        let printed = refused.unexpected("succeeded");
+        ensure!(!refused.status.success() && refused.stderr.contains("signature"), "{printed}");
         let valid = self.client.run(&["nix-store", "--check-validity", &self.path])?;
         ensure!(!valid.status.success(), "the path was copied despite the wrong key");
         Ok(())
@@ -82,9 +82,13 @@ impl Setup {
     fn nothing_else_is_served(&self) -> anyhow::Result<()> {
         let other = self.node.shell("date +%s%N > /tmp/secret; nix-store --add /tmp/secret")?;
         let other = other.trim();
-        let asked = self.client.run(&["nix", "path-info", "--store", &self.url, other])?;
-        ensure!(!asked.status.success(), "{}", asked.unexpected("succeeded"));
-        ensure!(asked.stderr.contains("is not valid"), "{}", asked.unexpected("printed the wrong error"));
+        let path_info = self.client.run(&["nix", "path-info", "--store", &self.url, other])?;
+        ensure!(!path_info.status.success(), "{}", path_info.unexpected("succeeded"));
+        ensure!(
+            path_info.stderr.contains("is not valid"),
+            "{}",
+            path_info.unexpected("printed the wrong error")
+        );
         Ok(())
     }
 

@@ -31,12 +31,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     if output.status.success() {
         return Ok(());
     }
-    let mut said = output.unexpected("failed").to_string();
+    let mut printed = output.unexpected("failed").to_string();
     // Fetch these journals explicitly, because later tests have filled the journal's tail.
     for unit in units_in(&output.stderr) {
-        said += &format!("\n--- {unit}\n{}", host.journal(unit).unwrap_or_default());
+        printed += &format!("\n--- {unit}\n{}", host.journal(unit).unwrap_or_default());
     }
-    anyhow::bail!(said)
+    anyhow::bail!(printed)
 }
 
 /// Returns the VM units that a text mentions.

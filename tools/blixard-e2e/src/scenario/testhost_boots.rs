@@ -79,15 +79,18 @@ fn nix_builds_in_the_sandbox(host: &Host) -> anyhow::Result<()> {
     host.run_ok(&["test", "-x", &format!("{}/bin/microvm-run", out.trim())])?;
 
     let broken = fixture::prepare(host, Fixture::FailingBuild)?;
-    let said = host
+    let printed = host
         .run(&["nix", "build", "--no-link", "-L", &format!("path:{broken}#microvms.broken")])?
         .refused()?;
-    ensure!(said.contains("the fixture fails on purpose"), "the build failed for another reason: {said}");
-    let throws = fixture::prepare(host, Fixture::EvaluationError)?;
-    let said = host.run(&["nix", "eval", &format!("path:{throws}#microvms.broken.drvPath")])?.refused()?;
     ensure!(
-        said.contains("the fixture throws on purpose"),
-        "the evaluation failed for another reason: {said}"
+        printed.contains("the fixture fails on purpose"),
+        "the build failed for another reason: {printed}"
+    );
+    let throws = fixture::prepare(host, Fixture::EvaluationError)?;
+    let printed = host.run(&["nix", "eval", &format!("path:{throws}#microvms.broken.drvPath")])?.refused()?;
+    ensure!(
+        printed.contains("the fixture throws on purpose"),
+        "the evaluation failed for another reason: {printed}"
     );
 
     let outside = "derivation { name = \"o\"; system = \"x86_64-linux\"; builder = \"/bin/sh\"; \
@@ -114,8 +117,8 @@ fn guest_boots(host: &Host) -> anyhow::Result<()> {
     ])?;
     wait::until("the guest to boot", Duration::from_mins(5), || {
         let journal = host.journal("hello")?;
-        let said = journal.contains("blixard-guest hello generation 7 boot ");
-        Ok(if said { Seen::Done(()) } else { Seen::Instead(journal) })
+        let printed = journal.contains("blixard-guest hello generation 7 boot ");
+        Ok(if printed { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     host.run_ok(&["systemctl", "stop", "hello"]).map(drop)
 }

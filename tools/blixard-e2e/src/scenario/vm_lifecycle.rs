@@ -80,7 +80,7 @@ fn unresponsive_guest_is_killed(guest: Guest<'_>) -> anyhow::Result<()> {
     guest.await_status("stopped")?;
     guest.await_no_unit()?;
     ensure!(
-        guest.said("blixard-guest stubborn goes on")? == 1,
+        guest.console_count("blixard-guest stubborn goes on")? == 1,
         "the guest got no shutdown request: {}",
         guest.console()?
     );
@@ -140,15 +140,15 @@ const NOT_HEALTHY: &str =
 fn unhealthy_generation_rolls_back(flake: &str, guest: Guest<'_>) -> anyhow::Result<()> {
     let (file, before) = (format!("{flake}/health.nix"), guest.healthy()?);
     guest.host.write(&file, NOT_HEALTHY, 0o644)?;
-    let said = guest.host.run(&["blixard", "deploy", &format!("{flake}#{}", guest.name)])?.refused()?;
-    let told = "rolled back to generation 2: generation 3 did not become healthy";
-    ensure!(said.contains(told), "unexpected error: {said}");
+    let printed = guest.host.run(&["blixard", "deploy", &format!("{flake}#{}", guest.name)])?.refused()?;
+    let reported = "rolled back to generation 2: generation 3 did not become healthy";
+    ensure!(printed.contains(reported), "unexpected error: {printed}");
     guest.await_boot_after(6)?;
     let after = guest.healthy()?;
     ensure!(after.generation == 2 && after.epoch == before.epoch, "{after:?} after {before:?}");
     ensure!(guest.shutdowns()? == 5, "expected five graceful shutdowns: {}", guest.console()?);
     let shown = guest.shown()?;
-    ensure!(field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(told)), "{shown}");
+    ensure!(field(&shown, "reason").as_str().is_some_and(|reason| reason.contains(reported)), "{shown}");
     ensure!(field(&shown, "generation").as_u64() == Some(2), "{shown}");
     guest.host.write(&file, "{ }\n", 0o644)
 }
@@ -164,18 +164,22 @@ fn console_is_streamed(guest: Guest<'_>) -> anyhow::Result<()> {
 }
 
 fn crash_loop_fails_and_can_be_retried(flake: &str, guest: Guest<'_>) -> anyhow::Result<()> {
-    let said = guest.host.run(&["blixard", "deploy", &format!("{flake}#crasher")])?.refused()?;
-    ensure!(said.contains("the VM exited"), "the error lacks the reason: {said}");
-    ensure!(guest.said("blixard-crasher")? >= 2, "the guest was not restarted: {}", guest.console()?);
+    let printed = guest.host.run(&["blixard", "deploy", &format!("{flake}#crasher")])?.refused()?;
+    ensure!(printed.contains("the VM exited"), "the error lacks the reason: {printed}");
+    ensure!(
+        guest.console_count("blixard-crasher")? >= 2,
+        "the guest was not restarted: {}",
+        guest.console()?
+    );
     let failed = guest.await_status("failed")?;
     ensure!(
         field(&failed, "reason").as_str().is_some_and(|reason| reason.contains("the VM exited")),
         "{failed}"
     );
-    let tries = guest.said("blixard-crasher")?;
-    let said = guest.host.run(&["blixard", "vm", "start", "crasher"])?.refused()?;
-    ensure!(said.contains("failed"), "unexpected error: {said}");
-    ensure!(guest.said("blixard-crasher")? > tries, "`vm start` did not retry");
+    let tries = guest.console_count("blixard-crasher")?;
+    let printed = guest.host.run(&["blixard", "vm", "start", "crasher"])?.refused()?;
+    ensure!(printed.contains("failed"), "unexpected error: {printed}");
+    ensure!(guest.console_count("blixard-crasher")? > tries, "`vm start` did not retry");
     let again = guest.shown()?;
     ensure!(field(&again, "epoch").as_u64() > field(&failed, "epoch").as_u64(), "{again} after {failed}");
     Ok(())

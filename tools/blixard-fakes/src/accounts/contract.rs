@@ -15,7 +15,10 @@ pub async fn keeps(accounts: &dyn Accounts) -> anyhow::Result<()> {
     ensure!(accounts.open(db.clone()).await? != own, "two VMs have the same account");
     accounts.close(web.clone()).await?;
     accounts.close(web.clone()).await?;
-    ensure!(accounts.open(web.clone()).await? == own, "the account changed although its directory still exists");
+    ensure!(
+        accounts.open(web.clone()).await? == own,
+        "the account changed although its directory still exists"
+    );
     accounts.close(web).await?;
     Ok(accounts.close(db).await?)
 }

@@ -68,8 +68,14 @@ async fn refuses(devices: &dyn Devices, vm: &VmId, owner: &VmId) -> anyhow::Resu
     let right = matches!(&refused, Err(DeviceError::InUse { other, .. }) if other == CARD[1]);
     ensure!(right, "a group that the host partly uses was not rejected: {refused:?}");
     let refused = of(UNGUARDED).await;
-    ensure!(matches!(refused, Err(DeviceError::NoIommu { .. })), "a device without an IOMMU was not rejected: {refused:?}");
+    ensure!(
+        matches!(refused, Err(DeviceError::NoIommu { .. })),
+        "a device without an IOMMU was not rejected: {refused:?}"
+    );
     let refused = of("0000:04:00.0").await;
-    ensure!(matches!(refused, Err(DeviceError::NotThere { .. })), "a missing device was not rejected: {refused:?}");
+    ensure!(
+        matches!(refused, Err(DeviceError::NotThere { .. })),
+        "a missing device was not rejected: {refused:?}"
+    );
     Ok(())
 }

@@ -116,7 +116,10 @@ async fn closures(store: &dyn NixStore, known: [&StorePath; 2], absent: &StorePa
     let [one, two] = known;
     let together = store.closures(vec![two.clone(), one.clone(), two.clone()]).await?;
     let apart = [store.closure(two.clone()).await?, store.closure(one.clone()).await?];
-    ensure!(together.iter().eq(apart.iter().chain(apart.first())), "a batch query differs from single queries");
+    ensure!(
+        together.iter().eq(apart.iter().chain(apart.first())),
+        "a batch query differs from single queries"
+    );
     ensure!(store.closures(Vec::new()).await?.is_empty());
     let one_unknown = store.closures(vec![one.clone(), absent.clone()]).await;
     ensure!(
@@ -191,8 +194,7 @@ async fn many_roots(store: &dyn NixStore, [one, two]: [&StorePath; 2], absent: &
 
 async fn shared_roots(store: &dyn NixStore, [one, two]: [&StorePath; 2]) -> Result<()> {
     let name = |text: &str| RootName(text.to_owned());
-    let share =
-        |path: &StorePath, holder: &str| store.share_root(name("guest"), path.clone(), name(holder));
+    let share = |path: &StorePath, holder: &str| store.share_root(name("guest"), path.clone(), name(holder));
     store.add_root(name("holder/1"), one.clone()).await?;
     let before = store.roots().await?;
     for (path, holder) in
@@ -204,7 +206,10 @@ async fn shared_roots(store: &dyn NixStore, [one, two]: [&StorePath; 2]) -> Resu
     ensure!(store.roots().await? == before, "a root was added for a path that is not held");
     ensure!(share(one, "holder/1").await? == Sharing::Shared);
     store.remove_root(name("holder/1")).await?;
-    ensure!(store.roots().await? == [(name("guest"), one.clone())], "the shared root did not outlive its holder");
+    ensure!(
+        store.roots().await? == [(name("guest"), one.clone())],
+        "the shared root did not outlive its holder"
+    );
     ensure!(share(one, "guest").await? == Sharing::Shared, "a root should count as its own holder");
     ensure!(share(two, "guest").await? == Sharing::NotHeld, "a root held a different path");
     ensure!(store.roots().await? == [(name("guest"), one.clone())], "a failed share modified the root");

@@ -102,8 +102,11 @@ impl PeerEndpoint for Scripted {
     }
 
     fn answer(&self, call: PeerCall, message: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
-        let answer =
-            if self.refuses { Err(rejection()) } else { Ok([&[call as u8], message.as_ref()].concat().into()) };
+        let answer = if self.refuses {
+            Err(rejection())
+        } else {
+            Ok([&[call as u8], message.as_ref()].concat().into())
+        };
         std::future::ready(answer).boxed()
     }
 

@@ -46,12 +46,8 @@ pub async fn run(
 /// Runs all checks in sequence.
 pub async fn sandbox_contract(sandbox: &dyn Sandbox) -> Result<()> {
     result_includes_both_streams(sandbox).await.context("the result includes stdout and stderr")?;
-    arguments_are_passed_verbatim(sandbox)
-        .await
-        .context("arguments and variables are passed verbatim")?;
-    private_file_is_readable(sandbox)
-        .await
-        .context("a private file is readable through its variable")?;
+    arguments_are_passed_verbatim(sandbox).await.context("arguments and variables are passed verbatim")?;
+    private_file_is_readable(sandbox).await.context("a private file is readable through its variable")?;
     each_limit_terminates_program(sandbox).await.context("each limit terminates the program")?;
     memory_limit_is_enforced(sandbox).await.context("a program that exceeds the memory limit fails")?;
     error_names_missing_program(sandbox).await.context("the error names a missing program")?;

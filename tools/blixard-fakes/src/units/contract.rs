@@ -74,36 +74,21 @@ impl Fixture {
 /// Runs all checks in sequence, on units of the tenant `contract`.
 pub async fn unit_manager_contract(manager: &dyn UnitManager, fixture: &Fixture) -> Result<()> {
     let contract = Contract { manager, fixture };
-    contract
-        .started_unit_reports_placement()
-        .await
-        .context("a started unit reports its placement")?;
-    contract
-        .second_start_is_rejected()
-        .await
-        .context("a running unit cannot be started again")?;
+    contract.started_unit_reports_placement().await.context("a started unit reports its placement")?;
+    contract.second_start_is_rejected().await.context("a running unit cannot be started again")?;
     contract
         .stopped_unit_can_be_started_again()
         .await
         .context("a stopped unit is unloaded and can be started again")?;
-    contract
-        .stopping_unloaded_unit_succeeds()
-        .await
-        .context("stopping an unloaded unit succeeds")?;
+    contract.stopping_unloaded_unit_succeeds().await.context("stopping an unloaded unit succeeds")?;
     contract.stop_cancels_pending_start().await.context("a stop cancels a pending start")?;
-    contract
-        .all_subscribers_see_changes()
-        .await
-        .context("all subscribers see starts and stops")?;
+    contract.all_subscribers_see_changes().await.context("all subscribers see starts and stops")?;
     contract.failing_program_ends_unit().await.context("a failing program ends its unit")?;
     contract
         .exit_state_is_visible_until_stop()
         .await
         .context("the exit state is visible until the unit is stopped")?;
-    contract
-        .missing_program_leaves_no_unit()
-        .await
-        .context("a missing program leaves no unit")
+    contract.missing_program_leaves_no_unit().await.context("a missing program leaves no unit")
 }
 
 struct Contract<'a> {
@@ -132,7 +117,10 @@ impl Contract<'_> {
         let stopping = async {
             let boots = |unit: Option<&ObservedUnit>| unit.is_some_and(|unit| unit.main_pid.is_some());
             let seen = until(self.manager, &mut changes, &vm, boots).await?;
-            ensure!(seen.is_some_and(|unit| unit.state == UnitState::Activating), "the unit is not activating");
+            ensure!(
+                seen.is_some_and(|unit| unit.state == UnitState::Activating),
+                "the unit is not activating"
+            );
             self.stop(&vm).await
         };
         let starting = tokio::time::timeout(TIMEOUT, self.manager.start(unit));
@@ -274,7 +262,10 @@ pub async fn seen(manager: &dyn UnitManager, vm: &VmId) -> Result<Option<Observe
     // The unit may change between calls, so the results are compared only if `observe` is stable.
     let (unknown, known) = (format!("{vm}-stranger").parse()?, vm.clone());
     let some = manager.look([unknown, known].into()).await?;
-    ensure!(some.iter().all(|unit| unit.vm == *vm), "`look` returned a unit that was not requested: {some:?}");
+    ensure!(
+        some.iter().all(|unit| unit.vm == *vm),
+        "`look` returned a unit that was not requested: {some:?}"
+    );
     let again = manager.observe().await?.into_iter().find(|unit| unit.vm == *vm);
     if again == all {
         ensure!(some.first() == all.as_ref(), "`look` returned {some:?} but `observe` returned {all:?}");

@@ -64,7 +64,10 @@ async fn local_volumes_persist_and_grow(
 ) -> anyhow::Result<()> {
     let prepare = |wanted: VolumeImage| volumes.prepare(vm.clone(), None, vec![wanted]);
     prepare(local(2, 1, Creation::Reserved)).await?;
-    ensure!(fixture.read(vm, DATA) == Some(Content { text: String::new(), size_mib: 2 }), "the image was not created");
+    ensure!(
+        fixture.read(vm, DATA) == Some(Content { text: String::new(), size_mib: 2 }),
+        "the image was not created"
+    );
     fixture.write(vm, DATA, "precious");
     let holds = |size_mib| fixture.read(vm, DATA) == Some(Content { text: "precious".to_owned(), size_mib });
     for (size_mib, has, made) in [
@@ -81,7 +84,10 @@ async fn local_volumes_persist_and_grow(
     // A missing image may be recreated if the volume is reserved, but not if it is created.
     fixture.lose(vm, DATA);
     let missing = prepare(local(5, 1, Creation::Created)).await;
-    ensure!(matches!(missing, Err(VolumeError::Missing { .. })), "an empty image replaced the missing one: {missing:?}");
+    ensure!(
+        matches!(missing, Err(VolumeError::Missing { .. })),
+        "an empty image replaced the missing one: {missing:?}"
+    );
     ensure!(fixture.read(vm, DATA).is_none(), "a failed prepare created an image");
     prepare(local(5, 1, Creation::Reserved)).await?;
     ensure!(fixture.read(vm, DATA).is_some(), "a reserved volume was not recreated");
@@ -102,19 +108,28 @@ async fn instances_are_kept_separate(
             "an unmanaged file was adopted: {foreign:?}"
         );
     }
-    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text == "unmanaged"), "an unmanaged file was modified");
+    ensure!(
+        fixture.read(vm, DATA).is_some_and(|file| file.text == "unmanaged"),
+        "an unmanaged file was modified"
+    );
     fixture.lose(vm, DATA);
     prepare(local(1, 1, Creation::Reserved)).await?;
     fixture.write(vm, DATA, "first");
     prepare(local(1, 4, Creation::Reserved)).await?;
-    ensure!(fixture.read(vm, DATA).is_some_and(|file| file.text.is_empty()), "the image of an earlier instance was reused");
+    ensure!(
+        fixture.read(vm, DATA).is_some_and(|file| file.text.is_empty()),
+        "the image of an earlier instance was reused"
+    );
     let aside = || fixture.read(vm, "data.life-1");
     ensure!(aside().is_some_and(|file| file.text == "first"), "the abandoned instance was not kept");
     volumes.delete(vm.clone(), "data".parse()?, Epoch(1)).await?;
     ensure!(aside().is_none(), "the abandoned instance was not deleted");
     ensure!(fixture.read(vm, DATA).is_some(), "the current instance was deleted");
     let other = prepare(local(1, 1, Creation::Created)).await;
-    ensure!(matches!(other, Err(VolumeError::Missing { .. })), "the image of another instance was used: {other:?}");
+    ensure!(
+        matches!(other, Err(VolumeError::Missing { .. })),
+        "the image of another instance was used: {other:?}"
+    );
     Ok(())
 }
 
@@ -141,7 +156,11 @@ async fn ephemeral_volumes_last_one_placement(
     Ok(())
 }
 
-async fn created_volumes_are_reported(volumes: &dyn Volumes, fixture: &dyn Fixture, vm: &VmId) -> anyhow::Result<()> {
+async fn created_volumes_are_reported(
+    volumes: &dyn Volumes,
+    fixture: &dyn Fixture,
+    vm: &VmId,
+) -> anyhow::Result<()> {
     let prepare = |images| volumes.prepare(vm.clone(), None, images);
     let (data, scratch) = (local(1, 1, Creation::Reserved), ephemeral(1, 1));
     // An unmanaged file occupies the path of the second image.

@@ -22,7 +22,8 @@ pub(crate) struct Closures {
 impl Closures {
     async fn from(&self, peer: NodeId, closure: &ClosureRef) -> Result<(), PeerFault> {
         let broken = |reason: &str| PeerFault::Broken(reason.to_owned());
-        let (Some(here), Some(there)) = (self.sim_machines.get(&self.node), self.sim_machines.get(&peer)) else {
+        let (Some(here), Some(there)) = (self.sim_machines.get(&self.node), self.sim_machines.get(&peer))
+        else {
             return Err(broken("no such node"));
         };
         let reachable = || self.net.is_open(self.node, peer);

@@ -9,7 +9,7 @@ use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::{Answer, End, Net, Delivery};
+use super::{Answer, Delivery, End, Net};
 
 /// Serves requests until dropped or until the node is unplugged. Byte stream connections are passed to `ends`.
 pub(crate) async fn serve(

@@ -18,7 +18,7 @@ use tokio::io::{
 use tonic::transport::server::Connected;
 
 use super::carry::{Connection, Pump};
-use super::{Net, Delivery};
+use super::{Delivery, Net};
 
 /// Buffer size at each end: larger than any response.
 const WINDOW_BYTES: usize = 256 * 1024;

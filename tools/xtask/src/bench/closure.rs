@@ -208,7 +208,8 @@ impl Setup<'_> {
         self.source.run_ok(&["systemctl", "stop", "ours"])?;
         let printed = self.source.run_ok(&["journalctl", "--unit=ours", "--output=cat", "--no-pager"])?;
         let peak = printed.lines().find_map(|line| line.strip_prefix("peak ")?.strip_suffix(" KiB"));
-        Ok(peak.with_context(|| format!("the output has no peak memory: {printed}"))?.parse::<f64>()? / 1024.0)
+        Ok(peak.with_context(|| format!("the output has no peak memory: {printed}"))?.parse::<f64>()?
+            / 1024.0)
     }
 }
 
@@ -233,7 +234,8 @@ impl WebServer {
             .context("cannot start python3 as the web server")?;
         let server = Self(child);
         blixard_e2e::wait::until("the web server to respond", Duration::from_secs(20), || {
-            let response = source.run(&["curl", "-sf", &format!("http://{address}:{THEIRS}/nix-cache-info")])?;
+            let response =
+                source.run(&["curl", "-sf", &format!("http://{address}:{THEIRS}/nix-cache-info")])?;
             Ok(if response.status.success() {
                 blixard_e2e::wait::Seen::Done(())
             } else {

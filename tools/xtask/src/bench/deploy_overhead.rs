@@ -140,7 +140,8 @@ fn round(host: &Host, flake: &str, number: u32) -> anyhow::Result<Round> {
 
 fn timed(host: &Host, argv: &[&str]) -> anyhow::Result<f64> {
     let whole = [&["bash", "-euo", "pipefail", "-c", TIMED, "timed"], argv].concat();
-    let micros: u32 = host.run_ok(&whole)?.trim().parse().context("the output is not a number of microseconds")?;
+    let micros: u32 =
+        host.run_ok(&whole)?.trim().parse().context("the output is not a number of microseconds")?;
     Ok(f64::from(micros) / 1e6)
 }
 

@@ -100,7 +100,8 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     std::fs::remove_dir_all(&data).context("cannot remove the leader's log")?;
     let of_leader: LeaderResults =
         serde_json::from_slice(&leader.stdout).context("cannot parse the leader's results")?;
-    let of_hosts: HostResults = serde_json::from_slice(&hosts.stdout).context("cannot parse the hosts' results")?;
+    let of_hosts: HostResults =
+        serde_json::from_slice(&hosts.stdout).context("cannot parse the hosts' results")?;
     let (from, to) = of_leader.placing;
     let is_placed = |at: u64| (from..=to).contains(&at);
     let all = Waits::of(&of_hosts, |_| true)?;

@@ -15,7 +15,7 @@ use anyhow::Context as _;
 use blixard_e2e::Workspace;
 use serde::Deserialize;
 
-use super::outcome::{NO_LIMIT, Better, Limit, Rounds, median};
+use super::outcome::{Better, Limit, NO_LIMIT, Rounds, median};
 use super::{Bench, Outcome};
 use crate::step;
 use group::{Group, Tool};
@@ -203,7 +203,8 @@ fn snapshot(outcome: &mut Outcome, ours: &mut Group, plan: Plan) -> anyhow::Resu
     let (seconds, busy) = ours::add_fourth(ours, leader)?;
     let reported = |metric, unit, ours| Limit { metric, unit, ours, must: NO_LIMIT };
     outcome.add_limit(&reported("50 MB to a new node, under load", "s", seconds), Better::Lower);
-    outcome.add_limit(&reported("p99 of writes meanwhile, 16 callers", "ms", busy.p99_us / 1e3), Better::Lower);
+    outcome
+        .add_limit(&reported("p99 of writes meanwhile, 16 callers", "ms", busy.p99_us / 1e3), Better::Lower);
     outcome.add_limit(&reported("p99 of writes before, 16 callers", "ms", quiet.p99_us / 1e3), Better::Lower);
     let share = (busy.writes / busy.seconds) / (quiet.writes / quiet.seconds);
     let share = Limit { metric: "writes meanwhile ÷ before", unit: "", ours: share, must: 0.0 };

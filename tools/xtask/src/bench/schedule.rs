@@ -51,7 +51,8 @@ fn run(workspace: &Workspace) -> anyhow::Result<Outcome> {
     }
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
     let pairs = rounds.iter().map(|figures| (figures.cold, figures.plain)).collect();
-    let beside = Rounds { metric: "cold decisions, against a scan", unit: "1/s", pairs, must: 1.0, goal: 5.0 };
+    let beside =
+        Rounds { metric: "cold decisions, against a scan", unit: "1/s", pairs, must: 1.0, goal: 5.0 };
     outcome.add_figures(&beside, Better::Higher);
     // The worst round counts.
     let least = |of: fn(&Figures) -> f64| rounds.iter().map(of).fold(f64::INFINITY, f64::min);

@@ -64,7 +64,8 @@ fn measure(workspace: &Workspace, host: &Host, binaries: &Binaries) -> anyhow::R
         pairs.push((of_ours, of_peer));
     }
     let mut outcome = Outcome::new(BENCH.name, ROUNDS);
-    let rounds = Rounds { metric: "units started per second, of 200", unit: "1/s", pairs, must: 0.8, goal: 1.0 };
+    let rounds =
+        Rounds { metric: "units started per second, of 200", unit: "1/s", pairs, must: 0.8, goal: 1.0 };
     outcome.add_figures(&rounds, Better::Higher);
     Ok(outcome)
 }

@@ -88,8 +88,12 @@ fn broken_edge(from: Layer, need: &str, to: Layer) -> Option<&'static str> {
         (_, Layer::Tooling) => Some("tooling must not be part of a shipped binary; make it a dev-dependency"),
         _ if from > to => None,
         (Layer::Adapter, Layer::Adapter) if need == SHARED_ADAPTER => None,
-        (Layer::Adapter, Layer::Adapter) => Some("an adapter wraps one external system and must not depend on another adapter"),
-        (Layer::Service, Layer::Service) => Some("services must not depend on each other; they communicate through blixard-proto"),
+        (Layer::Adapter, Layer::Adapter) => {
+            Some("an adapter wraps one external system and must not depend on another adapter")
+        }
+        (Layer::Service, Layer::Service) => {
+            Some("services must not depend on each other; they communicate through blixard-proto")
+        }
         (Layer::App, Layer::App) => Some("an app is composed of lower layers, not of other apps"),
         _ => Some("dependencies point down only"),
     }

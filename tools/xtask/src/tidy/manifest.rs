@@ -18,7 +18,9 @@ pub(super) struct Manifest {
 /// Parses the crate manifests among these files.
 pub(super) fn parse(texts: &[Text]) -> anyhow::Result<Vec<Manifest>> {
     let manifests = texts.iter().filter(|text| text.path.ends_with("/Cargo.toml"));
-    manifests.map(|text| parse_one(text).with_context(|| format!("{} is not a valid manifest", text.path))).collect()
+    manifests
+        .map(|text| parse_one(text).with_context(|| format!("{} is not a valid manifest", text.path)))
+        .collect()
 }
 
 fn parse_one(text: &Text) -> anyhow::Result<Manifest> {
@@ -51,7 +53,8 @@ pub(super) fn check_lints(manifest: &Manifest) -> Option<Finding> {
     (!manifest.inherits_lints).then(|| Finding {
         file: manifest.file.clone(),
         rule: "lints",
-        reason: "`[lints] workspace = true` is missing, so the workspace lints do not apply to this crate".to_owned(),
+        reason: "`[lints] workspace = true` is missing, so the workspace lints do not apply to this crate"
+            .to_owned(),
     })
 }
 

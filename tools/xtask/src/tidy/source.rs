@@ -47,8 +47,7 @@ fn length(text: &Text) -> Option<Finding> {
     let lines = text.content.lines().count();
     let source = is_rust(text) || has_extension(text, "nix");
     (source && lines > LINES_MAX).then(|| {
-        let reason =
-            format!("{lines} lines exceed the limit of {LINES_MAX}; split the file");
+        let reason = format!("{lines} lines exceed the limit of {LINES_MAX}; split the file");
         finding(text, "length", reason)
     })
 }
@@ -106,7 +105,9 @@ fn nondeterminism(text: &Text) -> Vec<Finding> {
     let lines = text.content.lines().enumerate();
     let lines = lines.filter_map(|(index, line)| named(line).map(|found| (index + 1, found)));
     lines
-        .map(|(line, (name, reason))| finding(text, "nondeterminism", format!("line {line}: {name}: {reason}")))
+        .map(|(line, (name, reason))| {
+            finding(text, "nondeterminism", format!("line {line}: {name}: {reason}"))
+        })
         .collect()
 }
 

@@ -13,8 +13,8 @@ const FLAKE: i32 = 7;
 /// Placeholder for a 300-character argument.
 const LONG: &str = "{long}";
 
-const fn expected(code: i32, says: &'static [&'static str], hint: &'static str) -> Expected<'static> {
-    Expected { code, says, hint }
+const fn expected(code: i32, mentions: &'static [&'static str], hint: &'static str) -> Expected<'static> {
+    Expected { code, mentions, hint }
 }
 
 const NAMES_RULE: &[&str] = &["must be lower-case letters, digits and `-`"];

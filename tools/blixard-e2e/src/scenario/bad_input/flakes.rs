@@ -40,10 +40,10 @@ const RUNNER_HINT: &str = "a runner must be a derivation";
 const fn case(
     name: &'static str,
     outputs: &'static str,
-    says: &'static [&'static str],
+    mentions: &'static [&'static str],
     hint: &'static str,
 ) -> Case {
-    Case { name, outputs, expected: Expected { code: 7, says, hint } }
+    Case { name, outputs, expected: Expected { code: 7, mentions, hint } }
 }
 
 const CASES: &[Case] = &[

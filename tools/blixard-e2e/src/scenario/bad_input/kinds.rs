@@ -52,7 +52,7 @@ fn vm_of_another_flake(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "sleeper-1", "16", "")?;
     let expected = Expected {
         code: 6,
-        says: &["default/sleeper-1", "path:/root/fixtures/sleepers"],
+        mentions: &["default/sleeper-1", "path:/root/fixtures/sleepers"],
         hint: "--take-over",
     };
     refused(host, &["deploy", &flake], &expected)
@@ -62,7 +62,7 @@ fn vm_exceeding_capacity(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "huge", "16000000", "")?;
     let expected = Expected {
         code: 8,
-        says: &["1 of 1 VM is not healthy", "\n  default/huge: failed: "],
+        mentions: &["1 of 1 VM is not healthy", "\n  default/huge: failed: "],
         hint: "`blixard vm show VM`",
     };
     let result = refused(host, &["deploy", &flake], &expected);
@@ -83,7 +83,9 @@ fn tap_of_another_vm(host: &Host) -> anyhow::Result<()> {
     let second = flake_with(host, "envious", "16", "", &tap(2))?;
     let expected = Expected {
         code: 6,
-        says: &["VM default/envious cannot use the interface vm-a: it is already used by VM default/tapped"],
+        mentions: &[
+            "VM default/envious cannot use the interface vm-a: it is already used by VM default/tapped",
+        ],
         hint: "`blixard vm delete`",
     };
     let result = refused(host, &["deploy", &second], &expected);
@@ -97,23 +99,23 @@ fn tap_of_another_vm(host: &Host) -> anyhow::Result<()> {
 fn interrupted_deploy(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "slow", "16", "sleep 54321")?;
     host.shell(&format!(
-        "rm -f /root/said /root/ended; \
-         setsid sh -c 'blixard deploy {flake} 2> /root/said & echo $! > /root/deploys; wait $!; \
+        "rm -f /root/deploy.log /root/ended; \
+         setsid sh -c 'blixard deploy {flake} 2> /root/deploy.log & echo $! > /root/deploys; wait $!; \
            echo exit $? > /root/ended' </dev/null >/dev/null 2>&1 &"
     ))?;
     let builds = || host.shell("pgrep -f '^sleep 54321' || true");
     wait::until("the build to run", LIMIT, || {
-        let said = host.shell("cat /root/said 2>/dev/null || true")?;
-        Ok(if builds()?.is_empty() { Seen::Instead(said) } else { Seen::Done(()) })
+        let printed = host.shell("cat /root/deploy.log 2>/dev/null || true")?;
+        Ok(if builds()?.is_empty() { Seen::Instead(printed) } else { Seen::Done(()) })
     })?;
     host.shell("kill -INT $(cat /root/deploys)")?;
     let ended = wait::until("the deploy to end", LIMIT, || {
         let ended = host.shell("cat /root/ended 2>/dev/null || true")?;
         Ok(if ended.is_empty() { Seen::Instead(String::new()) } else { Seen::Done(ended) })
     })?;
-    let said = host.run_ok(&["cat", "/root/said"])?;
+    let printed = host.run_ok(&["cat", "/root/deploy.log"])?;
     let is_reported =
-        said.contains("error: interrupted\nhint: the cluster had not confirmed the deployment yet; check with `blixard vm list`\n");
-    anyhow::ensure!(is_reported && ended.trim() == "exit 130", "{said}{ended}");
+        printed.contains("error: interrupted\nhint: the cluster had not confirmed the deployment yet; check with `blixard vm list`\n");
+    anyhow::ensure!(is_reported && ended.trim() == "exit 130", "{printed}{ended}");
     Ok(())
 }

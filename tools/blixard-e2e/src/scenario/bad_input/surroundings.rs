@@ -27,8 +27,8 @@ const CONFIGS: &[(&str, &[&str])] = &[
 pub(super) fn each(host: &Host, case: &mut dyn FnMut(&str, anyhow::Result<()>)) {
     case("an unauthorized user", unauthorized_user_is_rejected(host));
     case("a member of the group", group_member_is_allowed(host));
-    for (text, says) in CONFIGS {
-        case(&format!("the configuration {text:?}"), invalid_config_is_reported(host, text, says));
+    for (text, mentions) in CONFIGS {
+        case(&format!("the configuration {text:?}"), invalid_config_is_reported(host, text, mentions));
     }
     case("no configuration", missing_config_is_reported(host));
     case("a daemon with a bad configuration", invalid_config_stops_daemon(host));
@@ -39,7 +39,7 @@ fn unauthorized_user_is_rejected(host: &Host) -> anyhow::Result<()> {
     let unprivileged = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "blixard"];
     let expected = Expected {
         code: 4,
-        says: &["cannot connect to blixardd at /run/blixard/blixardd.sock", "ermission denied"],
+        mentions: &["cannot connect to blixardd at /run/blixard/blixardd.sock", "ermission denied"],
         hint: "member of the group `blixard`",
     };
     for words in [&["vm", "list"][..], &["vm", "delete", "sleeper-1"], &["deploy", "/root/fixtures/sleepers"]]
@@ -56,7 +56,7 @@ fn group_member_is_allowed(host: &Host) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn invalid_config_is_reported(host: &Host, text: &str, says: &[&str]) -> anyhow::Result<()> {
+fn invalid_config_is_reported(host: &Host, text: &str, mentions: &[&str]) -> anyhow::Result<()> {
     let file = "/root/bad.toml";
     host.write(file, text, 0o644)?;
     let output = host.run(&["blixardd", "--check-config", "--config", file])?;
@@ -66,7 +66,7 @@ fn invalid_config_is_reported(host: &Host, text: &str, says: &[&str]) -> anyhow:
         output.stderr.starts_with(&format!("blixardd: error: {file}: ")),
         wrong("does not name the file")
     );
-    for words in says {
+    for words in mentions {
         ensure!(output.stderr.contains(words), wrong(&format!("did not print {words:?}")));
     }
     Ok(())
@@ -90,20 +90,20 @@ fn invalid_config_stops_daemon(host: &Host) -> anyhow::Result<()> {
     let state =
         host.run_ok(&["systemctl", "show", "--property=ActiveState,ExecMainStatus", "blixardd.service"]);
     // journald cannot attribute output to a unit if the process has already exited.
-    let said =
+    let printed =
         host.shell("journalctl --sync; journalctl --no-pager --output=cat --lines=20 --identifier=blixardd");
     host.write(CONFIG, good, 0o644)?;
     host.run_ok(&["systemctl", "reset-failed", "blixardd.service"])?;
     host.run_ok(&["systemctl", "restart", "blixardd.service"])?;
     ensure!(!restarted.status.success(), "the daemon started with an unknown key");
-    let (state, said) = (state?, said?);
+    let (state, printed) = (state?, printed?);
     ensure!(
         state.contains("=failed") && state.contains("=78"),
         "expected a failed unit with status 78: {state}"
     );
     ensure!(
-        said.contains(&format!("{CONFIG}: api.sockett: unknown field `sockett`")),
-        "unexpected journal: {said}"
+        printed.contains(&format!("{CONFIG}: api.sockett: unknown field `sockett`")),
+        "unexpected journal: {printed}"
     );
     Ok(())
 }
@@ -111,7 +111,7 @@ fn invalid_config_stops_daemon(host: &Host) -> anyhow::Result<()> {
 fn stopped_daemon_is_reported(host: &Host) -> anyhow::Result<()> {
     let expected = Expected {
         code: 3,
-        says: &["cannot connect to blixardd at /run/blixard/blixardd.sock"],
+        mentions: &["cannot connect to blixardd at /run/blixard/blixardd.sock"],
         hint: "systemctl status blixardd",
     };
     host.run_ok(&["systemctl", "stop", "blixardd.service"])?;

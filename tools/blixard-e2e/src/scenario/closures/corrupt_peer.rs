@@ -38,10 +38,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for (number, (lie, word)) in (7001..).zip(LIES) {
         let liar = Lab::serve(source, number, &format!("--lie {lie}"))?;
         let alone = lab.fetch(&[&liar], "")?;
-        let said = alone.unexpected("accepted corrupt data");
-        ensure!(!alone.status.success(), "{lie}: {said}");
-        ensure!(alone.stdout.contains("node 1: sent invalid data"), "{lie}: the peer is not named: {said}");
-        ensure!(alone.stdout.contains(word), "{lie}: wrong reason: {said}");
+        let printed = alone.unexpected("accepted corrupt data");
+        ensure!(!alone.status.success(), "{lie}: {printed}");
+        ensure!(
+            alone.stdout.contains("node 1: sent invalid data"),
+            "{lie}: the peer is not named: {printed}"
+        );
+        ensure!(alone.stdout.contains(word), "{lie}: wrong reason: {printed}");
         lab.check_absent().with_context(|| format!("after {lie}"))?;
 
         // Pause the honest peer, or it could send everything before the corrupt one is used.
@@ -50,8 +53,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         lab.await_line("the corrupt peer to be reported", |line| line.contains("sent invalid data"))
             .context(lie)?;
         super::signal(source, "lab-7000", "CONT")?;
-        let said = lab.fetched()?;
-        ensure!(said.contains("\nfetched"), "{lie}: the fetch from the honest peer failed: {said}");
+        let printed = lab.fetched()?;
+        ensure!(printed.contains("\nfetched"), "{lie}: the fetch from the honest peer failed: {printed}");
         lab.check_complete().with_context(|| format!("after {lie} with an honest peer"))?;
         lab.forget()?;
         source.run_ok(&["systemctl", "stop", &format!("lab-{number}")])?;

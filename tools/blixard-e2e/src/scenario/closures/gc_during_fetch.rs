@@ -19,12 +19,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     lab.start_fetch(&[&peer], &format!("--root {ROOT}"))?;
     lab.wait_for_paths(2)?;
     let mut collections = 0;
-    while !lab.said()?.lines().any(super::is_final_line) {
+    while !lab.fetch_output()?.lines().any(super::is_final_line) {
         target.run_ok(&["nix-store", "--gc"])?;
         collections += 1;
     }
-    let said = lab.fetched()?;
-    ensure!(said.contains("\nfetched"), "{said}");
+    let printed = lab.fetched()?;
+    ensure!(printed.contains("\nfetched"), "{printed}");
     ensure!(collections > 1, "the fetch ended before a garbage collection did");
     target.run_ok(&["nix-store", "--gc"])?;
     lab.check_complete()?;

@@ -21,8 +21,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     lab.start_fetch(&[&first, &second], "")?;
     lab.wait_for_paths(5)?;
     lab.source(0)?.kill()?;
-    let said = lab.fetched()?;
-    ensure!(said.contains("\nfetched"), "the closure was not fetched from the other peer: {said}");
+    let printed = lab.fetched()?;
+    ensure!(printed.contains("\nfetched"), "the closure was not fetched from the other peer: {printed}");
     lab.check_complete()?;
 
     lab.forget()?;
@@ -35,7 +35,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     lab.source(1)?.shell("systemctl stop lab-7000 2>/dev/null || true")?;
     Lab::serve(lab.source(1)?, 7000, "")?;
     super::signal(lab.target()?, "fetch", "CONT")?;
-    let said = lab.fetched()?;
-    ensure!(said.contains("\nfetched"), "the closure was not fetched from the restarted peer: {said}");
+    let printed = lab.fetched()?;
+    ensure!(printed.contains("\nfetched"), "the closure was not fetched from the restarted peer: {printed}");
     lab.check_complete()
 }

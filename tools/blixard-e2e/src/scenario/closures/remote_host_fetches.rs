@@ -56,9 +56,9 @@ fn next_generation_is_prefetched(builder: &Host, host: &Host) -> anyhow::Result<
     let flake = fixture::prepare(builder, Fixture::Sleepers(1))?;
     builder.run_ok(&["blixard", "deploy", &flake])?;
     builder.write(&format!("{flake}/changed.nix"), "[ 1 ]\n", 0o644)?;
-    let said = builder.run(&["blixard", "deploy", &flake])?;
-    ensure!(said.status.success(), said.unexpected("failed"));
-    ensure!(said.stderr.contains(&format!("fetching on {}", host.name())), "{}", said.stderr);
+    let printed = builder.run(&["blixard", "deploy", &flake])?;
+    ensure!(printed.status.success(), printed.unexpected("failed"));
+    ensure!(printed.stderr.contains(&format!("fetching on {}", host.name())), "{}", printed.stderr);
     let journal = host.journal("blixardd")?;
     let of_vm = |line: &&str| line.contains("vm=default/sleeper-1 ");
     let lines: Vec<&str> = journal.lines().filter(of_vm).collect();
@@ -83,7 +83,8 @@ fn evaluations(host: &Host) -> anyhow::Result<String> {
 fn has_fetched(host: &Host) -> anyhow::Result<()> {
     let journal = host.journal("blixardd")?;
     for vm in ["hello", "world"] {
-        let fetched = |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
+        let fetched =
+            |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
         ensure!(journal.lines().any(fetched), "nothing was fetched for {vm}: {journal}");
         let root = format!("readlink /nix/var/nix/gcroots/blixard/vms/default/{vm}/1");
         let path = host.shell(&root)?;

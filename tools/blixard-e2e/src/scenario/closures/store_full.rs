@@ -18,18 +18,21 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     target.shell("mkdir -p /nix/store; mount -t tmpfs -o size=80m,mode=1775,gid=nixbld tmpfs /nix/store")?;
     let peer = Lab::serve(lab.source(0)?, 7000, "--rate 3000000")?;
     let refused = lab.fetch(&[&peer], "--progress")?;
-    let said = refused.unexpected("was not rejected");
-    ensure!(!refused.status.success() && refused.stdout.contains("not enough space in the Nix store: 12 paths"), "{said}");
-    ensure!(!refused.stdout.contains("0 of"), "the transfer started before the rejection: {said}");
+    let printed = refused.unexpected("was not rejected");
+    ensure!(
+        !refused.status.success() && refused.stdout.contains("not enough space in the Nix store: 12 paths"),
+        "{printed}"
+    );
+    ensure!(!refused.stdout.contains("0 of"), "the transfer started before the rejection: {printed}");
     lab.check_absent()?;
 
     target.run_ok(&["mount", "-o", "remount,size=120m", "/nix/store"])?;
     lab.start_fetch(&[&peer], "")?;
     lab.wait_for_paths(1)?;
     target.run(&["dd", "if=/dev/zero", "of=/nix/store/.filler", "bs=1M"])?;
-    let said = lab.fetched()?;
-    ensure!(said.contains("not fetched: cannot import it into the Nix store"), "{said}");
-    ensure!(said.contains("No space left"), "the cause is not named: {said}");
+    let printed = lab.fetched()?;
+    ensure!(printed.contains("not fetched: cannot import it into the Nix store"), "{printed}");
+    ensure!(printed.contains("No space left"), "the cause is not named: {printed}");
     lab.check_absent()?;
 
     target.shell("rm /nix/store/.filler")?;

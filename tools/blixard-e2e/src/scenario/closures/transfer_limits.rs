@@ -78,7 +78,7 @@ fn restart_with(host: &Host, config: &str) -> anyhow::Result<()> {
 fn refused(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/slow.toml", "[transfer]\nsend_bytes_per_s = 1000\n", 0o644)?;
     let checked = host.run(&["blixardd", "--config", "/tmp/slow.toml", "--check-config"])?;
-    let said = checked.unexpected("was accepted");
-    ensure!(!checked.status.success() && checked.stderr.contains("at least 838861"), "{said}");
+    let printed = checked.unexpected("was accepted");
+    ensure!(!checked.status.success() && checked.stderr.contains("at least 838861"), "{printed}");
     Ok(())
 }

@@ -51,8 +51,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for host in &hosts {
         let due = writers::stop(host)?;
         written += writers::acknowledged(host)?;
-        for asked in &hosts {
-            writers::check(&due, asked)?;
+        for queried in &hosts {
+            writers::check(&due, queried)?;
         }
     }
     let compared = compare_logs(&hosts)?;

@@ -36,8 +36,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     })?;
     wait::until("the removed server to log its removal", super::LIMIT, || {
         let journal = goes.journal("blixardd")?;
-        let says = journal.contains("it was removed from the cluster");
-        Ok(if says { Seen::Done(()) } else { Seen::Instead(journal) })
+        let mentions = journal.contains("it was removed from the cluster");
+        Ok(if mentions { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     super::check_no_quorum(goes, &["blixard", "vm", "list"])?;
     first.run_ok(&["blixard", "vm", "list"])?;
@@ -47,8 +47,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 /// Of the two remaining servers, only the leader votes. It can still be removed, and the other continues alone.
 fn leader_of_two(hosts: &[Host], gone: &Host) -> anyhow::Result<()> {
     let left: Vec<&Host> = hosts.iter().filter(|host| host.name() != gone.name()).collect();
-    let asked = left.first().context("no hosts")?;
-    let leads = leader(hosts, asked)?;
+    let queried = left.first().context("no hosts")?;
+    let leads = leader(hosts, queried)?;
     let stays = left.into_iter().find(|host| host.name() != leads.name()).context("no other server")?;
     stays.run_ok(&["blixard", "node", "remove", leads.name()])?;
     await_voters(stays, 1)?;

@@ -45,8 +45,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         ensure!(list.contains("hello"), "{} does not list the VMs: {list}", host.name());
         let nodes = host.run_ok(&["blixard", "node", "list"])?;
         ensure!(nodes.matches("ready").count() >= 1 && nodes.contains("n3"), "{nodes}");
-        let said = host.run_ok(&["blixard", "vm", "logs", "hello"])?;
-        ensure!(said.contains("blixard-guest hello"), "no console on {}: {said}", host.name());
+        let printed = host.run_ok(&["blixard", "vm", "logs", "hello"])?;
+        ensure!(printed.contains("blixard-guest hello"), "no console on {}: {printed}", host.name());
     }
     // Wait for the boot, or the guest would miss the shutdown request.
     world.await_boot_after(0)?;

@@ -113,8 +113,8 @@ pub(super) fn stop(host: &Host) -> anyhow::Result<BTreeMap<String, ExpectedState
 }
 
 /// Checks that each acknowledged write was applied exactly once: the request count and the last desired state match.
-pub(super) fn check(due: &BTreeMap<String, ExpectedState>, asked: &Host) -> anyhow::Result<()> {
-    let json = asked.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
+pub(super) fn check(due: &BTreeMap<String, ExpectedState>, queried: &Host) -> anyhow::Result<()> {
+    let json = queried.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
     let list: Value = serde_json::from_str(&json)?;
     let vms = list.get("vms").and_then(Value::as_array).context("no key `vms`")?;
     let mut checked = 0;
@@ -125,8 +125,12 @@ pub(super) fn check(due: &BTreeMap<String, ExpectedState>, asked: &Host) -> anyh
             desired: super::text(vm, "desired").to_owned(),
         };
         let lost = if seen.wishes < due.wishes { "lost" } else { "applied twice" };
-        ensure!(seen.wishes == due.wishes, "a write was {lost}: {vm} on {}, expected {due:?}", asked.name());
-        ensure!(seen == *due, "wrong desired state: {vm} on {}, expected {due:?}", asked.name());
+        ensure!(
+            seen.wishes == due.wishes,
+            "a write was {lost}: {vm} on {}, expected {due:?}",
+            queried.name()
+        );
+        ensure!(seen == *due, "wrong desired state: {vm} on {}, expected {due:?}", queried.name());
         checked += 1;
     }
     ensure!(checked == due.len(), "only {checked} of {} VMs exist", due.len());

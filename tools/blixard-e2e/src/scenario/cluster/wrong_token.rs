@@ -38,7 +38,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     refused(second, &binaries, Kind::AllRoles, &good, "the join token allows the roles server")?;
     // A valid secret with another cluster's address. The joining machine must detect this before it reveals the secret.
     let elsewhere = good.replace(first.address(), third.address());
-    refused(second, &binaries, Kind::Witness, &elsewhere, "the server does not belong to the token's cluster")?;
+    refused(
+        second,
+        &binaries,
+        Kind::Witness,
+        &elsewhere,
+        "the server does not belong to the token's cluster",
+    )?;
     let short = token(first, &["--ttl", "1s"])?;
     wait::until("the short-lived token to expire", super::LIMIT, || {
         let events = first.run_ok(&["date", "+%s"])?;

@@ -70,15 +70,15 @@ fn deploy_on(builder: &Host, others: &[Host]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn shown(asked: &Host, vm: &str) -> anyhow::Result<Value> {
-    let json = asked.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
+fn shown(queried: &Host, vm: &str) -> anyhow::Result<Value> {
+    let json = queried.run_ok(&["blixard", "vm", "show", "-o", "json", vm])?;
     serde_json::from_str(&json).context("`vm show` printed invalid JSON")
 }
 
 /// Waits until a second host has the VM's closure.
-fn await_copy(asked: &Host, vm: &str) -> anyhow::Result<()> {
+fn await_copy(queried: &Host, vm: &str) -> anyhow::Result<()> {
     wait::until(&format!("a standby copy of {vm}"), LIMIT, || {
-        let shown = shown(asked, vm)?;
+        let shown = shown(queried, vm)?;
         let copied = field(&shown, "closureOn").as_array().is_some_and(|nodes| nodes.len() == 2);
         Ok(if copied { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
     })

@@ -47,22 +47,22 @@ const FLAKE: &str = r#"{
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
-    let asked = hosts.first().context("no hosts")?;
-    fixture::write_guests(asked, "/root/crash", FLAKE)?;
-    asked.run_ok(&["blixard", "deploy", "/root/crash#steady"])?;
-    let before = placed(asked, "default/steady")?;
+    let queried = hosts.first().context("no hosts")?;
+    fixture::write_guests(queried, "/root/crash", FLAKE)?;
+    queried.run_ok(&["blixard", "deploy", "/root/crash#steady"])?;
+    let before = placed(queried, "default/steady")?;
 
-    let said = asked.run(&["blixard", "deploy", "/root/crash#crasher"])?.refused()?;
-    ensure!(said.contains("the VM exited") && said.contains("panic: no disk at epoch 1"), "{said}");
-    let crasher = Guest { host: asked, name: "crasher" };
+    let printed = queried.run(&["blixard", "deploy", "/root/crash#crasher"])?.refused()?;
+    ensure!(printed.contains("the VM exited") && printed.contains("panic: no disk at epoch 1"), "{printed}");
+    let crasher = Guest { host: queried, name: "crasher" };
     shows_retry_and_console_tail(crasher)?;
     let last_epoch = await_final_failure(crasher)?;
-    backoff_doubles(asked)?;
+    backoff_doubles(queried)?;
     each_epoch_has_one_burst(&hosts, last_epoch)?;
     vm_start_retries(crasher, last_epoch)?;
     await_no_units(&hosts)?;
-    await_healthy(asked, "steady")?;
-    ensure!(placed(asked, "default/steady")? == before, "another VM was placed again");
+    await_healthy(queried, "steady")?;
+    ensure!(placed(queried, "default/steady")? == before, "another VM was placed again");
     Ok(())
 }
 
@@ -74,9 +74,12 @@ fn reason(shown: &Value) -> &str {
 fn shows_retry_and_console_tail(guest: Guest<'_>) -> anyhow::Result<()> {
     let shown = guest.shown()?;
     ensure!(field(&shown, "status") == "failed", "{shown}");
-    let told = reason(&shown);
-    ensure!(told.contains("failed 1 time, will retry: the VM exited"), "{shown}");
-    ensure!(told.contains("boots at epoch 1\n") && told.contains("panic: no disk at epoch 1"), "{shown}");
+    let reported = reason(&shown);
+    ensure!(reported.contains("failed 1 time, will retry: the VM exited"), "{shown}");
+    ensure!(
+        reported.contains("boots at epoch 1\n") && reported.contains("panic: no disk at epoch 1"),
+        "{shown}"
+    );
     let table = guest.host.run_ok(&["blixard", "vm", "show", guest.name])?;
     ensure!(table.contains("               panic: no disk at epoch 1\n"), "{table}");
     ensure!(!table.contains('\u{1b}'), "an escape sequence reached the terminal: {table}");
@@ -97,8 +100,8 @@ fn await_final_failure(guest: Guest<'_>) -> anyhow::Result<u64> {
     })
 }
 
-fn events(asked: &Host, vm: &str) -> anyhow::Result<Vec<Value>> {
-    let lines = asked.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
+fn events(queried: &Host, vm: &str) -> anyhow::Result<Vec<Value>> {
+    let lines = queried.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
     let events =
         lines.lines().map(|line| serde_json::from_str::<Value>(line).context("an event is invalid JSON"));
     let events = events.collect::<anyhow::Result<Vec<_>>>()?;
@@ -106,20 +109,20 @@ fn events(asked: &Host, vm: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 /// Returns the epoch, node and time of each placement of a VM.
-fn placed(asked: &Host, vm: &str) -> anyhow::Result<Vec<(u64, u64, u64)>> {
+fn placed(queried: &Host, vm: &str) -> anyhow::Result<Vec<(u64, u64, u64)>> {
     let number = |event: &Value, name: &str| field(event, name).as_u64().unwrap_or_default();
-    let events = events(asked, vm)?;
+    let events = events(queried, vm)?;
     let placed = events.iter().filter(|event| field(event, "event") == "placed");
     Ok(placed.map(|event| (number(event, "epoch"), number(event, "nodeId"), number(event, "atMs"))).collect())
 }
 
-fn backoff_doubles(asked: &Host) -> anyhow::Result<()> {
-    let placed = placed(asked, VM)?;
+fn backoff_doubles(queried: &Host) -> anyhow::Result<()> {
+    let placed = placed(queried, VM)?;
     ensure!(placed.len() == PAUSES_S.len() + 1, "{placed:?}");
     let elsewhere =
         placed.windows(2).all(|pair| matches!(pair, [(_, one, _), (_, other, _)] if one != other));
     ensure!(elsewhere, "the VM was placed on the host where it had just failed: {placed:?}");
-    let events = events(asked, VM)?;
+    let events = events(queried, VM)?;
     let failed = events.iter().filter(|event| field(event, "event") == "failed");
     let failed: Vec<u64> = failed.filter_map(|event| field(event, "atMs").as_u64()).collect();
     ensure!(failed.len() == placed.len(), "{events:?}");
@@ -138,11 +141,11 @@ fn backoff_doubles(asked: &Host) -> anyhow::Result<()> {
 fn each_epoch_has_one_burst(hosts: &[Host], last: u64) -> anyhow::Result<()> {
     let unit = Guest { host: hosts.first().context("no hosts")?, name: "crasher" }.unit();
     for epoch in 1..=last {
-        let said = |host: &Host| {
+        let printed = |host: &Host| {
             let console = host.run_ok(&["journalctl", "--no-pager", "--output=cat", "--unit", &unit])?;
             Ok(console.matches(&format!("boots at epoch {epoch}\n")).count())
         };
-        let starts = hosts.iter().map(said).collect::<anyhow::Result<Vec<_>>>()?;
+        let starts = hosts.iter().map(printed).collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(starts.iter().sum::<usize>() == BURST, "epoch {epoch} was started {starts:?} times");
         ensure!(starts.contains(&BURST), "epoch {epoch} ran on two hosts: {starts:?}");
     }
@@ -150,8 +153,8 @@ fn each_epoch_has_one_burst(hosts: &[Host], last: u64) -> anyhow::Result<()> {
 }
 
 fn vm_start_retries(guest: Guest<'_>, last: u64) -> anyhow::Result<()> {
-    let said = guest.host.run(&["blixard", "vm", "start", guest.name])?.refused()?;
-    ensure!(said.contains(&format!("panic: no disk at epoch {}", last + 1)), "{said}");
+    let printed = guest.host.run(&["blixard", "vm", "start", guest.name])?.refused()?;
+    ensure!(printed.contains(&format!("panic: no disk at epoch {}", last + 1)), "{printed}");
     let shown = guest.shown()?;
     ensure!(field(&shown, "failures") == 1 && field(&shown, "epoch") == last + 1, "{shown}");
     guest.host.run_ok(&["blixard", "vm", "delete", guest.name]).map(drop)

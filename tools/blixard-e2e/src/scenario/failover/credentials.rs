@@ -26,11 +26,11 @@ const SEALED: &str = "e83a-secret-sealed-0f26";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = cluster_of_three(context, |_, config| config)?;
-    let asked = hosts.first().context("no hosts")?;
-    let flake = fixture::prepare(asked, Fixture::Credentials)?;
-    let guest = Guest { host: asked, name: VM };
+    let queried = hosts.first().context("no hosts")?;
+    let flake = fixture::prepare(queried, Fixture::Credentials)?;
+    let guest = Guest { host: queried, name: VM };
 
-    let refused = asked.run(&["blixard", "deploy", &flake])?.refused()?;
+    let refused = queried.run(&["blixard", "deploy", &flake])?.refused()?;
     check_hint(&refused)?;
     // Neither the first host tried nor the next one: the VM must still find the host with the credentials.
     let first = host_of(guest, &hosts)?;
@@ -49,25 +49,25 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     // A restart reads the current files.
     provide(provider, NEXT_KEY)?;
-    asked.run_ok(&["blixard", "vm", "restart", VM])?;
+    queried.run_ok(&["blixard", "vm", "restart", VM])?;
     guest.await_boot_after(1)?;
     guest_has(guest, NEXT_KEY, healthy_at(guest)?)?;
 
     provider.run_ok(&["rm", "-r", DIR])?;
-    let refused = asked.run(&["blixard", "vm", "restart", VM])?.refused()?;
+    let refused = queried.run(&["blixard", "vm", "restart", VM])?.refused()?;
     check_hint(&refused)?;
-    let explained = asked.run_ok(&["blixard", "vm", "show", VM])?;
+    let explained = queried.run_ok(&["blixard", "vm", "show", VM])?;
     check_hint(&explained)?;
     check_no_leaks(&hosts, &[KEY, NEXT_KEY, SEALED])
 }
 
-fn check_hint(said: &str) -> anyhow::Result<()> {
-    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
+fn check_hint(printed: &str) -> anyhow::Result<()> {
+    let printed = printed.split_whitespace().collect::<Vec<_>>().join(" ");
     let hint = format!(
         "credential key is missing on this host: write it to {DIR}/key, or encrypt it to {DIR}/key.cred with \
          `systemd-creds encrypt --name=key`"
     );
-    ensure!(said.contains(&hint), "the fix is missing from {said}");
+    ensure!(printed.contains(&hint), "the fix is missing from {printed}");
     Ok(())
 }
 

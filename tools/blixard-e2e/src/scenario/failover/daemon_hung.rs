@@ -28,9 +28,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     figure(SCENARIO.name, "from SIGSTOP until the new run", stopped, after.from);
 
     host.run_ok(&["systemctl", "kill", "--signal=CONT", "blixardd"])?;
-    let asked = trio.other_than(host)?;
-    await_back(asked)?;
-    await_healthy(asked, &before.vm)?;
+    let queried = trio.other_than(host)?;
+    await_back(queried)?;
+    await_healthy(queried, &before.vm)?;
     let runs = trio.watch.spans().into_iter().filter(here).count();
     ensure!(runs == 1, "the VM restarted on the old host: {:?}", trio.watch.spans());
     trio.check_never_twice()

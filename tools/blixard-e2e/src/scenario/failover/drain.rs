@@ -37,8 +37,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 fn gather(home: &Host, others: [&Host; 2]) -> anyhow::Result<Vec<GuestRun>> {
     let guests = VMS.map(|name| Guest { host: home, name });
     for other in others {
-        let said = home.run_ok(&["blixard", "node", "cordon", other.name()])?;
-        ensure!(said.contains("cordoned"), "{said}");
+        let printed = home.run_ok(&["blixard", "node", "cordon", other.name()])?;
+        ensure!(printed.contains("cordoned"), "{printed}");
     }
     for guest in guests {
         let shown = guest.await_status("healthy")?;
@@ -85,16 +85,16 @@ fn uncordon_all(trio: &Trio) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, asked: &Host) -> anyhow::Result<()> {
+fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, queried: &Host) -> anyhow::Result<()> {
     let guests = VMS.map(|name| Guest { host, name });
     let before = guests.into_iter().map(Guest::healthy).collect::<anyhow::Result<Vec<_>>>()?;
     let downs = guests.into_iter().map(Guest::shutdowns).collect::<anyhow::Result<Vec<_>>>()?;
-    let since = revision(asked)?;
+    let since = revision(queried)?;
     let begun = trio.watch.now();
-    let said = asked.run_ok(&["blixard", "node", "drain", "--deadline", "10m", host.name()])?;
+    let printed = queried.run_ok(&["blixard", "node", "drain", "--deadline", "10m", host.name()])?;
     figure(SCENARIO.name, "both guests have moved", begun, trio.watch.now());
-    ensure!(said.contains("draining, 0 VMs"), "{said}");
-    ensure!(state_of(asked, host)? == "draining");
+    ensure!(printed.contains("draining, 0 VMs"), "{printed}");
+    ensure!(state_of(queried, host)? == "draining");
     for ((guest, before), downs) in guests.into_iter().zip(&before).zip(downs) {
         let shown = guest.await_status("healthy")?;
         ensure!(field(&shown, "node") != host.name(), "{shown}");
@@ -108,7 +108,7 @@ fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, asked: &Host) -> an
         guest.await_no_unit()?;
     }
     // The second move must start only after the first VM is healthy.
-    let events = events(asked, since)?;
+    let events = events(queried, since)?;
     let at = |kind: &str, detail: &str, nth: usize| {
         let mut of = events.iter().enumerate().filter(|(_, event)| {
             field(event, "event") == kind
@@ -121,20 +121,20 @@ fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, asked: &Host) -> an
     Ok(())
 }
 
-fn unplaceable_vm_stays_until_deadline(trio: &Trio, asked: &Host) -> anyhow::Result<()> {
-    let guest = Guest { host: asked, name: VMS[0] };
+fn unplaceable_vm_stays_until_deadline(trio: &Trio, queried: &Host) -> anyhow::Result<()> {
+    let guest = Guest { host: queried, name: VMS[0] };
     let from = trio.run_of(guest.name)?.host;
     Guest { host: trio.host(&from)?, ..guest }.await_boot_after(0)?;
     for other in trio.hosts.iter().filter(|other| other.name() != from) {
-        asked.run_ok(&["blixard", "node", "cordon", other.name()])?;
+        queried.run_ok(&["blixard", "node", "cordon", other.name()])?;
     }
     let before = guest.await_status("healthy")?;
-    let said = asked.run_ok(&["blixard", "node", "drain", "--no-wait", &from])?;
+    let printed = queried.run_ok(&["blixard", "node", "drain", "--no-wait", &from])?;
     let others: Vec<&Host> = trio.hosts.iter().filter(|other| other.name() != from).collect();
     for other in &others {
-        ensure!(said.contains(&format!("{}: accepts no new VMs", other.name())), "{said}");
+        ensure!(printed.contains(&format!("{}: accepts no new VMs", other.name())), "{printed}");
     }
-    ensure!(said.contains(&format!("default/{} stays", guest.name)), "{said}");
+    ensure!(printed.contains(&format!("default/{} stays", guest.name)), "{printed}");
     let after = guest.await_status("healthy")?;
     ensure!(
         trio.run_of(guest.name)?.host == from
@@ -143,14 +143,14 @@ fn unplaceable_vm_stays_until_deadline(trio: &Trio, asked: &Host) -> anyhow::Res
     );
     let began = trio.watch.now();
     let drain = ["blixard", "node", "drain", "--max-parallel", "2", "--deadline", "5s", &from];
-    let said = asked.run_ok(&drain)?;
+    let printed = queried.run_ok(&drain)?;
     figure(SCENARIO.name, "empty after a deadline of 5 s", began, trio.watch.now());
-    ensure!(said.contains("draining, 0 VMs"), "{said}");
+    ensure!(printed.contains("draining, 0 VMs"), "{printed}");
     let waits = guest.await_status("pending")?;
     let reason = field(&waits, "reason").as_str().unwrap_or_default();
     ensure!(reason.contains("accepts no new VMs"), "{waits}");
     let other = others.last().context("no other host")?;
-    asked.run_ok(&["blixard", "node", "uncordon", other.name()])?;
+    queried.run_ok(&["blixard", "node", "uncordon", other.name()])?;
     await_on(guest, other)?;
     uncordon_all(trio)
 }
@@ -160,16 +160,19 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     let vm = VMS[1];
     let before = trio.await_run(vm)?;
     let host = trio.host(&before.host)?;
-    let asked = trio.other_than(host)?;
-    let refused = asked.run(&["blixard", "node", "lost", host.name()])?.refused()?;
+    let queried = trio.other_than(host)?;
+    let refused = queried.run(&["blixard", "node", "lost", host.name()])?.refused()?;
     ensure!(refused.contains("--confirm"), "{refused}");
-    let refused = asked.run(&["blixard", "node", "lost", host.name(), "--confirm"])?.refused()?;
+    let refused = queried.run(&["blixard", "node", "lost", host.name(), "--confirm"])?.refused()?;
     ensure!(refused.contains("it is still reachable"), "{refused}");
     ensure!(refused.contains("`blixard node drain`") && refused.contains("--force"), "{refused}");
     ensure!(trio.run_of(vm)? == before, "a rejected command affected the VM");
     let declared = trio.watch.now();
-    let said = asked.run_ok(&["blixard", "node", "lost", host.name(), "--confirm", "--force"])?;
-    ensure!(said.contains("declared lost") && said.contains("warning: it is still reachable"), "{said}");
+    let printed = queried.run_ok(&["blixard", "node", "lost", host.name(), "--confirm", "--force"])?;
+    ensure!(
+        printed.contains("declared lost") && printed.contains("warning: it is still reachable"),
+        "{printed}"
+    );
     let after = trio.await_elsewhere(vm, host.name())?;
     let here = |span: &super::Span| span.vm == vm && span.host == before.host;
     let old = trio.watch.spans().into_iter().rev().find(here).and_then(|span| span.to);
@@ -177,8 +180,8 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     ensure!(old < after.from, "the old run ended at {old:?}, but the new one began at {:?}", after.from);
     figure(SCENARIO.name, "from `node lost` until the guest is fenced", declared, old);
     figure(SCENARIO.name, "from `node lost` until the new run", declared, after.from);
-    await_back(asked)?;
-    await_on(Guest { host: asked, name: vm }, trio.host(&after.host)?)
+    await_back(queried)?;
+    await_on(Guest { host: queried, name: vm }, trio.host(&after.host)?)
 }
 
 fn await_on(guest: Guest<'_>, host: &Host) -> anyhow::Result<()> {
@@ -190,8 +193,8 @@ fn await_on(guest: Guest<'_>, host: &Host) -> anyhow::Result<()> {
 }
 
 /// Returns a host's state from `node list`.
-fn state_of(asked: &Host, host: &Host) -> anyhow::Result<String> {
-    let json = asked.run_ok(&["blixard", "node", "list", "-o", "json"])?;
+fn state_of(queried: &Host, host: &Host) -> anyhow::Result<String> {
+    let json = queried.run_ok(&["blixard", "node", "list", "-o", "json"])?;
     let nodes: Value = serde_json::from_str(&json).context("`node list` printed invalid JSON")?;
     let nodes = field(&nodes, "nodes").as_array().cloned().unwrap_or_default();
     let node = nodes.iter().find(|node| field(node, "node") == host.name());
@@ -199,14 +202,14 @@ fn state_of(asked: &Host, host: &Host) -> anyhow::Result<String> {
     state.with_context(|| format!("{} is not in {json}", host.name()))
 }
 
-fn events(asked: &Host, since: u64) -> anyhow::Result<Vec<Value>> {
-    let lines = asked.run_ok(&["blixard", "events", "-o", "json", "--after", &since.to_string()])?;
+fn events(queried: &Host, since: u64) -> anyhow::Result<Vec<Value>> {
+    let lines = queried.run_ok(&["blixard", "events", "-o", "json", "--after", &since.to_string()])?;
     lines.lines().map(|line| serde_json::from_str(line).context("an event is invalid JSON")).collect()
 }
 
 /// Returns the current state revision.
-fn revision(asked: &Host) -> anyhow::Result<u64> {
-    let json = asked.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
+fn revision(queried: &Host) -> anyhow::Result<u64> {
+    let json = queried.run_ok(&["blixard", "vm", "list", "-o", "json"])?;
     let vms: Value = serde_json::from_str(&json).context("`vm list` printed invalid JSON")?;
     field(&vms, "revision").as_u64().context("no revision")
 }

@@ -131,20 +131,20 @@ pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'sta
         let label = if host.name() == VICTIM { "labels = { fenced = \"yes\" }\n" } else { "" };
         config.replace("[node]\n", &format!("[node]\n{label}"))
     })?;
-    let [asked, _, host] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
+    let [queried, _, host] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     // Prepares the host for builds.
-    fixture::prepare(asked, Fixture::Empty)?;
-    asked.write("/root/fenced/flake.nix", FLAKE, 0o644)?;
+    fixture::prepare(queried, Fixture::Empty)?;
+    queried.write("/root/fenced/flake.nix", FLAKE, 0o644)?;
     host.write("/etc/systemd/system/load@.service", LOAD_UNIT, 0o644)?;
     host.run_ok(&["systemctl", "daemon-reload"])?;
     let trio = Trio::watching(hosts.clone(), &TAPS)?;
-    asked.run_ok(&["blixard", "deploy", "/root/fenced"])?;
-    await_healthy(asked, KEPT)?;
+    queried.run_ok(&["blixard", "deploy", "/root/fenced"])?;
+    await_healthy(queried, KEPT)?;
     let kept = Guest { host, name: KEPT };
     let process = kept.main_pid()?.context("the `keep` VM is not running")?;
     let mut delays = Vec::new();
     for fault in &FAULTS {
-        await_all_running(&trio, asked)?;
+        await_all_running(&trio, queried)?;
         delays.push((fault.name, inject(&trio, host, fault).with_context(|| fault.name)?));
         let now = kept.main_pid()?;
         ensure!(
@@ -153,14 +153,14 @@ pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'sta
             fault.name
         );
     }
-    await_all_running(&trio, asked)?;
+    await_all_running(&trio, queried)?;
     Ok((trio, delays))
 }
 
 /// Waits until all monitored VMs, helpers and taps exist.
-fn await_all_running(trio: &Trio, asked: &Host) -> anyhow::Result<()> {
+fn await_all_running(trio: &Trio, queried: &Host) -> anyhow::Result<()> {
     for vm in VMS {
-        await_healthy(asked, vm)?;
+        await_healthy(queried, vm)?;
     }
     wait::until("everything in FENCED to be running", LIMIT, || {
         let whole = FENCED.iter().all(|name| trio.run_of(name).is_ok());

@@ -23,16 +23,16 @@ pub fn host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow:
     let mut times = Vec::new();
     for _ in 0..rounds {
         let run = trio.run_of(VM)?;
-        let (host, asked) = (trio.host(&run.host)?, trio.other_than(trio.host(&run.host)?)?);
-        let before = times_back(asked)?;
+        let (host, queried) = (trio.host(&run.host)?, trio.other_than(trio.host(&run.host)?)?);
+        let before = times_back(queried)?;
         let killed = trio.watch.now();
         host.kill()?;
         let moved = trio.await_elsewhere(VM, &run.host)?;
         times.push(moved.from.saturating_sub(killed));
         host.boot()?;
-        await_voters(asked, 3)?;
+        await_voters(queried, 3)?;
         wait::until("the host to return", LIMIT, || {
-            let back = times_back(asked)?;
+            let back = times_back(queried)?;
             Ok(if back > before { Seen::Done(()) } else { Seen::Instead(format!("{back} times")) })
         })?;
     }
@@ -40,8 +40,8 @@ pub fn host_deaths(context: &mut Context, profile: &str, rounds: u32) -> anyhow:
     Ok(times)
 }
 
-fn times_back(asked: &Host) -> anyhow::Result<usize> {
-    let events = asked.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout;
+fn times_back(queried: &Host) -> anyhow::Result<usize> {
+    let events = queried.run(&["blixard", "events", "-o", "json", "--after", "0"])?.stdout;
     Ok(events.matches("node-back").count())
 }
 

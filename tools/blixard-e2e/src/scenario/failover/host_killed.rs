@@ -21,8 +21,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     host.kill()?;
     let moved = trio.await_elsewhere(&victim.vm, &victim.host)?;
     figure(SCENARIO.name, "from the kill until the unit is active elsewhere", killed, moved.from);
-    let asked = trio.host(&moved.host)?;
-    await_healthy(asked, &victim.vm)?;
+    let queried = trio.host(&moved.host)?;
+    await_healthy(queried, &victim.vm)?;
     figure(SCENARIO.name, "from the kill until the guest is healthy", killed, trio.watch.now());
     for vm in VMS.iter().filter(|&&vm| vm != victim.vm) {
         let runs = trio.watch.spans().into_iter().filter(|span| span.vm == *vm).count();

@@ -64,7 +64,10 @@ fn hosts_have_no_log(hosts: &[&Host]) -> anyhow::Result<()> {
         ensure!(!log.status.success(), "{} has a Raft log", host.name());
         await_voters(host, 3).context("`cluster status` on a host-only node")?;
         let token = host.run(&["blixard", "cluster", "token", "create"])?.refused()?;
-        ensure!(token.contains("can only be created on a server") && token.contains("--role host"), "{token}");
+        ensure!(
+            token.contains("can only be created on a server") && token.contains("--role host"),
+            "{token}"
+        );
         host.run_ok(&["blixard", "cluster", "token", "create", "--role", "host"])?;
         super::await_ready(host, host)?;
         let nodes = host.run_ok(&["blixard", "node", "list"])?;
@@ -126,8 +129,8 @@ fn restarts_with_one_server_down(trio: &Trio, servers: &[Host], host: &Host) -> 
     untouched(trio)
 }
 
-fn await_healthy_pair(asked: &Host) -> anyhow::Result<()> {
-    ["hello", "world"].into_iter().try_for_each(|vm| super::await_healthy(asked, vm))
+fn await_healthy_pair(queried: &Host) -> anyhow::Result<()> {
+    ["hello", "world"].into_iter().try_for_each(|vm| super::await_healthy(queried, vm))
 }
 
 /// Checks that neither VM has been restarted.
@@ -160,7 +163,8 @@ fn closure_is_fetched_from_host(
 
 fn fetched(host: &Host, vm: &str) -> anyhow::Result<()> {
     let journal = host.journal("blixardd")?;
-    let fetched = |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
+    let fetched =
+        |line: &str| line.contains(" fetched closure") && line.contains(&format!("vm=default/{vm} "));
     ensure!(journal.lines().any(fetched), "nothing was fetched for {vm}: {journal}");
     Ok(())
 }
@@ -251,8 +255,8 @@ fn removed_host_is_rejected(server: &Host, host: &Host) -> anyhow::Result<()> {
     })?;
     wait::until("the host to log its removal", LIMIT, || {
         let journal = host.journal("blixardd")?;
-        let says = journal.contains("it was removed from the cluster");
-        Ok(if says { Seen::Done(()) } else { Seen::Instead(journal) })
+        let mentions = journal.contains("it was removed from the cluster");
+        Ok(if mentions { Seen::Done(()) } else { Seen::Instead(journal) })
     })?;
     let refused = host.run(&["blixard", "vm", "list"])?.refused()?;
     ensure!(refused.contains("no server responds"), "{refused}");

@@ -24,8 +24,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     figure(SCENARIO.name, "from the crash until the unit is active elsewhere", killed, after.from);
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
-    let asked = trio.other_than(host)?;
-    await_back(asked)?;
+    let queried = trio.other_than(host)?;
+    await_back(queried)?;
     await_healthy(host, &before.vm)?;
     // The moved VM must stay away. Below, a new VM checks that the host is eligible again.
     let spans = trio.watch.spans();
@@ -35,9 +35,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let name = GUESTS.into_iter().find(|vm| *vm == before.vm).context("unknown VM")?;
     Guest { host: trio.host(&after.host)?, name }.await_boot_after(0)?;
     // An existing VM prefers its previous host, while a new one goes to the emptiest.
-    asked.run_ok(&["blixard", "vm", "delete", &before.vm])?;
-    let flake = fixture::prepare(asked, Fixture::ThreeGuests)?;
-    asked.run_ok(&["blixard", "deploy", &flake])?;
+    queried.run_ok(&["blixard", "vm", "delete", &before.vm])?;
+    let flake = fixture::prepare(queried, Fixture::ThreeGuests)?;
+    queried.run_ok(&["blixard", "deploy", &flake])?;
     await_healthy(host, &before.vm)?;
     ensure!(trio.run_of(&before.vm)?.host == before.host, "the emptiest host is not used: {spans:?}");
     trio.check_never_twice()

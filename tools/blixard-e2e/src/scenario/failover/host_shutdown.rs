@@ -51,8 +51,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let console = host.journal(&guest.unit())?;
     let down = format!("blixard-guest {name} down");
     ensure!(console.matches(&down).count() == 1, "expected exactly one graceful shutdown: {console}");
-    let said = host.journal("blixard-drain")?;
-    ensure!(said.contains("guest shut down"), "{said}");
+    let printed = host.journal("blixard-drain")?;
+    ensure!(printed.contains("guest shut down"), "{printed}");
     // Check the shutdown order.
     let order = host.run_ok(&[
         "journalctl",
@@ -64,12 +64,12 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         "--unit=blixardd",
     ])?;
     let at = |words: &str| order.rfind(words).with_context(|| format!("no {words:?} in {order}"));
-    let asked = at("guest shut down")?;
+    let queried = at("guest shut down")?;
     ensure!(
-        asked < at("Stopped blixard-lease.service")?,
+        queried < at("Stopped blixard-lease.service")?,
         "the lease watchdog stopped before the guest: {order}"
     );
-    ensure!(asked < at("Stopped blixardd.service")?, "the daemon stopped before the guest: {order}");
+    ensure!(queried < at("Stopped blixardd.service")?, "the daemon stopped before the guest: {order}");
     let runs = trio.watch.spans().into_iter().filter(here).count();
     ensure!(runs == 1, "the VM restarted on the old host: {:?}", trio.watch.spans());
     trio.check_never_twice()

@@ -78,10 +78,14 @@ fn recover(trio: &Trio, left: &Host) -> anyhow::Result<Duration> {
         "recovery while the daemon runs: {while_running}"
     );
     left.run_ok(&["systemctl", "stop", "blixardd"])?;
-    let asked = left.run(&RECOVER)?;
-    ensure!(asked.status.code() == Some(6), "{}", asked.unexpected("should only have printed its plan"));
-    for words in ["certificates revoked: n1, n2.", "3 VMs will be rescheduled, at the earliest 37 s", "Nothing was changed."] {
-        ensure!(asked.stdout.contains(words), "no {words:?} in {}", asked.stdout);
+    let queried = left.run(&RECOVER)?;
+    ensure!(queried.status.code() == Some(6), "{}", queried.unexpected("should only have printed its plan"));
+    for words in [
+        "certificates revoked: n1, n2.",
+        "3 VMs will be rescheduled, at the earliest 37 s",
+        "Nothing was changed.",
+    ] {
+        ensure!(queried.stdout.contains(words), "no {words:?} in {}", queried.stdout);
     }
     left.run_ok(&[RECOVER.as_slice(), &["--confirm"]].concat())?;
     let begun = trio.watch.now();

@@ -109,8 +109,8 @@ fn places(host: &Host) -> anyhow::Result<Vec<(String, String, u64)>> {
 }
 
 fn no_moves_with_one_host(host: &Host) -> anyhow::Result<()> {
-    let said = host.run_ok(&["blixard", "rebalance"])?;
-    ensure!(said.contains("the cluster is balanced"), "{said}");
+    let printed = host.run_ok(&["blixard", "rebalance"])?;
+    ensure!(printed.contains("the cluster is balanced"), "{printed}");
     Ok(())
 }
 
@@ -121,10 +121,13 @@ fn dry_run_only_plans(trio: &Trio, host: &Host) -> anyhow::Result<Vec<(String, S
     let plan = json(host, &["rebalance", "--dry-run"])?;
     let moves = field(&plan, "moves").as_array().cloned().unwrap_or_default();
     let because = |words: &str| {
-        let told = moves.iter().filter(|one| field(one, "because").to_string().contains(words));
-        told.count()
+        let reported = moves.iter().filter(|one| field(one, "because").to_string().contains(words));
+        reported.count()
     };
-    ensure!(moves.len() == 3 && because("affinity score improves") == 1 && because("% full") == 2, "{plan}");
+    ensure!(
+        moves.len() == 3 && because("affinity score improves") == 1 && because("memory use goes from") == 2,
+        "{plan}"
+    );
     let table = host.run_ok(&["blixard", "rebalance", "--dry-run"])?;
     ensure!(table.contains("WOULD MOVE TO") && table.contains("default/sleeper-"), "{table}");
     ensure!(places(host)? == before, "a dry run moved a VM");

@@ -33,15 +33,16 @@ impl Trio {
 /// Returns the steps in a host's journal, with their offsets from a wall clock time.
 fn steps_of(host: &Host, since: Duration) -> anyhow::Result<Vec<(Duration, String)>> {
     let from = format!("--since=@{:.6}", since.as_secs_f64());
-    let said = host.run_ok(&["journalctl", "--no-pager", "--output=short-unix", "--unit=blixardd", &from])?;
-    Ok(said.lines().filter_map(|line| step(host.name(), line, since)).collect())
+    let printed =
+        host.run_ok(&["journalctl", "--no-pager", "--output=short-unix", "--unit=blixardd", &from])?;
+    Ok(printed.lines().filter_map(|line| step(host.name(), line, since)).collect())
 }
 
 fn step(host: &str, line: &str, since: Duration) -> Option<(Duration, String)> {
-    let (at, said) = line.split_once(' ')?;
+    let (at, printed) = line.split_once(' ')?;
     let at = Duration::try_from_secs_f64(at.parse().ok()?).ok()?.checked_sub(since)?;
-    let (words, means) = STEPS.iter().find(|(words, _)| said.contains(words))?;
-    let details = said.split_once(words).map(|(_, rest)| format!("{words}{rest}")).unwrap_or_default();
+    let (words, means) = STEPS.iter().find(|(words, _)| printed.contains(words))?;
+    let details = printed.split_once(words).map(|(_, rest)| format!("{words}{rest}")).unwrap_or_default();
     Some((at, format!("{host} {means} {details}")))
 }
 
@@ -51,7 +52,8 @@ mod tests {
 
     #[test]
     fn only_known_messages_become_steps() {
-        let line = "1000.500000 n2 blixardd[7]:  INFO applied fencing command duty=NodeLost { node: NodeId(1) }";
+        let line =
+            "1000.500000 n2 blixardd[7]:  INFO applied fencing command duty=NodeLost { node: NodeId(1) }";
         let (at, words) = step("n2", line, Duration::from_secs(1000)).unwrap();
         assert_eq!(at, Duration::from_millis(500));
         assert_eq!(words, "n2 committed: applied fencing command duty=NodeLost { node: NodeId(1) }");

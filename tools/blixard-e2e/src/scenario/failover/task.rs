@@ -34,7 +34,7 @@ fn succeeded(guest: Guest<'_>, epoch: u64) -> anyhow::Result<()> {
 
 /// Counts the runs on a guest's console.
 fn runs(guest: Guest<'_>) -> anyhow::Result<usize> {
-    guest.said(&format!("blixard-task {} run ", guest.name))
+    guest.console_count(&format!("blixard-task {} run ", guest.name))
 }
 
 fn on_one_machine(context: &mut Context) -> anyhow::Result<()> {
@@ -65,10 +65,10 @@ fn finished_task_stays_finished(host: &Host, flake: &str, once: Guest<'_>) -> an
     deploy(host, flake, once.name)?;
     host.run_ok(&["systemctl", "restart", "blixardd"])?;
     succeeded(once, 1)?;
-    let (list, told) =
+    let (list, reported) =
         (host.run_ok(&["blixard", "vm", "list"])?, host.run_ok(&["blixard", "vm", "explain", "once"])?);
-    ensure!(list.contains("succeeded") && told.contains("default/once is succeeded"), "{list}{told}");
-    ensure!(told.contains("The task has finished"), "{told}");
+    ensure!(list.contains("succeeded") && reported.contains("default/once is succeeded"), "{list}{reported}");
+    ensure!(reported.contains("The task has finished"), "{reported}");
     ensure!(runs(once)? == 1, "the task ran again: {}", once.console()?);
     Ok(())
 }
@@ -79,7 +79,7 @@ fn task_reruns_on_request(host: &Host, flake: &str, once: Guest<'_>) -> anyhow::
     host.write(&format!("{flake}/greeting.nix"), "\"two\"\n", 0o644)?;
     deploy(host, flake, once.name)?;
     succeeded(once, 3)?;
-    ensure!(runs(once)? == 3 && once.said("run 2.3")? == 1, "{}", once.console()?);
+    ensure!(runs(once)? == 3 && once.console_count("run 2.3")? == 1, "{}", once.console()?);
     host.run_ok(&["blixard", "vm", "start", once.name])?;
     host.run_ok(&["blixard", "vm", "stop", once.name])?;
     once.await_status("stopped")?;
@@ -120,13 +120,13 @@ fn on_three(context: &mut Context) -> anyhow::Result<()> {
 
     // A drain lets a task finish.
     let host = trio.host(&run.host)?.clone();
-    let asked = trio.other_than(&host)?.clone();
-    let drained = asked.run(&["blixard", "node", "drain", "--no-wait", host.name()])?;
+    let queried = trio.other_than(&host)?.clone();
+    let drained = queried.run(&["blixard", "node", "drain", "--no-wait", host.name()])?;
     ensure!(drained.status.success(), "{drained:?}");
-    let told = asked.run(&["blixard", "node", "drain", "--no-wait", host.name()])?;
-    let told = told.stdout + &told.stderr;
-    ensure!(told.contains("tasks are not moved"), "{told}");
-    asked.run_ok(&["blixard", "node", "uncordon", host.name()])?;
+    let reported = queried.run(&["blixard", "node", "drain", "--no-wait", host.name()])?;
+    let reported = reported.stdout + &reported.stderr;
+    ensure!(reported.contains("tasks are not moved"), "{reported}");
+    queried.run_ok(&["blixard", "node", "uncordon", host.name()])?;
     ensure!(trio.run_of(name)? == run, "the drain stopped the task");
 
     host.kill()?;

@@ -33,12 +33,12 @@ struct Found {
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Volumes, &[VM])?;
     let host = trio.host(&trio.run_of(VM)?.host)?.clone();
-    let asked = trio.other_than(&host)?.clone();
-    let first = made(&host, &asked)?;
-    let grown = grows_and_does_not_shrink(&asked, &first)?;
-    waits_for_its_host(&trio, (&host, &asked), &grown)?;
-    runs_elsewhere_when_abandoned(&trio, (&host, &asked), &grown)?;
-    deleted_only_on_request(&trio, (&host, &asked), &grown)?;
+    let queried = trio.other_than(&host)?.clone();
+    let first = made(&host, &queried)?;
+    let grown = grows_and_does_not_shrink(&queried, &first)?;
+    waits_for_its_host(&trio, (&host, &queried), &grown)?;
+    runs_elsewhere_when_abandoned(&trio, (&host, &queried), &grown)?;
+    deleted_only_on_request(&trio, (&host, &queried), &grown)?;
     trio.check_never_twice()
 }
 
@@ -48,8 +48,8 @@ fn json(host: &Host, argv: &[&str]) -> anyhow::Result<Value> {
 }
 
 /// The volumes, as `name node state size`.
-fn volumes(asked: &Host) -> anyhow::Result<Vec<String>> {
-    let listed = json(asked, &["volume", "list"])?;
+fn volumes(queried: &Host) -> anyhow::Result<Vec<String>> {
+    let listed = json(queried, &["volume", "list"])?;
     let volumes = listed.get("volumes").and_then(Value::as_array).context("no volumes")?;
     let word = |volume: &Value, key: &str| {
         let value = volume.get(key).cloned().unwrap_or_default();
@@ -66,13 +66,13 @@ fn is_abandoned(volume: &str) -> bool {
 }
 
 /// Waits until the current run has booted and accepts shutdown requests, and returns its disk contents.
-fn found(asked: &Host) -> anyhow::Result<Found> {
+fn found(queried: &Host) -> anyhow::Result<Found> {
     wait::until("the guest to print its disk contents", LIMIT, || {
-        let shown = json(asked, &["vm", "show", VM])?;
+        let shown = json(queried, &["vm", "show", VM])?;
         let number = |key: &str| shown.get(key).and_then(Value::as_u64).unwrap_or_default();
         let run = format!(" run {}.{}", number("runningGeneration"), number("epoch"));
-        let console = asked.run(&["blixard", "vm", "logs", VM])?.stdout;
-        let said = |disk: &str| {
+        let console = queried.run(&["blixard", "vm", "logs", VM])?.stdout;
+        let printed = |disk: &str| {
             let begins = format!("blixard-disk {disk} ");
             let line =
                 console.lines().rfind(|line| line.contains(&begins) && line.trim_end().ends_with(&run))?;
@@ -81,29 +81,29 @@ fn found(asked: &Host) -> anyhow::Result<Found> {
         };
         // The guest prints this last.
         let listens = console.rsplit(&run).next().is_some_and(|rest| rest.contains("blixard-guest keeper "));
-        Ok(match said("vda").zip(said("vdc")) {
+        Ok(match printed("vda").zip(printed("vdc")) {
             Some(((data, sectors), (scratch, _))) if listens => Seen::Done(Found { data, sectors, scratch }),
             _ => Seen::Instead(format!("{run} in {console}")),
         })
     })
 }
 
-fn deploy(asked: &Host, data_mib: u64) -> anyhow::Result<crate::process::Output> {
-    asked.run(&["blixard", "deploy", "--take-over", &flake_with(asked, data_mib)?])
+fn deploy(queried: &Host, data_mib: u64) -> anyhow::Result<crate::process::Output> {
+    queried.run(&["blixard", "deploy", "--take-over", &flake_with(queried, data_mib)?])
 }
 
-fn flake_with(asked: &Host, data_mib: u64) -> anyhow::Result<String> {
-    let flake = fixture::prepare(asked, Fixture::Volumes)?;
-    asked.write(&format!("{flake}/sizes.nix"), format!("{{ data = {data_mib}; }}\n"), 0o644)?;
+fn flake_with(queried: &Host, data_mib: u64) -> anyhow::Result<String> {
+    let flake = fixture::prepare(queried, Fixture::Volumes)?;
+    queried.write(&format!("{flake}/sizes.nix"), format!("{{ data = {data_mib}; }}\n"), 0o644)?;
     Ok(flake)
 }
 
 /// Checks that the images exist with their file systems, and that the guest writes to them.
-fn made(host: &Host, asked: &Host) -> anyhow::Result<Found> {
+fn made(host: &Host, queried: &Host) -> anyhow::Result<Found> {
     let name = host.name();
     let expected =
         [format!("default/keeper:data {name} made 8"), format!("default/keeper:files {name} made 16")];
-    ensure!(volumes(asked)? == expected, "{:?}", volumes(asked)?);
+    ensure!(volumes(queried)? == expected, "{:?}", volumes(queried)?);
     let sizes = host.run_ok(&[
         "stat",
         "--format=%s %a",
@@ -113,31 +113,31 @@ fn made(host: &Host, asked: &Host) -> anyhow::Result<Found> {
     ensure!(sizes == "8388608 600\n4194304 600\n", "{sizes}");
     let label = host.run_ok(&["e2label", &format!("{HOME}/disks/files.img")])?;
     ensure!(label.trim() == "files", "{label}");
-    let first = found(asked)?;
+    let first = found(queried)?;
     let on_disk = host.shell(&format!("head -c 64 {HOME}/data.img | tr -d '\\0'"))?;
     ensure!(first.data.starts_with("new-") && on_disk == first.data, "{first:?}, {on_disk}");
     ensure!(first.sectors == 16_384, "{first:?}");
     Ok(first)
 }
 
-fn grows_and_does_not_shrink(asked: &Host, first: &Found) -> anyhow::Result<Found> {
-    deploy(asked, 12)?.ok()?;
-    let grown = found(asked)?;
+fn grows_and_does_not_shrink(queried: &Host, first: &Found) -> anyhow::Result<Found> {
+    deploy(queried, 12)?.ok()?;
+    let grown = found(queried)?;
     let expected = Found { sectors: 24_576, ..first.clone() };
     ensure!(grown == expected, "the new generation found {grown:?}, expected {expected:?}");
     // Reverting the size is accepted and leaves the disk unchanged.
-    let preview = asked.run(&["blixard", "deploy", "--dry-run", &flake_with(asked, 8)?])?;
+    let preview = queried.run(&["blixard", "deploy", "--dry-run", &flake_with(queried, 8)?])?;
     ensure!(
         preview.stderr.contains("stays at 12 MiB"),
         "{}",
         preview.unexpected("did not warn about the size")
     );
-    let reverted = deploy(asked, 8)?;
-    let said = format!("{}{}", reverted.stdout, reverted.stderr);
-    ensure!(reverted.status.success() && said.contains("stays at 12 MiB"), "{said}");
-    found(asked)?;
-    asked.run_ok(&["blixard", "vm", "restart", VM])?;
-    let again = found(asked)?;
+    let reverted = deploy(queried, 8)?;
+    let printed = format!("{}{}", reverted.stdout, reverted.stderr);
+    ensure!(reverted.status.success() && printed.contains("stays at 12 MiB"), "{printed}");
+    found(queried)?;
+    queried.run_ok(&["blixard", "vm", "restart", VM])?;
+    let again = found(queried)?;
     ensure!(
         (&again.data, again.sectors) == (&grown.data, 24_576),
         "after a restart the guest found {again:?}"
@@ -147,55 +147,55 @@ fn grows_and_does_not_shrink(asked: &Host, first: &Found) -> anyhow::Result<Foun
 }
 
 /// Kills the VM's host, and checks that the VM waits with a reason and a hint instead of running elsewhere.
-fn await_waiting(trio: &Trio, (host, asked): (&Host, &Host)) -> anyhow::Result<()> {
+fn await_waiting(trio: &Trio, (host, queried): (&Host, &Host)) -> anyhow::Result<()> {
     host.kill()?;
     let reason = format!("its volumes data, files are on {}, which is lost", host.name());
     wait::until("the VM to wait for its host", LIMIT, || {
-        let shown = json(asked, &["vm", "show", VM])?;
+        let shown = json(queried, &["vm", "show", VM])?;
         let waits = shown.get("status").and_then(Value::as_str) == Some("pending")
             && shown.get("reason").is_some_and(|text| text.to_string().contains(&reason));
         Ok(if waits { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
     })?;
-    let explained = asked.run_ok(&["blixard", "vm", "explain", VM])?;
+    let explained = queried.run_ok(&["blixard", "vm", "explain", VM])?;
     ensure!(explained.contains("`blixard volume forget default/keeper:data` and"), "{explained}");
     ensure!(explained.contains("does not have volume data"), "{explained}");
     ensure!(trio.run_of(VM).is_err(), "the VM is running: {:?}", trio.watch.spans());
     Ok(())
 }
 
-fn waits_for_its_host(trio: &Trio, (host, asked): (&Host, &Host), before: &Found) -> anyhow::Result<()> {
-    await_waiting(trio, (host, asked))?;
+fn waits_for_its_host(trio: &Trio, (host, queried): (&Host, &Host), before: &Found) -> anyhow::Result<()> {
+    await_waiting(trio, (host, queried))?;
     let spans = trio.watch.spans();
     ensure!(spans.iter().all(|span| span.host == host.name()), "the VM ran on another host: {spans:?}");
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
-    await_back(asked)?;
-    await_healthy(asked, VM)?;
+    await_back(queried)?;
+    await_healthy(queried, VM)?;
     ensure!(trio.run_of(VM)?.host == host.name(), "{:?}", trio.watch.spans());
-    let back = found(asked)?;
+    let back = found(queried)?;
     ensure!(back.data == before.data && back.scratch != before.scratch, "{back:?} after {before:?}");
     Ok(())
 }
 
 fn runs_elsewhere_when_abandoned(
     trio: &Trio,
-    (host, asked): (&Host, &Host),
+    (host, queried): (&Host, &Host),
     before: &Found,
 ) -> anyhow::Result<()> {
-    let refused = asked.run(&["blixard", "volume", "forget", VM, "--confirm"])?.refused()?;
+    let refused = queried.run(&["blixard", "volume", "forget", VM, "--confirm"])?.refused()?;
     ensure!(refused.contains("is in use: VM default/keeper is placed on a host"), "{refused}");
-    await_waiting(trio, (host, asked))?;
-    let would = asked.run_ok(&["blixard", "volume", "forget", VM, "--dry-run"])?;
+    await_waiting(trio, (host, queried))?;
+    let would = queried.run_ok(&["blixard", "volume", "forget", VM, "--dry-run"])?;
     ensure!(would.contains("default/keeper:data: would be abandoned"), "{would}");
-    let unconfirmed = asked.run(&["blixard", "volume", "forget", VM])?.refused()?;
+    let unconfirmed = queried.run(&["blixard", "volume", "forget", VM])?.refused()?;
     ensure!(unconfirmed.contains("nothing was changed"), "{unconfirmed}");
-    asked.run_ok(&["blixard", "volume", "forget", VM, "--confirm"])?;
+    queried.run_ok(&["blixard", "volume", "forget", VM, "--confirm"])?;
     let moved = trio.await_elsewhere(VM, host.name())?;
-    await_healthy(asked, VM)?;
-    let new = found(asked)?;
+    await_healthy(queried, VM)?;
+    let new = found(queried)?;
     ensure!(new.data != before.data, "expected a new volume, found {new:?}");
     let (left, there): (Vec<_>, Vec<_>) =
-        volumes(asked)?.into_iter().partition(|volume| is_abandoned(volume));
+        volumes(queried)?.into_iter().partition(|volume| is_abandoned(volume));
     let name = host.name();
     let expected = [
         format!("default/keeper:data {name} given-up 12"),
@@ -205,37 +205,41 @@ fn runs_elsewhere_when_abandoned(
     ensure!(there.iter().all(|volume| volume.contains(&moved.host)) && there.len() == 2, "{there:?}");
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
-    super::await_ready(asked, host)
+    super::await_ready(queried, host)
 }
 
 /// Deletes the volumes, and recreates them on the host that has an abandoned instance.
-fn deleted_only_on_request(trio: &Trio, (host, asked): (&Host, &Host), before: &Found) -> anyhow::Result<()> {
+fn deleted_only_on_request(
+    trio: &Trio,
+    (host, queried): (&Host, &Host),
+    before: &Found,
+) -> anyhow::Result<()> {
     let second = trio.host(&trio.run_of(VM)?.host)?.clone();
-    let refused = asked.run(&["blixard", "volume", "delete", "keeper:data", "--confirm"])?.refused()?;
+    let refused = queried.run(&["blixard", "volume", "delete", "keeper:data", "--confirm"])?.refused()?;
     ensure!(refused.contains("is in use"), "{refused}");
-    asked.run_ok(&["blixard", "vm", "stop", VM])?;
-    let would = asked.run_ok(&["blixard", "volume", "delete", "keeper:data", "--dry-run"])?;
+    queried.run_ok(&["blixard", "vm", "stop", VM])?;
+    let would = queried.run_ok(&["blixard", "volume", "delete", "keeper:data", "--dry-run"])?;
     ensure!(would.contains(&format!("would be deleted from {}", second.name())), "{would}");
     for volume in ["keeper:data", "keeper:files"] {
-        asked.run_ok(&["blixard", "volume", "delete", volume, "--confirm"])?;
+        queried.run_ok(&["blixard", "volume", "delete", volume, "--confirm"])?;
     }
-    ensure!(volumes(asked)?.iter().all(|volume| is_abandoned(volume)), "{:?}", volumes(asked)?);
+    ensure!(volumes(queried)?.iter().all(|volume| is_abandoned(volume)), "{:?}", volumes(queried)?);
     let left = second.shell(&format!("find {HOME} /var/lib/blixard/volumes -type f 2>/dev/null || true"))?;
     ensure!(left.is_empty(), "files of deleted volumes remain: {left}");
     for other in trio.hosts.iter().filter(|other| other.name() != host.name()) {
-        asked.run_ok(&["blixard", "node", "cordon", other.name()])?;
+        queried.run_ok(&["blixard", "node", "cordon", other.name()])?;
     }
-    asked.run_ok(&["blixard", "vm", "start", VM])?;
+    queried.run_ok(&["blixard", "vm", "start", VM])?;
     ensure!(trio.run_of(VM)?.host == host.name(), "{:?}", trio.watch.spans());
-    let new = found(asked)?;
+    let new = found(queried)?;
     ensure!(new.data != before.data, "an abandoned image was reused: {new:?}");
     let aside = host.shell(&format!("head -c 64 {HOME}/data.life-1 | tr -d '\\0'"))?;
     ensure!(aside == before.data, "the abandoned image was not kept: {aside}");
-    asked.run_ok(&["blixard", "volume", "delete", "keeper:files", "--instance", "1", "--confirm"])?;
+    queried.run_ok(&["blixard", "volume", "delete", "keeper:files", "--instance", "1", "--confirm"])?;
     let kept = host.shell(&format!("cd {HOME} && ls -d *.life-*"))?;
     ensure!(kept == "data.life-1\n", "{kept}");
-    asked.run_ok(&["blixard", "vm", "delete", VM, "--volumes", "--confirm"])?;
-    ensure!(volumes(asked)?.is_empty(), "{:?}", volumes(asked)?);
+    queried.run_ok(&["blixard", "vm", "delete", VM, "--volumes", "--confirm"])?;
+    ensure!(volumes(queried)?.is_empty(), "{:?}", volumes(queried)?);
     let left = host.shell(&format!("find {HOME} /var/lib/blixard/volumes -type f 2>/dev/null || true"))?;
     ensure!(left.is_empty(), "files of the deleted VM remain: {left}");
     Ok(())

@@ -4,7 +4,7 @@ use anyhow::{Context as _, ensure};
 
 use super::super::bad_input::{Expected, check};
 use super::{
-    Case, LIMIT, ROOTS, SPOOL, await_no_uploads, begin, deploy, ended, owner, owner_ok, runner, said,
+    Case, LIMIT, ROOTS, SPOOL, await_no_uploads, begin, deploy, deploy_log, ended, owner, owner_ok, runner,
 };
 use crate::host::Host;
 use crate::wait::{self, Seen};
@@ -45,7 +45,11 @@ fn corrupt_source(host: &Host) -> anyhow::Result<()> {
     let refused = owner(host, &prepared_deploy("corrupt"))?;
     check(
         &refused,
-        &Expected { code: 6, says: &["the upload for /nix/store/", "has the hash"], hint: "run the command again" },
+        &Expected {
+            code: 6,
+            mentions: &["the upload for /nix/store/", "has the hash"],
+            hint: "run the command again",
+        },
     )?;
     check_not_in_store(host, "corrupt")?;
     deploy(host, "./corrupt").map(drop).context("deploying the intact source")
@@ -54,7 +58,7 @@ fn corrupt_source(host: &Host) -> anyhow::Result<()> {
 fn truncated_source(host: &Host) -> anyhow::Result<()> {
     prepare(host, "short", "head -c 100000")?;
     let refused = owner(host, &prepared_deploy("short"))?;
-    check(&refused, &Expected { code: 6, says: &["has the hash"], hint: "" })?;
+    check(&refused, &Expected { code: 6, mentions: &["has the hash"], hint: "" })?;
     check_not_in_store(host, "short")
 }
 
@@ -69,9 +73,9 @@ fn killed_caller(host: &Host) -> anyhow::Result<()> {
              pgrep --uid=carol --list-full --exact sleep || true"
         ))?;
         let stalls = [ROOTS, "/source.nar", "sleep infinity"].iter().all(|sign| there.contains(sign));
-        let said = said(host)?;
-        ensure!(!said.contains("exit "), "the deployment ended early: {said}");
-        Ok(if stalls { Seen::Done(()) } else { Seen::Instead(there + &said) })
+        let printed = deploy_log(host)?;
+        ensure!(!printed.contains("exit "), "the deployment ended early: {printed}");
+        Ok(if stalls { Seen::Done(()) } else { Seen::Instead(there + &printed) })
     })?;
     host.run_ok(&["pkill", "--signal=KILL", "--exact", "blixard"])?;
     await_no_uploads(host)?;
@@ -94,14 +98,17 @@ fn concurrent_gc(host: &Host) -> anyhow::Result<()> {
     wait::until("the evaluation to run", LIMIT, || {
         let units = "blixard-confined-evaluate-*.service";
         let units = host.run_ok(&["systemctl", "list-units", "--plain", "--no-legend", units])?;
-        let said = said(host)?;
-        ensure!(!said.contains("exit "), "the deployment ended early: {said}");
-        Ok(if units.is_empty() { Seen::Instead(said) } else { Seen::Done(()) })
+        let printed = deploy_log(host)?;
+        ensure!(!printed.contains("exit "), "the deployment ended early: {printed}");
+        Ok(if units.is_empty() { Seen::Instead(printed) } else { Seen::Done(()) })
     })?;
     let collected = host.shell("nix-store --gc 2>&1")?;
-    let said = ended(host)?;
-    let source = said.lines().find_map(|line| line.strip_prefix("uploading ")).unwrap_or("no upload");
-    ensure!(said.contains(source) && !collected.contains(source), "the upload was collected:\n{collected}");
-    ensure!(said.contains("exit 0"), "{said}");
+    let printed = ended(host)?;
+    let source = printed.lines().find_map(|line| line.strip_prefix("uploading ")).unwrap_or("no upload");
+    ensure!(
+        printed.contains(source) && !collected.contains(source),
+        "the upload was collected:\n{collected}"
+    );
+    ensure!(printed.contains("exit 0"), "{printed}");
     Ok(())
 }

@@ -30,16 +30,19 @@ fn local_input(host: &Host) -> anyhow::Result<()> {
         host,
         &format!("mkdir -p lib local; echo lib > lib/file; cd local; cp /tmp/flake.nix .; {lock}"),
     )?;
-    let said = deploy(host, "./local")?;
-    ensure!(said.matches("uploading ").count() == 2, "expected uploads of the flake and its input:\n{said}");
+    let printed = deploy(host, "./local")?;
+    ensure!(
+        printed.matches("uploading ").count() == 2,
+        "expected uploads of the flake and its input:\n{printed}"
+    );
     check_matches_local_evaluation(host, &format!("{HOME}/local"), "local")?;
 
     // The locked version must be used, not the changed directory.
     owner_ok(host, "echo lib changed > lib/file; echo >> local/flake.nix")?;
-    let said = deploy(host, "./local")?;
+    let printed = deploy(host, "./local")?;
     ensure!(
-        said.matches("uploading ").count() == 1,
-        "the locked input should not be uploaded again:\n{said}"
+        printed.matches("uploading ").count() == 1,
+        "the locked input should not be uploaded again:\n{printed}"
     );
     check_lock_mismatch(host)
 }
@@ -53,14 +56,14 @@ fn check_lock_mismatch(host: &Host) -> anyhow::Result<()> {
          echo lib at last > ~/lib/file; nix-store --store ~/.cache/blixard/store --gc --quiet",
     )?;
     let refused = owner(host, "blixard deploy ./other")?;
-    check(&refused, &Expected { code: 7, says: &["mismatch"], hint: "" })
+    check(&refused, &Expected { code: 7, mentions: &["mismatch"], hint: "" })
 }
 
 fn unlocked_local_input(host: &Host) -> anyhow::Result<()> {
     host.write("/tmp/flake.nix", flake(&format!("path:{HOME}/lib"), "unlocked"), 0o644)?;
     owner_ok(host, "mkdir unlocked; cp /tmp/flake.nix unlocked/")?;
-    let said = deploy(host, "./unlocked")?;
-    ensure!(said.contains("hint: run `nix flake lock` to pin the inputs"), "{said}");
+    let printed = deploy(host, "./unlocked")?;
+    ensure!(printed.contains("hint: run `nix flake lock` to pin the inputs"), "{printed}");
     check_matches_local_evaluation(host, &format!("{HOME}/unlocked"), "unlocked")
 }
 
@@ -87,15 +90,15 @@ fn remote_input(host: &Host) -> anyhow::Result<()> {
         host,
         "mkdir remote; cd remote; cp /tmp/flake.nix .; nix flake lock --store ~/.cache/blixard/store 2>/dev/null",
     )?;
-    let said = deploy(host, "./remote")?;
-    ensure!(said.matches("uploading ").count() == 1, "expected only the flake to be uploaded:\n{said}");
-    ensure!(said.contains("fetching 1 locked input\n"), "the builder did not fetch the input:\n{said}");
+    let printed = deploy(host, "./remote")?;
+    ensure!(printed.matches("uploading ").count() == 1, "expected only the flake to be uploaded:\n{printed}");
+    ensure!(printed.contains("fetching 1 locked input\n"), "the builder did not fetch the input:\n{printed}");
     check_matches_local_evaluation(host, &format!("{HOME}/remote"), "remote")?;
 
     stop_serving(host)?;
     owner_ok(host, "echo '# changed' >> remote/flake.nix")?;
-    let said = deploy(host, "./remote")?;
-    ensure!(!said.contains("fetching"), "the input was fetched again:\n{said}");
+    let printed = deploy(host, "./remote")?;
+    ensure!(!printed.contains("fetching"), "the input was fetched again:\n{printed}");
     Ok(())
 }
 
@@ -111,12 +114,15 @@ fn unavailable_remote_input(host: &Host) -> anyhow::Result<()> {
     // The owner could otherwise upload her own copy.
     owner_ok(host, "nix-store --store ~/.cache/blixard/store --gc --quiet; rm -rf ~/.cache/nix")?;
     let refused = owner(host, "blixard deploy ./gone")?;
-    let says = &["the builder cannot fetch the input `lib`", "on this machine either", "more.tar.gz"];
-    check(&refused, &Expected { code: 7, says, hint: "your credentials" })?;
+    let mentions = &["the builder cannot fetch the input `lib`", "on this machine either", "more.tar.gz"];
+    check(&refused, &Expected { code: 7, mentions, hint: "your credentials" })?;
     // A different file at the same URL must not match the lock.
     host.shell("echo other > /tmp/lib/lib/file; tar -C /tmp/lib -czf /srv/www/more.tar.gz lib")?;
     serve(host)?;
     let refused = owner(host, "blixard deploy ./gone")?;
-    check(&refused, &Expected { code: 7, says: &["cannot fetch the input `lib`", "mismatch"], hint: "" })?;
+    check(
+        &refused,
+        &Expected { code: 7, mentions: &["cannot fetch the input `lib`", "mismatch"], hint: "" },
+    )?;
     stop_serving(host)
 }

@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Case, HOME, LIMIT, begin, check_matches_local_evaluation, deploy, owner_ok, runner, said};
+use super::{Case, HOME, LIMIT, begin, check_matches_local_evaluation, deploy, deploy_log, owner_ok, runner};
 use crate::host::Host;
 use crate::wait::{self, Seen};
 
@@ -39,8 +39,8 @@ fn clean_tree(host: &Host) -> anyhow::Result<()> {
          git add .; git commit -qm one; echo secret > untracked",
     )?;
     let flake = format!("{HOME}/infra/sub/vm");
-    let said = deploy(host, &format!("'{flake}'"))?;
-    ensure!(said.contains("uploading /nix/store/"), "nothing was uploaded:\n{said}");
+    let printed = deploy(host, &format!("'{flake}'"))?;
+    ensure!(printed.contains("uploading /nix/store/"), "nothing was uploaded:\n{printed}");
     check_matches_local_evaluation(host, &flake, "site")?;
     let again = deploy(host, &format!("'{flake}'"))?;
     ensure!(!again.contains("uploading"), "an unchanged source was uploaded again:\n{again}");
@@ -54,8 +54,8 @@ fn dirty_tree(host: &Host) -> anyhow::Result<()> {
          echo changed >> tools/notes; echo new > added; git add added",
     )?;
     let flake = format!("{HOME}/infra/sub/vm");
-    let said = deploy(host, &format!("'{flake}'"))?;
-    ensure!(said.contains("uploading /nix/store/") && said.contains("is dirty"), "{said}");
+    let printed = deploy(host, &format!("'{flake}'"))?;
+    ensure!(printed.contains("uploading /nix/store/") && printed.contains("is dirty"), "{printed}");
     check_matches_local_evaluation(host, &flake, "site")
 }
 
@@ -84,8 +84,8 @@ fn lazy_tree(host: &Host) -> anyhow::Result<()> {
         format!("{{ outputs = {{ self }}: {{ microvms.lazy = {}; }}; }}", runner("lazy", "", "\"${self}\""));
     host.write("/root/lazy/flake.nix", flake, 0o644)?;
     host.write("/root/lazy-nix/nix", LAZY_NIX, 0o755)?;
-    let said = host.shell("PATH=/root/lazy-nix:$PATH blixard deploy /root/lazy 2>&1")?;
-    ensure!(said.contains("uploading /nix/store/"), "the source was in the store:\n{said}");
+    let printed = host.shell("PATH=/root/lazy-nix:$PATH blixard deploy /root/lazy 2>&1")?;
+    ensure!(printed.contains("uploading /nix/store/"), "the source was in the store:\n{printed}");
     Ok(())
 }
 
@@ -102,12 +102,12 @@ fn large_tree(host: &Host) -> anyhow::Result<()> {
     let before = daemon()?;
     begin(host, "blixard deploy ./large")?;
     let mut cli = 0;
-    let said = wait::until("the deploy to end", LIMIT, || {
+    let printed = wait::until("the deploy to end", LIMIT, || {
         cli = cli.max(peak(host, "$(pgrep --exact --newest blixard)").unwrap_or(0));
-        let said = said(host)?;
-        Ok(if said.contains("exit ") { Seen::Done(said) } else { Seen::Instead(said) })
+        let printed = deploy_log(host)?;
+        Ok(if printed.contains("exit ") { Seen::Done(printed) } else { Seen::Instead(printed) })
     })?;
-    ensure!(said.contains("exit 0"), "{said}");
+    ensure!(printed.contains("exit 0"), "{printed}");
     let growth = daemon()?.saturating_sub(before);
     println!("200 MiB: the command line needed {} MiB, the daemon {} MiB more", cli >> 10, growth >> 10);
     ensure!(cli > 0 && cli < CLI_MAX_KIB, "the command line needed {cli} KiB");

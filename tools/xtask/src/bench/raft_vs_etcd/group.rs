@@ -174,8 +174,12 @@ impl Group {
             .stdout(Stdio::piped())
             .spawn()?;
         let mut stdin = watcher.stdin.take().context("the watcher has no stdin pipe")?;
-        let mut printed = BufReader::new(watcher.stdout.take().context("the watcher has no stdout pipe")?).lines();
-        ensure!(printed.next().context("the watcher printed nothing")?? == "ready", "the watcher is not ready");
+        let mut printed =
+            BufReader::new(watcher.stdout.take().context("the watcher has no stdout pipe")?).lines();
+        ensure!(
+            printed.next().context("the watcher printed nothing")?? == "ready",
+            "the watcher is not ready"
+        );
         let process = self.processes.get_mut(leader).context("no such process")?;
         process.child.kill()?;
         stdin.write_all(b"killed\n")?;

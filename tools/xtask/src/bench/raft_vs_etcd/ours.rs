@@ -76,7 +76,10 @@ fn rejoined(tool: &Tool, leader: &str, number: usize, _: &str) -> anyhow::Result
 
 fn syncs(tool: &Tool, endpoint: &str) -> anyhow::Result<f64> {
     let counters: serde_json::Value = serde_json::from_str(&tool.run(&["counters", endpoint])?)?;
-    counters.get("durable_commits").and_then(serde_json::Value::as_f64).context("the counters have no `durable_commits`")
+    counters
+        .get("durable_commits")
+        .and_then(serde_json::Value::as_f64)
+        .context("the counters have no `durable_commits`")
 }
 
 /// Adds a fourth node under load. Returns the seconds until it caught up, and the load results.
