@@ -153,6 +153,7 @@ impl Writer {
             vm: self.vm.clone(),
             desired: wish.into(),
             wait_ms: 0,
+            force: false,
         };
         loop {
             if let Ok(Ok(_)) = timeout(TIMEOUT, self.client.set_desired(request.clone())).await {
