@@ -9,6 +9,7 @@ mod join;
 mod peer;
 mod placement;
 mod store;
+mod version;
 mod vm;
 mod volume;
 

@@ -97,9 +97,10 @@ fn membership(rejection: &MembershipRejection) -> Status {
         MembershipRejection::TokenWithoutRoles | MembershipRejection::TokenLifetime { .. } => {
             Status::invalid_argument(text)
         }
-        MembershipRejection::TooManyTokens => {
-            with_hint(Status::resource_exhausted(text), "wait for some tokens to expire")
-        }
+        MembershipRejection::TooManyTokens => with_hint(
+            Status::resource_exhausted(text),
+            "revoke some with `blixard cluster token revoke`, or wait for them to expire",
+        ),
         MembershipRejection::UnknownToken
         | MembershipRejection::TokenExpired
         | MembershipRejection::TokenUsed => with_hint(

@@ -22,7 +22,7 @@ pub struct StateMachineVersion(pub u32);
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion(1) };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V2 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +52,10 @@ impl StateMachineVersion {
     /// No version: a server that has not announced one, or a log that predates versions. Programs may apply such a log
     /// differently.
     pub const UNNUMBERED: Self = Self(0);
+
+    /// Adds the commands `RevokeToken` and `KillVm`, records when a VM started, and clears a rollback when the flake is
+    /// reverted.
+    pub const V2: Self = Self(2);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn is_unnumbered(&self) -> bool {

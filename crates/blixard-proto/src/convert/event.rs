@@ -39,6 +39,7 @@ fn base_view(event: &Event) -> v1::Event {
             v1::Event { detail: name.to_string(), ..node("node-removed", *id) }
         }
         EventKind::TokenCreated { .. } => of("token-created"),
+        EventKind::TokenRevoked => of("token-revoked"),
         EventKind::SessionOpened { node: id } => node("session-opened", *id),
         EventKind::GenerationAdded { vm: id, generation } => {
             v1::Event { generation: Some(generation.0), ..vm("generation-added", id) }

@@ -27,6 +27,9 @@ pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
             roles: roles_to(roles),
             ttl_ms: *ttl_ms,
         }),
+        MembershipCommand::RevokeToken { token } => {
+            To::RevokeToken(change::RevokeToken { token: hash_bytes(*token) })
+        }
         MembershipCommand::AdmitNode(admit) => To::AdmitNode(change::AdmitNode {
             token: hash_bytes(admit.token),
             key: hash_bytes(admit.key),
@@ -59,6 +62,7 @@ pub(super) fn membership_from(message: MembershipChange) -> Result<MembershipCom
             roles: roles_from(&create.roles)?,
             ttl_ms: create.ttl_ms,
         },
+        From::RevokeToken(revoke) => MembershipCommand::RevokeToken { token: hash("token", &revoke.token)? },
         From::AdmitNode(admit) => MembershipCommand::AdmitNode(AdmitNode {
             token: hash("token", &admit.token)?,
             key: hash("key", &admit.key)?,

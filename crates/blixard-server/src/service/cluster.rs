@@ -3,6 +3,7 @@
 mod change;
 mod eligibility;
 mod status;
+mod tokens;
 mod watch;
 
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use blixard_proto::v1::cluster_service_server::ClusterService;
 use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitRequest, InitResponse};
 use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, SetAdmissionRequest, SetAdmissionResponse};
 use blixard_proto::v1::{ListNodesRequest, ListNodesResponse, RemoveNodeRequest, RemoveNodeResponse};
+use blixard_proto::v1::{ListTokensRequest, ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse};
 use blixard_proto::v1::{
     MemberRole as ShownRole, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
 };
@@ -87,6 +89,21 @@ impl ClusterService for ClusterApi {
     ) -> Result<Response<CreateTokenResponse>, Status> {
         let (request, by) = self.server.asked(request)?;
         self.make_token(request, by).await.map(Response::new)
+    }
+
+    async fn list_tokens(
+        &self,
+        _: Request<ListTokensRequest>,
+    ) -> Result<Response<ListTokensResponse>, Status> {
+        self.tokens().await.map(Response::new)
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<RevokeTokenRequest>,
+    ) -> Result<Response<RevokeTokenResponse>, Status> {
+        let (request, by) = self.server.asked(request)?;
+        self.revoke(request, by).await.map(Response::new)
     }
 
     async fn remove_node(

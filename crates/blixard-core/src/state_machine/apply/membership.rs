@@ -31,6 +31,7 @@ impl ClusterState {
             MembershipCommand::CreateToken { token, roles, ttl_ms } => {
                 self.create_token(*token, roles, *ttl_ms, context)
             }
+            MembershipCommand::RevokeToken { token } => self.revoke_token(*token, context),
             MembershipCommand::AdmitNode(admit) => self.admit_node(admit, context),
             MembershipCommand::CertifyNode { node, shown } => self.certify_node(*node, *shown, context),
             MembershipCommand::RemoveNode { node } => self.remove_node(*node, context),
@@ -96,6 +97,12 @@ impl ClusterState {
         let expires = UnixMillis(context.at.0.saturating_add(ttl_ms));
         self.registry.tokens.insert(token, Token { roles: roles.clone(), expires, used: None });
         self.note(context, EventKind::TokenCreated { roles: roles.clone(), expires });
+        Ok(context.changed())
+    }
+
+    fn revoke_token(&mut self, token: Sha256Hash, context: ApplyContext) -> Result<Outcome, Rejection> {
+        self.registry.tokens.remove(&token).ok_or(Refused::UnknownToken)?;
+        self.note(context, EventKind::TokenRevoked);
         Ok(context.changed())
     }
 

@@ -23,6 +23,11 @@ pub enum MembershipCommand {
         /// The token's lifetime, from the command's time.
         ttl_ms: u64,
     },
+    /// Removes a token. A node that has joined with it stays a member. Requires state machine version 2.
+    RevokeToken {
+        /// The hash of the token's secret.
+        token: Sha256Hash,
+    },
     /// A machine joins with a token, or retries an interrupted join.
     AdmitNode(AdmitNode),
     /// Allocates a certificate serial for a member.

@@ -40,6 +40,8 @@ pub enum EventKind {
     NodeRemoved { node: NodeId, name: NodeName },
     /// A join token was created.
     TokenCreated { roles: Roles, expires: UnixMillis },
+    /// A join token was revoked.
+    TokenRevoked,
     /// A daemon started on a node.
     SessionOpened { node: NodeId },
     /// A VM has a new generation.
@@ -173,6 +175,7 @@ impl EventKind {
             | Self::VolumeForgotten { vm, .. } => Subject::Vm(vm),
             Self::IncarnationBegun { .. } => Subject::Everything,
             Self::TokenCreated { .. }
+            | Self::TokenRevoked
             | Self::LeaseTimingsSet { .. }
             | Self::RebalanceBegun { .. }
             | Self::RebalanceEnded

@@ -117,6 +117,7 @@ fn membership() -> Vec<Command> {
         MembershipCommand::CertifyNode { node, shown: Some(CertificateSerial(u64::MAX)) },
         MembershipCommand::RemoveNode { node: NodeId(0) },
         MembershipCommand::ForgetNode { node },
+        MembershipCommand::RevokeToken { token: hash("token") },
     ];
     let (revision, digest) = (Revision(u64::MAX), hash("state"));
     let audits = [StateMachineVersion::UNNUMBERED, StateMachineVersion(u32::MAX)]
@@ -270,6 +271,7 @@ fn kind(command: &Command) -> usize {
             MembershipCommand::CertifyNode { .. } => 15,
             MembershipCommand::RemoveNode { .. } => 16,
             MembershipCommand::ForgetNode { .. } => 17,
+            MembershipCommand::RevokeToken { .. } => 20,
         },
     }
 }
@@ -278,7 +280,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 25);
+    assert_eq!(kinds.len(), 26);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

@@ -68,6 +68,7 @@ impl ClusterApi {
             token: JoinToken { secret, fingerprint, addresses }.to_string(),
             roles: roles_to(&allowed),
             expires_at_ms: expires.0,
+            id: super::tokens::token_id(token),
         })
     }
 

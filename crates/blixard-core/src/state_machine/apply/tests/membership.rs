@@ -282,3 +282,12 @@ fn events_resume_without_gap_or_report_compaction() {
     let now = Revision(cluster.index);
     assert_eq!(cluster.state.events_after(now).unwrap().count(), 0);
 }
+
+#[test]
+fn revoked_token_admits_no_node() {
+    let revoke = || Command::Membership(MembershipCommand::RevokeToken { token: hash("t") });
+    let mut cluster = joinable();
+    cluster.ok(revoke());
+    refused(&mut cluster, admit("t", "key", "new", &[Role::Server]), &Refused::UnknownToken);
+    refused(&mut cluster, revoke(), &Refused::UnknownToken);
+}
