@@ -12,6 +12,7 @@ use crate::state_machine::state::{
     ClusterState, Deletion, Desired, EventKind, Files, GENERATIONS_KEPT, Generation, HealthHistory,
     InPartition, Node, Restart, Role, Run, SourceId, Standbys, Unplaced, Vm,
 };
+use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     pub(super) fn deploy(&mut self, deploy: &Deploy, context: ApplyContext) -> Result<Outcome, Rejection> {
@@ -132,6 +133,10 @@ impl ClusterState {
         let same =
             |generation: &Generation| generation.closure == definition.closure && generation.spec == spec;
         if vm.target_generation().is_some_and(same) {
+            // The flake defines the target generation again, so the rollback needs no more attention.
+            if self.machine_version >= StateMachineVersion::V2 {
+                vm.rollback = None;
+            }
             // The principal of the newest generation identifies the node whose local path defines the VM.
             let taken_over = before != deploy.source || deploy.take_over == TakeOver::Allow;
             if let Some(mut newest) = vm.generations.last_entry().filter(|_| taken_over) {

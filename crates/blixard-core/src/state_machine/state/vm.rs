@@ -90,7 +90,7 @@ pub struct Vm {
     /// The VM that preempted it, until it is placed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<VmId>,
-    /// Its last rollback, until it gets a new generation.
+    /// Its last rollback, until it is deployed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "returned")]
     pub rollback: Option<Rollback>,

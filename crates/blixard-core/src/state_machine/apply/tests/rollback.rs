@@ -10,6 +10,7 @@ use crate::fixture::{
 use crate::scheduler::FAILURES_MAX;
 use crate::state_machine::command::{Command, Outcome, VmChange};
 use crate::state_machine::state::{Desired, EventKind, HealthStatus, VmReport};
+use crate::state_machine::version::StateMachineVersion;
 
 fn unhealthy(generation: u64) -> VmReport {
     running(generation, HealthStatus::Unhealthy { reason: "no answer".to_owned() })
@@ -184,4 +185,15 @@ fn redeploying_failed_generation_adds_new_one() {
     assert_eq!(cluster.vm("web").rollback, None);
     cluster.ok(report(1, "web", 1, running(3, HealthStatus::Healthy)));
     assert_eq!(target(&cluster), 3);
+}
+
+#[test]
+fn reverted_flake_clears_rollback_from_version_2() {
+    for (version, remains) in [(1, true), (2, false)] {
+        let mut cluster = upgraded(spec(100), spec(100));
+        cluster.state.machine_version = StateMachineVersion(version);
+        cluster.ok(report(1, "web", 1, unhealthy(2)));
+        cluster.deploy("web", "a", spec(100));
+        assert_eq!((target(&cluster), cluster.vm("web").rollback.is_some()), (1, remains));
+    }
 }
