@@ -92,6 +92,23 @@ pub(crate) fn suits(node: &Node, system: &str, spec: &Spec) -> Result<(), Refusa
     filter::meets(node, &Requirement::of(system, spec))
 }
 
+/// How a failed VM is retried.
+pub(crate) struct RetryPolicy {
+    /// Number of consecutive failures after which the VM waits for an operator.
+    pub(crate) attempts: u32,
+    /// The first delay, which doubles with each failure.
+    first_ms: u64,
+}
+
+pub(crate) fn retry_policy(state: &ClusterState, vm: &Vm) -> RetryPolicy {
+    match state.target_spec(vm) {
+        Some(spec) if spec.kind == VmKind::Task => {
+            RetryPolicy { attempts: spec.restart.burst, first_ms: spec.restart.delay_ms }
+        }
+        _ => RetryPolicy { attempts: FAILURES_MAX, first_ms: BACKOFF_FIRST_MS },
+    }
+}
+
 /// What a failed VM waits for before it is retried.
 fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> {
     let Run::Unplaced { why: Unplaced::Failed { at, host_failed, .. } } = &vm.run else {
@@ -102,12 +119,9 @@ fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> 
     if tried == 0 {
         return None;
     }
-    let (tries, first_ms) = match state.target_spec(vm) {
-        Some(spec) if spec.kind == VmKind::Task => (spec.restart.burst, spec.restart.delay_ms),
-        _ => (FAILURES_MAX, BACKOFF_FIRST_MS),
-    };
+    let RetryPolicy { attempts, first_ms } = retry_policy(state, vm);
     // A host failure may clear at any time, so it is retried without an operator.
-    if failures >= tries && !host_failed {
+    if failures >= attempts && !host_failed {
         return Some(WaitingOn::Operator { failures });
     }
     let doubled = first_ms.saturating_mul(1 << (tried - 1).min(20));

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use blixard_core::host::exit::CONSOLE_TAIL;
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::journal::{Journal, JournalError, LogLine, LogQuery};
 use blixard_types::unit::RunUnitName;
@@ -45,7 +46,7 @@ fn append_tail(reason: String, output: &[LogLine], since: UnixMillis) -> String 
     let told = output.iter().filter(|line| line.at >= since && !line.text.trim().is_empty());
     let told: Vec<&str> = told.map(|line| cut(line.text.trim_end())).collect();
     let told = told.get(told.len().saturating_sub(LINES)..).unwrap_or_default();
-    if told.is_empty() { reason } else { format!("{reason}; last console output:\n{}", told.join("\n")) }
+    if told.is_empty() { reason } else { format!("{reason}{CONSOLE_TAIL}{}", told.join("\n")) }
 }
 
 fn cut(line: &str) -> &str {

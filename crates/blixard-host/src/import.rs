@@ -149,6 +149,7 @@ mod tests {
             epoch: None,
             generation: None,
             state: UnitState::Active,
+            last_exit: None,
             restarts: 0,
             main_pid: Some(1),
             environment: [].into(),

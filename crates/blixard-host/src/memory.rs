@@ -22,6 +22,7 @@ pub(crate) fn apply_observation(
         let memory = memories.entry(vm.clone()).or_default();
         adopt(memory, unit, now);
         track_restarts(memory, unit, now);
+        memory.last_exit = unit.epoch.zip(unit.last_exit);
     }
     for (vm, memory) in memories.iter_mut() {
         if !units.contains_key(vm) {
@@ -81,6 +82,7 @@ mod tests {
             epoch: Some(Epoch(1)),
             generation: Some(GenerationNumber(1)),
             state,
+            last_exit: None,
             restarts,
             main_pid: Some(100 + restarts),
             environment: BTreeMap::new(),

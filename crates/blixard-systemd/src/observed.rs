@@ -12,6 +12,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use blixard_core::host::exit::ProcessExit;
 use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION, ENV_PREFIX};
 use blixard_core::ports::units::{ObservedUnit, UnitState};
 use blixard_types::{Epoch, GenerationNumber, VmId};
@@ -70,6 +71,7 @@ impl UnitProperties {
             state: self.state(),
             restarts: self.get("NRestarts").unwrap_or(0),
             main_pid: self.main_pid(),
+            last_exit: self.last_exit(),
             environment: self.environment(),
         }
     }
@@ -117,6 +119,16 @@ impl UnitProperties {
 
     pub(crate) fn stop_timeout_us(&self) -> Option<u64> {
         self.get("TimeoutStopUSec")
+    }
+
+    /// systemd resets the code to 0 at each start. Other codes than `CLD_EXITED` mean that a signal ended the process.
+    fn last_exit(&self) -> Option<ProcessExit> {
+        let status = self.get("ExecMainStatus")?;
+        match self.get::<i32>("ExecMainCode")? {
+            0 => None,
+            CLD_EXITED => Some(ProcessExit::Status(status)),
+            _ => Some(ProcessExit::Signal(status)),
+        }
     }
 
     fn has_job(&self) -> bool {
@@ -226,6 +238,7 @@ mod tests {
                 epoch: Some(Epoch(3)),
                 generation: Some(GenerationNumber(7)),
                 state: UnitState::Active,
+                last_exit: None,
                 restarts: 2,
                 main_pid: Some(41),
                 environment: [("BLIXARD_EPOCHS", "9"), ("BLIXARD_EPOCH", "3"), ("BLIXARD_GENERATION", "7")]

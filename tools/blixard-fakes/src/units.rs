@@ -339,6 +339,7 @@ fn observed(vm: &VmId, unit: &TransientUnit, pid: u32) -> ObservedUnit {
         epoch: number(ENV_EPOCH).map(Epoch),
         generation: number(ENV_GENERATION).map(GenerationNumber),
         state: UnitState::Active,
+        last_exit: None,
         restarts: 0,
         main_pid: Some(pid),
         environment: unit.environment.clone(),

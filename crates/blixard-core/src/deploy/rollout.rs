@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use blixard_types::{GenerationNumber, NodeId, VmId};
 
+use crate::host::exit::describe_failure;
 use crate::scheduler::WaitingOn;
 use crate::state_machine::command::DeployedVm;
 use crate::state_machine::state::{
@@ -113,12 +114,8 @@ fn stage(
         return Stage::Failed(lost);
     }
     match &vm.run {
-        Run::Unplaced { why: Unplaced::Failed { reason, generation, .. } } if *generation == wanted => {
-            match waiting.get(id) {
-                // The failure may be old, in which case this deployment has not caused a retry.
-                Some(person @ WaitingOn::Operator { .. }) => Stage::Failed(format!("{reason}; {person}")),
-                _ => Stage::Failed(reason.clone()),
-            }
+        Run::Unplaced { why: Unplaced::Failed { generation, .. } } if *generation == wanted => {
+            Stage::Failed(describe_failure(state, vm, waiting.get(id), None))
         }
         Run::Unplaced { .. } => Stage::Placing(waiting.get(id).cloned()),
         Run::Placed { node, phase: Phase::Running { generation, health }, .. } if *generation == wanted => {

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use blixard_types::{Epoch, GenerationNumber, VmId, VolumeName};
 
 use crate::fencing::assignment::{Assignment, AssignmentSet, Intent, RunIntent, WantedClosure};
+use crate::host::exit::ProcessExit;
 use crate::host::kill::TOLD_TO_STOP;
 use crate::host::unit::graceful_stop;
 use crate::ports::BootMillis;
@@ -36,6 +37,9 @@ pub struct VmMemory {
     pub running: Option<Started>,
     /// How that run ended. Set once no process is left.
     pub ended: Option<Ended>,
+    /// The last observed exit of the hypervisor. systemd unloads a service that has used up its restarts, so the status
+    /// is only visible while a restart is pending.
+    pub last_exit: Option<(Epoch, ProcessExit)>,
     /// The hypervisor's current period of uninterrupted activity.
     pub active: Option<ActiveSpell>,
     /// The latest result of the health checks.
@@ -365,7 +369,8 @@ fn stop(epoch: Epoch, unit: Option<&ObservedUnit>, cause: StopCause) -> Action {
 fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
     let ours = |started: Started| started.epoch == epoch && started.generation == run.generation;
     if memory.running.is_some_and(ours) {
-        let reason = "the VM exited".to_owned();
+        let exit = memory.last_exit.filter(|(of, _)| *of == epoch);
+        let reason = exit.map_or_else(|| "the VM exited".to_owned(), |(_, exit)| exit.to_string());
         let ended = Ended::failed(epoch, run.generation, reason);
         return Step::Do(Action::Stop(StopCause::Ended(ended)));
     }
@@ -402,7 +407,14 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
 fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUnit) -> Step {
     let ended = match &unit.state {
         UnitState::Ended { result } => {
-            Ended::failed(epoch, generation, format!("the VM exited with result `{result}`"))
+            let reason = match unit.last_exit {
+                Some(exit) if ["exit-code", "signal", "core-dump"].contains(&result.as_str()) => {
+                    exit.to_string()
+                }
+                Some(exit) => format!("{exit}; systemd's result is `{result}`"),
+                None => format!("the VM exited with result `{result}`"),
+            };
+            Ended::failed(epoch, generation, reason)
         }
         UnitState::Completed => {
             let (exit, reason) = (Exit::Succeeded, "the task completed".to_owned());

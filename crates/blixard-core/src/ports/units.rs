@@ -7,6 +7,7 @@ use blixard_types::unit::{FilesUnitName, RunUnitName, StopUnitName};
 use blixard_types::{Epoch, GenerationNumber, VmId};
 
 use super::{BoxFuture, BoxStream};
+use crate::host::exit::ProcessExit;
 
 /// When systemd considers a unit started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -134,6 +135,8 @@ pub struct ObservedUnit {
     pub restarts: u32,
     /// The hypervisor's PID, if it runs.
     pub main_pid: Option<u32>,
+    /// How the hypervisor ended, until it is started again.
+    pub last_exit: Option<ProcessExit>,
     /// The Blixard variables in the unit's environment.
     pub environment: BTreeMap<String, String>,
 }

@@ -87,6 +87,7 @@ mod tests {
             epoch: None,
             generation: None,
             state: UnitState::Active,
+            last_exit: None,
             restarts: 0,
             main_pid: None,
             environment: variables.collect::<BTreeMap<_, _>>(),

@@ -1,6 +1,8 @@
 //! Converts VMs to their client API form.
 
 use blixard_core::deploy::rollout::runs_on;
+use blixard_core::host::exit::describe_failure;
+use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::WaitingOn;
 use blixard_core::scheduler::explain::{Explanation, Verdict};
 use blixard_core::scheduler::standby::locations::closure_locations;
@@ -44,7 +46,21 @@ pub fn vm_view(
     vm: &Vm,
     waiting: Option<&WaitingOn>,
 ) -> Result<v1::Vm, ConvertError> {
-    let (status, reason) = status(state, id, vm, waiting);
+    vm_view_at(state, id, vm, waiting, None)
+}
+
+/// Like [`vm_view`], but the time until a failed VM's next attempt counts from `now`, if that is given.
+///
+/// # Errors
+/// As for [`vm_view`].
+pub fn vm_view_at(
+    state: &ClusterState,
+    id: &VmId,
+    vm: &Vm,
+    waiting: Option<&WaitingOn>,
+    now: Option<UnixMillis>,
+) -> Result<v1::Vm, ConvertError> {
+    let (status, reason) = status(state, id, vm, waiting, now);
     let node = vm.run.host().or(vm.last_host).and_then(|id| state.nodes.get(&id));
     let closure_locations = closure_locations(state, id, vm);
     let name = |node: &NodeId| state.nodes.get(node).map(|node| node.name.to_string());
@@ -69,6 +85,8 @@ pub fn vm_view(
         closure_on: closure_locations.nodes.iter().filter_map(name).collect(),
         closure_alone: closure_locations.alone.map(|why| why.to_string()).unwrap_or_default(),
         kill_reason: vm.kill_reason().unwrap_or_default().to_owned(),
+        finished: vm.is_done() || matches!(waiting, Some(WaitingOn::Operator { .. })),
+        exit_status: vm.exit_status(),
     })
 }
 
@@ -86,7 +104,7 @@ pub fn explanation_view(
     let waiting = explanation.waiting.as_ref();
     v1::ExplainVmResponse {
         vm: id.to_string(),
-        status: status(state, id, vm, waiting).0.into(),
+        status: status(state, id, vm, waiting, None).0.into(),
         node: name(explanation.host),
         waiting_on: waiting.map(ToString::to_string).unwrap_or_default(),
         best: name(explanation.best),
@@ -165,7 +183,13 @@ fn discard_reason(state: &ClusterState, id: &VmId, vm: &Vm) -> String {
     )
 }
 
-fn status(state: &ClusterState, id: &VmId, vm: &Vm, waiting: Option<&WaitingOn>) -> (VmStatus, String) {
+fn status(
+    state: &ClusterState,
+    id: &VmId,
+    vm: &Vm,
+    waiting: Option<&WaitingOn>,
+    now: Option<UnixMillis>,
+) -> (VmStatus, String) {
     let nothing = String::new();
     if vm.deletion == Deletion::Requested {
         return (VmStatus::Deleting, discard_reason(state, id, vm));
@@ -196,9 +220,8 @@ fn status(state: &ClusterState, id: &VmId, vm: &Vm, waiting: Option<&WaitingOn>)
             (VmStatus::Stopped, vm.kill_reason().unwrap_or_default().to_owned())
         }
         Run::Unplaced { .. } if vm.is_done() => (VmStatus::Succeeded, nothing),
-        Run::Unplaced { why: Unplaced::Failed { reason, .. } } if vm.kill_reason().is_none() => {
-            let next = waiting.map(|waiting| format!("{waiting}: ")).unwrap_or_default();
-            (VmStatus::Failed, next + reason)
+        Run::Unplaced { why: Unplaced::Failed { .. } } if vm.kill_reason().is_none() => {
+            (VmStatus::Failed, describe_failure(state, vm, waiting, now))
         }
         Run::Unplaced { .. } => (VmStatus::Pending, waiting.map(ToString::to_string).unwrap_or_default()),
     }

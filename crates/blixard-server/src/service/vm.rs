@@ -16,7 +16,7 @@ use blixard_proto::v1::vm_service_server::VmService;
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse};
 use blixard_proto::v1::{GetVmRequest, ListVmsRequest, ListVmsResponse};
 use blixard_proto::v1::{LogLine, LogsRequest, RestartVmRequest, SetDesiredRequest, Vm};
-use blixard_proto::{explanation_view, random_id, vm_id, vm_view};
+use blixard_proto::{explanation_view, random_id, vm_id, vm_view_at};
 use blixard_types::{NodeId, RequestId, Revision, TenantName, VmId};
 use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
@@ -54,7 +54,7 @@ impl VmApi {
         self.server.replica.read(|state| {
             let vm = state.vms.get(id).ok_or_else(|| unknown(id))?;
             let waiting = scheduler::plan(state, now).waiting;
-            Ok(vm_view(state, id, vm, waiting.get(id))?)
+            Ok(vm_view_at(state, id, vm, waiting.get(id), Some(now))?)
         })
     }
 }
@@ -119,7 +119,7 @@ impl VmService for VmApi {
             let waiting = scheduler::plan(state, now).waiting;
             let wanted =
                 state.vms.iter().filter(|(id, _)| tenant.as_ref().is_none_or(|one| one == id.tenant()));
-            let vms = wanted.map(|(id, vm)| vm_view(state, id, vm, waiting.get(id)));
+            let vms = wanted.map(|(id, vm)| vm_view_at(state, id, vm, waiting.get(id), Some(now)));
             let vms = vms.collect::<Result<_, _>>()?;
             let (revision, incarnation) = (state.applied.revision().0, state.incarnation().0);
             Ok::<_, Status>(ListVmsResponse { vms, revision, incarnation })

@@ -165,7 +165,7 @@ fn console_is_streamed(guest: Guest<'_>) -> anyhow::Result<()> {
 
 fn crash_loop_fails_and_can_be_retried(flake: &str, guest: Guest<'_>) -> anyhow::Result<()> {
     let printed = guest.host.run(&["blixard", "deploy", &format!("{flake}#crasher")])?.refused()?;
-    ensure!(printed.contains("the VM exited"), "the error lacks the reason: {printed}");
+    ensure!(printed.contains("exited with status 3"), "the error lacks the reason: {printed}");
     ensure!(
         guest.console_count("blixard-crasher")? >= 2,
         "the guest was not restarted: {}",
@@ -173,7 +173,7 @@ fn crash_loop_fails_and_can_be_retried(flake: &str, guest: Guest<'_>) -> anyhow:
     );
     let failed = guest.await_status("failed")?;
     ensure!(
-        field(&failed, "reason").as_str().is_some_and(|reason| reason.contains("the VM exited")),
+        field(&failed, "reason").as_str().is_some_and(|reason| reason.contains("exited with status 3")),
         "{failed}"
     );
     let tries = guest.console_count("blixard-crasher")?;

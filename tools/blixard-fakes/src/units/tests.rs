@@ -81,6 +81,7 @@ async fn adopted_unit_is_observed_unchanged() {
         epoch: None,
         generation: None,
         state: UnitState::Deactivating,
+        last_exit: None,
         restarts: 4,
         main_pid: None,
         environment: BTreeMap::new(),

@@ -30,6 +30,7 @@ fn unit(variables: &[(&str, &str)]) -> ObservedUnit {
         epoch: Some(Epoch(1)),
         generation: Some(GenerationNumber(1)),
         state: UnitState::Active,
+        last_exit: None,
         restarts: 0,
         main_pid: Some(7),
         environment,

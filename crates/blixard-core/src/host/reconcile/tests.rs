@@ -32,6 +32,7 @@ fn unit(epoch: u64, generation: u64, state: UnitState) -> ObservedUnit {
         epoch: Some(Epoch(epoch)),
         generation: Some(GenerationNumber(generation)),
         state,
+        last_exit: None,
         restarts: 0,
         main_pid: Some(100),
         environment: BTreeMap::new(),

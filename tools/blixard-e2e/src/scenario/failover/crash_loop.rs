@@ -53,7 +53,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let before = placed(queried, "default/steady")?;
 
     let printed = queried.run(&["blixard", "deploy", "/root/crash#crasher"])?.refused()?;
-    ensure!(printed.contains("the VM exited") && printed.contains("panic: no disk at epoch 1"), "{printed}");
+    ensure!(printed.contains("exited with status") && printed.contains("panic: no disk at epoch 1"), "{printed}");
     let crasher = Guest { host: queried, name: "crasher" };
     shows_retry_and_console_tail(crasher)?;
     let last_epoch = await_final_failure(crasher)?;
@@ -75,7 +75,7 @@ fn shows_retry_and_console_tail(guest: Guest<'_>) -> anyhow::Result<()> {
     let shown = guest.shown()?;
     ensure!(field(&shown, "status") == "failed", "{shown}");
     let reported = reason(&shown);
-    ensure!(reported.contains("failed 1 time, will retry: the VM exited"), "{shown}");
+    ensure!(reported.contains("(attempt 1 of 5, next in "), "{shown}");
     ensure!(
         reported.contains("boots at epoch 1\n") && reported.contains("panic: no disk at epoch 1"),
         "{shown}"
@@ -92,7 +92,7 @@ fn shows_retry_and_console_tail(guest: Guest<'_>) -> anyhow::Result<()> {
 fn await_final_failure(guest: Guest<'_>) -> anyhow::Result<u64> {
     wait::until("the VM's retries to be exhausted", LIMIT, || {
         let shown = guest.shown()?;
-        let over = "failed 5 times in a row; to retry, run `blixard vm start` or deploy a new generation: the VM exited";
+        let over = "(failed 5 times in a row; to retry, run `blixard vm start` or deploy a new generation)";
         let epoch = field(&shown, "epoch").as_u64().unwrap_or_default();
         let words = format!("panic: no disk at epoch {epoch}");
         let done = reason(&shown).contains(over) && reason(&shown).contains(&words);

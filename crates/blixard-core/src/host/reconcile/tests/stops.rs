@@ -86,3 +86,12 @@ fn killed_guest_is_reported_with_the_cause() {
         assert!(matches!(&next, Step::Do(Action::Report { report: sent, .. }) if *sent == report));
     }
 }
+
+#[test]
+fn failure_reason_names_observed_exit() {
+    let killed = ObservedUnit { last_exit: Some(ProcessExit::Signal(9)), ..unit(1, 1, gone()) };
+    let expected = "make sure that 1 at 1 has ended: killed by signal 9 (SIGKILL)";
+    check(Some(run(1, 1)), Some(killed), started(1, 1), expected);
+    let unloaded = VmMemory { last_exit: Some((Epoch(1), ProcessExit::Status(3))), ..started(1, 1) };
+    check(Some(run(1, 1)), None, unloaded, "make sure that 1 at 1 has ended: exited with status 3");
+}

@@ -202,6 +202,7 @@ impl Host {
                     epoch: Some(*epoch),
                     generation: Some(run.generation),
                     state: UnitState::Active,
+                    last_exit: None,
                     restarts: 0,
                     main_pid: Some(self.pid),
                     environment: BTreeMap::new(),

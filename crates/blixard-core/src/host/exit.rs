@@ -1,0 +1,112 @@
+//! How a VM's main process ended, and how a failure is described to users.
+//!
+//! A host reports the exit as the beginning of the failure's reason, so that older servers store it too. Views parse
+//! the status from there.
+
+use std::fmt;
+
+use crate::ports::UnixMillis;
+use crate::scheduler::{WaitingOn, retry_policy};
+use crate::state_machine::state::{ClusterState, Run, Unplaced, Vm};
+
+/// Begins the reason of a process that exited. It is stored in logs and parsed, so it must not change.
+const EXITED: &str = "exited with status ";
+
+/// Separates a reason from the last lines of the guest's console.
+pub const CONSOLE_TAIL: &str = "; last console output:\n";
+/// The separator that older hosts use.
+const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
+
+/// How a process ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ProcessExit {
+    /// It exited with this status.
+    Status(i32),
+    /// This signal killed it.
+    Signal(i32),
+}
+
+impl fmt::Display for ProcessExit {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Status(status) => write!(out, "{EXITED}{status}"),
+            Self::Signal(6) => out.write_str("killed by signal 6 (SIGABRT)"),
+            Self::Signal(9) => out.write_str("killed by signal 9 (SIGKILL)"),
+            Self::Signal(11) => out.write_str("killed by signal 11 (SIGSEGV)"),
+            Self::Signal(15) => out.write_str("killed by signal 15 (SIGTERM)"),
+            Self::Signal(signal) => write!(out, "killed by signal {signal}"),
+        }
+    }
+}
+
+impl Vm {
+    /// The exit status of its last run, if it has succeeded or failed and the status is known.
+    #[must_use]
+    pub fn exit_status(&self) -> Option<i32> {
+        match &self.run {
+            Run::Unplaced { why: Unplaced::Succeeded { .. } } => Some(0),
+            Run::Unplaced { why: Unplaced::Failed { reason, .. } } => {
+                reason.strip_prefix(EXITED)?.split(';').next()?.parse().ok()
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Describes a failed VM: the cause, what happens next, and last the guest's console. The time until the next attempt
+/// counts from `now`, or else from the failure. Returns an empty string if the VM has not failed.
+#[must_use]
+pub fn describe_failure(
+    state: &ClusterState,
+    vm: &Vm,
+    waiting: Option<&WaitingOn>,
+    now: Option<UnixMillis>,
+) -> String {
+    let Run::Unplaced { why: Unplaced::Failed { reason, at, host_failed, .. } } = &vm.run else {
+        return String::new();
+    };
+    let next = match waiting {
+        None => return reason.clone(),
+        Some(WaitingOn::Backoff { failures, until }) => {
+            let seconds = until.0.saturating_sub(now.unwrap_or(*at).0).div_ceil(1000);
+            // Host failures are retried without limit.
+            if *host_failed {
+                format!("attempt {failures}, next in {seconds}s")
+            } else {
+                format!("attempt {} of {}, next in {seconds}s", vm.failures, retry_policy(state, vm).attempts)
+            }
+        }
+        Some(waiting) => waiting.to_string(),
+    };
+    let tail = [CONSOLE_TAIL, OLD_CONSOLE_TAIL].into_iter().filter_map(|tail| reason.find(tail)).min();
+    let (cause, console) = reason.split_at(tail.unwrap_or(reason.len()));
+    format!("{cause} ({next}){console}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::{Cluster, failed, place, report, spec, vm};
+    use crate::scheduler;
+
+    #[test]
+    fn failure_shows_status_and_attempt_before_console() {
+        let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+        cluster.deploy("web", "a", spec(100));
+        let reason = format!("{}{CONSOLE_TAIL}boom", ProcessExit::Status(3));
+        let mut texts = Vec::new();
+        for epoch in 1..=5 {
+            cluster.ok(place("web", 1, epoch));
+            cluster.ok(report(1, "web", epoch, failed(1, &reason)));
+            let waiting = scheduler::plan(&cluster.state, cluster.at).waiting;
+            texts.push(describe_failure(&cluster.state, cluster.vm("web"), waiting.get(&vm("web")), None));
+        }
+        assert_eq!(
+            texts[0],
+            "exited with status 3 (attempt 1 of 5, next in 10s); last console output:\nboom"
+        );
+        assert!(texts[4].starts_with("exited with status 3 (failed 5 times in a row;"), "{texts:?}");
+        assert!(texts[4].ends_with("output:\nboom"), "{texts:?}");
+        assert_eq!(cluster.vm("web").exit_status(), Some(3));
+    }
+}
