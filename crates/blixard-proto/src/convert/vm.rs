@@ -85,6 +85,7 @@ pub fn vm_view_at(
         closure_on: closure_locations.nodes.iter().filter_map(name).collect(),
         closure_alone: closure_locations.alone.map(|why| why.to_string()).unwrap_or_default(),
         kill_reason: vm.kill_reason().unwrap_or_default().to_owned(),
+        started_at_ms: running_generation(vm).and(vm.started).map_or(0, |at| at.0),
         finished: vm.is_done() || matches!(waiting, Some(WaitingOn::Operator { .. })),
         exit_status: vm.exit_status(),
     })

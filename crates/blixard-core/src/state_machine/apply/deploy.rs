@@ -223,5 +223,6 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         failed_on: BTreeSet::new(),
         preempted_by: None,
         rollback: None,
+        started: None,
     }
 }

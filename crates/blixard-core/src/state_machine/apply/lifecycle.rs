@@ -14,6 +14,7 @@ use crate::state_machine::state::{
     Preparing, Restart, Role, Run, Unplaced, Vm,
 };
 use crate::state_machine::state::{Files, VmReport, cut_reason};
+use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     fn known_vm(&mut self, vm: &VmId) -> Result<&mut Vm, Rejection> {
@@ -209,6 +210,12 @@ impl ClusterState {
             Run::Placed { phase, .. } if *phase != reached => std::mem::replace(phase, reached.clone()),
             _ => return Outcome::Unchanged,
         };
+        if let Phase::Running { generation, .. } = reached
+            && self.machine_version >= StateMachineVersion::V2
+            && !matches!(before, Phase::Running { generation: ran, .. } if ran == generation)
+        {
+            vm.started = Some(context.at);
+        }
         if let Phase::Starting { generation } = before
             && vm.run.generation() != Some(generation)
         {

@@ -94,6 +94,9 @@ pub struct Vm {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "returned")]
     pub rollback: Option<Rollback>,
+    /// When its host last reported that a generation began to run. Recorded from state machine version 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started: Option<UnixMillis>,
 }
 
 /// A rollback from a generation that never became healthy.

@@ -197,3 +197,16 @@ fn reverted_flake_clears_rollback_from_version_2() {
         assert_eq!((target(&cluster), cluster.vm("web").rollback.is_some()), (1, remains));
     }
 }
+
+#[test]
+fn start_time_changes_with_generation_but_not_health() {
+    let mut cluster = upgraded(spec(100), spec(100));
+    let first = cluster.vm("web").started.unwrap();
+    cluster.at.0 += 1000;
+    cluster.ok(report(1, "web", 1, running(2, HealthStatus::Pending)));
+    let second = cluster.vm("web").started.unwrap();
+    cluster.at.0 += 1000;
+    cluster.ok(report(1, "web", 1, running(2, HealthStatus::Healthy)));
+    assert!(second > first);
+    assert_eq!(cluster.vm("web").started, Some(second));
+}
