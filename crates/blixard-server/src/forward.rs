@@ -28,6 +28,11 @@ pub trait PeerChannels: Send + Sync + 'static {
     fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         self.channel(node)
     }
+
+    /// Whether other nodes have recently rejected this node's certificate, as they do after its removal.
+    fn is_rejected(&self) -> bool {
+        false
+    }
 }
 
 /// How long a call waits for a leader with a quorum. An election takes a fraction of a second, so reaching this timeout

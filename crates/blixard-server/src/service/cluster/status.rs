@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Run};
+use blixard_core::ports::members::Member;
+use blixard_core::state_machine::state::{ClusterState, HealthStatus, Phase, Preemption, Run};
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::{MemberReport, MemberStatus, StatusRequest, StatusResponse, StorageUse};
 use blixard_types::{LogPosition, NodeId};
@@ -15,15 +16,29 @@ use crate::{Server, status};
 /// Timeout for a member's response, and for a quorum round.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+const REMOVED: &str = "this node was removed from the cluster; to join again, stop blixardd, move its data directory \
+     away, and use a new join token";
+
 impl ClusterApi {
     pub(super) async fn status_of(&self, request: StatusRequest) -> StatusResponse {
         let stale = if request.stale { None } else { self.may_be_behind().await };
         let mut response =
             StatusResponse { stale: stale.unwrap_or_default(), ..self.own(request.digest).await };
+        if self.is_removed(!response.stale.is_empty()) {
+            (response.removed, response.stale) = (true, REMOVED.to_owned());
+        }
         if request.members {
             response.members = self.members(&response, request.digest).await;
         }
         response
+    }
+
+    /// A server that was cut off never applies its own removal, and only sees that its certificate is rejected.
+    fn is_removed(&self, is_stale: bool) -> bool {
+        let here = self.server.node;
+        let applied =
+            self.server.replica.read(|state| state.registry.removed.iter().any(|one| one.node == here));
+        applied || (is_stale && self.server.peers.is_rejected())
     }
 
     /// Returns why this server's state may be stale, or `None` if it is current.
@@ -71,6 +86,7 @@ impl ClusterApi {
             vms_healthy: state.vms.values().filter(|vm| healthy(&vm.run)).count() as u64,
             nodes: state.nodes.len() as u64,
             authority: state.registry.authority.map(|hash| hash.0.to_vec().into()).unwrap_or_default(),
+            preemption: Some(state.preemption == Preemption::On),
             ..StatusResponse::default()
         });
         if digest {
@@ -105,16 +121,28 @@ impl ClusterApi {
                 Ok(answer) => (Some(report(answer)), String::new()),
                 Err(status) => (None, status::first_line(&status)),
             };
+            let (name, address) = self.name_and_address(member);
             MemberStatus {
                 node: member.node.0,
-                name: member.name.clone(),
-                address: member.address.clone(),
+                name,
+                address,
                 role: shown_role(&raft_status.members, member.node).map(Into::into).unwrap_or_default(),
                 report,
                 unreachable,
             }
         });
         join_all(asked).await
+    }
+
+    /// Prefers the state to the Raft membership, which has neither value for the first server until another one joins.
+    fn name_and_address(&self, member: &Member) -> (String, String) {
+        let (name, address) = self.server.replica.read(|state| {
+            let node = state.nodes.get(&member.node);
+            (node.map(|node| node.name.to_string()), node.and_then(|node| node.address.clone()))
+        });
+        let configured = self.server.address.clone().filter(|_| member.node == self.server.node);
+        let address = address.or(configured).map(|address| address.to_string());
+        (name.unwrap_or_else(|| member.name.clone()), address.unwrap_or_else(|| member.address.clone()))
     }
 
     /// Whether a node's daemon responds.
@@ -185,5 +213,37 @@ mod tests {
         bench.log.led_by(None, 2).await;
         let told = api.status_of(StatusRequest::default()).await;
         assert_eq!(told.stale, "no quorum: the cluster has no leader");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_server_has_name_and_address() {
+        let bench = Bench::elected(None);
+        let server = Server { address: Some("n1:7440".parse().unwrap()), ..bench.server.clone() };
+        let role = blixard_core::ports::members::MemberRole::Voter;
+        let member = Member { node: server.node, name: String::new(), address: String::new(), role };
+        assert_eq!(ClusterApi { server }.name_and_address(&member), ("n1".to_owned(), "n1:7440".to_owned()));
+    }
+
+    struct Rejecting;
+
+    impl crate::PeerChannels for Rejecting {
+        fn channel(
+            &self,
+            _: NodeId,
+        ) -> futures_util::future::BoxFuture<'_, Result<tonic::transport::Channel, Status>> {
+            Box::pin(std::future::ready(Err(Status::unavailable("rejected"))))
+        }
+
+        fn is_rejected(&self) -> bool {
+            true
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn rejected_server_reports_its_removal() {
+        let bench = Bench::elected(None);
+        let server = Server { peers: std::sync::Arc::new(Rejecting), ..bench.server.clone() };
+        let status = ClusterApi { server }.status_of(StatusRequest::default()).await;
+        assert_eq!((status.removed, status.stale.as_str(), status.preemption), (true, REMOVED, Some(false)));
     }
 }

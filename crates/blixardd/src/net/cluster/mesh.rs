@@ -158,6 +158,10 @@ impl PeerChannels for Mesh {
         Box::pin(std::future::ready(Ok(self.channel_to(node))))
     }
 
+    fn is_rejected(&self) -> bool {
+        self.0.refusals.recently()
+    }
+
     fn bulk_channel(&self, node: NodeId) -> BoxFuture<'_, Result<Channel, Status>> {
         Box::pin(std::future::ready(Ok(self.dial_bulk(node))))
     }
