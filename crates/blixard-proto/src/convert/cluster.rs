@@ -21,9 +21,10 @@ pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
         used_vcpus: used.vcpus,
         used_disk_mib: used.disk_mib,
         address: node.address.as_ref().map(ToString::to_string).unwrap_or_default(),
-        // Raft membership is not part of the cluster state, so the caller fills it in.
+        // Raft membership and heartbeats are not part of the cluster state, so the caller fills them in.
         member: None,
         leads: false,
+        last_seen_ms: None,
     }
 }
 

@@ -12,7 +12,8 @@
 
 mod duties;
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::fencing::assignment::AssignmentSet;
@@ -22,7 +23,7 @@ use blixard_core::fencing::{GrantDenied, LeaderLeases, LeaseTimings};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_core::state_machine::state::{ClusterState, LeaderStamp};
-use blixard_types::{Incarnation, Revision};
+use blixard_types::{Incarnation, NodeId, Revision};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -74,7 +75,11 @@ struct GrantRequest {
 
 /// Sends heartbeats from the host streams to the lease manager.
 #[derive(Debug, Clone)]
-pub struct LeaseManagerHandle(mpsc::Sender<GrantRequest>);
+pub struct LeaseManagerHandle {
+    requests: mpsc::Sender<GrantRequest>,
+    /// When each host's latest heartbeat arrived. Only for display: no lease rule depends on it.
+    received: Arc<Mutex<BTreeMap<NodeId, BootMillis>>>,
+}
 
 /// The receiving end of a [`LeaseManagerHandle`].
 #[derive(Debug)]
@@ -85,13 +90,19 @@ impl LeaseManagerHandle {
     #[must_use]
     pub fn new() -> (Self, LeaseRequests) {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
-        (Self(sender), LeaseRequests(receiver))
+        (Self { requests: sender, received: Arc::default() }, LeaseRequests(receiver))
+    }
+
+    /// When this server last received a heartbeat from a host.
+    pub(crate) fn last_heartbeat(&self, node: NodeId) -> Option<BootMillis> {
+        self.received.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
     /// Requests a grant for a heartbeat that arrived at `received`.
     pub(crate) async fn ask(&self, heartbeat: Heartbeat, received: BootMillis) -> Answer {
         let (reply, answer) = oneshot::channel();
-        let asked = self.0.send(GrantRequest { heartbeat, received, reply }).await;
+        self.received.lock().unwrap_or_else(PoisonError::into_inner).insert(heartbeat.node, received);
+        let asked = self.requests.send(GrantRequest { heartbeat, received, reply }).await;
         asked.map_err(|_| NotGranted::Stopped)?;
         answer.await.unwrap_or(Err(NotGranted::Stopped))
     }

@@ -2,6 +2,7 @@
 
 mod change;
 mod eligibility;
+mod last_seen;
 mod status;
 mod tokens;
 mod watch;
@@ -55,11 +56,12 @@ impl ClusterService for ClusterApi {
         &self,
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
-        if !request.into_inner().stale {
+        let stale = request.into_inner().stale;
+        if !stale {
             self.server.linearize().await?;
         }
         let raft_status = self.server.log.raft_status();
-        let response = self.server.replica.read(|state| {
+        let mut response = self.server.replica.read(|state| {
             let nodes = state.nodes.iter().map(|(&id, node)| {
                 let mut view = node_view(state, id, node);
                 view.member = shown_role(&raft_status.members, id).map(Into::into);
@@ -76,6 +78,7 @@ impl ClusterService for ClusterApi {
                 incarnation: state.incarnation().0,
             }
         });
+        self.add_last_seen(&mut response.nodes, stale).await;
         Ok(Response::new(response))
     }
 

@@ -246,4 +246,13 @@ mod tests {
         let status = ClusterApi { server }.status_of(StatusRequest::default()).await;
         assert_eq!((status.removed, status.stale.as_str(), status.preemption), (true, REMOVED, Some(false)));
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_nodes_with_heartbeat_have_last_seen() {
+        let bench = Bench::leading().await;
+        let _pending = bench.ask(3).await;
+        let mut nodes = [2, 3].map(|id| blixard_proto::v1::Node { id, ..blixard_proto::v1::Node::default() });
+        ClusterApi { server: bench.server.clone() }.add_last_seen(&mut nodes, false).await;
+        assert_eq!(nodes.map(|node| node.last_seen_ms.is_some()), [false, true]);
+    }
 }
