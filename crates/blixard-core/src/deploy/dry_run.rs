@@ -133,6 +133,18 @@ pub fn unlisted(
     state.vms.iter().filter(is_left).map(|(id, vm)| (id.clone(), absence(id, vm))).collect()
 }
 
+/// Returns the VMs that [`unlisted`] skips because another node deployed them from the same path, with that node.
+#[must_use]
+pub fn deployed_elsewhere(
+    state: &ClusterState,
+    source: &SourceId,
+    by: Option<Principal>,
+    listed: &BTreeSet<VmId>,
+) -> Vec<(VmId, NodeId)> {
+    let left = state.vms.iter().filter(|(id, vm)| vm.deletion == Deletion::Keep && !listed.contains(id));
+    left.filter_map(|(id, vm)| Some((id.clone(), other_machine(state, vm, source, by)?.0))).collect()
+}
+
 /// Checks that a flake at a local path may replace these VMs. Another node may have a different flake at the same path.
 ///
 /// # Errors

@@ -25,7 +25,23 @@ pub(super) struct Listed {
 
 /// Returns what pruning would do, for a dry run.
 pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
-    left(server, order, listed).iter().map(|(vm, absence)| told(order, vm, *absence)).collect()
+    let left = left(server, order, listed);
+    left.iter().map(|(vm, absence)| told(order, vm, *absence)).chain(skipped(server, order, listed)).collect()
+}
+
+/// The VMs that pruning skips because another node deployed them. That node may have another flake at the same path.
+fn skipped(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
+    if order.selection != Selection::All || order.unlisted != Unlisted::Remove {
+        return Vec::new();
+    }
+    server.replica.read(|state| {
+        let report = |(vm, node): (VmId, _)| {
+            let node = state.name_of(node);
+            let detail = format!("deployed from this path on {node}; run `blixard deploy --prune` there");
+            UnlistedVm { vm: vm.to_string(), removed: false, detail, kept: true }
+        };
+        dry_run::deployed_elsewhere(state, &order.id, order.by, &listed.vms).into_iter().map(report).collect()
+    })
 }
 
 /// The report for one unlisted VM, assuming that deletion succeeds.
@@ -66,6 +82,7 @@ pub(super) async fn run(
         }
         unlisted.push(told);
     }
+    unlisted.extend(skipped(server, order, listed));
     unlisted
 }
 

@@ -229,3 +229,18 @@ fn guest_of_a_host_is_kept_while_the_host_is_a_configuration() {
     assert_eq!(left("server"), [(vm("wiki"), Absence::Configuration)]);
     assert_eq!(left("laptop"), [(vm("wiki"), Absence::Gone)]);
 }
+
+#[test]
+fn unpruned_vm_of_other_node_is_reported() {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+    let on = |node| Some(Principal::Node { node: NodeId(node) });
+    cluster.by = on(1);
+    cluster.deploy("api", "a", spec(100));
+    let source: SourceId = "path:/root/infra".parse().unwrap();
+    cluster.state.vms.get_mut(&vm("api")).unwrap().source = source.clone();
+    let skipped =
+        |node, listed: &BTreeSet<VmId>| deployed_elsewhere(&cluster.state, &source, on(node), listed);
+    assert_eq!(skipped(2, &[].into()), [(vm("api"), NodeId(1))]);
+    assert_eq!(skipped(1, &[].into()), []);
+    assert_eq!(skipped(2, &[vm("api")].into()), []);
+}
