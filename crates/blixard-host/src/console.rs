@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
+use blixard_core::ports::UnixMillis;
 use blixard_core::ports::journal::{Journal, LogQuery};
 use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_proto::v1::{LogLine, LogsRequest};
@@ -27,7 +28,8 @@ impl ConsoleService for ConsoleApi {
     async fn lines(&self, request: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
         let request = request.into_inner();
         let unit = RunUnitName::of(&vm_id(&request.vm)?);
-        let query = LogQuery { tail: request.tail, follow: request.follow };
+        let query =
+            LogQuery { tail: request.tail, follow: request.follow, since: request.since_ms.map(UnixMillis) };
         let lines = self.journal.lines(unit, query).await;
         let lines = lines.map_err(|error| Status::unavailable(error.to_string()))?;
         let lines = lines.map(|line| match line {

@@ -38,7 +38,7 @@ pub(crate) async fn added_to(reason: String, host: &Host, vm: &VmId, since: Unix
 }
 
 async fn output(journal: &dyn Journal, vm: &VmId) -> Result<Vec<LogLine>, JournalError> {
-    let query = LogQuery { tail: Some(LINES_READ), follow: false };
+    let query = LogQuery { tail: Some(LINES_READ), follow: false, since: None };
     journal.lines(RunUnitName::of(vm), query).await?.try_collect().await
 }
 

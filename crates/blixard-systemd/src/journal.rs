@@ -55,6 +55,9 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
         "--quiet".to_owned(),
         format!("--lines={lines}"),
     ];
+    if let Some(since) = query.since {
+        arguments.push(format!("--since=@{}.{:03}", since.0 / 1000, since.0 % 1000));
+    }
     if query.follow {
         arguments.push("--follow".to_owned());
     }

@@ -64,7 +64,8 @@ impl FakeJournal {
         let console = state.consoles.entry(unit).or_default();
         let tail = query.tail.map_or(usize::MAX, |lines| usize::try_from(lines).unwrap_or(usize::MAX));
         let first = console.lines.len().saturating_sub(tail);
-        let printed: Vec<_> = console.lines.iter().skip(first).cloned().map(Ok).collect();
+        let recent = console.lines.iter().skip(first).filter(|line| Some(line.at) >= query.since);
+        let printed: Vec<_> = recent.cloned().map(Ok).collect();
         let printed = stream::iter(printed);
         if !query.follow {
             return Ok(Box::pin(printed));
@@ -108,7 +109,7 @@ mod tests {
 
     #[tokio::test]
     async fn tail_returns_newest_lines_in_order() {
-        let query = LogQuery { tail: Some(2), follow: false };
+        let query = LogQuery { tail: Some(2), follow: false, since: None };
         let lines = printed().lines(unit(), query).await.unwrap();
         let texts: Vec<_> = lines.map(|line| line.unwrap().text).collect().await;
         assert_eq!(texts, ["two", "three"]);
@@ -117,7 +118,7 @@ mod tests {
     #[tokio::test]
     async fn follower_receives_new_lines_until_dropped() {
         let journal = printed();
-        let query = LogQuery { tail: Some(0), follow: true };
+        let query = LogQuery { tail: Some(0), follow: true, since: None };
         let mut lines = journal.lines(unit(), query).await.unwrap();
         journal.print(&unit(), UnixMillis(4), "four");
         assert_eq!(lines.next().await.unwrap().unwrap().text, "four");
@@ -130,7 +131,7 @@ mod tests {
     async fn injected_failure_affects_one_read() {
         let journal = printed();
         journal.fail_next("because");
-        let query = LogQuery { tail: None, follow: false };
+        let query = LogQuery { tail: None, follow: false, since: None };
         assert!(journal.lines(unit(), query).await.is_err());
         assert_eq!(journal.lines(unit(), query).await.unwrap().count().await, 3);
     }

@@ -19,6 +19,8 @@ pub struct LogQuery {
     pub tail: Option<u32>,
     /// Whether to keep streaming new lines.
     pub follow: bool,
+    /// Return only lines from this time on.
+    pub since: Option<UnixMillis>,
 }
 
 /// The journal cannot be read.

@@ -262,7 +262,7 @@ mod tests {
         // The journal's last line arrives late, and the stream then stays open.
         let (journal, texts) = tokio::sync::mpsc::channel(1);
         let console: ResponseStream<LogLine> = Box::pin(tokio_stream::wrappers::ReceiverStream::new(texts));
-        let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
+        let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
         let mut lines = answers(8, move |outgoing| api.follow(vm, NodeId(HOST), console, request, outgoing));
         assert!(tokio::time::timeout(Duration::from_millis(250), lines.next()).await.is_err());
         journal.try_send(Ok(LogLine { at_ms: 1, text: "last line".to_owned() })).unwrap();
@@ -278,7 +278,7 @@ mod tests {
         let bench = Bench::elected(None);
         let vm = bench.deployed_on(OPEN);
         let api = VmApi { server: bench.server.clone(), consoles: Arc::new(Dead) };
-        let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
+        let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
         let follow = |host: u64| {
             let mut lost = Status::unavailable("the console is lost");
             lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
@@ -339,7 +339,7 @@ mod tests {
         let mut lost = Status::unavailable("the console is lost");
         lost.set_source(Arc::new(std::io::Error::other("the connection is closed")));
         let console: ResponseStream<LogLine> = Box::pin(futures_util::stream::iter([Err(lost)]));
-        let request = LogsRequest { vm: vm.to_string(), tail: None, follow: true };
+        let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
         let lines = answers(8, move |outgoing| api.follow(vm, NodeId(OPEN), console, request, outgoing));
         let texts: Vec<String> = lines.map(|line| line.unwrap().text).collect().await;
         let waits = "-- n2 is not responding; waiting for it to return or for default/web to move --";

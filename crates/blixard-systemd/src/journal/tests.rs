@@ -8,7 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 
-const ALL: LogQuery = LogQuery { tail: None, follow: false };
+const ALL: LogQuery = LogQuery { tail: None, follow: false, since: None };
 
 fn unit() -> RunUnitName {
     RunUnitName::of(&"a/b-c".parse().unwrap())
@@ -32,7 +32,7 @@ async fn texts(body: &str) -> Vec<Result<String, String>> {
 
 #[test]
 fn query_matches_only_trusted_fields() {
-    let followed = LogQuery { tail: Some(20), follow: true };
+    let followed = LogQuery { tail: Some(20), follow: true, since: None };
     insta::assert_snapshot!(arguments(&unit(), followed).join("\n"), @r"
     --output=json
     --output-fields=MESSAGE
@@ -79,4 +79,10 @@ async fn missing_program_fails_immediately() {
     let journal = Journalctl::new("/nowhere/journalctl");
     let error = journal.lines(unit(), ALL).await.err().unwrap();
     assert!(error.reason.starts_with("/nowhere/journalctl: "), "{error}");
+}
+
+#[test]
+fn since_is_passed_with_millisecond_precision() {
+    let query = LogQuery { since: Some(blixard_core::ports::UnixMillis(1_700_000_000_050)), ..ALL };
+    assert!(arguments(&unit(), query).contains(&"--since=@1700000000.050".to_owned()));
 }

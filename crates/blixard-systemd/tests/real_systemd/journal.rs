@@ -20,7 +20,7 @@ async fn followed_console_has_only_unit_output() -> Result<()> {
     let name = RunUnitName::of(&vm);
     let journal = Journalctl::new("journalctl");
     let (tail, follow) = (None, true);
-    let mut followed = journal.lines(name.clone(), LogQuery { tail, follow }).await?;
+    let mut followed = journal.lines(name.clone(), LogQuery { tail, follow, since: None }).await?;
     // Unique text, because the journal may contain an earlier run.
     let round = std::process::id();
     let script =
@@ -32,7 +32,7 @@ async fn followed_console_has_only_unit_output() -> Result<()> {
     let expected = [&format!("one {round}"), "\u{fffd} two", "three", &last];
     ensure!(texts.ends_with(&expected.map(str::to_owned)), "{texts:?}");
     let (tail, follow) = (Some(2), false);
-    let lines = journal.lines(name, LogQuery { tail, follow }).await?;
+    let lines = journal.lines(name, LogQuery { tail, follow, since: None }).await?;
     let texts: Vec<String> = lines.filter_map(|line| async { Some(line.ok()?.text) }).collect().await;
     ensure!(texts == ["three", &last], "{texts:?}");
     Ok(())
@@ -46,7 +46,7 @@ async fn silent_unit_has_empty_log() -> Result<()> {
     for tail in [None, Some(10)] {
         let name = RunUnitName::of(&vm("silent")?);
         let lines = Journalctl::new("journalctl");
-        let lines = lines.lines(name, LogQuery { tail, follow: false }).await?;
+        let lines = lines.lines(name, LogQuery { tail, follow: false, since: None }).await?;
         ensure!(lines.collect::<Vec<_>>().await.is_empty());
     }
     Ok(())

@@ -92,7 +92,7 @@ impl VmApi {
         let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACEMENT_TIMEOUT;
         let resumed = async {
             loop {
-                let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), follow: false };
+                let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), follow: false, since_ms: None };
                 tokio::select! {
                     biased;
                     next = self.moved(vm, host, changes) => return next,
