@@ -19,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use blixard_core::fencing::assignment::Intent;
 use blixard_core::fencing::grant::GrantGate;
 use blixard_core::host::reconcile::{self, Action, Checks, Preparation, Prepared, Started, StopCause, Work};
 use blixard_core::ports::units::{ObservedUnit, UnitState};
@@ -33,6 +34,7 @@ use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::Instant;
 
 use crate::cancel_start::Wanted;
+use crate::execute::shutdown::{ShutdownOrder, shutdown};
 use crate::execute::{self, Done, Leftovers, Rooted, StartOrder};
 use crate::memory::{Memories, prune};
 use crate::server_stream::{self, LinkEvent};
@@ -112,6 +114,8 @@ struct Agent {
     preparations: BTreeMap<VmId, AbortHandle>,
     /// Signals to each running start whether it is still wanted.
     starts: BTreeMap<VmId, watch::Sender<Wanted>>,
+    /// Signals a forced stop to each running graceful shutdown.
+    shutdowns: BTreeMap<VmId, Arc<Notify>>,
     observation: Observation,
     observing: JoinSet<observe::Seen>,
     again_at: Option<Instant>,
@@ -149,6 +153,7 @@ impl Agent {
             fetches: BTreeMap::new(),
             preparations: BTreeMap::new(),
             starts: BTreeMap::new(),
+            shutdowns: BTreeMap::new(),
             observation: Observation::due(),
             observing: JoinSet::new(),
             again_at: None,
@@ -250,6 +255,11 @@ impl Agent {
             return;
         };
         let now = self.host.clock.boot();
+        for (vm, force) in &self.shutdowns {
+            if granted.assignments.get(vm).is_some_and(|assignment| assignment.intent == Intent::Kill) {
+                force.notify_one();
+            }
+        }
         let plan = reconcile::plan(granted, &self.units, &self.memories, now);
         self.again_at = plan.again_at.map(|at| Instant::now() + Duration::from_millis(at.since(now)));
         let stale = reconcile::stale_generations(&self.rooted, granted, &self.units, &self.memories);
@@ -328,7 +338,8 @@ impl Agent {
             Action::Shutdown { ask, cause } => {
                 self.set_work(&vm, Work::Busy);
                 let since = self.running_since(&vm, now);
-                self.work.spawn(execute::shutdown(host, vm, *ask, cause, since));
+                let force = Arc::clone(self.shutdowns.entry(vm.clone()).or_default());
+                self.work.spawn(shutdown(host, vm, ShutdownOrder { ask: *ask, cause, since, force }));
             }
             Action::Probe(run) => {
                 self.set_work(&vm, Work::Busy);
@@ -460,6 +471,7 @@ impl Agent {
     /// Ends an action. The VM can be planned again after its next observation.
     fn finish(&mut self, vm: VmId) {
         self.starts.remove(&vm);
+        self.shutdowns.remove(&vm);
         self.observation.finish(vm);
     }
 }

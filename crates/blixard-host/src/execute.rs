@@ -1,5 +1,7 @@
 //! Executes the actions of a plan. Each function runs as a task next to the agent.
 
+pub(crate) mod shutdown;
+
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::time::Duration;
@@ -11,7 +13,7 @@ use blixard_core::host::shares::with_shares;
 use blixard_core::host::unit::{UnitLease, run_unit, taps};
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::nix::{RootName, Sharing};
-use blixard_core::ports::units::{Asked, GracefulStop, TransientUnit, UnitError};
+use blixard_core::ports::units::{TransientUnit, UnitError};
 use blixard_core::state_machine::state::{Creation, offers};
 use blixard_core::store::gc_roots::{build_of, generation_root};
 use blixard_types::lease_watchdog::LeaseName;
@@ -344,31 +346,6 @@ async fn builder_roots(host: &Host, vm: &VmId, path: &StorePath) -> Result<Vec<R
         own.then_some(root)
     };
     Ok(roots.into_iter().filter_map(holds).collect())
-}
-
-/// Asks a guest to shut down, waits up to its timeout, and stops its unit. The request runs in a separate unit, so it
-/// survives a daemon restart, and the next daemon resumes here.
-pub(crate) async fn shutdown(
-    host: Host,
-    vm: VmId,
-    ask: GracefulStop,
-    cause: StopCause,
-    since: UnixMillis,
-) -> Done {
-    tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
-    let kill_cause = match host.units.shutdown(ask).await {
-        Ok(Asked::Ended) => None,
-        Ok(Asked::Runs { reason }) => Some(reason),
-        Err(error) => Some(chain(&error)),
-    };
-    let cause = if let Some(reason) = kill_cause {
-        tracing::warn!(%vm, reason, "guest did not shut down and will be killed");
-        cause.killed(&reason)
-    } else {
-        tracing::info!(%vm, "guest shut down");
-        cause
-    };
-    stop(host, vm, cause, since).await
 }
 
 /// Stops a VM until none of its processes and network interfaces remain. `since` is when the run started.

@@ -56,6 +56,8 @@ pub enum Intent {
     Run(Box<RunIntent>),
     /// Stop the VM and report that, which ends the epoch.
     Stop,
+    /// Like `Stop`, but without a graceful shutdown.
+    Kill,
     /// A newer server sent an intent that this version cannot decode. No server sends this variant itself.
     Unreadable(Unreadable),
 }
@@ -143,6 +145,9 @@ impl Index {
     }
 
     fn intent(&self, state: &ClusterState, id: &VmId, vm: &Vm, host: NodeId) -> Intent {
+        if vm.kill_epoch == Some(vm.last_epoch) {
+            return Intent::Kill;
+        }
         let run = vm.target_generation().zip(state.target_spec(vm)).filter(|_| vm.wanted_there());
         let run = run.filter(|(_, spec)| state.has_volumes(id, spec, host));
         run.map_or(Intent::Stop, |(generation, spec)| {

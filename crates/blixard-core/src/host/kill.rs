@@ -101,4 +101,19 @@ mod tests {
         cluster.ok(report(1, "web", 1, failed(1, "exit status 1")));
         assert_eq!(reasons(&cluster), [None; 2]);
     }
+
+    #[test]
+    fn forced_stop_applies_until_next_start() {
+        use crate::fencing::assignment::{Intent, assignments_of};
+        let intent = |cluster: &Cluster| {
+            assignments_of(&cluster.state, blixard_types::NodeId(1)).assignments[&vm("web")].intent.clone()
+        };
+        let mut cluster = started();
+        cluster.ok(desired("web", Desired::Stopped));
+        cluster.ok(crate::state_machine::command::Command::KillVm { vm: vm("web") });
+        assert_eq!(intent(&cluster), Intent::Kill);
+        cluster.ok(desired("web", Desired::Running));
+        cluster.ok(desired("web", Desired::Stopped));
+        assert_eq!(intent(&cluster), Intent::Stop);
+    }
 }

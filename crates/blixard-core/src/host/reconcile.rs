@@ -285,7 +285,7 @@ pub fn plan(
 fn is_wanted(assignment: Option<&Assignment>, epoch: Epoch, generation: GenerationNumber) -> bool {
     assignment.is_some_and(|assignment| match &assignment.intent {
         Intent::Run(run) => assignment.epoch == epoch && run.generation == generation,
-        Intent::Stop | Intent::Unreadable(_) => false,
+        Intent::Stop | Intent::Kill | Intent::Unreadable(_) => false,
     })
 }
 
@@ -336,9 +336,10 @@ fn step(
     let ended = memory.ended.as_ref().filter(|ended| ended.epoch == epoch);
     match (&assignment.intent, unit, ended) {
         (_, Some(_), Some(_)) => Step::Do(Action::Stop(StopCause::Withdrawn)),
-        (Intent::Stop, None, Some(ended)) if ended.exit != Exit::Killed => {
+        (Intent::Stop | Intent::Kill, None, Some(ended)) if ended.exit != Exit::Killed => {
             report(memory, epoch, VmReport::Stopped, None)
         }
+        (Intent::Kill, _, None) => Step::Do(Action::Stop(StopCause::Ended(Ended::as_told(epoch)))),
         (Intent::Stop, _, None) => Step::Do(stop(epoch, unit, StopCause::Ended(Ended::as_told(epoch)))),
         (_, None, Some(ended)) => report(memory, epoch, ended.final_report(), None),
         (_, _, None) if memory.fenced == Some(epoch) => {

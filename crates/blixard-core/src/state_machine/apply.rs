@@ -83,6 +83,7 @@ impl ClusterState {
                 self.report(reporter, vm, *epoch, report, context)
             }
             Command::SetDesired { vm, desired } => self.set_desired(vm, *desired, context),
+            Command::KillVm { vm } => self.kill_vm(vm, context),
             Command::RestartVm { vm } => self.restart_vm(vm, context),
             Command::MoveVm { vm, epoch } => self.move_vm(vm, *epoch, context),
             Command::DeleteVm { vm, files, source, base_revision } => {

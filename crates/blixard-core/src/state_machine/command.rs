@@ -92,6 +92,8 @@ pub enum Command {
     },
     /// Starts or stops a VM.
     SetDesired { vm: VmId, desired: Desired },
+    /// Stops a VM without a graceful shutdown. Requires state machine version 2.
+    KillVm { vm: VmId },
     /// Stops a VM that should run, and places it again.
     RestartVm { vm: VmId },
     /// Stops a VM so that it is placed on another host.
@@ -173,6 +175,7 @@ impl Command {
             | Self::SetNodeKey { .. }
             | Self::Deploy(_)
             | Self::SetDesired { .. }
+            | Self::KillVm { .. }
             | Self::RestartVm { .. }
             | Self::DeleteVm { .. }
             | Self::ForgetGenerations { .. }

@@ -231,6 +231,7 @@ fn may_stop(assignment: &blixard_core::fencing::assignment::Assignment) -> bool 
         blixard_core::fencing::assignment::Intent::Run(run) => !run.spec.keeps_in_partition(),
         // A running VM's unit records its own policy. This case covers VMs that no longer run.
         blixard_core::fencing::assignment::Intent::Stop
+        | blixard_core::fencing::assignment::Intent::Kill
         | blixard_core::fencing::assignment::Intent::Unreadable(_) => true,
     }
 }

@@ -125,6 +125,7 @@ fn command_to(command: &Command) -> Result<envelope::Command, ConvertError> {
             To::SetDesired(envelope::SetDesired { vm: vm.to_string(), desired: desired_to(*desired).into() })
         }
         Command::MoveVm { vm, epoch } => To::MoveVm(envelope::MoveVm { vm: vm.to_string(), epoch: epoch.0 }),
+        Command::KillVm { vm } => To::KillVm(envelope::KillVm { vm: vm.to_string() }),
         Command::RestartVm { vm } => To::RestartVm(envelope::RestartVm { vm: vm.to_string() }),
         Command::DeleteVm { vm, files, source, base_revision } => {
             let discard_files = *files == Files::Discard;
@@ -193,6 +194,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
         },
         From::SetDesired(set) => Command::SetDesired { vm: vm_id(&set.vm)?, desired: desired(set.desired)? },
         From::MoveVm(moved) => Command::MoveVm { vm: vm_id(&moved.vm)?, epoch: Epoch(moved.epoch) },
+        From::KillVm(kill) => Command::KillVm { vm: vm_id(&kill.vm)? },
         From::RestartVm(restart) => Command::RestartVm { vm: vm_id(&restart.vm)? },
         From::DeleteVm(delete) => {
             let files = if delete.discard_files { Files::Discard } else { Files::Keep };

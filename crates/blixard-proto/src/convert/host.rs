@@ -188,7 +188,8 @@ fn assignment_to((vm, assignment): (&VmId, &Assignment)) -> Result<v1::Assignmen
             sources: run.sources.iter().map(|node| node.0).collect(),
             volumes: run.volumes.iter().map(held_to).collect(),
         })),
-        Intent::Stop => Some(assignment::Intent::Stop(assignment::Stop {})),
+        Intent::Stop => Some(assignment::Intent::Stop(assignment::Stop { force: false })),
+        Intent::Kill => Some(assignment::Intent::Stop(assignment::Stop { force: true })),
         Intent::Unreadable(_) => None,
     };
     Ok(v1::Assignment { vm: vm.to_string(), epoch: assignment.epoch.0, intent })
@@ -272,6 +273,7 @@ fn assignment_from(assignment: v1::Assignment) -> Result<(VmId, Assignment), Con
                 Err(error) => unreadable(Some(generation), &error),
             }
         }
+        Some(assignment::Intent::Stop(stop)) if stop.force => Intent::Kill,
         Some(assignment::Intent::Stop(_)) => Intent::Stop,
         // Protobuf decodes an unknown variant as `None`.
         None => unreadable(None, &ConvertError::missing("intent")),

@@ -11,6 +11,7 @@ use blixard_core::state_machine::state::{
     ClusterState, Desired, Files, HealthStatus, Phase, Restart, Run, Unplaced,
 };
 use blixard_core::state_machine::state::{EventKind, Vm as VmState};
+use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::vm_service_server::VmService;
 use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse, ExplainVmRequest, ExplainVmResponse};
@@ -22,7 +23,7 @@ use futures_util::StreamExt as _;
 use tonic::{Request, Response, Status};
 
 use super::console::ConsoleAccess;
-use super::{ResponseStream, answers};
+use super::{ResponseStream, answers, version};
 use crate::{Server, status};
 
 /// Lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
@@ -158,7 +159,15 @@ impl VmService for VmApi {
         let vm = vm_id(&request.vm)?;
         let desired = blixard_proto::desired(request.desired)?;
         let id = RequestId(random_id("request_id", &request.request_id)?);
-        let command = Command::SetDesired { vm: vm.clone(), desired };
+        let command = if request.force && desired == Desired::Stopped {
+            self.server.linearize().await?;
+            self.server
+                .replica
+                .read(|state| version::require(state, StateMachineVersion::V2, "a forced stop"))?;
+            Command::KillVm { vm: vm.clone() }
+        } else {
+            Command::SetDesired { vm: vm.clone(), desired }
+        };
         self.server.ask_for(id, by, command).await?;
         self.server
             .wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(|vm| settled(vm, desired)))

@@ -224,5 +224,6 @@ fn new_vm(deploy: &Deploy, last_epoch: Epoch) -> Vm {
         preempted_by: None,
         rollback: None,
         started: None,
+        kill_epoch: None,
     }
 }

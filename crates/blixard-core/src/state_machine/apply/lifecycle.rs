@@ -295,12 +295,29 @@ impl ClusterState {
             if vm.restart == Restart::Requested {
                 vm.restart = Restart::No;
             }
+        } else {
+            vm.kill_epoch = None;
         }
         if vm.desired == desired && !again {
             return Ok(Outcome::Unchanged);
         }
         vm.desired = desired;
         self.note(context, EventKind::DesiredSet { vm: id.clone(), desired });
+        Ok(context.changed())
+    }
+
+    /// A forced stop. It also applies to a graceful shutdown that has already begun.
+    pub(super) fn kill_vm(&mut self, id: &VmId, context: ApplyContext) -> Result<Outcome, Rejection> {
+        let stopped = self.set_desired(id, Desired::Stopped, context)?;
+        let vm = self.known_vm(id)?;
+        let Run::Placed { epoch, .. } = vm.run else { return Ok(stopped) };
+        if vm.kill_epoch.replace(epoch) == Some(epoch) {
+            return Ok(stopped);
+        }
+        // Assignments are recomputed only for the VMs of new events.
+        if stopped == Outcome::Unchanged {
+            self.note(context, EventKind::DesiredSet { vm: id.clone(), desired: Desired::Stopped });
+        }
         Ok(context.changed())
     }
 

@@ -97,6 +97,9 @@ pub struct Vm {
     /// When its host last reported that a generation began to run. Recorded from state machine version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<UnixMillis>,
+    /// The epoch that its host must end without a graceful shutdown. Set only from state machine version 2.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kill_epoch: Option<Epoch>,
 }
 
 /// A rollback from a generation that never became healthy.

@@ -210,6 +210,7 @@ fn commands() -> Vec<Command> {
         remember(vec![]),
         remember(vec!["web", "ä b"]),
         Command::RestartVm { vm: vm.clone() },
+        Command::KillVm { vm: vm.clone() },
         Command::MoveVm { vm: vm.clone(), epoch: Epoch(4) },
     ];
     all.extend(reports().into_iter().map(report));
@@ -257,6 +258,7 @@ fn kind(command: &Command) -> usize {
         Command::DeleteVm { .. } => 7,
         Command::CacheEvaluation(_) => 8,
         Command::RestartVm { .. } => 9,
+        Command::KillVm { .. } => 500,
         Command::Fence(_) => 18,
         Command::MoveVm { .. } => 19,
         Command::Volume(_) => 240,
@@ -280,7 +282,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 26);
+    assert_eq!(kinds.len(), 27);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

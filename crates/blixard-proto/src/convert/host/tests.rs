@@ -58,7 +58,7 @@ fn unreadable(epoch: u64, generation: Option<u64>, reason: &str) -> Assignment {
 fn copy(of: Option<Assignment>) -> StandbyCopy {
     let lacks = of.and_then(|of| match of.intent {
         Intent::Run(run) => Some(Box::new(run.wanted())),
-        Intent::Stop | Intent::Unreadable(_) => None,
+        Intent::Stop | Intent::Kill | Intent::Unreadable(_) => None,
     });
     StandbyCopy { epoch: Epoch(8), retained: [6, 7].map(GenerationNumber).into(), lacks }
 }

@@ -238,7 +238,7 @@ impl Model {
             }
             (_, Some(epoch)) => self.order(node, false, Order::Stop { vm, epoch, daemon }),
             (_, None) if ended == Some(wanted) => self.report(node, vm, wanted, VmReport::Stopped),
-            (Intent::Stop, None) => self.end_epoch(node, &vm, wanted),
+            (Intent::Stop | Intent::Kill, None) => self.end_epoch(node, &vm, wanted),
             // The VM was fenced or has exited, which ends the epoch.
             (Intent::Run(_), None) if agent.started.get(&vm) == Some(&wanted) => {
                 self.end_epoch(node, &vm, wanted);

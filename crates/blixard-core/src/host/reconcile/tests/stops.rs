@@ -95,3 +95,10 @@ fn failure_reason_names_observed_exit() {
     let unloaded = VmMemory { last_exit: Some((Epoch(1), ProcessExit::Status(3))), ..started(1, 1) };
     check(Some(run(1, 1)), None, unloaded, "make sure that 1 at 1 has ended: exited with status 3");
 }
+
+#[test]
+fn forced_stop_skips_graceful_shutdown() {
+    let kill = Assignment { epoch: Epoch(1), intent: Intent::Kill };
+    let expected = "make sure that 0 at 1 has ended: stopped on request";
+    check(Some(kill), Some(askable(1, 1, UnitState::Active)), started(1, 1), expected);
+}

@@ -234,6 +234,7 @@ impl Oracle {
             | Command::AnnounceVersion { .. }
             | Command::RegisterNode { .. }
             | Command::SetDesired { .. }
+            | Command::KillVm { .. }
             | Command::RestartVm { .. }
             | Command::MoveVm { .. }
             | Command::DeleteVm { .. } => {}

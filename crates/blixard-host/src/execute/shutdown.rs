@@ -1,0 +1,53 @@
+//! The graceful shutdown of a guest, which a forced stop can cut short.
+
+use std::sync::Arc;
+
+use blixard_core::host::reconcile::StopCause;
+use blixard_core::ports::UnixMillis;
+use blixard_core::ports::units::{Asked, GracefulStop};
+use blixard_types::{VmId, chain};
+use tokio::sync::Notify;
+
+use super::{Done, describe, stop};
+use crate::Host;
+
+/// The arguments of [`shutdown`].
+pub(crate) struct ShutdownOrder {
+    pub(crate) ask: GracefulStop,
+    pub(crate) cause: StopCause,
+    /// When the run started.
+    pub(crate) since: UnixMillis,
+    /// Notified when a forced stop is requested.
+    pub(crate) force: Arc<Notify>,
+}
+
+/// Asks the guest to shut down, waits for it, and then stops the VM.
+pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done {
+    let ShutdownOrder { ask, cause, since, force } = order;
+    tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
+    let unit = ask.run.clone();
+    let mut graceful = host.units.shutdown(ask);
+    let result = tokio::select! {
+        result = &mut graceful => result,
+        () = force.notified() => {
+            tracing::info!(%vm, "killing guest on request");
+            // The shutdown ends with the hypervisor, and must still remove its own unit. If this stop fails, the one
+            // below retries it.
+            tokio::join!(&mut graceful, host.units.stop(unit)).0
+        }
+    };
+    drop(graceful);
+    let kill_cause = match result {
+        Ok(Asked::Ended) => None,
+        Ok(Asked::Runs { reason }) => Some(reason),
+        Err(error) => Some(chain(&error)),
+    };
+    let cause = if let Some(reason) = kill_cause {
+        tracing::warn!(%vm, reason, "guest did not shut down and will be killed");
+        cause.killed(&reason)
+    } else {
+        tracing::info!(%vm, "guest shut down");
+        cause
+    };
+    stop(host, vm, cause, since).await
+}
