@@ -366,6 +366,11 @@ impl<'a> Evaluation<'a> {
         if let Some(input) = self.call.inputs.iter().find(|input| input.is_reported_missing(&message)) {
             return Err(Failure::Builder(input.missing("it is not in the store")));
         }
+        if let Some(error) =
+            outcome::stack_overflow(&message).filter(|_| nix_log.faults().is_empty() && trace == Trace::Short)
+        {
+            return Err(Failure::Builder(error));
+        }
         // Nix exits with 1 or 102. If it was killed or reported no error, the flake is not at fault.
         if finished.status.code().is_none() || (nix_log.faults().is_empty() && trace == Trace::Short) {
             let words = nix_log.stderr_tail();

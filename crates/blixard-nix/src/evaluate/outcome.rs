@@ -95,3 +95,14 @@ fn position_in(fault: &Fault, source: &LockedSource) -> Option<SourcePosition> {
     });
     own.or_else(|| fault.positions.last().cloned())
 }
+
+/// Nix prints a stack overflow from its signal handler, outside its structured log. The flake is still at fault.
+pub(super) fn stack_overflow(stderr: &str) -> Option<EvaluateError> {
+    const OVERFLOW: &str = "stack overflow (possible infinite recursion)";
+    stderr.contains(OVERFLOW).then(|| EvaluateError::Failed {
+        message: OVERFLOW.to_owned(),
+        position: None,
+        trace: String::new(),
+        restriction: None,
+    })
+}

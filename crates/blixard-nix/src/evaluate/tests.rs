@@ -327,3 +327,10 @@ async fn vms_are_selected_by_name_if_listing_fails() {
         assert_eq!(Evaluation::new(&nix, &cell, &source).without_configurations().await, names);
     }
 }
+
+#[test]
+fn stack_overflow_is_evaluation_error() {
+    let stderr = nix_log("error: stack overflow (possible infinite recursion)").stderr_tail();
+    assert!(matches!(super::outcome::stack_overflow(&stderr), Some(EvaluateError::Failed { .. })));
+    assert!(super::outcome::stack_overflow("error: cannot connect to the daemon").is_none());
+}
