@@ -17,7 +17,7 @@ use crate::query::StoreQueries;
 use crate::upload_spool::SpaceOf;
 
 /// Headings that end the summary of a build error. The lists below them are reported separately.
-const LISTS: [&str; 2] = ["Output paths:", "Last "];
+const LISTS: [&str; 3] = ["Output paths:", "Last ", "last "];
 
 /// Interval between free space checks. A fast disk writes about 500 MB in that time, which is less than the reserve.
 const DISK_CHECK_INTERVAL: Duration = Duration::from_millis(250);
