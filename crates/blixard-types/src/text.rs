@@ -9,6 +9,20 @@ pub fn count(number: impl Display, noun: &str) -> String {
     format!("{number} {noun}{plural}")
 }
 
+/// Escapes control characters, so that a quoted value cannot break the line of a message.
+#[must_use]
+pub fn one_line(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -16,5 +30,10 @@ mod tests {
     #[test]
     fn only_one_is_singular() {
         assert_eq!([0, 1, 11].map(|number| count(number, "VM")), ["0 VMs", "1 VM", "11 VMs"]);
+    }
+
+    #[test]
+    fn only_control_characters_are_escaped() {
+        assert_eq!(one_line("é \"a\"\nb"), r#"é "a"\nb"#);
     }
 }

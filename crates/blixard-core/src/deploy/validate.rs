@@ -79,7 +79,7 @@ fn parent_of(output: FlakeOutput, host: Option<&str>) -> String {
 fn of_spec(error: &SpecError) -> String {
     match error.key.as_str() {
         "spec" => format!("blixard: {}", error.problem),
-        key => format!("blixard.{key}: {}", error.problem),
+        key => format!("blixard.{}: {}", blixard_types::text::one_line(key), error.problem),
     }
 }
 

@@ -123,7 +123,7 @@ pub enum RefusalReason {
     #[error("does not accept VMs of tenant {tenant}")]
     Tenant { tenant: String },
     /// A placement constraint does not match.
-    #[error("does not match the constraint: {constraint}")]
+    #[error("does not match the constraint: {}", blixard_types::text::one_line(.constraint))]
     Constraint {
         /// The rendered constraint. It is stored in the state, so `Constraint`'s `Display` must not change.
         constraint: String,

@@ -13,7 +13,7 @@ use super::{
 
 /// Why a spec is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{key}: {problem}")]
+#[error("{}: {problem}", crate::text::one_line(.key))]
 pub struct SpecError {
     /// The dotted path of the key, such as `health.checks[0].address`, or `spec` for the whole spec.
     pub key: String,
@@ -31,7 +31,7 @@ pub enum SpecProblem {
         found: String,
     },
     /// A wrong type, or a missing or unknown key, as serde reports it.
-    #[error("{0}")]
+    #[error("{}", crate::text::one_line(.0))]
     Shape(String),
     /// A number outside its limits.
     #[error("{value} is out of range, expected {low} to {high}")]
