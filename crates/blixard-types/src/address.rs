@@ -48,6 +48,9 @@ impl NodeAddress {
 }
 
 fn problem(text: &str) -> Option<&'static str> {
+    if text.contains("://") {
+        return Some("without a scheme; remove everything up to and including `://`");
+    }
     let Some((host, port)) = text.rsplit_once(':') else { return Some("with a port") };
     if port.parse::<u16>().is_ok_and(|number| number != 0 && !port.starts_with('+')) {
         host_problem(host)
@@ -136,5 +139,11 @@ mod tests {
         "[n1]:7" is not an address: expected HOST:PORT, with an IPv6 address in the brackets
         "a..b:7" is not an address: expected HOST:PORT, with a DNS name or an IP address as host
         "#);
+    }
+
+    #[test]
+    fn url_error_says_to_remove_scheme() {
+        let error = "https://alpha:7440".parse::<NodeAddress>().unwrap_err().to_string();
+        assert!(error.contains("without a scheme"), "{error}");
     }
 }
