@@ -107,7 +107,7 @@ impl BinaryCache {
 
 fn token(file: &Path) -> Result<String, CacheError> {
     let failed = |cause: io::Error| CacheError::Token { file: file.to_owned(), cause };
-    let token = fs::read_to_string(file).map_err(failed)?.trim().to_owned();
+    let token = crate::file::read_text(file).map_err(failed)?.trim().to_owned();
     if token.is_empty() {
         return Err(failed(io::Error::new(io::ErrorKind::InvalidData, "the file is empty")));
     }

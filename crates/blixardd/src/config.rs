@@ -3,6 +3,7 @@
 mod cache;
 mod cluster;
 mod directories;
+mod excerpt;
 mod fencing;
 mod limits;
 mod transfer;
@@ -237,7 +238,7 @@ pub(crate) enum ConfigError {
 impl Config {
     /// Reads and validates a file.
     pub(crate) fn load(file: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(file)
+        let text = crate::file::read_text(file)
             .map_err(|cause| ConfigError::Read { file: file.to_owned(), cause })?;
         Self::parse(file, &text)
     }
@@ -245,9 +246,13 @@ impl Config {
     fn parse(file: &Path, text: &str) -> Result<Self, ConfigError> {
         let table = text.parse::<toml::Table>().map_err(|error| ConfigError::Syntax {
             file: file.to_owned(),
-            reason: error.to_string().trim_end().to_owned(),
+            reason: excerpt::syntax(text, &error),
         })?;
-        let wrong = |key: String, reason: String| ConfigError::Key { file: file.to_owned(), key, reason };
+        let wrong = |key: String, reason: String| ConfigError::Key {
+            file: file.to_owned(),
+            key: excerpt::quote(&key),
+            reason: excerpt::reason(&reason),
+        };
         let config: Self = serde_path_to_error::deserialize(toml::Value::Table(table)).map_err(|error| {
             let key = error.path().to_string();
             wrong(key, describe_types(error.into_inner().message().trim_end()))

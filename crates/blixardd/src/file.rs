@@ -1,8 +1,9 @@
-//! Small JSON files in the data directory. They are written atomically and readable only by root.
+//! Small files: bounded reads of the operator's files, and JSON files in the data directory, which are written
+//! atomically and readable only by root.
 
 use std::cmp::Ordering;
 use std::fs::{self};
-use std::io::{self, Write as _};
+use std::io::{self, Read as _, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -14,6 +15,23 @@ use serde::{Deserialize, Serialize};
 /// The advice for data in a newer format.
 pub(crate) const NEWER_DATA_HINT: &str =
     "The data is not damaged: install the newer version again, and do not remove the node or its data";
+
+/// Maximum size of a configuration or token file.
+const TEXT_MAX_BYTES: u64 = 1 << 20;
+
+/// Reads a configuration or token file. It stops at the limit, because a device such as /dev/zero never ends.
+pub(crate) fn read_text(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    fs::File::open(path)?.take(TEXT_MAX_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > TEXT_MAX_BYTES {
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            "the file is larger than the limit of 1 MiB",
+        ));
+    }
+    String::from_utf8(bytes)
+        .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8 text"))
+}
 
 /// Reads the file if it exists and has this format version.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path, version: u32) -> io::Result<Option<T>> {
@@ -44,4 +62,20 @@ pub(crate) fn write(path: &Path, content: &impl Serialize) -> io::Result<()> {
     let mut file = AtomicWriteFile::options().preserve_mode(false).mode(0o600).open(path)?;
     file.write_all(&serde_json::to_vec_pretty(content)?)?;
     file.commit()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_above_limit_is_refused() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        file.as_file().set_len(TEXT_MAX_BYTES).unwrap();
+        read_text(file.path()).unwrap();
+        file.as_file().set_len(TEXT_MAX_BYTES + 1).unwrap();
+        for path in [file.path(), Path::new("/dev/zero")] {
+            assert_eq!(read_text(path).unwrap_err().kind(), io::ErrorKind::FileTooLarge);
+        }
+    }
 }

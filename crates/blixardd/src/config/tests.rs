@@ -328,3 +328,15 @@ fn nixos_module_configurations_are_valid() {
     }
     assert!(read >= 3, "only {read} configurations were found");
 }
+
+#[test]
+fn errors_quote_only_short_excerpts() {
+    let long = "é".repeat(100_000);
+    for text in [
+        format!("a = {}", "[".repeat(100_000)),
+        format!("\"{long}\" = 1"),
+        format!("[node]\nroles = [\"{long}\"]"),
+    ] {
+        assert!(parse(&text).unwrap_err().len() < 1000);
+    }
+}
