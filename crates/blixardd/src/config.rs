@@ -7,6 +7,7 @@ mod excerpt;
 mod fencing;
 mod limits;
 mod transfer;
+mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -244,15 +245,16 @@ impl Config {
     }
 
     fn parse(file: &Path, text: &str) -> Result<Self, ConfigError> {
-        let table = text.parse::<toml::Table>().map_err(|error| ConfigError::Syntax {
+        let mut table = text.parse::<toml::Table>().map_err(|error| ConfigError::Syntax {
             file: file.to_owned(),
-            reason: excerpt::syntax(text, &error),
+            reason: excerpt::syntax(text, &error) + &units::hint(text, &error).unwrap_or_default(),
         })?;
         let wrong = |key: String, reason: String| ConfigError::Key {
             file: file.to_owned(),
             key: excerpt::quote(&key),
             reason: excerpt::reason(&reason),
         };
+        units::resolve(&mut table).map_err(|(key, reason)| wrong(key, reason))?;
         let config: Self = serde_path_to_error::deserialize(toml::Value::Table(table)).map_err(|error| {
             let key = error.path().to_string();
             wrong(key, describe_types(error.into_inner().message().trim_end()))

@@ -340,3 +340,16 @@ fn errors_quote_only_short_excerpts() {
         assert!(parse(&text).unwrap_err().len() < 1000);
     }
 }
+
+#[test]
+fn durations_and_sizes_accept_units() {
+    let text = "host.disk_mib = '2GiB'\nbuilder.timeout_s = '1h30m'\ntransfer.silence_ms = '20.5s'\n\
+                transfer.fetch_bytes_per_s = '50MB'\nnode.labels.delay_ms = '1s'";
+    let plain = "host.disk_mib = 2048\nbuilder.timeout_s = 5400\ntransfer.silence_ms = 20500\n\
+                 transfer.fetch_bytes_per_s = 50000000\nnode.labels.delay_ms = '1s'";
+    assert_eq!(parse(text).unwrap(), parse(plain).unwrap());
+    for invalid in ["100G", "'2048'", "'1h'", "'-1GiB'"] {
+        let error = parse(&format!("[host]\ndisk_mib = {invalid}")).unwrap_err();
+        assert!(error.contains("a whole number of MiB, such as 102400"), "{error}");
+    }
+}
