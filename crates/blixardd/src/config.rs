@@ -6,6 +6,7 @@ mod directories;
 mod excerpt;
 mod fencing;
 mod limits;
+mod log_filter;
 mod transfer;
 mod units;
 
@@ -329,9 +330,6 @@ impl Config {
         }
         if self.host.cpu_overcommit == 0 {
             return Some(("host.cpu_overcommit", "must be at least 1".to_owned()));
-        }
-        if let Err(error) = self.log.filter.parse::<tracing_subscriber::EnvFilter>() {
-            return Some(("log.filter", error.to_string()));
         }
         None
     }

@@ -72,13 +72,18 @@ fn main() -> ExitCode {
         Ok(config) => config,
         Err(error) => return fail(&error, EXIT_CONFIG),
     };
+    let (filter, warning) = config.log.effective_filter();
+    if let Some(warning) = warning {
+        let _ = writeln!(std::io::stderr(), "blixardd: warning: {}: {warning}", arguments.config.display());
+    }
     if arguments.check_config {
+        let _ = writeln!(std::io::stdout(), "configuration OK");
         return ExitCode::SUCCESS;
     }
     if let Some(Part::Recover(arguments)) = arguments.part {
         return recover::main(&config, &arguments);
     }
-    let filter = EnvFilter::new(&config.log.filter);
+    let filter = EnvFilter::new(filter);
     // The journal adds timestamps, and does not handle colours.
     tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).without_time().init();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {

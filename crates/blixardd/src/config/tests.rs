@@ -121,7 +121,6 @@ fn errors_name_file_key_and_reason() {
         "[cache]\nlisten = \"5000\"",
         "[cache]\nkey_name = \"a:b\"",
         "[cache]\ntoken_file = \"token\"",
-        "[log]\nfilter = \"a=b=c\"",
         "[node\nname",
     ] {
         table += &format!("{text}\n    => {}\n", parse(text).unwrap_err());
@@ -286,9 +285,6 @@ fn errors_name_file_key_and_reason() {
     [cache]
     token_file = "token"
         => blixardd.toml: cache.token_file: token is not an absolute path
-    [log]
-    filter = "a=b=c"
-        => blixardd.toml: log.filter: error parsing level filter: expected one of "off", "error", "warn", "info", "debug", "trace", or a number 0-5
     [node
     name
         => blixardd.toml: TOML parse error at line 1, column 6
