@@ -264,6 +264,7 @@ fn token_round_trips_and_debug_hides_secret() {
     };
     let shown = token.to_string();
     assert_eq!(format!(" {shown}\n").parse::<JoinToken>().unwrap(), token);
+    assert_eq!(format!("\u{feff}\"{shown}\"\r\n").parse::<JoinToken>().unwrap(), token);
     assert!(!format!("{token:?}").contains(", 9, "));
     let mut table = String::new();
     let (begin, _) = shown.rsplit_once('.').unwrap();

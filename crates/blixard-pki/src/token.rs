@@ -64,7 +64,10 @@ impl FromStr for JoinToken {
     type Err = JoinTokenError;
 
     fn from_str(text: &str) -> Result<Self, JoinTokenError> {
-        let rest = text.trim().strip_prefix(PREFIX).and_then(|rest| rest.strip_prefix('.'));
+        // Editors add a byte order mark, and copying from a shell or from JSON adds quotes.
+        let text =
+            text.trim_matches(|edge: char| edge.is_whitespace() || ['\u{feff}', '"', '\''].contains(&edge));
+        let rest = text.strip_prefix(PREFIX).and_then(|rest| rest.strip_prefix('.'));
         let mut parts = rest.ok_or(JoinTokenError::Prefix)?.splitn(3, '.');
         let mut part = || parts.next().filter(|part| !part.is_empty()).ok_or(JoinTokenError::Incomplete);
         let (secret, fingerprint, addresses) = (part()?, part()?, part()?);

@@ -43,6 +43,12 @@ pub(crate) enum RunError {
         #[source]
         cause: std::io::Error,
     },
+    #[error("cannot use the join token in {file} (`cluster.join_file`)")]
+    TokenInFile {
+        file: String,
+        #[source]
+        cause: JoinTokenError,
+    },
     #[error("cannot join the cluster")]
     Join(#[from] JoinError),
     #[error("cannot use this node's keys")]
@@ -88,7 +94,8 @@ impl RunError {
     /// Whether a restart cannot help until the operator intervenes.
     pub(crate) fn is_final(&self) -> bool {
         match self {
-            Self::Token(_) | Self::Damaged { .. } | Self::Newer(_) => true,
+            Self::Token(_) | Self::TokenInFile { .. } | Self::Damaged { .. } | Self::Newer(_) => true,
+            Self::TokenFile { cause, .. } => cause.kind() == std::io::ErrorKind::FileTooLarge,
             Self::Join(error) => error.is_final(),
             Self::Identity(error) => error.is_final(),
             _ => false,

@@ -39,7 +39,6 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
         }
         return Ok(None);
     };
-    let token: JoinToken = token.parse()?;
     let name = new_name(config)?;
     if log::is_below(data_dir) {
         leave_own_cluster(config).await?;
@@ -63,12 +62,14 @@ fn new_name(config: &Config) -> Result<NodeName, IdentityError> {
     if name.is_number() { Err(IdentityError::Number(name)) } else { Ok(name) }
 }
 
-fn token_of(config: &Config, token: Option<String>) -> Result<Option<String>, RunError> {
-    let Some(file) = config.cluster.join_file.as_ref().filter(|_| token.is_none()) else {
-        return Ok(token);
+fn token_of(config: &Config, token: Option<String>) -> Result<Option<JoinToken>, RunError> {
+    let Some(path) = config.cluster.join_file.as_ref().filter(|_| token.is_none()) else {
+        return Ok(token.map(|token| token.parse()).transpose()?);
     };
-    let failed = |cause| RunError::TokenFile { file: file.display().to_string(), cause };
-    fs::read_to_string(file).map(Some).map_err(failed)
+    let file = path.display().to_string();
+    let text =
+        crate::file::read_text(path).map_err(|cause| RunError::TokenFile { file: file.clone(), cause })?;
+    text.parse().map(Some).map_err(|cause| RunError::TokenInFile { file, cause })
 }
 
 /// Moves aside the single-node cluster that this daemon bootstrapped before it was given a token. Fails if that cluster
