@@ -7,6 +7,7 @@ mod agent;
 mod api;
 mod host;
 mod leftovers;
+mod live_join;
 mod log;
 mod member;
 mod nix;
@@ -48,6 +49,12 @@ pub(crate) enum RunError {
         file: String,
         #[source]
         cause: JoinTokenError,
+    },
+    #[error("cannot use {file}, which holds the token of `blixard cluster join`")]
+    PendingJoin {
+        file: String,
+        #[source]
+        cause: std::io::Error,
     },
     #[error("cannot join the cluster")]
     Join(#[from] JoinError),
@@ -103,16 +110,24 @@ impl RunError {
     }
 }
 
-/// Runs the daemon until SIGTERM or SIGINT.
-pub(crate) async fn run(config: Config, token: Option<String>) -> Result<(), RunError> {
+/// What the process does after a clean shutdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Next {
+    Exit,
+    /// Start again, to complete `blixard cluster join`.
+    Restart,
+}
+
+/// Runs the daemon until SIGTERM or SIGINT, or until it must restart.
+pub(crate) async fn run(config: Config, token: Option<String>) -> Result<Next, RunError> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     raise_open_file_limit();
     prepare_data_dir(&config.storage.data_dir)?;
     let member = tokio::select! {
         member = member::membership(&config, token) => member?,
-        _ = terminate.recv() => return Ok(()),
-        _ = interrupt.recv() => return Ok(()),
+        _ = terminate.recv() => return Ok(Next::Exit),
+        _ = interrupt.recv() => return Ok(Next::Exit),
     };
     let stop_signal = async {
         tokio::select! {
@@ -123,7 +138,7 @@ pub(crate) async fn run(config: Config, token: Option<String>) -> Result<(), Run
     if config.node.roles.contains(&Role::Server) {
         Box::pin(server::run(&config, member, stop_signal)).await
     } else {
-        host::run(&config, member.ok_or(IdentityError::NoCluster)?, stop_signal).await
+        host::run(&config, member.ok_or(IdentityError::NoCluster)?, stop_signal).await.map(|()| Next::Exit)
     }
 }
 

@@ -17,12 +17,14 @@ mod system;
 
 use std::error::Error;
 use std::io::Write as _;
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
+use crate::compose::Next;
 use crate::config::Config;
 
 /// The Blixard daemon, which evaluates, builds, schedules and runs VMs
@@ -91,8 +93,22 @@ fn main() -> ExitCode {
         Err(error) => return fail(&error, 1),
     };
     match runtime.block_on(compose::run(config, arguments.join)) {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(Next::Exit) => ExitCode::SUCCESS,
+        Ok(Next::Restart) => {
+            drop(runtime);
+            // If this fails, systemd restarts the daemon.
+            fail(&restart(), 1)
+        }
         Err(error) => fail(&error, if error.is_final() { EXIT_CONFIG } else { 1 }),
+    }
+}
+
+/// Replaces this process with a new daemon, which keeps the PID that systemd tracks. Returns only on failure.
+#[expect(clippy::disallowed_methods, reason = "this starts no other process")]
+fn restart() -> std::io::Error {
+    match std::env::current_exe() {
+        Ok(program) => std::process::Command::new(program).args(std::env::args_os().skip(1)).exec(),
+        Err(error) => error,
     }
 }
 

@@ -58,6 +58,7 @@ const LONG: &[&str] = &[
     "upgrade_from_released",
     "volume_sticks",
     "wrong_token",
+    "cluster_join",
 ];
 
 /// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.

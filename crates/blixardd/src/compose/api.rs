@@ -6,6 +6,7 @@ use blixard_closure::ClosureServer;
 use blixard_host::{Host, console, import};
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::{JoinService, JoinServiceServer};
+use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_raft::RaftNode;
 use blixard_server::{Server, Services, StoreService};
 use blixard_systemd::Journalctl;
@@ -15,6 +16,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::server::Router;
 
 use super::RunError;
+use super::live_join::LocalApi;
 use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
 use crate::net::incoming::incoming;
 use crate::net::socket::{SocketAccess, admit_root};
@@ -22,14 +24,21 @@ use crate::net::socket::{SocketAccess, admit_root};
 /// A join request holds only a token, a key and a few names.
 const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
+/// The services on the local socket.
+pub(super) struct SocketServices {
+    pub(super) services: Services,
+    pub(super) stores: StoreService,
+    pub(super) local_api: Arc<LocalApi>,
+    pub(super) agent: Option<Host>,
+}
+
 /// Serves root and the members of `api.group` on the local socket.
 pub(super) async fn local(
-    services: Services,
-    stores: StoreService,
-    agent: Option<Host>,
+    served: SocketServices,
     listener: tokio::net::UnixListener,
     access: SocketAccess,
 ) -> Result<(), RunError> {
+    let SocketServices { services, stores, local_api, agent } = served;
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
     tonic::transport::Server::builder()
@@ -41,6 +50,7 @@ pub(super) async fn local(
         .add_service(services.cluster)
         .add_service(stores)
         .add_service(host)
+        .add_service(LocalServiceServer::from_arc(local_api))
         .add_service(import::service(agent))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
         .serve_with_incoming(incoming(listener))

@@ -9,6 +9,7 @@ use blixard_nix::NixCli;
 use blixard_pki::KeyFiles;
 use blixard_proto::v1::cluster_service_server::ClusterServiceServer;
 use blixard_proto::v1::deploy_service_server::DeployServiceServer;
+use blixard_proto::v1::local_service_server::LocalServiceServer;
 use blixard_proto::v1::placement_service_server::PlacementServiceServer;
 use blixard_proto::v1::store_service_server::StoreServiceServer;
 use blixard_proto::v1::vm_service_server::VmServiceServer;
@@ -22,6 +23,7 @@ use tokio::task::JoinSet;
 use tonic::service::InterceptorLayer;
 
 use super::agent::{AgentDeps, agent};
+use super::live_join::LocalApi;
 use super::nix::nix;
 use super::{RunError, background, log};
 use crate::binary_cache::BinaryCache;
@@ -83,7 +85,7 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     }
     let access = Arc::new(servers.clone());
     let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock })?;
-    parts.spawn(local(servers, host.clone(), listener, socket_access));
+    parts.spawn(local(servers, LocalApi::new(config, None), host.clone(), listener, socket_access));
     parts.spawn(async { Ok(blixard_host::run(host).await?) });
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "blixardd is ready (host without the server role)");
@@ -93,9 +95,10 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     }
 }
 
-/// Forwards calls on the local socket to a server. Only disk imports are served locally.
+/// Forwards calls on the local socket to a server. Only disk imports and `LocalService` are served locally.
 async fn local(
     servers: Servers,
+    local_api: Arc<LocalApi>,
     host: Host,
     listener: tokio::net::UnixListener,
     socket_access: SocketAccess,
@@ -109,6 +112,7 @@ async fn local(
         .add_service(Forwarded::<DeployServiceServer<()>>::to(servers))
         .add_service(Forwarded::<ClusterServiceServer<()>>::to(servers))
         .add_service(Forwarded::<StoreServiceServer<()>>::to(servers))
+        .add_service(LocalServiceServer::from_arc(local_api))
         .add_service(import::service(Some(host)))
         .serve_with_incoming(incoming(listener))
         .await?;

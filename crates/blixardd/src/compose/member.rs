@@ -8,8 +8,9 @@ use blixard_core::state_machine::state::{ClusterState, Role};
 use blixard_pki::JoinToken;
 use blixard_raft::{RaftNode, RaftOptions};
 use blixard_server::Replica;
-use blixard_types::NodeName;
+use blixard_types::{NodeName, chain};
 
+use super::live_join::PendingJoin;
 use super::{RunError, leftovers, log};
 use crate::config::Config;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
@@ -25,7 +26,25 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     let member = NodeFile::read(data_dir)?;
     log::check_not_lost(data_dir, member.as_ref())?;
     if member.is_some() {
+        PendingJoin::remove(data_dir)?;
         return Ok(member);
+    }
+    if let Some(token) = PendingJoin::read(data_dir)? {
+        match join_with(config, &token).await {
+            // For example, a VM was deployed just before the restart. A daemon that stays down could not fix that.
+            Err(error) if error.is_final() => {
+                tracing::error!(
+                    error = chain(&error),
+                    "cannot complete `blixard cluster join`; discarding its token"
+                );
+                PendingJoin::remove(data_dir)?;
+            }
+            joined => {
+                let member = joined?;
+                PendingJoin::remove(data_dir)?;
+                return Ok(Some(member));
+            }
+        }
     }
     let Some(token) = token_of(config, token)? else {
         if !config.node.roles.contains(&Role::Server) {
@@ -39,7 +58,12 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
         }
         return Ok(None);
     };
-    let name = new_name(config)?;
+    join_with(config, &token).await.map(Some)
+}
+
+async fn join_with(config: &Config, token: &JoinToken) -> Result<NodeFile, RunError> {
+    let data_dir = &config.storage.data_dir;
+    let applicant = applicant(config)?;
     if log::is_below(data_dir) {
         leave_own_cluster(config).await?;
     } else if has_left_own_cluster(data_dir) {
@@ -49,11 +73,14 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
         leftovers::none(config).await?;
     }
     leftovers::clear_epoch_tombstones()?;
-    let applicant =
-        Applicant { name, roles: config.node.roles.clone(), address: config.cluster.address().cloned() };
-    let file = join(&token, &applicant, data_dir).await?;
+    let file = join(token, &applicant, data_dir).await?;
     tracing::info!(node = %file.node, cluster = %file.cluster, "joined the cluster");
-    Ok(Some(file))
+    Ok(file)
+}
+
+pub(super) fn applicant(config: &Config) -> Result<Applicant, IdentityError> {
+    let (roles, address) = (config.node.roles.clone(), config.cluster.address().cloned());
+    Ok(Applicant { name: new_name(config)?, roles, address })
 }
 
 /// The validated name for a node that enters a cluster.
@@ -102,7 +129,7 @@ fn has_left_own_cluster(data_dir: &Path) -> bool {
     there.into_iter().any(|entry| entry.file_name().to_string_lossy().starts_with(ASIDE))
 }
 
-fn is_in_use(state: &ClusterState) -> bool {
+pub(super) fn is_in_use(state: &ClusterState) -> bool {
     let has_any = !state.vms.is_empty() || !state.volumes.is_empty() || !state.abandoned.is_empty();
     has_any || state.nodes.len() > 1 || state.registry.authority.is_some()
 }

@@ -18,8 +18,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::agent::{AgentDeps, agent};
+use super::live_join::LocalApi;
 use super::nix::nix;
-use super::{RunError, api, background, log, member};
+use super::{Next, RunError, api, background, log, member};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::disk::DataDisk;
@@ -36,7 +37,7 @@ pub(super) async fn run(
     config: &Config,
     member: Option<NodeFile>,
     stop_signal: impl Future<Output = ()>,
-) -> Result<(), RunError> {
+) -> Result<Next, RunError> {
     if NodeDirectoryCache::is_below(&config.storage.data_dir) {
         return Err(IdentityError::JoinedAsHost.into());
     }
@@ -44,24 +45,30 @@ pub(super) async fn run(
     let replica = Arc::new(Replica::default());
     let mesh = Mesh::new(tls_of_mesh, member::addresses(config, member.as_ref(), &replica));
     let raft = log::open(config, member.as_ref(), &replica, &mesh).await?;
+    let local_api = LocalApi::new(config, member.is_none().then(|| Arc::clone(&replica)));
+    let opened = Opened { raft: &raft, replica, member, mesh, tls };
     let ended = tokio::select! {
-        ended = serve(config, &raft, replica, member, mesh, tls) => ended,
-        () = stop_signal => Ok(()),
+        ended = serve(config, opened, Arc::clone(&local_api)) => ended.map(|()| Next::Exit),
+        () = stop_signal => Ok(Next::Exit),
+        () = local_api.restart_requested() => Ok(Next::Restart),
     };
     tracing::info!("shutting down; VMs keep running");
     raft.shutdown().await;
     ended
 }
 
-/// Runs all tasks. The daemon stops when the first one ends.
-async fn serve(
-    config: &Config,
-    raft: &RaftNode,
+/// The log and the peer connections, which are opened before the tasks start.
+struct Opened<'a> {
+    raft: &'a RaftNode,
     replica: Arc<Replica>,
     member: Option<NodeFile>,
     mesh: Mesh,
     tls: Tls,
-) -> Result<(), RunError> {
+}
+
+/// Runs all tasks. The daemon stops when the first one ends.
+async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) -> Result<(), RunError> {
+    let Opened { raft, replica, member, mesh, tls } = opened;
     let systemd = Arc::new(Systemd::connect().await?);
     let nix = nix(config, &systemd);
     let node = member.as_ref().map_or(FIRST_NODE, |member| member.node);
@@ -94,7 +101,13 @@ async fn serve(
         agent(config, AgentDeps { node, servers, mesh, systemd, nix, clock })
     });
     let host = host.transpose()?;
-    parts.spawn(api::local(made.clone(), stores.clone(), host.clone(), listener, socket_access));
+    let served = api::SocketServices {
+        services: made.clone(),
+        stores: stores.clone(),
+        local_api,
+        agent: host.clone(),
+    };
+    parts.spawn(api::local(served, listener, socket_access));
     let serve = config.transfer.serve();
     let closures = ClosureServer::new(nix.clone(), Arc::clone(&server.clock), serve, cluster::caller);
     let listen_on = config.cluster.listen.clone();

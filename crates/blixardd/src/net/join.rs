@@ -79,6 +79,16 @@ pub(crate) async fn join(
 ) -> Result<NodeFile, JoinError> {
     let files = KeyFiles::below(data_dir);
     let key = files.next_key()?;
+    let response = request_admission(token, applicant, &key).await?;
+    save_membership(token, &files, &key, &response, data_dir)
+}
+
+/// Asks the token's cluster to admit this machine, and stores nothing. The cluster accepts a repetition with this key.
+pub(crate) async fn request_admission(
+    token: &JoinToken,
+    applicant: &Applicant,
+    key: &NodeKey,
+) -> Result<JoinResponse, JoinError> {
     let request = JoinRequest {
         secret: token.secret.0.to_vec().into(),
         signing_request: key.signing_request()?.0.into(),
@@ -89,7 +99,7 @@ pub(crate) async fn join(
     let mut failures = Vec::new();
     for address in &token.addresses {
         match ask(token, address, request.clone()).await {
-            Ok(response) => return save_membership(token, &files, &key, &response, data_dir),
+            Ok(response) => return Ok(response),
             Err(Failure::Refused(error)) => return Err(error),
             Err(Failure::Transient(reason)) => failures.push(format!("{address}: {reason}")),
         }

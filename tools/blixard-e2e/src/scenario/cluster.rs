@@ -1,6 +1,7 @@
 //! Shared helpers for multi-node scenarios: creating a cluster and querying its servers.
 
 mod all_killed_under_load;
+mod cluster_join;
 mod leader_kill;
 mod minority_partition;
 mod removed_node_certificate;
@@ -21,6 +22,7 @@ use crate::wait::{self, Seen};
 pub(super) const SCENARIOS: &[Scenario] = &[
     three_node_cluster::SCENARIO,
     wrong_token::SCENARIO,
+    cluster_join::SCENARIO,
     removed_node_certificate::SCENARIO,
     leader_kill::SCENARIO,
     all_killed_under_load::SCENARIO,

@@ -1,0 +1,223 @@
+//! `LocalService.JoinCluster`: joins a running, empty single-node cluster to another cluster.
+//!
+//! ```text
+//! check ─▶ the cluster admits this node ─▶ store the token ─▶ respond ─▶ restart ─▶ join with the stored token
+//! ```
+//! Admission comes first, so that its errors reach the caller while nothing has changed here. The restart repeats it
+//! with the same key, and only then replaces the log.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use blixard_pki::{JoinToken, KeyFiles};
+use blixard_proto::hint::with_hint;
+use blixard_proto::random_id;
+use blixard_proto::v1::local_service_server::LocalService;
+use blixard_proto::v1::{JoinClusterRequest, JoinClusterResponse};
+use blixard_server::{LocalUser, Replica};
+use blixard_types::{ClusterId, chain};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, Notify};
+use tonic::{Request, Response, Status};
+
+use super::{RunError, leftovers, member};
+use crate::config::Config;
+use crate::file;
+use crate::net::join::{JoinError, request_admission};
+
+/// Time for the response to reach the caller before the daemon restarts.
+const RESTART_DELAY: Duration = Duration::from_millis(300);
+
+/// The contents of `join.json` in the data directory. The file exists only while a join is incomplete.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PendingJoin {
+    version: u32,
+    token: String,
+}
+
+impl PendingJoin {
+    const VERSION: u32 = 1;
+
+    fn path(data_dir: &Path) -> PathBuf {
+        data_dir.join("join.json")
+    }
+
+    pub(super) fn read(data_dir: &Path) -> Result<Option<JoinToken>, RunError> {
+        let path = Self::path(data_dir);
+        let failed = |cause| RunError::PendingJoin { file: path.display().to_string(), cause };
+        let pending: Option<Self> = file::read(&path, Self::VERSION).map_err(failed)?;
+        pending.map(|pending| pending.token.parse().map_err(io::Error::other)).transpose().map_err(failed)
+    }
+
+    fn write(data_dir: &Path, token: &JoinToken) -> io::Result<()> {
+        file::write(&Self::path(data_dir), &Self { version: Self::VERSION, token: token.to_string() })
+    }
+
+    pub(super) fn remove(data_dir: &Path) -> Result<(), RunError> {
+        let path = Self::path(data_dir);
+        match fs::remove_file(&path) {
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+                Err(RunError::PendingJoin { file: path.display().to_string(), cause })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(super) struct LocalApi {
+    config: Config,
+    /// `None` on a node that has joined a cluster.
+    own_cluster: Option<Arc<Replica>>,
+    /// Whether a join was accepted. The lock serialises calls.
+    accepted: Mutex<bool>,
+    restart: Notify,
+}
+
+impl LocalApi {
+    pub(super) fn new(config: &Config, own_cluster: Option<Arc<Replica>>) -> Arc<Self> {
+        Arc::new(Self {
+            config: config.clone(),
+            own_cluster,
+            accepted: Mutex::new(false),
+            restart: Notify::new(),
+        })
+    }
+
+    /// Returns when the daemon must restart to complete a join.
+    pub(super) async fn restart_requested(&self) {
+        self.restart.notified().await;
+        tokio::time::sleep(RESTART_DELAY).await;
+    }
+
+    fn check_can_join(&self) -> Result<(), Status> {
+        let refused = |text: &str, hint: &str| Err(with_hint(Status::failed_precondition(text), hint));
+        let data_dir = self.config.storage.data_dir.display();
+        let start_over = format!("stop its VMs and blixardd, move {data_dir} away, and start blixardd again");
+        let Some(replica) = &self.own_cluster else {
+            let hint =
+                format!("to join another one, remove this node with `blixard node remove`, {start_over}");
+            return refused("this node has already joined a cluster", &hint);
+        };
+        if replica.read(|state| state.registry.authority.is_some()) {
+            let hint =
+                format!("run this command on the new node; to discard this node's cluster, {start_over}");
+            return refused(
+                "this node has its own cluster, because `blixard cluster init` was run on it",
+                &hint,
+            );
+        }
+        if replica.read(member::is_in_use) {
+            let hint = "delete them with `blixard vm delete --volumes` and `blixard volume delete`, or let the other \
+                 machines join this node";
+            return refused("this node has VMs or volumes, which cannot move to another cluster", hint);
+        }
+        if self.config.cluster.listen.is_none() {
+            let hint = "set `cluster.listen` in /etc/blixard/blixardd.toml, restart blixardd, and join again";
+            return refused("this node does not listen for other nodes", hint);
+        }
+        Ok(())
+    }
+
+    async fn join(&self, token: &JoinToken) -> Result<JoinClusterResponse, RunError> {
+        let data_dir = &self.config.storage.data_dir;
+        leftovers::no_vms(&self.config).await?;
+        let applicant = member::applicant(&self.config)?;
+        let response = request_admission(token, &applicant, &KeyFiles::below(data_dir).next_key()?).await?;
+        let cluster =
+            random_id("cluster_id", &response.cluster_id).map_err(|error| JoinError::Answer(error.into()))?;
+        let failed =
+            |cause| RunError::PendingJoin { file: PendingJoin::path(data_dir).display().to_string(), cause };
+        PendingJoin::write(data_dir, token).map_err(failed)?;
+        let (cluster_id, node_name) = (ClusterId(cluster).to_string(), applicant.name.to_string());
+        Ok(JoinClusterResponse { cluster_id, node: response.node, node_name })
+    }
+}
+
+#[tonic::async_trait]
+impl LocalService for LocalApi {
+    async fn join_cluster(
+        &self,
+        request: Request<JoinClusterRequest>,
+    ) -> Result<Response<JoinClusterResponse>, Status> {
+        // The other cluster will control this machine, so membership in `api.group` is not enough.
+        if !matches!(request.extensions().get::<LocalUser>(), Some(LocalUser(0))) {
+            return Err(with_hint(
+                Status::permission_denied("only root may join a cluster"),
+                "run the command with sudo",
+            ));
+        }
+        let token = request.get_ref().token.parse::<JoinToken>();
+        let token = token.map_err(|error| Status::invalid_argument(chain(&error)))?;
+        let mut accepted = self.accepted.lock().await;
+        if *accepted {
+            return Err(Status::failed_precondition("this node is already joining a cluster"));
+        }
+        self.check_can_join()?;
+        let response = self.join(&token).await.map_err(status)?;
+        *accepted = true;
+        self.restart.notify_one();
+        Ok(Response::new(response))
+    }
+}
+
+fn status(error: RunError) -> Status {
+    match error {
+        RunError::Join(JoinError::Refused { reason, hint }) => {
+            let status = Status::failed_precondition(format!("the cluster rejected this node: {reason}"));
+            match hint {
+                Some(hint) => with_hint(status, &hint),
+                None => status,
+            }
+        }
+        RunError::Join(JoinError::NotYet(_)) => with_hint(
+            Status::failed_precondition(chain(&error)),
+            "check that this machine can reach the servers' addresses, and run the command again",
+        ),
+        _ => Status::failed_precondition(chain(&error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use blixard_pki::TokenSecret;
+    use blixard_types::Sha256Hash;
+
+    use super::*;
+
+    fn token() -> JoinToken {
+        let addresses = vec!["127.0.0.1:1".parse().unwrap()];
+        JoinToken { secret: TokenSecret([9; 32]), fingerprint: Sha256Hash([1; 32]), addresses }
+    }
+
+    #[test]
+    fn pending_token_is_private_and_removable() {
+        let dir = tempfile::tempdir().unwrap();
+        PendingJoin::write(dir.path(), &token()).unwrap();
+        assert_eq!(fs::metadata(PendingJoin::path(dir.path())).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(PendingJoin::read(dir.path()).unwrap(), Some(token()));
+        PendingJoin::remove(dir.path()).unwrap();
+        assert_eq!(PendingJoin::read(dir.path()).unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn join_is_refused_before_contacting_cluster() {
+        let valid = token().to_string();
+        for (uid, text, has_joined, expected) in [
+            (1000, valid.as_str(), false, "only root"),
+            (0, "swordfish", false, "invalid join token"),
+            (0, valid.as_str(), true, "already joined"),
+            (0, valid.as_str(), false, "does not listen"),
+        ] {
+            let api = LocalApi::new(&Config::default(), (!has_joined).then(Arc::default));
+            let mut request = Request::new(JoinClusterRequest { token: text.to_owned() });
+            request.extensions_mut().insert(LocalUser(uid));
+            let refused = api.join_cluster(request).await.unwrap_err();
+            assert!(refused.message().contains(expected), "{refused}");
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! A running node joins with `cluster join`, and a revoked token admits no node.
+
+use anyhow::ensure;
+
+use super::{Kind, await_equal_states, await_voters, bootstrap_config, token};
+use crate::scenario::{Context, Needs, Scenario};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "cluster_join",
+    shows: "a running node joins with one command, and a revoked token is rejected",
+    needs: Needs::Blixard,
+    run,
+};
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let hosts = context.test_cluster(2)?.hosts().to_vec();
+    let [first, second] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
+    for host in &hosts {
+        host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::Whole))?;
+    }
+    first.run_ok(&["blixard", "cluster", "init"])?;
+
+    let revoked = token(first, &[])?;
+    first.run_ok(&["blixard", "cluster", "token", "revoke", &revoked])?;
+    let error = second.run(&["blixard", "cluster", "join", &revoked])?.refused()?;
+    ensure!(error.contains("the cluster rejected this node"), "{error}");
+    second.run_ok(&["blixard", "vm", "list"])?;
+
+    let valid = token(first, &[])?;
+    second.run_ok(&["blixard", "cluster", "join", &valid])?;
+    await_voters(first, 2)?;
+    await_equal_states(&hosts)?;
+    second.run_ok(&["test", "!", "-e", "/var/lib/blixard/join.json"])?;
+    ensure!(!second.journal("blixardd")?.contains(&valid), "the token is in the journal");
+    let tokens = first.run_ok(&["blixard", "cluster", "token", "list"])?;
+    ensure!(tokens.contains(second.name()), "the used token does not name its node: {tokens}");
+
+    let error = second.run(&["blixard", "cluster", "join", &valid])?.refused()?;
+    ensure!(error.contains("already joined"), "{error}");
+    second.run_ok(&["systemctl", "restart", "blixardd"])?;
+    await_voters(second, 2)
+}
