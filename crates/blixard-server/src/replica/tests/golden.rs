@@ -318,3 +318,18 @@ fn version_1_log_matches_golden_digests() {
     75 q5pv/bKs1erg Changed
     ");
 }
+
+/// The log of version 1, upgraded early, and then the new behaviour. The last digest covers the whole log.
+#[test]
+fn version_2_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V2 };
+    let token = Sha256Hash::of(b"token");
+    let new = vec![
+        Command::Membership(MembershipCommand::RevokeToken { token }),
+        Command::KillVm { vm: "other".parse().unwrap() },
+    ];
+    let log = [members(), vec![announce(1), announce(2)], instances(), troubles(), new].concat();
+    let digests = made_of(log);
+    let last: Vec<_> = digests.lines().rev().take(3).collect();
+    insta::assert_snapshot!(last.join("\n"), @"");
+}
