@@ -1,7 +1,6 @@
-//! What people type.
+//! Commands, options and their help text.
 //!
-//! Owns: commands, options, their help. Names of vms and flake references are checked here, before any
-//! call. Refuses to know: what a command does.
+//! VM names and flake references are validated here, before any call to the daemon.
 
 pub(crate) mod cluster;
 pub(crate) mod volume;
@@ -19,27 +18,27 @@ use crate::output::{OutputFormat, VM_STATUSES};
 
 const AFTER_HELP: &str = "\
 Exit codes:
-  0    done
-  1    a fault of blixard or of the daemon
-  2    the command line cannot be understood
-  3    the daemon cannot be reached, or cannot answer now
-  4    not permitted
-  5    no such vm, node or volume
-  6    refused by the cluster, or not confirmed
+  0    success
+  1    internal error in blixard or the daemon
+  2    invalid command line
+  3    the daemon is unreachable or temporarily unavailable
+  4    permission denied
+  5    VM, node or volume not found
+  6    rejected by the cluster, or not confirmed
   7    the flake could not be locked, evaluated or built
-  8    accepted, but not finished, or a vm is not healthy
+  8    accepted but not finished, a VM is not healthy, or a check failed
   130  interrupted
 
 Examples:
-  blixard deploy            deploy every microVM of the flake in this directory
-  blixard vm list           what runs where
+  blixard deploy            deploy all VMs of the flake in this directory
+  blixard vm list           show which VMs run on which nodes
   blixard vm logs -f hello  follow a guest's console";
 
-/// Deploys microVMs that are outputs of a Nix flake, and looks after them.
+/// Deploy and manage VMs that are defined in a Nix flake.
 #[derive(Debug, Parser)]
 #[command(name = "blixard", version, after_help = AFTER_HELP)]
 pub(crate) struct Cli {
-    /// The daemon's Unix socket.
+    /// Path of the daemon's Unix socket.
     #[arg(
         long,
         global = true,
@@ -49,7 +48,7 @@ pub(crate) struct Cli {
         default_value = "/run/blixard/blixardd.sock"
     )]
     pub(crate) socket: PathBuf,
-    /// How results are written to standard output.
+    /// Output format.
     #[arg(short, long, global = true, value_name = "FORMAT", value_enum, default_value_t = OutputFormat::Table)]
     pub(crate) output: OutputFormat,
     #[command(subcommand)]
@@ -58,52 +57,57 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Evaluate a flake, build its microVMs, and run them.
+    /// Evaluate a flake, then build and run its VMs.
     ///
-    /// Locks the flake as the calling user, hands it to the daemon, and follows the microVMs until each is
-    /// healthy or has failed. Once the cluster has accepted the deployment it goes on by itself, also when
-    /// this command is interrupted.
+    /// Locks the flake as the calling user, uploads it to the daemon, and waits until each VM is healthy or has failed.
+    /// Once the cluster has accepted the deployment, it continues even if this command is interrupted.
     Deploy(DeployArgs),
-    /// Look at microVMs; start, stop, restart and delete them.
+    /// Inspect, start, stop, restart and delete VMs.
     #[command(subcommand)]
     Vm(VmCommand),
-    /// List, import, delete or forget the disks that hosts keep for microVMs.
+    /// List, import, delete and abandon volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// List machines; cordon, drain and remove them.
+    /// Inspect, cordon, drain and remove nodes.
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Make this machine a cluster that others can join, and look at its servers.
+    /// Set up the cluster and inspect its servers.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Move microVMs to where they are better placed now, as few as will do.
+    /// Rebalance VMs across nodes with as few moves as possible.
     ///
-    /// Those whose host is not what they require any more, those that affinities want elsewhere, and those on hosts
-    /// that are fuller than others. Each is stopped in good order; the next one follows when it is healthy again.
+    /// Moves VMs whose host no longer matches their constraints, VMs whose affinities prefer another host, and VMs on
+    /// hosts that are fuller than others. Each VM is shut down gracefully. The next move starts when it is healthy
+    /// again.
     #[command(after_help = "Example:\n  blixard rebalance --dry-run")]
     Rebalance(RebalanceArgs),
-    /// Print what has happened, the oldest first.
-    #[command(after_help = "Example:\n  blixard events --vm shop/web --after 120")]
+    /// Show cluster events, oldest first.
+    #[command(
+        after_help = "Examples:\n  blixard events --since 1h\n  blixard events --vm shop/web --after 120 -f"
+    )]
     Events(EventsArgs),
-    /// Print what happens, as it happens, until interrupted.
+    /// Stream new cluster events until interrupted.
     #[command(after_help = "Example:\n  blixard watch --node beta")]
     Watch(WatchArgs),
-    /// Remove from the nodes' stores what no kept generation needs.
+    /// Run Nix garbage collection on the nodes.
+    ///
+    /// This collects each node's whole Nix store, including unrooted paths that Blixard did not create. The closures of
+    /// kept VM generations are never removed.
     Gc(GcArgs),
     /// Show a summary of the cluster.
     #[command(after_help = "Example:\n  blixard status -o json")]
     Status,
-    /// Print the script that completes command lines of `blixard` in a shell.
+    /// Print a shell completion script.
     #[command(after_help = "Example:\n  blixard completions bash > /etc/bash_completion.d/blixard")]
     Completions {
-        /// The shell.
+        /// Shell to generate completions for.
         #[arg(value_enum)]
         shell: Shell,
     },
-    /// Write the pages of the manual into a folder, for packagers.
+    /// Write the man pages to a directory (for packagers).
     #[command(hide = true, after_help = "Example:\n  blixard man /usr/local/share/man/man1")]
     Man {
-        /// The folder; it is made if it is not there.
+        /// Output directory, created if it does not exist.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
@@ -111,26 +115,24 @@ pub(crate) enum Command {
 
 const GC_HELP: &str = "\
 Examples:
-  blixard gc --dry-run   what would go, and how much room that would make
-  blixard gc --keep 3    forget all but the newest three generations of each vm, then collect
+  blixard gc --dry-run   show how much space would be freed
+  blixard gc --keep 3    keep three generations of each VM, then collect
   blixard gc --node n2   collect the store of one node";
 
 #[derive(Debug, Args)]
 #[command(after_help = GC_HELP)]
 pub(crate) struct GcArgs {
-    /// Only show what would go.
+    /// Show what would be removed, without removing it.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Keep so many of the newest generations of each vm, and always the ones that should run and that
-    /// run. Without this no generation is forgotten.
+    /// Delete all but the newest N generations of each VM. The target and the running generation are always kept.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keep: Option<u64>,
-    /// The node whose store is collected; all nodes without it. `--keep` forgets for the whole cluster.
+    /// Collect only this node's store. `--keep` still applies to the whole cluster.
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
 }
 
-/// A shell that completes command lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Shell {
     Bash,
@@ -140,34 +142,30 @@ pub(crate) enum Shell {
 
 const DEPLOY_HELP: &str = "\
 Examples:
-  blixard deploy                         every microVM of the flake in this directory
-  blixard deploy .#hello                 only the microVM `hello`
-  blixard deploy --dry-run               what that would do, without doing it
-  blixard deploy --prune                 also remove what the flake does not define any more
-  blixard deploy github:owner/infra -L   a flake elsewhere, with the logs of its builds";
+  blixard deploy                        all VMs of the flake in this directory
+  blixard deploy .#web .#api            only the VMs `web` and `api`
+  blixard deploy --dry-run              preview the changes
+  blixard deploy --prune                also delete VMs removed from the flake
+  blixard deploy github:owner/infra -L  a remote flake, with build logs";
 
 #[derive(Debug, Args)]
 #[command(after_help = DEPLOY_HELP)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each is an option of its own, and all may be given together"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent flag")]
 pub(crate) struct DeployArgs {
-    /// A flake, as Nix writes it, and after `#` the one microVM that is wanted: `REF#NAME`,
-    /// `REF#microvms.NAME`, or a guest of microvm.nix, `REF#nixosConfigurations.NAME`. Without `#`: all
-    /// that the flake defines.
+    /// Flake reference, optionally with a VM: `REF#NAME`, `REF#microvms.NAME` or, for a microvm.nix guest,
+    /// `REF#nixosConfigurations.NAME`. Without `#`, all VMs are deployed. Several references must name the same flake.
     #[arg(value_name = "FLAKEREF", env = "BLIXARD_FLAKE", hide_env_values = true, default_value = ".")]
     pub(crate) flake: FlakeReference,
-    /// Take over microVMs that another flake has defined.
+    /// Take over VMs that were deployed from another flake.
     #[arg(long)]
     pub(crate) take_over: bool,
-    /// Stop and remove the microVMs of this flake that it does not define any more. Their volumes stay.
+    /// Stop and delete VMs that were removed from this flake. Their volumes are kept.
     #[arg(long)]
     pub(crate) prune: bool,
-    /// Only show what would happen: evaluate, and build and change nothing.
+    /// Evaluate and show the plan, without building or changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Print what the builds print.
+    /// Print build logs.
     #[arg(short = 'L', long)]
     pub(crate) print_build_logs: bool,
     /// Use FLAKEREF for the input INPUT, without changing flake.lock. May be repeated.
@@ -176,17 +174,19 @@ pub(crate) struct DeployArgs {
     /// Print the stack trace if the evaluation fails.
     #[arg(long)]
     pub(crate) show_trace: bool,
-    /// Always refused. It is parsed so that the error can give the reason.
+    /// Always rejected. It is parsed so that the error can give the reason.
     #[arg(long, hide = true)]
     pub(crate) impure: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VmCommand {
-    /// List microVMs.
-    #[command(after_help = "Example:\n  blixard vm list --tenant shop --status failed")]
+    /// List VMs.
+    #[command(
+        after_help = "Examples:\n  blixard vm list --tenant shop --status failed\n  blixard vm list -l app=db --watch"
+    )]
     List(ListArgs),
-    /// Show what is known of a microVM; with `-o json` all of it, its spec included.
+    /// Show the details of a VM. `-o json` includes its full spec.
     #[command(after_help = "Example:\n  blixard vm show hello -o json")]
     Show {
         #[command(flatten)]
@@ -194,10 +194,10 @@ pub(crate) enum VmCommand {
         #[command(flatten)]
         stale: StaleArg,
     },
-    /// Show why a microVM is where it is, or on no host: what each host lacks for it, or how good it is.
+    /// Explain a VM's placement: each host's score, or why it is not eligible.
     ///
-    /// Of the hosts that will do the one with the most points is taken; of those with equal points the one with the
-    /// most free memory, or with the least that suffices if the flake says `binpack`.
+    /// The eligible host with the highest score wins. A tie goes to the host with the most free memory, or with the
+    /// least if the spec uses `binpack`.
     #[command(after_help = "Example:\n  blixard vm explain shop/web")]
     Explain {
         #[command(flatten)]
@@ -205,28 +205,28 @@ pub(crate) enum VmCommand {
         #[command(flatten)]
         stale: StaleArg,
     },
-    /// Start a microVM, and wait until it is healthy.
+    /// Start VMs and wait until they are healthy.
     #[command(after_help = "Example:\n  blixard vm start shop/web")]
     Start(ChangeArgs),
-    /// Stop a microVM, and keep it stopped also when its flake is deployed again.
-    #[command(after_help = "Example:\n  blixard vm stop hello --no-wait")]
+    /// Stop VMs. They stay stopped when their flake is deployed again.
+    #[command(after_help = "Examples:\n  blixard vm stop web api --no-wait\n  blixard vm stop -l app=db")]
     Stop(ChangeArgs),
-    /// Stop a microVM in good order and start it again, and wait until it is healthy.
+    /// Shut VMs down gracefully, start them again, and wait until they are healthy.
     #[command(after_help = "Example:\n  blixard vm restart shop/web")]
     Restart(ChangeArgs),
-    /// Show the generations of a microVM, the newest first; ten are kept.
+    /// List a VM's generations, newest first. Up to ten are kept.
     #[command(after_help = "Example:\n  blixard vm history hello")]
     History {
         #[command(flatten)]
         vm: VmArg,
     },
-    /// Stop a microVM and forget it; its volumes and files stay on its host unless told otherwise.
+    /// Stop and delete VMs. Their volumes and files are kept unless `--volumes` is given.
     #[command(after_help = "Example:\n  blixard vm delete hello --volumes --confirm")]
     Delete(DeleteArgs),
     /// Print a guest's console.
     #[command(after_help = "Example:\n  blixard vm logs -n 50 -f hello")]
     Logs(LogsArgs),
-    /// Watch a guest's console, until interrupted. What is typed does not reach the guest.
+    /// Follow a guest's console (read-only) until interrupted.
     #[command(after_help = "Example:\n  blixard vm console hello")]
     Console {
         #[command(flatten)]
@@ -235,7 +235,7 @@ pub(crate) enum VmCommand {
 }
 
 impl VmCommand {
-    /// The microVM that it is about; none for the list.
+    /// The VM that the command names, if it names exactly one.
     pub(crate) const fn vm(&self) -> Option<&VmId> {
         match self {
             Self::List(_) => None,
@@ -252,13 +252,13 @@ impl VmCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
-    /// Only those of this tenant.
+    /// Only list VMs of this tenant.
     #[arg(long, value_name = "TENANT")]
     pub(crate) tenant: Option<TenantName>,
-    /// Only those on this node, by its name, and those that have ended there.
+    /// Only list VMs that are on this node or last ran there.
     #[arg(long, value_name = "NODE")]
     pub(crate) node: Option<String>,
-    /// Only those with this status.
+    /// Only list VMs with this status.
     #[arg(long, value_name = "STATUS", value_parser = VM_STATUSES)]
     pub(crate) status: Option<String>,
     #[command(flatten)]
@@ -267,7 +267,7 @@ pub(crate) struct ListArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct VmArg {
-    /// The microVM: `tenant/name`, or `name` in the tenant `default`.
+    /// VM name: `tenant/name`, or `name` in the tenant `default`.
     #[arg(value_name = "VM")]
     pub(crate) vm: VmId,
 }
@@ -276,7 +276,7 @@ pub(crate) struct VmArg {
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     pub(crate) vm: VmArg,
-    /// Only order it; do not wait until it has happened.
+    /// Return immediately.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
@@ -285,13 +285,13 @@ pub(crate) struct ChangeArgs {
 pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
-    /// Its volumes, and all that its guest has left in its directory on its host, go too. Needs `--confirm`.
+    /// Also delete the VM's volumes and all other files in its state directory. Requires `--confirm`.
     #[arg(long)]
     pub(crate) volumes: bool,
-    /// Only show what would go.
+    /// Show what would be deleted, without deleting it.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Remove the volumes; without this, `--volumes` only shows what would go.
+    /// Confirm `--volumes`, which otherwise only shows what would be deleted.
     #[arg(long)]
     pub(crate) confirm: bool,
 }
@@ -300,54 +300,55 @@ pub(crate) struct DeleteArgs {
 pub(crate) struct LogsArgs {
     #[command(flatten)]
     pub(crate) vm: VmArg,
-    /// Go on with new lines as they come, until interrupted, also where the microVM moves to.
+    /// Follow new output until interrupted or a task ends, even if the VM moves to another host.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Begin with the newest N lines instead of the oldest line there is.
+    /// Start with the last N lines.
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) lines: Option<u32>,
-    /// Begin each line with its time.
+    /// Prefix each line with its timestamp.
     #[arg(short, long)]
     pub(crate) timestamps: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// List the machines of the cluster.
+    /// List nodes.
     #[command(after_help = "Example:\n  blixard node list -o wide")]
     List {
         #[command(flatten)]
         stale: StaleArg,
     },
-    /// Place no new microVMs on a machine; those that are there stay.
+    /// Stop scheduling new VMs on a node. Its current VMs keep running.
     #[command(after_help = "Example:\n  blixard node cordon beta")]
     Cordon(NodeArg),
-    /// Place microVMs on a machine again, and end its drain.
+    /// Allow scheduling on a node again, and cancel its drain.
     #[command(after_help = "Example:\n  blixard node uncordon beta")]
     Uncordon(NodeArg),
-    /// Move all microVMs of a machine to others, and place no new ones there.
+    /// Cordon a node and move all its VMs to other hosts.
     ///
-    /// Each is stopped in good order and placed elsewhere; the next one follows when it is healthy. One that no
-    /// other host has room for, or whose volume is there, stays until the deadline.
+    /// Each VM is shut down gracefully and rescheduled. The next move starts when it is healthy. A VM that fits on no
+    /// other host, or that has a local volume, stays until the deadline.
     #[command(after_help = "Example:\n  blixard node drain beta --deadline 30m --max-parallel 2")]
     Drain(DrainArgs),
-    /// Say that a machine is off, so that what ran there is placed elsewhere.
+    /// Declare that a node is powered off, so that its VMs are rescheduled.
     ///
-    /// A machine that holds leases is given up by itself when they have run out. This is for what such a lease does
-    /// not cover: microVMs that are kept running in a partition, and a machine that held none. If it is not off, they
-    /// will run twice.
+    /// A host is declared lost automatically when its lease expires. Use this command for what a lease does not cover:
+    /// VMs that keep running during a network partition, and hosts that held no lease. If the node is still powered on,
+    /// two copies of those VMs will run.
     #[command(after_help = "Example:\n  blixard node lost beta --confirm")]
     Lost(LostArgs),
-    /// Take a machine out of the cluster.
+    /// Remove a node from the cluster.
     ///
-    /// It must not run microVMs. If it leads, it hands over first. Its certificate is then refused everywhere.
+    /// The node must not run any VMs. A leader transfers leadership first. Afterwards, all nodes reject its
+    /// certificate.
     #[command(after_help = "Example:\n  blixard node remove beta")]
     Remove(RemoveArgs),
 }
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct StaleArg {
-    /// Show what this server knows, without asking the others: it may be behind.
+    /// Read this server's local state without a quorum. It may be out of date.
     #[arg(long)]
     pub(crate) stale: bool,
 }
@@ -359,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_holds_together() {
+    fn clap_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 }

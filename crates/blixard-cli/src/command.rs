@@ -1,6 +1,4 @@
-//! One module per noun; this one hands each command what it needs.
-//!
-//! Owns: the dispatch, and what all commands share. Refuses to know: clap, exit codes.
+//! Dispatches commands, and holds the helpers that they share.
 
 mod clients;
 mod cluster;
@@ -31,37 +29,36 @@ use crate::args::{Cli, Command, NodeCommand, VmCommand};
 use crate::connect::connect;
 use crate::error::{ErrorKind, Failure};
 use crate::output::{Format, Width};
-use crate::run::World;
-use progress::Notes;
+use crate::run::Environment;
+use progress::Reporter;
 
 pub(crate) use deploy::Unlisted;
 pub(crate) use progress::Columns;
 
-/// How long the daemon may take for an answer, beside what a call waits for.
+/// Timeout of a call, in addition to any time that the call asks the daemon to wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What a command works with.
+/// The daemon connection and the output streams of one command.
 struct Session<'a> {
     channel: Channel,
     format: Format,
     width: Width,
     out: &'a mut dyn Write,
-    notes: Notes<'a>,
+    reporter: Reporter<'a>,
 }
 
-/// Runs one command.
-pub(crate) async fn run(cli: Cli, world: &mut World<'_>) -> Result<(), Failure> {
+pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<(), Failure> {
     match cli.command {
-        Command::Completions { shell } => return packaging::completions(shell, world.out),
+        Command::Completions { shell } => return packaging::completions(shell, environment.out),
         Command::Man { dir } => return packaging::manual(&dir),
         _ => {}
     }
-    // Before anything else that takes time: without a daemon nothing else is worth doing.
+    // Connect first, so that a missing daemon is reported before slow work such as locking a flake.
     let channel = connect(&cli.socket).await?;
-    let World { out, err, terminal, nix, interrupt } = world;
-    let notes = Notes::new(&mut **err, *terminal);
+    let Environment { out, err, terminal, nix, interrupt } = environment;
+    let reporter = Reporter::new(&mut **err, *terminal);
     let (format, width) = cli.output.parts();
-    let mut session = Session { channel, format, width, out: &mut **out, notes };
+    let mut session = Session { channel, format, width, out: &mut **out, reporter };
     match cli.command {
         Command::Deploy(args) => deploy::run(&mut session, args, nix, interrupt.as_mut()).await,
         Command::Vm(command) => of_vm(&mut session, command).await,
@@ -88,7 +85,7 @@ pub(crate) async fn run(cli: Cli, world: &mut World<'_>) -> Result<(), Failure> 
         Command::Watch(args) => events::watch(&mut session, &args).await,
         Command::Gc(args) => gc::run(&mut session, &args).await,
         Command::Status => status::run(&mut session).await,
-        // Done above, without a daemon.
+        // Handled above, without a daemon.
         Command::Completions { .. } | Command::Man { .. } => Ok(()),
     }
 }
@@ -103,44 +100,43 @@ async fn of_vm(session: &mut Session<'_>, command: VmCommand) -> Result<(), Fail
         VmCommand::Stop(args) => vm::stop(session, &args).await,
         VmCommand::Restart(args) => vm::restart(session, &args).await,
         VmCommand::History { vm } => vm::history(session, &vm.vm).await,
-        VmCommand::Delete(args) if args.dry_run => delete::foresee(session, &args).await,
+        VmCommand::Delete(args) if args.dry_run => delete::preview(session, &args).await,
         VmCommand::Delete(args) if args.volumes && !args.confirm => {
-            delete::foresee(session, &args).await.and_then(|()| Err(unconfirmed()))
+            delete::preview(session, &args).await.and_then(|()| Err(unconfirmed()))
         }
         VmCommand::Delete(args) => delete::run(session, &args).await,
         VmCommand::Logs(args) => logs::run(session, &args).await,
         VmCommand::Console { vm } => logs::console(session, vm).await,
     };
     match (done, about) {
-        (Err(failure), Some(vm)) => Err(vm::with_namesakes(session, &vm, failure).await),
+        (Err(failure), Some(vm)) => Err(vm::with_similar_names(session, &vm, failure).await),
         (done, _) => done,
     }
 }
 
-/// What a command says that has only shown what would be lost.
+/// The error of a destructive command that only showed a preview.
 fn unconfirmed() -> Failure {
-    let error = std::io::Error::other("not confirmed, so nothing has been changed");
-    Failure::new(ErrorKind::Refused, error).hint("the same with `--confirm` does it")
+    let error = std::io::Error::other("not confirmed; nothing was changed");
+    Failure::new(ErrorKind::Refused, error).hint("run again with `--confirm`")
 }
 
-/// A call that is answered at once.
+/// A request that the daemon answers immediately.
 fn call<T>(message: T) -> tonic::Request<T> {
     waiting_call(message, Duration::ZERO)
 }
 
-/// A call that is answered within this time.
+/// A request that the daemon may hold for up to `wait`.
 fn waiting_call<T>(message: T, wait: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(wait.saturating_add(TIMEOUT));
     request
 }
 
-/// A time as calls have it.
 fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Draws the id by which the cluster knows a mutating call when it comes twice.
+/// Generates the idempotency key of a mutating call.
 fn request_id() -> Result<[u8; 16], Failure> {
     let mut id = [0; 16];
     let drawn = File::open("/dev/urandom").and_then(|mut random| random.read_exact(&mut id));

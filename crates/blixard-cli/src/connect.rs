@@ -1,6 +1,4 @@
-//! The way to the daemon: gRPC over its Unix socket.
-//!
-//! Owns: connecting, and telling why that did not work. Refuses to know: what is said over it.
+//! Connects to the daemon: gRPC over its Unix socket.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,12 +12,11 @@ use tower::service_fn;
 
 use crate::error::{ErrorKind, Failure};
 
-/// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 enum ConnectError {
     #[error("cannot connect to blixardd at {}", path.display())]
     Socket { path: PathBuf, source: io::Error },
-    #[error("cannot talk to blixardd at {}", path.display())]
+    #[error("cannot start a gRPC session with blixardd at {}", path.display())]
     Protocol { path: PathBuf, source: tonic::transport::Error },
 }
 
@@ -30,22 +27,20 @@ impl From<ConnectError> for Failure {
                 let hint = "run as root or as a member of the group `blixard`";
                 Self::new(ErrorKind::Permission, error).hint(hint)
             }
-            // A daemon that is ending may still take a connection, and then say nothing.
+            // A daemon that is shutting down may accept a connection and never respond.
             ConnectError::Socket { .. } | ConnectError::Protocol { .. } => {
-                let hint = "is blixardd running here? `systemctl status blixardd`";
+                let hint = "check that the daemon is running: `systemctl status blixardd`";
                 Self::new(ErrorKind::Unreachable, error).hint(hint)
             }
         }
     }
 }
 
-/// Connects to the daemon that listens at `socket`.
 pub(crate) async fn connect(socket: &Path) -> Result<Channel, Failure> {
     let path = || socket.to_owned();
     let stream = UnixStream::connect(socket).await;
     let stream = stream.map_err(|source| ConnectError::Socket { path: path(), source })?;
-    // One command, one connection: a lost one is not made anew, because a call that was under way may
-    // have been carried out.
+    // Never reconnect: a call that was in flight when the connection broke may have been executed.
     let only = Arc::new(Mutex::new(Some(stream)));
     let connector = service_fn(move |_| {
         let only = Arc::clone(&only);
@@ -54,7 +49,7 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, Failure> {
             stream.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset))
         }
     });
-    // The name is required by HTTP/2 and means nothing on a Unix socket.
+    // HTTP/2 requires a host name, which is unused on a Unix socket.
     let endpoint = Endpoint::from_static("http://blixardd");
     // An older daemon does not shorten its errors, which travel in headers.
     let channel = endpoint.http2_max_header_list_size(4 << 20).connect_with_connector(connector).await;
@@ -66,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_of_others_needs_their_group() {
+    fn permission_error_names_the_group() {
         let source = io::ErrorKind::PermissionDenied.into();
         let error = ConnectError::Socket { path: "/run/blixard/blixardd.sock".into(), source };
         let failure = Failure::from(error);

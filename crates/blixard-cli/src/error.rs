@@ -1,7 +1,6 @@
-//! What can go wrong, as a person and a script see it.
+//! Error kinds, their exit codes, and the rendering of errors.
 //!
-//! Owns: the kinds of failure, their exit codes, and the one place where a chain of errors becomes text.
-//! Refuses to know: how each failure came about; modules keep their own errors and map them here.
+//! Other modules define their own errors and convert them to [`Failure`].
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -11,26 +10,23 @@ use tonic::{Code, Status};
 
 use crate::output::{lines, one_line};
 
-/// What a script can act on: each kind has its own exit code.
+/// The category of a failure. Each has its own exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ErrorKind {
-    /// A fault of this program, or something nobody foresaw.
+    /// A bug or an unexpected condition.
     Internal,
     /// The command line is invalid.
     Usage,
-    /// The daemon cannot be reached, or cannot answer now.
+    /// The daemon is unreachable or temporarily unavailable.
     Unreachable,
-    /// The caller may not do this.
     Permission,
-    /// There is no such thing.
     NotFound,
-    /// The cluster understood, and says no.
+    /// The cluster rejected the request.
     Refused,
     /// The flake could not be locked, evaluated or built.
     Flake,
-    /// A vm did not get where it was sent.
-    NotThere,
-    /// The user has had enough.
+    /// The request was accepted, but did not finish or left a VM unhealthy.
+    Unfinished,
     Interrupted,
 }
 
@@ -46,30 +42,29 @@ impl ErrorKind {
             Self::NotFound => 5,
             Self::Refused => 6,
             Self::Flake => 7,
-            Self::NotThere => 8,
-            // As a shell has it for a program that SIGINT has ended.
+            Self::Unfinished => 8,
+            // The shell convention for SIGINT: 128 + 2.
             Self::Interrupted => 130,
         }
     }
 }
 
-/// A command that did not do what was asked.
+/// A failed command: its error, causes and hints.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) kind: ErrorKind,
     error: Box<dyn Error>,
-    /// Where, as editors read it: `file:line:column`.
+    /// Source position, as `file:line:column`.
     place: Option<String>,
     hints: Vec<String>,
 }
 
 impl Failure {
-    /// A failure with its chain of causes.
     pub(crate) fn new(kind: ErrorKind, error: impl Into<Box<dyn Error>>) -> Self {
         Self { kind, error: error.into(), place: None, hints: Vec::new() }
     }
 
-    /// Adds what a person can do about it.
+    /// Adds a suggestion for fixing the problem.
     #[must_use]
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
@@ -89,20 +84,20 @@ impl Failure {
         Self { error: Box::new(Context { message, source: self.error }), ..self }
     }
 
-    /// Adds where it is, as `file:line:column`.
+    /// Adds the source position, as `file:line:column`.
     #[must_use]
     pub(crate) fn at(mut self, place: String) -> Self {
         self.place = Some(place);
         self
     }
 
-    /// Whether the reader of our output has gone away.
+    /// Whether the reader of standard output closed the pipe.
     pub(crate) fn is_closed_pipe(&self) -> bool {
         let error = self.error.downcast_ref::<OutputError>();
         error.is_some_and(|OutputError(error)| error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// Writes the error, its causes and its hints, a line or more each.
+    /// Writes the error, its causes and its hints as text.
     pub(crate) fn render(&self, err: &mut dyn Write) -> io::Result<()> {
         writeln!(err, "error: {}", printable(self.error.as_ref()))?;
         if let Some(place) = &self.place {
@@ -117,7 +112,7 @@ impl Failure {
     }
 }
 
-/// The text of an error may come from Nix or from a daemon, and have lines.
+/// Sanitizes an error's text, which may come from Nix or a daemon and may have several lines.
 fn printable(error: &dyn Error) -> String {
     lines(&error.to_string()).collect::<Vec<_>>().join("\n")
 }
@@ -129,17 +124,16 @@ struct Context {
     source: Box<dyn Error>,
 }
 
-/// The result is there, and cannot be written.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write the result")]
+#[error("cannot write the output")]
 struct OutputError(#[source] io::Error);
 
-/// The connection has ended within a call.
+/// The connection broke during a call.
 #[derive(Debug, thiserror::Error)]
-#[error("lost contact with blixardd")]
+#[error("lost the connection to blixardd")]
 struct ContactError(#[source] Box<dyn Error + Send + Sync>);
 
-/// Errors of the output are the only bare ones; what reads or connects maps its own.
+/// Only output errors are converted implicitly. Code that reads or connects maps its own errors.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::new(ErrorKind::Internal, OutputError(error))
@@ -157,7 +151,7 @@ impl From<serde_json::Error> for Failure {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        // A status with a cause was made here, by the transport.
+        // A status with a source was created locally, by the transport.
         if status.source().is_some() {
             let cause = status.message().to_owned().into();
             return Self::new(ErrorKind::Unreachable, ContactError(cause)).hint(DAEMON_LOG);
@@ -193,12 +187,14 @@ const fn kind_of(code: Code) -> ErrorKind {
     }
 }
 
-const DAEMON_LOG: &str = "`journalctl -u blixardd` may tell more";
+const DAEMON_LOG: &str = "check the daemon's log: `journalctl -u blixardd`";
 
-/// What to say where the daemon said nothing.
+/// The hint for a status that carries none.
 const fn own_hint(code: Code) -> Option<&'static str> {
     match code {
-        Code::Unimplemented => Some("blixard and blixardd may be of different versions: `blixard status`"),
+        Code::Unimplemented => {
+            Some("blixard and blixardd may have different versions; compare them with `blixard version`")
+        }
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal => Some(DAEMON_LOG),
         _ => None,
     }
@@ -217,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn every_status_has_a_kind_and_a_text() {
+    fn every_status_code_has_kind_and_text() {
         for number in -1..20 {
             let failure = Failure::from(Status::new(Code::from_i32(number), ""));
             assert!(rendered(&failure).starts_with("error: "), "{number}");
@@ -226,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_daemons_hint_comes_before_our_own() {
+    fn daemon_hint_overrides_default_hint() {
         let failure = Failure::from(with_hint(Status::unavailable("no leader"), "wait a moment"));
         insta::assert_snapshot!(rendered(&failure), @"
         error: no leader
@@ -235,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn causes_are_told_once_each() {
+    fn each_cause_is_rendered_once() {
         #[derive(Debug, thiserror::Error)]
         #[error("cannot open the door")]
         struct Door(#[source] io::Error);
@@ -249,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_pipe_is_known_also_behind_json() {
+    fn closed_pipe_is_detected_through_json_errors() {
         struct Closed;
         impl Write for Closed {
             fn write(&mut self, _: &[u8]) -> io::Result<usize> {

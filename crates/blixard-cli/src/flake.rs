@@ -1,8 +1,6 @@
-//! The flake that is deployed: how people name it, and how Nix locks it.
+//! Parses flake references, and calls Nix to lock a flake and read its sources.
 //!
-//! Owns: references and fragments, the stable id of a flake, the calls of Nix that lock it and read its
-//! sources. Refuses to
-//! know: its outputs; evaluating is the builder's.
+//! The flake's outputs are evaluated by the builder, not here.
 
 mod input;
 mod lock;

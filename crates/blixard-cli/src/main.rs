@@ -1,10 +1,10 @@
-//! The command line of Blixard: parses, builds a runtime, runs one command, maps it to an exit code.
+//! The `blixard` command: parses the arguments, runs one command, and maps its result to an exit code.
 //!
 //! ```text
-//! args → run → command::{deploy, vm, logs, node, status} → connect (gRPC) and flake (Nix)
-//!          ↘ error (exit code, causes, hints)            ↘ output (table, json)
+//! args → run → command::{deploy, vm, node, doctor, …} → connect (gRPC) and flake (Nix)
+//!           ↘ error (exit code, causes, hints)        ↘ output (table, json)
 //! ```
-//! Owns: what people type and read. Refuses to know: what the cluster decides; that is the daemon's.
+//! All decisions about the cluster are made by the daemon.
 
 mod args;
 mod command;
@@ -21,12 +21,12 @@ use std::process::ExitCode;
 
 use flake::Nix;
 use output::sanitize::Screen;
-use run::{World, run};
+use run::{Environment, run};
 
 fn main() -> ExitCode {
     let mut out = BufWriter::new(stdout());
     let mut err = io::stderr();
-    // One call at a time, and little to do: no other thread is needed.
+    // The CLI mostly waits for the daemon, so one thread is enough.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -39,8 +39,9 @@ fn main() -> ExitCode {
             std::future::pending::<()>().await;
         }
     });
-    let world = World { out: &mut out, err: &mut err, terminal: terminal(), nix: Nix::in_path(), interrupt };
-    ExitCode::from(runtime.block_on(run(std::env::args_os(), world)))
+    let environment =
+        Environment { out: &mut out, err: &mut err, terminal: terminal(), nix: Nix::in_path(), interrupt };
+    ExitCode::from(runtime.block_on(run(std::env::args_os(), environment)))
 }
 
 /// Standard output; what goes to a terminal may not steer it.

@@ -1,7 +1,4 @@
-//! What people and scripts read.
-//!
-//! Owns: the two formats, the words for each state, and keeping text of others to its place. Refuses to
-//! know: where the data comes from.
+//! Output formats, and the formatting of untrusted text.
 
 pub(crate) mod cluster;
 pub(crate) mod explain;
@@ -17,30 +14,29 @@ pub(crate) mod text;
 mod time;
 pub(crate) mod volume;
 
+pub(crate) use blixard_types::text::count;
 pub(crate) use labels::{
-    NOTHING, VM_STATUSES, change, count, desired, node_state, or_nothing, role, stage, vm_status,
+    NOTHING, VM_STATUSES, change, desired, node_state, or_nothing, role, stage, vm_status,
 };
 pub(crate) use time::utc;
 
-/// How results are written, as people say it.
+/// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum OutputFormat {
-    /// For people: aligned columns; may change between versions.
+    /// Aligned columns for people; may change between versions.
     Table,
-    /// As `table`, with more columns where there are any, as for `node list`.
+    /// A table with more columns, never truncated.
     Wide,
-    /// For scripts: one JSON value with stable keys.
+    /// JSON with stable keys; streams print one object per line.
     Json,
 }
 
-/// How results are written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
     Table,
     Json,
 }
 
-/// How much of a table is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Width {
     Narrow,
@@ -57,7 +53,7 @@ impl OutputFormat {
     }
 }
 
-/// A text of others (a reason, a message) that must not break out of its line, nor steer the terminal.
+/// Sanitizes untrusted text, such as a reason or a message, and joins its lines.
 pub(crate) fn one_line(text: &str) -> String {
     lines(text)
         .map(|line| line.trim().to_owned())
@@ -66,10 +62,10 @@ pub(crate) fn one_line(text: &str) -> String {
         .join(" ")
 }
 
-/// Most characters of a text of others in a table.
+/// Maximum length of untrusted text in a table cell, in characters.
 const CELL_MAX: usize = 200;
 
-/// As much of a text of others as a table has room for.
+/// Sanitizes untrusted text, and truncates it for a table cell.
 pub(crate) fn cell(text: &str) -> String {
     let line = one_line(text);
     match line.char_indices().nth(CELL_MAX) {
@@ -78,14 +74,14 @@ pub(crate) fn cell(text: &str) -> String {
     }
 }
 
-/// A text of others that may have more lines than one: those below the first are set in.
-pub(crate) fn set_in(text: &str, by: usize) -> String {
+/// Sanitizes untrusted text, and indents every line after the first.
+pub(crate) fn indent_below(text: &str, by: usize) -> String {
     let below = lines(text).skip(1).map(|line| format!("\n{:by$}{}", "", line.trim_end()));
     let first = text.lines().next().map(one_line).unwrap_or_default();
     first + &below.collect::<String>()
 }
 
-/// The lines of a text of others, without what steers the terminal: colours, and all other controls.
+/// The lines of untrusted text, without escape sequences and control characters.
 pub(crate) fn lines(text: &str) -> impl Iterator<Item = String> {
     text.lines().map(plain)
 }
@@ -113,21 +109,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_stays_in_its_line() {
+    fn one_line_joins_lines() {
         assert_eq!(one_line("no room:\n  node a\r\n\n\tis full\n"), "no room: node a is full");
     }
 
     #[test]
-    fn what_stands_below_the_first_line_is_set_in() {
+    fn continuation_lines_are_indented() {
         let text = "it ended; its console said last:\n  \u{1b}[1mpanic\u{1b}[0m\r\nno init found";
-        assert_eq!(set_in(text, 2), "it ended; its console said last:\n    panic\n  no init found");
+        assert_eq!(indent_below(text, 2), "it ended; its console said last:\n    panic\n  no init found");
         assert_eq!(cell(text), "it ended; its console said last: panic no init found");
         assert_eq!(cell(&"é".repeat(300)), "é".repeat(200) + "…");
-        assert_eq!(set_in("", 2), "");
+        assert_eq!(indent_below("", 2), "");
     }
 
     #[test]
-    fn what_steers_the_terminal_is_left_out() {
+    fn terminal_controls_are_removed() {
         let text = "\u{1b}[31;1merror:\u{1b}[0m é\u{7}\tx\u{9b}2J\u{1b}]0;title\u{7}\u{1b}[";
         assert_eq!(plain(text), "error: é x2J]0;title");
     }

@@ -21,7 +21,7 @@ const DONE: u8 = 0;
 const USAGE: u8 = 2;
 
 /// The world around a command.
-pub(crate) struct World<'a> {
+pub(crate) struct Environment<'a> {
     /// For results.
     pub(crate) out: &'a mut dyn Write,
     /// For progress, warnings, errors.
@@ -34,35 +34,35 @@ pub(crate) struct World<'a> {
 }
 
 /// Runs one command line, program name first.
-pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut world: World<'_>) -> u8 {
-    let world = &mut world;
+pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut environment: Environment<'_>) -> u8 {
+    let environment = &mut environment;
     let cli = match Cli::try_parse_from(args) {
         Ok(cli) => cli,
-        Err(answer) => return tell(&answer, world),
+        Err(answer) => return tell(&answer, environment),
     };
-    let result = command::run(cli, world).await;
-    match result.and_then(|()| Ok(world.out.flush()?)) {
+    let result = command::run(cli, environment).await;
+    match result.and_then(|()| Ok(environment.out.flush()?)) {
         Ok(()) => DONE,
         // Whoever read has read enough: `blixard vm logs web | head`.
         Err(failure) if failure.is_closed_pipe() => DONE,
-        Err(failure) => report(&failure, world),
+        Err(failure) => report(&failure, environment),
     }
 }
 
-fn report(failure: &Failure, world: &mut World<'_>) -> u8 {
+fn report(failure: &Failure, environment: &mut Environment<'_>) -> u8 {
     // What was said before the failure comes first; if neither stream works, nothing can be said.
-    let _ = world.out.flush();
-    let _ = failure.render(world.err);
+    let _ = environment.out.flush();
+    let _ = failure.render(environment.err);
     failure.kind.exit_code()
 }
 
 /// Writes what clap has to say: help and version are results, the rest is a mistake.
-fn tell(answer: &clap::Error, world: &mut World<'_>) -> u8 {
+fn tell(answer: &clap::Error, environment: &mut Environment<'_>) -> u8 {
     let text = answer.render();
     if answer.use_stderr() {
-        let _ = write!(world.err, "{text}");
+        let _ = write!(environment.err, "{text}");
         return USAGE;
     }
-    let _ = write!(world.out, "{text}").and_then(|()| world.out.flush());
+    let _ = write!(environment.out, "{text}").and_then(|()| environment.out.flush());
     DONE
 }

@@ -1,4 +1,4 @@
-//! `blixard cluster …`, `blixard node remove`, `blixard events`, `blixard watch`, as people type them.
+//! Arguments of the cluster, node, rebalance and event commands.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,29 +8,29 @@ use clap::{Args, Subcommand, ValueEnum};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Let other machines join this one: make the cluster's certificate authority, and listen for them.
+    /// Create the cluster's certificate authority, so that other nodes can join.
     ///
-    /// Needs `cluster.listen` in the daemon's configuration. MicroVMs that run here are not touched. Run again,
-    /// it changes nothing.
+    /// Requires `cluster.listen` in the daemon's configuration. Running VMs are not affected. The command is
+    /// idempotent.
     #[command(after_help = "Example:\n  blixard cluster init")]
     Init,
-    /// Make the tokens with which machines join.
+    /// Manage join tokens.
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Whether microVMs are stopped for others of higher priority that find no host.
+    /// Show or set whether VMs may preempt VMs of lower priority.
     ///
-    /// Off unless somebody turns it on. Then a microVM whose spec says `placement.preempts` has those of lower
-    /// priority stopped that are in its way; they run elsewhere, or wait for room.
+    /// Preemption is off by default. When it is on, a VM with `placement.preempts` that fits on no host stops VMs of
+    /// lower priority. Those are rescheduled, or stay pending until there is capacity.
     #[command(after_help = "Example:\n  blixard cluster preemption on")]
     Preemption {
-        /// What holds from now on.
+        /// New setting. Omit it to show the current one.
         #[arg(value_enum, value_name = "on|off")]
         to: Switch,
     },
-    /// Show every server: who leads, who votes, how far each is, what it keeps on its disk.
+    /// Show each server's Raft role, replication progress and disk usage.
     #[command(after_help = "Example:\n  blixard cluster status -o json")]
     Status {
-        /// Compare the servers' states by their digests, too.
+        /// Also compare the digests of the servers' states.
         #[arg(long)]
         digest: bool,
     },
@@ -38,29 +38,27 @@ pub(crate) enum ClusterCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Make a token with which one machine can join, once, and print it.
+    /// Create and print a single-use join token.
     ///
-    /// The token carries the addresses of the servers and the fingerprint of the cluster's authority. On the
-    /// machine that is to join: `blixardd --join TOKEN`, or a file named by `cluster.join_file`.
+    /// The token contains the servers' addresses and the fingerprint of the cluster's certificate authority. On the new
+    /// machine, run `blixardd --join TOKEN`, or save the token in the file that `cluster.join_file` names.
     #[command(after_help = "Example:\n  blixard cluster token create --ttl 10m --role server")]
     Create {
-        /// How long it can be used: 90s, 10m, 2h, 1d.
+        /// Time until the token expires, such as 10m, 1h30m or 7d.
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = duration)]
         ttl: Duration,
-        /// What the machine may be, at most; everything if absent. May be given several times.
+        /// Role that the new node may take. May be repeated. By default, all roles are allowed.
         #[arg(long = "role", value_name = "ROLE", value_enum)]
         roles: Vec<RoleArg>,
     },
 }
 
-/// Whether something is done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Switch {
     On,
     Off,
 }
 
-/// A role.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum RoleArg {
     Server,
@@ -70,17 +68,17 @@ pub(crate) enum RoleArg {
 
 #[derive(Debug, Args)]
 pub(crate) struct RemoveArgs {
-    /// The node, by name or number.
+    /// Node name or ID.
     #[arg(value_name = "NODE")]
     pub(crate) node: String,
-    /// Only order it; do not wait until it is gone.
+    /// Return immediately.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct NodeArg {
-    /// The node, by name or number.
+    /// Node name or ID.
     #[arg(value_name = "NODE")]
     pub(crate) node: String,
 }
@@ -89,13 +87,13 @@ pub(crate) struct NodeArg {
 pub(crate) struct DrainArgs {
     #[command(flatten)]
     pub(crate) node: NodeArg,
-    /// After this time all that are left are stopped, whether they have a place elsewhere or not: 90s, 10m, 2h, 1d.
+    /// Stop the remaining VMs after this time, such as 30m, even if they cannot run elsewhere.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) deadline: Option<Duration>,
-    /// How many may be on their way at a time.
+    /// Maximum number of VMs to move at a time.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_parallel: u32,
-    /// Only order it; do not wait until the machine is empty.
+    /// Return immediately.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
@@ -104,71 +102,69 @@ pub(crate) struct DrainArgs {
 pub(crate) struct LostArgs {
     #[command(flatten)]
     pub(crate) node: NodeArg,
-    /// The machine is off, and stays off until its microVMs have been placed elsewhere. Without this, only what
-    /// would happen is shown.
+    /// Confirm that the node is off, and stays off until its VMs are rescheduled. Otherwise only a preview is shown.
     #[arg(long)]
     pub(crate) confirm: bool,
-    /// Also if it answers, so that its microVMs are killed, or if no other machine takes them.
+    /// Proceed even if the node is reachable (its VMs are killed when its lease expires) or no other host accepts VMs.
     #[arg(long)]
     pub(crate) force: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RebalanceArgs {
-    /// Only say what would move, and why.
+    /// Show which VMs would move and why, without moving them.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// How many may be on their way at a time.
+    /// Maximum number of VMs to move at a time.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max_parallel: u32,
-    /// Only order it; do not wait until all are healthy where they go.
+    /// Return immediately.
     #[arg(long)]
     pub(crate) no_wait: bool,
-    /// End the one that is under way instead; what is on its way goes on.
+    /// Cancel the running rebalance. Moves in progress finish.
     #[arg(long, conflicts_with_all = ["dry_run", "max_parallel", "no_wait"])]
     pub(crate) stop: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct EventsArgs {
-    /// Only what came after this: how a line of `events` begins, or `after` in the JSON of events and lists.
-    /// Without it, everything that is still known.
+    /// Show events after this revision (the first column, or `after` in JSON).
     #[arg(long, alias = "since", value_name = "REVISION", value_parser = after)]
     pub(crate) after: Option<After>,
     #[command(flatten)]
-    pub(crate) about: About,
+    pub(crate) about: EventFilter,
 }
 
-/// Which events are wanted.
+/// Filters for events.
 #[derive(Debug, Args)]
-pub(crate) struct About {
-    /// Only what names this microVM.
+pub(crate) struct EventFilter {
+    /// Only show events of this VM.
     #[arg(long, value_name = "VM")]
     pub(crate) vm: Option<VmId>,
-    /// Only what names this node, by name or number.
+    /// Only show events of this node (name or ID).
     #[arg(long, value_name = "NODE")]
     pub(crate) node: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
-    /// Begin after this instead of now: how a line of `events` begins, or `after` in the JSON of events and lists.
+    /// Start after this revision (the first column, or `after` in JSON) instead of now.
     #[arg(long, alias = "since", value_name = "REVISION", value_parser = after)]
     pub(crate) after: Option<After>,
     #[command(flatten)]
-    pub(crate) about: About,
+    pub(crate) about: EventFilter,
 }
 
-/// A revision, and in which incarnation of the cluster: each recovery begins one, with revisions of its own.
+/// A revision and its cluster incarnation. Each recovery starts a new incarnation with its own revisions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct After {
-    /// 0 if it is not known.
+    /// 0 if unknown.
     pub(crate) incarnation: u64,
     pub(crate) revision: u64,
 }
 
 impl fmt::Display for After {
-    /// Before the first recovery the revision says it all.
+    /// Omits the incarnation until the first recovery.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.incarnation > 1 {
             write!(out, "{}/", self.incarnation)?;
@@ -179,7 +175,7 @@ impl fmt::Display for After {
 
 fn after(text: &str) -> Result<After, String> {
     let (incarnation, revision) = text.split_once('/').unwrap_or(("1", text));
-    let wrong = |_| "expected a revision as `events` prints it, as in 120 or 2/120".to_owned();
+    let wrong = |_| "expected a revision from the first column of `events`, such as 120 or 2/120".to_owned();
     let number = |text: &str| text.parse::<u64>().map_err(wrong);
     Ok(After { incarnation: number(incarnation)?, revision: number(revision)? })
 }
@@ -203,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_is_read_as_it_is_printed() {
+    fn revision_round_trips_through_its_display() {
         for (text, incarnation, revision) in [("0", 1, 0), ("120", 1, 120), ("3123456/120", 3_123_456, 120)] {
             let read = After { incarnation, revision };
             assert_eq!(after(text), Ok(read));

@@ -1,4 +1,4 @@
-//! `blixard volume …`.
+//! Arguments of `blixard volume`.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -10,10 +10,10 @@ use super::StaleArg;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// List the volumes that hosts keep, also those of microVMs that are gone and those that were given up.
+    /// List volumes, including abandoned ones and those of deleted VMs.
     #[command(after_help = "Example:\n  blixard volume list --tenant shop")]
     List {
-        /// Only those of this tenant.
+        /// Only list volumes of this tenant.
         #[arg(long, value_name = "TENANT")]
         tenant: Option<TenantName>,
         #[command(flatten)]
@@ -21,24 +21,25 @@ pub(crate) enum VolumeCommand {
     },
     /// Copy an existing raw disk into a volume.
     ///
-    /// The microVM uses the disk from its next start on. Run this on the microVM's host, before its first deployment or
-    /// while it is stopped. FILE is only read, and the copy is sparse.
+    /// The VM uses the disk from its next start. Run this on the VM's host, before its first deployment or while it is
+    /// stopped. FILE is only read, and the copy is sparse.
     #[command(
         after_help = "Examples:\n  blixard volume import web:var.img /var/lib/microvms/web/var.img\n  blixard volume import shop/db:data backup.img --replace"
     )]
     Import(ImportVolumeArgs),
-    /// Remove a volume with all that is in it, and wait until its host has done so.
+    /// Delete a volume and its data, and wait until its host has removed it.
     ///
-    /// Refused as long as its microVM should run with it. The microVM may then be placed anywhere, with a new volume.
+    /// Fails while a VM that should run uses the volume. Afterwards, the VM can be scheduled on any host, with a new
+    /// volume.
     #[command(
-        after_help = "Examples:\n  blixard volume delete shop/db:data --confirm\n  blixard volume delete shop/db:data --life 3 --confirm"
+        after_help = "Examples:\n  blixard volume delete shop/db:data --confirm\n  blixard volume delete shop/db:data --instance 3 --confirm"
     )]
     Delete(DeleteVolumeArgs),
-    /// Give up a microVM's volumes without removing them, so that it may run elsewhere with new ones.
+    /// Abandon a VM's volumes, so that it can run on another host with new ones.
     ///
-    /// For a host that is lost for good. What is still on it is kept there, should it come back, and never used for
-    /// that microVM again; it takes room on that host until `volume delete --life` removes it. Of a shared volume this
-    /// says that the lost host cannot write to it any more.
+    /// Use this when a host is permanently lost. The images are not deleted, and the VM never uses them again. If the
+    /// host comes back, they use disk space until `volume delete --instance` removes them. For a shared volume, this
+    /// declares that the lost host can no longer write to it.
     #[command(
         after_help = "Examples:\n  blixard volume forget shop/db --dry-run\n  blixard volume forget shop/db:data --confirm"
     )]
@@ -47,14 +48,14 @@ pub(crate) enum VolumeCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportVolumeArgs {
-    /// The volume: `vm:volume` or `tenant/vm:volume`. For a microvm.nix guest, the file name of the volume's `image`
-    /// works as its name.
+    /// Volume name: `vm:volume` or `tenant/vm:volume`. For a microvm.nix guest, the file name of the volume's `image`
+    /// also works.
     #[arg(value_name = "VM:VOLUME", value_parser = volume_or_image)]
     pub(crate) volume: VolumeId,
     /// A raw disk image or a block device.
     #[arg(value_name = "FILE")]
     pub(crate) file: PathBuf,
-    /// Replace the volume's current disk, and keep that in the microVM's directory as `VOLUME.replaced-N`.
+    /// Replace the volume's current disk, which is kept in the VM's directory as `VOLUME.replaced-N`.
     #[arg(long)]
     pub(crate) replace: bool,
 }
@@ -68,37 +69,37 @@ fn volume_or_image(text: &str) -> Result<VolumeId, NameError> {
 
 #[derive(Debug, Args)]
 pub(crate) struct DeleteVolumeArgs {
-    /// The volume: `vm:volume` or `tenant/vm:volume`.
+    /// Volume name: `vm:volume` or `tenant/vm:volume`.
     #[arg(value_name = "VOLUME")]
     pub(crate) volume: VolumeId,
-    /// What is left of a volume that was given up: `volume list` says which life it has.
-    #[arg(long, value_name = "NUMBER")]
-    pub(crate) life: Option<u64>,
-    /// Only show what would go.
+    /// Delete this abandoned instance of the volume. `volume list` shows the number.
+    #[arg(long, alias = "life", value_name = "NUMBER")]
+    pub(crate) instance: Option<u64>,
+    /// Show what would be deleted, without deleting it.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do it; without this, only what would go is shown.
+    /// Confirm the deletion. Otherwise only a preview is shown.
     #[arg(long)]
     pub(crate) confirm: bool,
-    /// Only order it; do not wait until it is gone.
+    /// Return immediately.
     #[arg(long)]
     pub(crate) no_wait: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ForgetVolumesArgs {
-    /// The microVM, or one volume of it: `vm`, `tenant/vm` or `vm:volume`.
+    /// A VM or one of its volumes: `vm`, `tenant/vm` or `vm:volume`.
     #[arg(value_name = "VM[:VOLUME]")]
     pub(crate) target: VolumesOf,
-    /// Only show what would be given up.
+    /// Show what would be abandoned, without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Do it; without this, only what would be given up is shown.
+    /// Confirm the change. Otherwise only a preview is shown.
     #[arg(long)]
     pub(crate) confirm: bool,
 }
 
-/// A vm's volumes, or one of them.
+/// All volumes of a VM, or one of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct VolumesOf {
     pub(crate) vm: VmId,

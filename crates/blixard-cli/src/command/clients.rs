@@ -1,4 +1,4 @@
-//! The daemon's services, each with room for its largest answer.
+//! Clients of the daemon's services.
 
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
@@ -11,16 +11,16 @@ use tonic::transport::Channel;
 
 use super::Session;
 
-/// Room for the answer to `vm list`: with ten generations and a spec, a vm has some 10 KiB.
-const ANSWER_MAX: usize = 64 << 20;
+/// Largest accepted response. In `vm list`, a VM with its spec and ten generations takes about 10 KiB.
+const RESPONSE_MAX: usize = 64 << 20;
 
 impl Session<'_> {
     pub(super) fn cluster(&self) -> ClusterServiceClient<Channel> {
-        ClusterServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_MAX)
+        ClusterServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn deployments(&self) -> DeployServiceClient<Channel> {
-        DeployServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_MAX)
+        DeployServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn imports(&self) -> VolumeImportServiceClient<Channel> {
@@ -28,18 +28,18 @@ impl Session<'_> {
     }
 
     pub(super) fn placement(&self) -> PlacementServiceClient<Channel> {
-        PlacementServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_MAX)
+        PlacementServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn stores(&self) -> StoreServiceClient<Channel> {
-        StoreServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_MAX)
+        StoreServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn vms(&self) -> VmServiceClient<Channel> {
-        VmServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_MAX)
+        VmServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 
     pub(super) fn volumes(&self) -> VolumeServiceClient<Channel> {
-        VolumeServiceClient::new(self.channel.clone()).max_decoding_message_size(ANSWER_MAX)
+        VolumeServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }
 }

@@ -11,15 +11,15 @@ use crate::error::{ErrorKind, Failure};
 use crate::output::cluster::{self, Cluster, Removal, Token};
 use crate::output::{Format, json};
 
-/// How long `node remove` waits: a leader hands over, and the group changes in two steps.
+/// How long `node remove` waits. A leader transfers leadership first, and a membership change takes two steps.
 const REMOVE_WAIT: Duration = Duration::from_mins(1);
 
 pub(super) async fn init(session: &mut Session<'_>) -> Result<(), Failure> {
     let answer = session.cluster().init(call(InitRequest {})).await?.into_inner();
-    let founded = cluster::Founded::from(answer);
+    let initialized = cluster::Initialized::from(answer);
     match session.format {
-        Format::Json => json::write(session.out, &founded),
-        Format::Table => Ok(cluster::founded(session.out, &founded)?),
+        Format::Json => json::write(session.out, &initialized),
+        Format::Table => Ok(cluster::initialized(session.out, &initialized)?),
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) async fn create_token(
     let token = Token::from(session.cluster().create_token(call(request)).await?.into_inner());
     match session.format {
         Format::Json => json::write(session.out, &token),
-        // The token alone, so that it can be piped into a file.
+        // Print only the token, so that it can be redirected to a file.
         Format::Table => Ok(writeln!(session.out, "{}", token.token)?),
     }
 }
@@ -72,9 +72,9 @@ pub(super) async fn remove(session: &mut Session<'_>, args: &RemoveArgs) -> Resu
     if removal.gone || args.no_wait {
         return Ok(());
     }
-    let waits = removal.waiting_on.unwrap_or_else(|| "it goes on leaving by itself".to_owned());
+    let waits = removal.waiting_on.unwrap_or_else(|| "the removal continues in the background".to_owned());
     Err(Failure::new(
-        ErrorKind::NotThere,
-        std::io::Error::other(format!("{} is still there: {waits}", args.node)),
+        ErrorKind::Unfinished,
+        std::io::Error::other(format!("node {} has not been removed yet: {waits}", args.node)),
     ))
 }

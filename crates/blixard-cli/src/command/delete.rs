@@ -10,9 +10,8 @@ use crate::output::json::{self, Deleted, Vm};
 use crate::output::volume::Volume;
 use crate::output::{Format, text};
 
-/// It goes on by itself.
 #[derive(Debug, thiserror::Error)]
-#[error("vm {0} is still being stopped")]
+#[error("VM {0} is still stopping")]
 struct StillThere(String);
 
 pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
@@ -30,7 +29,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<
     let done = gone || args.change.no_wait;
     if let Some(node) = &kept_on {
         let dir = format!("vms/{vm} of its state directory");
-        session.notes.line(format_args!("files of its guest, if there are any, stay on {node} in {dir}"));
+        session.reporter.line(format_args!("files of its guest, if there are any, stay on {node} in {dir}"));
     }
     let written = match session.format {
         Format::Json => json::write(session.out, &Deleted { vm: vm.clone(), gone, kept_on }),
@@ -43,12 +42,12 @@ pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<
     if done {
         return written;
     }
-    let hint = "it goes on by itself; `blixard vm list` shows when it is gone";
-    Err(Failure::new(ErrorKind::NotThere, StillThere(vm)).hint(hint))
+    let hint = "the deletion continues in the background; check it with `blixard vm list`";
+    Err(Failure::new(ErrorKind::Unfinished, StillThere(vm)).hint(hint))
 }
 
-/// Shows what deleting a vm takes away.
-pub(super) async fn foresee(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
+/// Shows what deleting a VM would remove.
+pub(super) async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
     let vm = Vm::from(get(session, &args.change.vm.vm, false).await?);
     let removed = if args.volumes { volumes(session, args).await? } else { Vec::new() };
     match session.format {
@@ -57,7 +56,6 @@ pub(super) async fn foresee(session: &mut Session<'_>, args: &DeleteArgs) -> Res
     }
 }
 
-/// Those of the vm.
 async fn volumes(session: &Session<'_>, args: &DeleteArgs) -> Result<Vec<Volume>, Failure> {
     let vm = &args.change.vm.vm;
     let request = ListVolumesRequest { tenant: vm.tenant().to_string(), stale: false };

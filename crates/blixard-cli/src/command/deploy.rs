@@ -1,11 +1,10 @@
-//! `blixard deploy`: locks a flake, hands it over, and follows what becomes of it.
+//! `blixard deploy`: locks a flake, uploads it, and follows the deployment.
 //!
 //! ```text
 //! lock (Nix, as the caller) → Upload what the builder lacks → Deploy → evaluating → building → accepted → stages → finished
 //! ```
-//! Owns: the order of these steps and what each failure means to the caller. Refuses to know: evaluation
-//! and placement, which are the daemon's. Up to `accepted` an interruption ends the deployment; from
-//! there on it goes on by itself.
+//! The daemon evaluates, builds and schedules. An interruption before `accepted` cancels the deployment. After that,
+//! the deployment continues in the background.
 
 mod plan;
 mod progress;
@@ -27,23 +26,22 @@ use crate::flake::{
     Input, LockOptions, LockedFlake, Nix, Selection, local_tree, missing_file_hint, position_text,
 };
 use crate::output::{Format, count, json, lines, one_line};
-use progress::{Ending, Progress};
+use progress::{Outcome, Progress};
 pub(crate) use unlisted::Unlisted;
 
-/// A deployment that did not end as its user wants.
 #[derive(Debug, thiserror::Error)]
 enum DeployError {
-    #[error("{failed} of {total} vms {verb} not come up\n  {list}", verb = if *failed == 1 { "has" } else { "have" })]
+    #[error("{failed} of {} {verb} not healthy\n  {list}", count(total, "VM"), verb = if *failed == 1 { "is" } else { "are" })]
     NotUp { failed: usize, total: usize, list: String },
-    #[error("{} of the flake's former microVMs could not be removed\n  {}", .0.len(), .0.join("\n  "))]
+    #[error("could not prune {}\n  {}", count(.0.len(), "VM"), .0.join("\n  "))]
     NotRemoved(Vec<String>),
-    #[error("--prune needs the whole flake: what is missing in a part of it may be in the rest")]
+    #[error("--prune requires the whole flake, but only some of its VMs were selected")]
     PartOfFlake,
     #[error(
         "--impure is not supported: the builder evaluates the flake in pure mode, without your files and environment, and the cluster caches the result"
     )]
     Impure,
-    #[error("the daemon went away before the deployment had ended")]
+    #[error("lost the connection to the daemon before the deployment finished")]
     Lost,
     #[error("interrupted")]
     Interrupted,
@@ -56,20 +54,21 @@ pub(super) async fn run(
     interrupt: Pin<&mut dyn Future<Output = ()>>,
 ) -> Result<(), Failure> {
     if args.prune && args.flake.selection != Selection::All {
-        return Err(
-            Failure::new(ErrorKind::Refused, DeployError::PartOfFlake).hint("leave out `#` and the name")
-        );
+        return Err(Failure::new(ErrorKind::Refused, DeployError::PartOfFlake)
+            .hint("remove `#NAME` from the flake reference"));
     }
     if args.impure {
         let hint = "move the file or value into the flake, or pass it as an input: `--override-input INPUT path:/DIRECTORY`";
         return Err(Failure::new(ErrorKind::Usage, DeployError::Impure).hint(hint));
     }
-    session.notes.line(format_args!("locking {}", args.flake.flake));
+    session.reporter.line(format_args!("locking {}", args.flake.flake));
     let options = LockOptions { overrides: &args.override_input, show_trace: args.show_trace };
     let locked = nix.lock(&args.flake.flake, options)?;
-    lines(&locked.warnings).for_each(|line| session.notes.line(line));
+    lines(&locked.warnings).for_each(|line| session.reporter.line(line));
     if locked.is_incomplete() && args.override_input.is_empty() {
-        session.notes.line("hint: `nix flake lock` pins the inputs, so that every deployment gets the same");
+        session
+            .reporter
+            .line("hint: run `nix flake lock` to pin the inputs, so that deployments are reproducible");
     }
     let mut progress = Progress::new(&locked.source.path, args.print_build_logs);
     let (attributes, configurations) = match args.flake.selection {
@@ -88,7 +87,7 @@ pub(super) async fn run(
         show_trace: args.show_trace,
     };
     let good = tokio::select! {
-        // An end that is there already is told, interrupted or not.
+        // A result that is already available wins over an interruption.
         biased;
         good = deploy(session, &locked, request, &mut progress) => Some(good?),
         () = interrupt => None,
@@ -106,9 +105,9 @@ pub(super) async fn run(
 fn interrupted(progress: &Progress) -> Failure {
     let failure = Failure::new(ErrorKind::Interrupted, DeployError::Interrupted);
     if progress.is_accepted() {
-        with_whereabouts(failure, progress)
+        with_background_hint(failure, progress)
     } else {
-        failure.hint("the cluster had not said that it accepted the deployment; `blixard vm list` shows whether it has")
+        failure.hint("the cluster had not confirmed the deployment yet; check with `blixard vm list`")
     }
 }
 
@@ -119,14 +118,14 @@ async fn deploy(
     request: DeployRequest,
     progress: &mut Progress,
 ) -> Result<bool, Failure> {
-    // The builder keeps the uploads for as long as their calls are open.
+    // The builder keeps the uploads while their calls are open.
     let mut held = vec![upload::upload_flake(session, flake).await?];
     // Only inputs of the lock file are sent, and each of them once.
     let mut unsent: Vec<&Input> = flake.inputs.iter().collect();
     loop {
         let status = match follow(session, request.clone(), progress).await {
             Ok(Some(good)) => return Ok(good),
-            Ok(None) => return Err(with_whereabouts(lost(), progress)),
+            Ok(None) => return Err(with_background_hint(lost(), progress)),
             Err(status) => status,
         };
         let missing = missing_input_of(&status);
@@ -135,7 +134,7 @@ async fn deploy(
         };
         let input = unsent.swap_remove(at);
         let name = one_line(&input.name);
-        session.notes.line(format_args!("the builder cannot fetch the input `{name}`; fetching it here"));
+        session.reporter.line(format_args!("the builder cannot fetch the input `{name}`; fetching it here"));
         flake
             .nix
             .realise(input)
@@ -144,7 +143,7 @@ async fn deploy(
     }
 }
 
-/// Makes one `Deploy` call and prints its events. Returns whether all VMs are well, or `None` if the stream ends early.
+/// Makes one `Deploy` call and prints its events. Returns whether it succeeded, or `None` if the stream ends early.
 async fn follow(
     session: &mut Session<'_>,
     request: DeployRequest,
@@ -154,7 +153,7 @@ async fn follow(
     while let Some(DeployEvent { event }) = events.message().await? {
         match event {
             Some(Event::Finished(finished)) => return Ok(Some(finished.good)),
-            Some(event) => progress.tell(&mut session.notes, event),
+            Some(event) => progress.tell(&mut session.reporter, event),
             None => {}
         }
     }
@@ -165,15 +164,15 @@ fn lost() -> Failure {
     Failure::new(ErrorKind::Unreachable, DeployError::Lost)
 }
 
-/// What the daemon refuses before it has accepted is the flake's fault where it says so: an evaluation
-/// that fails is an invalid argument, a build that fails is an abort.
+/// Classifies an error of the `Deploy` call. Before `accepted`, `InvalidArgument` (a failed evaluation) and `Aborted`
+/// (a failed build) are errors of the flake.
 fn failed(status: Status, progress: &Progress, flake: &LockedFlake) -> Failure {
     let of_flake = matches!(status.code(), Code::InvalidArgument | Code::Aborted);
     let position = position_of(&status);
     let hint = match status.code() {
         Code::InvalidArgument => missing_file_hint(status.message(), flake),
         _ => missing_input_of(&status)
-            .map(|_| "the input did not stay on the builder; deploy again".to_owned()),
+            .map(|_| "the builder no longer has the uploaded input; deploy again".to_owned()),
     };
     let mut failure = Failure::from(status);
     if let Some(position) = position {
@@ -185,18 +184,18 @@ fn failed(status: Status, progress: &Progress, flake: &LockedFlake) -> Failure {
     if of_flake && !progress.is_accepted() {
         failure.kind = ErrorKind::Flake;
     }
-    with_whereabouts(failure, progress)
+    with_background_hint(failure, progress)
 }
 
-fn with_whereabouts(failure: Failure, progress: &Progress) -> Failure {
+fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
     if progress.is_accepted() {
-        return failure.hint("the deployment goes on by itself; `blixard vm list` shows how far it is");
+        return failure.hint("the deployment continues in the background; check it with `blixard vm list`");
     }
     failure
 }
 
-fn finish(session: &mut Session<'_>, ending: Ending) -> Result<(), Failure> {
-    let Ending { deployment, bad } = ending;
+fn finish(session: &mut Session<'_>, ending: Outcome) -> Result<(), Failure> {
+    let Outcome { deployment, bad } = ending;
     let left = unlisted::not_removed(&deployment.unlisted);
     let written = match session.format {
         Format::Json => json::write(session.out, &deployment),
@@ -204,15 +203,15 @@ fn finish(session: &mut Session<'_>, ending: Ending) -> Result<(), Failure> {
     };
     let total = deployment.vms.len();
     if deployment.good {
-        let vms = count(total as u64, "vm");
-        session.notes.line(format_args!("deployed {vms} ({})", deployment.deployment));
+        let vms = count(total, "VM");
+        session.reporter.line(format_args!("deployed {vms} ({})", deployment.deployment));
         if !left.is_empty() {
-            return Err(Failure::new(ErrorKind::NotThere, DeployError::NotRemoved(left)));
+            return Err(Failure::new(ErrorKind::Unfinished, DeployError::NotRemoved(left)));
         }
         return written;
     }
-    // What became of the vms counts more than whether somebody reads it.
+    // Failed VMs take precedence over an error in writing the output.
     let error = DeployError::NotUp { failed: bad.len(), total, list: bad.join("\n  ") };
-    let hint = "`blixard vm show` and `blixard vm logs` tell more of each";
-    Err(Failure::new(ErrorKind::NotThere, error).hint(hint))
+    let hint = "run `blixard vm show VM` and `blixard vm logs VM` for details";
+    Err(Failure::new(ErrorKind::Unfinished, error).hint(hint))
 }

@@ -9,16 +9,16 @@ use crate::error::{ErrorKind, Failure};
 use crate::output::table::Table;
 use crate::output::{Format, NOTHING, count, json, one_line, or_nothing};
 
-/// A collection of a large store reads all of it.
+/// Garbage collection scans the whole store, which is slow if the store is large.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(30);
 
-/// What went, or would go.
+/// What was removed, or would be in a dry run.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Collected {
     dry_run: bool,
     forgotten: Vec<Forgotten>,
-    /// In all stores.
+    /// Total of all stores.
     paths: u64,
     bytes: u64,
     stores: Vec<Store>,
@@ -37,12 +37,12 @@ struct Forgotten {
 #[serde(rename_all = "camelCase")]
 struct Store {
     node: String,
-    /// Null if that could not be counted.
+    /// Null if the paths could not be counted.
     paths: Option<u64>,
     bytes: Option<u64>,
-    /// Roots of forgotten generations that are still there.
+    /// GC roots of deleted generations that still exist.
     roots_left: u64,
-    /// Why it was not collected; null if it was.
+    /// Why the collection failed; null if it succeeded.
     failed: Option<String>,
 }
 
@@ -82,9 +82,9 @@ fn collected(answer: CollectGarbageResponse, dry_run: bool) -> Collected {
 
 fn write(out: &mut dyn std::io::Write, collected: &Collected) -> std::io::Result<()> {
     let Collected { dry_run, forgotten, paths, bytes, stores } = collected;
-    let (forgets, removes) = if *dry_run { ("would forget", "WOULD REMOVE") } else { ("forgot", "REMOVED") };
+    let (forgets, removes) = if *dry_run { ("would delete", "WOULD REMOVE") } else { ("deleted", "REMOVED") };
     for Forgotten { vm, generation, nar_size, .. } in forgotten {
-        writeln!(out, "{forgets} generation {generation} of {vm}, a closure of {}", size(*nar_size))?;
+        writeln!(out, "{forgets} generation {generation} of {vm} (closure of {})", size(*nar_size))?;
     }
     let mut table = Table::new(["NODE", removes, "SIZE", "NOTE"]);
     for store in stores {
@@ -106,28 +106,32 @@ fn write(out: &mut dyn std::io::Write, collected: &Collected) -> std::io::Result
 
 fn note(store: &Store) -> String {
     match store.roots_left {
-        0 if store.paths.is_none() => "collected; how much went could not be counted".to_owned(),
+        0 if store.paths.is_none() => "collected, but the freed space could not be measured".to_owned(),
         0 => String::new(),
-        1 => "the root of 1 forgotten generation is still there".to_owned(),
-        left => format!("the roots of {left} forgotten generations are still there"),
+        1 => "1 deleted generation still has a GC root".to_owned(),
+        left => format!("{left} deleted generations still have GC roots"),
     }
 }
 
-/// A store that was not collected, or not wholly.
+/// The error for stores that were not collected, or only partly.
 fn failure(collected: &Collected) -> Option<Failure> {
     let failed: Vec<_> = collected.stores.iter().filter(|store| store.failed.is_some()).collect();
     if let [first, others @ ..] = failed.as_slice() {
         let names = others.iter().fold(first.node.clone(), |names, store| names + ", " + &store.node);
-        let done = if collected.dry_run { "it is not known what would go from" } else { "not collected:" };
+        let done = if collected.dry_run {
+            "cannot preview garbage collection on"
+        } else {
+            "garbage collection failed on"
+        };
         let error = std::io::Error::other(format!("{done} {names}"));
         return Some(
-            Failure::new(ErrorKind::Unreachable, error).hint("`blixard gc --node NAME` does one node"),
+            Failure::new(ErrorKind::Unreachable, error).hint("retry one node with `blixard gc --node NAME`"),
         );
     }
     let left = collected.stores.iter().find(|store| store.roots_left > 0)?;
-    let error = std::io::Error::other(format!("what was forgotten is still kept on {}", left.node));
-    let hint = format!("`blixard gc --node {}` collects it once its daemon has let go", left.node);
-    Some(Failure::new(ErrorKind::NotThere, error).hint(hint))
+    let error = std::io::Error::other(format!("deleted generations still have GC roots on {}", left.node));
+    let hint = format!("run `blixard gc --node {}` again once its daemon has removed the roots", left.node);
+    Some(Failure::new(ErrorKind::Unfinished, error).hint(hint))
 }
 
 fn size(bytes: u64) -> String {
@@ -159,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_went_is_said_by_node_with_sizes_and_who_did_not_answer() {
+    fn report_lists_sizes_and_failures_by_node() {
         let one = Forgotten { vm: "shop/web".into(), generation: 3, root: String::new(), nar_size: 5 << 20 };
         let gone = Store { failed: Some("node 3 cannot\nbe reached".to_owned()), ..store("c", 0, 0) };
         let stores = vec![store("a", 7, 3 << 29), store("b", 1, 1), gone];

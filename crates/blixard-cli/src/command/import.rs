@@ -8,7 +8,7 @@ use blixard_proto::v1::{ImportVolumeRequest, ListNodesRequest, ListVolumesReques
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::progress::{Notes, bar};
+use super::progress::{Reporter, bar};
 use super::{Session, call, vm};
 use crate::args::volume::ImportVolumeArgs;
 use crate::error::{ErrorKind, Failure};
@@ -17,7 +17,7 @@ use crate::output::{Format, json};
 use disk::Disk;
 use target::Cluster;
 
-/// Messages that may wait for the daemon, of at most 1 MiB each.
+/// Messages queued for the daemon, of at most 1 MiB each.
 const PARTS_QUEUED: usize = 4;
 
 pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> Result<(), Failure> {
@@ -29,7 +29,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
         Header { volume: volume.clone(), node: target.node.clone(), size_bytes, replace: args.replace };
     let (path, data_bytes) = upload(session, header, disk).await?;
     if let Some(size_mib) = target.size_mib.filter(|size_mib| size_bytes.div_ceil(1 << 20) > *size_mib) {
-        session.notes.line(format_args!(
+        session.reporter.line(format_args!(
             "warning: the disk is larger than the volume's {size_mib} MiB; raise the size in the flake, so that the \
              host reserves enough space"
         ));
@@ -40,8 +40,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
         Format::Table => volume::imported(session.out, &imported)?,
     }
     let vm = &args.volume.vm;
-    session.notes.line(match cluster.vm {
-        Some(_) => format!("{vm} uses the disk from its next start on: `blixard vm start {vm}`"),
+    session.reporter.line(match cluster.vm {
+        Some(_) => format!("{vm} uses the disk from its next start: `blixard vm start {vm}`"),
         None => format!("{vm} is not deployed yet; it uses the disk once `blixard deploy` starts it"),
     });
     Ok(())
@@ -64,7 +64,7 @@ async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<
 async fn upload(session: &mut Session<'_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
     let (sender, parts) = mpsc::channel(PARTS_QUEUED);
     let mut client = session.imports();
-    let sending = send(&mut session.notes, header, disk, sender);
+    let sending = send(&mut session.reporter, header, disk, sender);
     // The first error ends both. The daemon discards a disk whose end it did not receive.
     let stored = async { Ok::<_, Failure>(client.import(ReceiverStream::new(parts)).await?) };
     let (data_bytes, stored) = tokio::try_join!(biased; sending, stored)?;
@@ -72,7 +72,7 @@ async fn upload(session: &mut Session<'_>, header: Header, disk: Disk) -> Result
 }
 
 async fn send(
-    notes: &mut Notes<'_>,
+    reporter: &mut Reporter<'_>,
     header: Header,
     mut disk: Disk,
     sender: mpsc::Sender<ImportVolumeRequest>,
@@ -82,7 +82,7 @@ async fn send(
         let is_last = matches!(part, Part::End(_));
         // A closed channel means that the daemon has answered, and its answer has the reason.
         if sender.send(ImportVolumeRequest { part: Some(part) }).await.is_err() || is_last {
-            notes.foot("");
+            reporter.status_line("");
             return Ok(data_bytes);
         }
         let read = tokio::task::spawn_blocking(move || (disk.next_extent(), disk)).await;
@@ -92,7 +92,12 @@ async fn send(
             Some(extent) => {
                 data_bytes += extent.data.len() as u64;
                 let (done, size) = (extent.offset, disk.size());
-                notes.foot(&format!("importing [{}] {} of {} MiB", bar(done, size), done >> 20, size >> 20));
+                reporter.status_line(&format!(
+                    "importing [{}] {} of {} MiB",
+                    bar(done, size),
+                    done >> 20,
+                    size >> 20
+                ));
                 Part::Extent(extent)
             }
             None => Part::End(End {}),

@@ -1,4 +1,4 @@
-//! `blixard vm logs` and `vm console`: the guest's lines as they are, each written out before the next is awaited.
+//! `blixard vm logs` and `vm console`.
 
 use blixard_proto::v1::{LogLine, LogsRequest};
 
@@ -7,7 +7,7 @@ use crate::args::{LogsArgs, VmArg};
 use crate::error::Failure;
 use crate::output::{Format, json, utc};
 
-/// Lines that a terminal has.
+/// Lines of history that `vm console` shows: the height of a standard terminal.
 const SCREEN: u32 = 24;
 
 pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result<(), Failure> {
@@ -22,9 +22,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &LogsArgs) -> Result<()
     Ok(())
 }
 
-/// The console as it goes on, after the lines that a screen would still show.
 pub(super) async fn console(session: &mut Session<'_>, vm: VmArg) -> Result<(), Failure> {
-    session.notes.line(format_args!("console of {}, read-only; Ctrl-C ends", vm.vm));
+    session.reporter.line(format_args!("console of {} (read-only); press Ctrl-C to exit", vm.vm));
     run(session, &LogsArgs { vm, follow: true, lines: Some(SCREEN), timestamps: false }).await
 }
 

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use blixard_proto::v1::{Admission as Wanted, DeclareLostRequest, ListNodesRequest, SetAdmissionRequest};
+use blixard_proto::v1::{Admission, DeclareLostRequest, ListNodesRequest, SetAdmissionRequest};
 
 use super::{Session, call, millis, request_id, unconfirmed, waiting_call};
 use crate::args::cluster::{DrainArgs, LostArgs, NodeArg};
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Node, Nodes, ReadAt};
-use crate::output::node::{Admission, Lost, admission, lost as lost_text};
+use crate::output::node::{Eligibility, Lost, eligibility, lost as lost_text};
 use crate::output::{Format, text};
 
 /// How long `node drain` waits without a deadline.
 const DRAIN_WAIT: Duration = Duration::from_mins(30);
-/// How long it waits after one: the guests are still asked to shut down.
+/// Additional wait after the deadline, for the guests to shut down.
 const AFTER_DEADLINE: Duration = Duration::from_mins(5);
 
 pub(super) async fn list(session: &mut Session<'_>, stale: bool) -> Result<(), Failure> {
@@ -27,13 +27,13 @@ pub(super) async fn list(session: &mut Session<'_>, stale: bool) -> Result<(), F
 }
 
 pub(super) async fn cordon(session: &mut Session<'_>, args: NodeArg) -> Result<(), Failure> {
-    let request = request(args.node, Wanted::Cordoned)?;
-    admit(session, request, Duration::ZERO).await.map(drop)
+    let request = request(args.node, Admission::Cordoned)?;
+    set_eligibility(session, request, Duration::ZERO).await.map(drop)
 }
 
 pub(super) async fn uncordon(session: &mut Session<'_>, args: NodeArg) -> Result<(), Failure> {
-    let request = request(args.node, Wanted::Open)?;
-    admit(session, request, Duration::ZERO).await.map(drop)
+    let request = request(args.node, Admission::Open)?;
+    set_eligibility(session, request, Duration::ZERO).await.map(drop)
 }
 
 pub(super) async fn drain(session: &mut Session<'_>, args: DrainArgs) -> Result<(), Failure> {
@@ -43,18 +43,21 @@ pub(super) async fn drain(session: &mut Session<'_>, args: DrainArgs) -> Result<
         max_parallel: args.max_parallel,
         deadline_in_ms: args.deadline.map(millis),
         wait_ms: millis(wait),
-        ..request(args.node.node, Wanted::Draining)?
+        ..request(args.node.node, Admission::Draining)?
     };
     if !args.no_wait {
-        session.notes.line(format_args!("waiting up to {} s for it to be empty", wait.as_secs()));
+        session.reporter.line(format_args!("waiting up to {} s for it to be empty", wait.as_secs()));
     }
-    let drained = admit(session, request, wait).await?;
+    let drained = set_eligibility(session, request, wait).await?;
     if args.no_wait || drained.is_empty() {
         return Ok(());
     }
     let error = std::io::Error::other(drained.still_there());
-    let hint = format!("the drain goes on; `blixard node uncordon {}` ends it", drained.node());
-    Err(Failure::new(ErrorKind::NotThere, error).hint(hint))
+    let hint = format!(
+        "the drain continues in the background; cancel it with `blixard node uncordon {}`",
+        drained.node()
+    );
+    Err(Failure::new(ErrorKind::Unfinished, error).hint(hint))
 }
 
 pub(super) async fn lost(session: &mut Session<'_>, args: LostArgs) -> Result<(), Failure> {
@@ -82,16 +85,16 @@ fn request(node: String, admission: Wanted) -> Result<SetAdmissionRequest, Failu
     })
 }
 
-async fn admit(
+async fn set_eligibility(
     session: &mut Session<'_>,
     request: SetAdmissionRequest,
     wait: Duration,
-) -> Result<Admission, Failure> {
+) -> Result<Eligibility, Failure> {
     let answer = session.cluster().set_admission(waiting_call(request, wait)).await?.into_inner();
-    let answer = Admission::from(answer);
+    let answer = Eligibility::from(answer);
     match session.format {
         Format::Json => json::write(session.out, &answer)?,
-        Format::Table => admission(session.out, &answer)?,
+        Format::Table => eligibility(session.out, &answer)?,
     }
     Ok(answer)
 }

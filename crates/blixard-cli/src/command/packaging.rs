@@ -1,7 +1,4 @@
-//! What a packager takes from the program itself: completions of shells, and pages of the manual.
-//!
-//! Owns: their names and where they go. Refuses to know: the commands; both are made of their definition.
-//! Neither needs a daemon.
+//! Generates shell completions and man pages from the clap definition. Neither needs a daemon.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -15,15 +12,13 @@ use crate::error::{ErrorKind, Failure};
 
 const PROGRAM: &str = "blixard";
 
-/// A page cannot be made.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write the manual to {}", dir.display())]
+#[error("cannot write the man pages to {}", dir.display())]
 struct ManualError {
     dir: PathBuf,
     source: io::Error,
 }
 
-/// Prints the script that completes command lines in a shell.
 pub(super) fn completions(shell: Shell, out: &mut dyn Write) -> Result<(), Failure> {
     match shell {
         Shell::Bash => script(&Bash, out),
@@ -39,11 +34,11 @@ fn script(shell: &impl Generator, out: &mut dyn Write) -> Result<(), Failure> {
     Ok(shell.try_generate(&command, out)?)
 }
 
-/// Writes a page for each command, `blixard-vm-list.1` and so on.
+/// Writes one page per command, such as `blixard-vm-list.1`.
 pub(super) fn manual(dir: &Path) -> Result<(), Failure> {
     let written = fs::create_dir_all(dir).and_then(|()| clap_mangen::generate_to(Cli::command(), dir));
     written.map_err(|source| {
         Failure::new(ErrorKind::Internal, ManualError { dir: dir.to_owned(), source })
-            .hint("is the folder yours to write to, and is there room?")
+            .hint("check that the directory is writable and the disk is not full")
     })
 }

@@ -25,29 +25,31 @@ pub(super) async fn rebalance(session: &mut Session<'_>, args: &RebalanceArgs) -
     };
     if waits {
         session
-            .notes
-            .line(format_args!("waiting up to {} s for all that moves to be healthy", wait.as_secs()));
+            .reporter
+            .line(format_args!("waiting up to {} s for the moved VMs to become healthy", wait.as_secs()));
     }
     let answer = session.placement().rebalance(waiting_call(request, wait)).await?.into_inner();
-    let told = Rebalance::from(answer);
+    let result = Rebalance::from(answer);
     match session.format {
-        Format::Json => json::write(session.out, &told)?,
-        Format::Table if args.stop => writeln!(session.out, "no more microVMs are moved")?,
-        Format::Table => placement::rebalance(session.out, &told, args.dry_run)?,
+        Format::Json => json::write(session.out, &result)?,
+        Format::Table if args.stop => {
+            writeln!(session.out, "rebalance cancelled; moves in progress will finish")?
+        }
+        Format::Table => placement::rebalance(session.out, &result, args.dry_run)?,
     }
-    if !waits || told.is_done() {
+    if !waits || result.is_done() {
         return Ok(());
     }
-    let error = std::io::Error::other(told.still_under_way());
-    Err(Failure::new(ErrorKind::NotThere, error)
-        .hint("it goes on once those are healthy; `blixard rebalance --stop` ends it"))
+    let error = std::io::Error::other(result.still_under_way());
+    Err(Failure::new(ErrorKind::Unfinished, error)
+        .hint("the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`"))
 }
 
 pub(super) async fn preempt(session: &mut Session<'_>, to: Switch) -> Result<(), Failure> {
     let request = SetPreemptionRequest { request_id: request_id()?.to_vec().into(), on: to == Switch::On };
-    let told = Preemption::from(session.placement().set_preemption(call(request)).await?.into_inner());
+    let result = Preemption::from(session.placement().set_preemption(call(request)).await?.into_inner());
     match session.format {
-        Format::Json => json::write(session.out, &told),
-        Format::Table => Ok(placement::preemption(session.out, &told)?),
+        Format::Json => json::write(session.out, &result),
+        Format::Table => Ok(placement::preemption(session.out, &result)?),
     }
 }

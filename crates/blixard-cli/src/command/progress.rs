@@ -1,7 +1,6 @@
-//! What is said beside the result: lines that stay and, on a terminal, one at the foot that is replaced
-//! as things go on.
+//! Progress output on standard error: permanent lines and, on a terminal, a status line that is redrawn in place.
 //!
-//! Owns: keeping the two apart. Refuses to know: what is said. That nobody reads it is no reason to fail.
+//! Write errors are ignored, because a command must not fail when its progress cannot be shown.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -9,58 +8,57 @@ use std::io::Write;
 /// Returns to the beginning of the line and clears it (ECMA-48: CR, EL).
 const CLEAR: &str = "\r\u{1b}[K";
 
-/// How many columns a terminal has now.
+/// Returns the terminal's current width.
 pub(crate) type Columns = fn() -> usize;
 
-/// The notes of one command.
-pub(super) struct Notes<'a> {
+pub(super) struct Reporter<'a> {
     to: &'a mut dyn Write,
-    /// Absent where nobody watches.
+    /// `None` if standard error is not a terminal.
     terminal: Option<Columns>,
-    foot: String,
+    status_line: String,
 }
 
-impl<'a> Notes<'a> {
+impl<'a> Reporter<'a> {
     pub(super) fn new(to: &'a mut dyn Write, terminal: Option<Columns>) -> Self {
-        Self { to, terminal, foot: String::new() }
+        Self { to, terminal, status_line: String::new() }
     }
 
-    /// Whether there is a foot: otherwise what would stand there is worth a line.
-    pub(super) const fn is_watched(&self) -> bool {
+    /// Whether a status line is shown.
+    pub(super) const fn is_terminal(&self) -> bool {
         self.terminal.is_some()
     }
 
-    /// A line that stays.
+    /// Prints a permanent line.
     pub(super) fn line(&mut self, line: impl Display) {
-        if self.foot.is_empty() {
+        if self.status_line.is_empty() {
             let _ = writeln!(self.to, "{line}");
         } else {
-            let _ = write!(self.to, "{CLEAR}{line}\n{}", self.foot);
+            let _ = write!(self.to, "{CLEAR}{line}\n{}", self.status_line);
             let _ = self.to.flush();
         }
     }
 
-    /// What goes on now, cut to the terminal's width; nothing if empty.
-    pub(super) fn foot(&mut self, text: &str) {
+    /// Replaces the status line, truncated to the terminal's width. An empty text clears it.
+    pub(super) fn status_line(&mut self, text: &str) {
         let Some(columns) = self.terminal else { return };
-        // In the last column some terminals begin a new line.
-        let foot: String = text.chars().take(columns().saturating_sub(1)).collect();
-        if foot != self.foot {
-            let _ = write!(self.to, "{CLEAR}{foot}");
+        // Some terminals wrap after a character in the last column.
+        let status_line: String = text.chars().take(columns().saturating_sub(1)).collect();
+        if status_line != self.status_line {
+            let _ = write!(self.to, "{CLEAR}{status_line}");
             let _ = self.to.flush();
-            self.foot = foot;
+            self.status_line = status_line;
         }
     }
 }
 
-/// Whatever comes next begins on an empty line.
-impl Drop for Notes<'_> {
+/// Clears the status line, so that later output starts on an empty line.
+impl Drop for Reporter<'_> {
     fn drop(&mut self) {
-        self.foot("");
+        self.status_line("");
     }
 }
 
-/// A bar for so much of so much.
+/// Renders a progress bar.
 pub(super) fn bar(done: u64, expected: u64) -> String {
     const WIDTH: u64 = 20;
     let full = done.min(expected).saturating_mul(WIDTH).checked_div(expected).unwrap_or_default();
@@ -71,21 +69,21 @@ pub(super) fn bar(done: u64, expected: u64) -> String {
 mod tests {
     use super::*;
 
-    fn watched(say: impl FnOnce(&mut Notes<'_>), columns: Columns) -> String {
+    fn on_terminal(print: impl FnOnce(&mut Reporter<'_>), columns: Columns) -> String {
         let mut text = Vec::new();
-        say(&mut Notes::new(&mut text, Some(columns)));
+        print(&mut Reporter::new(&mut text, Some(columns)));
         String::from_utf8(text).unwrap().replace(CLEAR, "<")
     }
 
     #[test]
-    fn a_line_goes_above_the_foot_and_the_foot_is_gone_at_the_end() {
-        let text = watched(
-            |notes| {
-                notes.line("one");
-                notes.foot("going");
-                notes.foot("going");
-                notes.line("two");
-                notes.foot("gone");
+    fn lines_print_above_status_line() {
+        let text = on_terminal(
+            |reporter| {
+                reporter.line("one");
+                reporter.status_line("going");
+                reporter.status_line("going");
+                reporter.line("two");
+                reporter.status_line("gone");
             },
             || 80,
         );
@@ -93,23 +91,23 @@ mod tests {
     }
 
     #[test]
-    fn the_foot_never_reaches_the_last_column() {
-        assert_eq!(watched(|notes| notes.foot("größer als"), || 5), "<größ<");
-        assert_eq!(watched(|notes| notes.foot("any"), || 0), "");
+    fn status_line_avoids_last_column() {
+        assert_eq!(on_terminal(|reporter| reporter.status_line("größer als"), || 5), "<größ<");
+        assert_eq!(on_terminal(|reporter| reporter.status_line("any"), || 0), "");
     }
 
     #[test]
-    fn nobody_watching_sees_no_foot() {
+    fn status_line_is_hidden_without_terminal() {
         let mut text = Vec::new();
-        let mut notes = Notes::new(&mut text, None);
-        notes.foot("going");
-        notes.line("one");
-        drop(notes);
+        let mut reporter = Reporter::new(&mut text, None);
+        reporter.status_line("going");
+        reporter.line("one");
+        drop(reporter);
         assert_eq!(text, b"one\n");
     }
 
     #[test]
-    fn a_bar_is_never_longer_than_its_room() {
+    fn progress_bar_has_fixed_width() {
         assert_eq!(bar(0, 0), "-".repeat(20));
         assert_eq!(bar(1, 2), format!("{}{}", "#".repeat(10), "-".repeat(10)));
         assert_eq!(bar(u64::MAX, 3), "#".repeat(20));

@@ -16,9 +16,11 @@ pub(super) async fn run(session: &mut Session<'_>) -> Result<(), Failure> {
     }
 }
 
-/// Says that things may be otherwise than a server knows.
+/// Warns that the output is a server's local state, which may be out of date.
 pub(super) fn note_stale(session: &mut Session<'_>, node: &str, stale: Option<&str>) {
     if let Some(reason) = stale {
-        session.notes.line(format_args!("this is what {node} last knew: {}", one_line(reason)));
+        session
+            .reporter
+            .line(format_args!("warning: showing the last state known to {node}: {}", one_line(reason)));
     }
 }

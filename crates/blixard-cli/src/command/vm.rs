@@ -1,7 +1,4 @@
-//! `blixard vm …`, except deletion and logs.
-//!
-//! Owns: what a person is told of a vm, and how long to wait for it. Refuses to know: how a vm gets from
-//! one status to another.
+//! `blixard vm list`, `show` and `history`.
 
 use std::time::Duration;
 
@@ -14,31 +11,31 @@ use super::{Session, call, millis, request_id, waiting_call};
 use crate::args::{ChangeArgs, ListArgs, StaleArg};
 use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, History, ReadAt, Vm, Vms};
-use crate::output::{Format, one_line, set_in, text};
+use crate::output::{Format, indent_below, one_line, text};
 
-/// How long `vm start` waits: placing, fetching and booting a small guest takes seconds.
+/// How long `vm start` waits. Scheduling, fetching and booting a small guest takes seconds.
 const START_WAIT: Duration = Duration::from_mins(2);
 
-/// How long `vm stop` and `vm delete` wait beside the time the guest itself may take.
+/// How long `vm stop` and `vm delete` wait, in addition to the VM's own stop timeout.
 const STOP_WAIT: Duration = Duration::from_mins(1);
 
-/// A vm that did not get where it was sent in the time there was.
+/// A VM did not reach the requested status.
 #[derive(Debug, thiserror::Error)]
-#[error("vm {vm} is {status}{}", because(reason.as_deref()))]
-struct NotThere {
+#[error("vm {vm} is {status}{}", reason_suffix(reason.as_deref()))]
+struct Unfinished {
     vm: String,
     status: &'static str,
     reason: Option<String>,
 }
 
-fn because(reason: Option<&str>) -> String {
-    reason.map(|reason| format!(": {}", set_in(reason, 2))).unwrap_or_default()
+fn reason_suffix(reason: Option<&str>) -> String {
+    reason.map(|reason| format!(": {}", indent_below(reason, 2))).unwrap_or_default()
 }
 
-impl From<NotThere> for Failure {
-    fn from(error: NotThere) -> Self {
-        let hint = format!("`blixard vm show {0}` and `blixard vm logs {0}` may tell more", error.vm);
-        Self::new(ErrorKind::NotThere, error).hint(hint)
+impl From<Unfinished> for Failure {
+    fn from(error: Unfinished) -> Self {
+        let hint = format!("run `blixard vm show {0}` or `blixard vm logs {0}` for details", error.vm);
+        Self::new(ErrorKind::Unfinished, error).hint(hint)
     }
 }
 
@@ -46,7 +43,7 @@ pub(super) async fn list(session: &mut Session<'_>, args: ListArgs) -> Result<()
     let ListArgs { tenant, node, status, stale: StaleArg { stale } } = args;
     let tenant = tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
     let answer = session.vms().list(call(ListVmsRequest { tenant, stale })).await?.into_inner();
-    // One that is pending is on no node; the one that it names it has left.
+    // A pending VM is on no node; its `node` is the last one that it ran on.
     let is_on = |vm: &Vm, node: &String| vm.node.as_ref() == Some(node) && vm.status != "pending";
     let is_wanted = |vm: &Vm| {
         node.as_ref().is_none_or(|node| is_on(vm, node))
@@ -57,7 +54,7 @@ pub(super) async fn list(session: &mut Session<'_>, args: ListArgs) -> Result<()
     match session.format {
         Format::Json => json::write(session.out, &vms),
         Format::Table if vms.vms.is_empty() => {
-            session.notes.line("no vms");
+            session.reporter.line("no VMs");
             Ok(())
         }
         Format::Table => Ok(text::vms(session.out, &vms.vms)?),
@@ -80,16 +77,16 @@ pub(super) async fn history(session: &mut Session<'_>, vm: &VmId) -> Result<(), 
     }
 }
 
-/// A vm that is not there may be there for another tenant.
-pub(super) async fn with_namesakes(session: &Session<'_>, vm: &VmId, failure: Failure) -> Failure {
+/// Adds a hint to a "not found" error if another tenant has a VM of the same name.
+pub(super) async fn with_similar_names(session: &Session<'_>, vm: &VmId, failure: Failure) -> Failure {
     if failure.kind != ErrorKind::NotFound {
         return failure;
     }
     let Ok(answer) = session.vms().list(call(ListVmsRequest::default())).await else { return failure };
-    let is_namesake = |other: &String| other.rsplit('/').next() == Some(vm.name().as_str());
-    let others = answer.into_inner().vms.into_iter().map(|other| other.vm).filter(is_namesake);
+    let has_same_name = |other: &String| other.rsplit('/').next() == Some(vm.name().as_str());
+    let others = answer.into_inner().vms.into_iter().map(|other| other.vm).filter(has_same_name);
     let others: Vec<String> = others.collect();
-    if others.is_empty() { failure } else { failure.hint(format!("there is {}", others.join(", "))) }
+    if others.is_empty() { failure } else { failure.hint(format!("did you mean {}?", others.join(", "))) }
 }
 
 pub(super) async fn get(
@@ -110,7 +107,7 @@ pub(super) async fn stop(session: &mut Session<'_>, args: &ChangeArgs) -> Result
     set_desired(session, args, Desired::Stopped, wait).await
 }
 
-/// A guest may take as long as its flake says to shut down.
+/// The wait for a shutdown, which includes the spec's `stopTimeoutMs`.
 pub(super) async fn stop_wait(session: &Session<'_>, args: &ChangeArgs) -> Result<Duration, Failure> {
     if args.no_wait {
         return Ok(Duration::ZERO);
@@ -137,7 +134,7 @@ async fn set_desired(
     changed(session, args, answer, desired)
 }
 
-/// The old run may take its time to end, and the new one to begin.
+/// Waits for both the shutdown and the next start.
 pub(super) async fn restart(session: &mut Session<'_>, args: &ChangeArgs) -> Result<(), Failure> {
     let stop = stop_wait(session, args).await?;
     let wait = if args.no_wait { stop } else { stop.saturating_add(START_WAIT) };
@@ -156,7 +153,7 @@ fn is_task(vm: &blixard_proto::v1::Vm) -> bool {
     spec.get("kind").is_some_and(|kind| kind == "task")
 }
 
-/// Tells what has become of a vm.
+/// Prints the result of a change.
 fn changed(
     session: &mut Session<'_>,
     args: &ChangeArgs,
@@ -165,7 +162,7 @@ fn changed(
 ) -> Result<(), Failure> {
     let there = match desired {
         Desired::Stopped => answer.status == i32::from(VmStatus::Stopped),
-        // Of a task nobody knows more than that it runs.
+        // A task has no health check.
         _ if is_task(&answer) => {
             [VmStatus::Running, VmStatus::Succeeded].map(i32::from).contains(&answer.status)
         }
@@ -173,7 +170,7 @@ fn changed(
     };
     if !answer.kill_reason.is_empty() {
         let reason = one_line(&answer.kill_reason);
-        session.notes.line(format_args!("warning: {} was {reason}", answer.vm));
+        session.reporter.line(format_args!("warning: {} was {reason}", answer.vm));
     }
     let vm = Vm::from(answer);
     let done = there || args.no_wait;
@@ -186,12 +183,12 @@ fn changed(
         }
         Format::Table => Ok(()),
     };
-    // What became of the vm counts more than whether somebody reads it.
-    if done { written } else { Err(NotThere { vm: vm.vm, status: vm.status, reason: vm.reason }.into()) }
+    // A failed change takes precedence over an error in writing the output.
+    if done { written } else { Err(Unfinished { vm: vm.vm, status: vm.status, reason: vm.reason }.into()) }
 }
 
 pub(super) fn announce(session: &mut Session<'_>, args: &ChangeArgs, wait: Duration) {
     if !args.no_wait {
-        session.notes.line(format_args!("waiting up to {} s for {}", wait.as_secs(), args.vm.vm));
+        session.reporter.line(format_args!("waiting up to {} s for {}", wait.as_secs(), args.vm.vm));
     }
 }

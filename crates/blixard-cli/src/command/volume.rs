@@ -12,13 +12,12 @@ use crate::output::Format;
 use crate::output::json::{self, ReadAt};
 use crate::output::volume::{self, Deletion, Forgotten, Volume, Volumes};
 
-/// How long `volume delete` waits: a host that is there removes a file at once.
+/// How long `volume delete` waits. A reachable host removes the file immediately.
 const DELETE_WAIT: Duration = Duration::from_secs(30);
 
-/// It goes on by itself.
 #[derive(Debug, thiserror::Error)]
-#[error("volume {volume} is still to be removed by {node}{}", if *.lost { ", which is lost" } else { "" })]
-struct StillThere {
+#[error("volume {volume} has not been removed yet by {node}{}", if *.lost { ", which is lost" } else { "" })]
+struct NotRemovedYet {
     volume: String,
     node: String,
     lost: bool,
@@ -36,7 +35,7 @@ pub(super) async fn list(
     match session.format {
         Format::Json => json::write(session.out, &volumes),
         Format::Table if volumes.volumes.is_empty() => {
-            session.notes.line("no volumes");
+            session.reporter.line("no volumes");
             Ok(())
         }
         Format::Table => Ok(volume::volumes(session.out, &volumes.volumes)?),
@@ -51,7 +50,7 @@ pub(super) async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -
         volume: args.volume.to_string(),
         wait_ms: millis(wait),
         dry_run,
-        life: args.life,
+        life: args.instance,
     };
     let answer = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
     let gone = answer.gone;
@@ -69,16 +68,17 @@ pub(super) async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -
         return written;
     }
     let Volume { volume, node, host_lost: lost, .. } = deletion.volume;
-    let hint = if lost && args.life.is_some() {
-        "it is removed when that host is back".to_owned()
+    let hint = if lost && args.instance.is_some() {
+        "the host removes it when it comes back".to_owned()
     } else if lost {
         format!(
-            "it is removed when that host is back; `blixard volume forget {volume}` does not wait for that"
+            "the host removes it when it comes back; to continue without the host, run `blixard volume \
+             forget {volume}`"
         )
     } else {
-        "it goes on by itself; `blixard volume list` shows when it is gone".to_owned()
+        "the deletion continues in the background; check it with `blixard volume list`".to_owned()
     };
-    Err(Failure::new(ErrorKind::NotThere, StillThere { volume, node, lost }).hint(hint))
+    Err(Failure::new(ErrorKind::Unfinished, NotRemovedYet { volume, node, lost }).hint(hint))
 }
 
 pub(super) async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result<(), Failure> {

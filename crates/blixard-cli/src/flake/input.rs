@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 /// Keys of a lock entry that describe the tree without being needed to fetch it. The NAR hash alone verifies the result.
 const DESCRIPTIVE_KEYS: [&str; 5] = ["dir", "lastModified", "revCount", "dirtyRev", "dirtyShortRev"];
 
-/// A locked input that has a store path of its own.
+/// A locked input that has its own store path.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Input {
     /// Its key in the lock file.

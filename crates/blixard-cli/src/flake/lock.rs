@@ -1,6 +1,4 @@
-//! A lock file that is not in the flake's tree: it goes to the builder as a source of its own.
-//!
-//! Owns: that source, one file. Refuses to know: what a lock file says.
+//! A lock file that is not in the flake's tree. It is uploaded to the builder as a separate source.
 
 use blixard_types::{Sha256Hash, StorePath};
 use bytes::Bytes;
@@ -8,10 +6,8 @@ use serde_json::Value;
 
 use super::nix::LockError;
 
-/// A lock file as a source.
 #[derive(Debug)]
 pub(crate) struct LockFile {
-    /// Where it is in a store that has it.
     pub(crate) path: StorePath,
     pub(crate) nar_hash: Sha256Hash,
     pub(crate) nar: Bytes,
@@ -26,8 +22,8 @@ impl LockFile {
     }
 }
 
-/// Nix's archive of one file: words with their lengths, each filled up to eight bytes (E. Dolstra, The Purely
-/// Functional Software Deployment Model, figure 5.2).
+/// Serializes one file as a NAR: length-prefixed strings, each padded to eight bytes (E. Dolstra, The Purely Functional
+/// Software Deployment Model, figure 5.2).
 fn nar_of_file(content: &[u8]) -> Vec<u8> {
     let mut nar = Vec::with_capacity(content.len() + 128);
     let words: [&[u8]; 7] = [b"nix-archive-1", b"(", b"type", b"regular", b"contents", content, b")"];
@@ -44,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_has_the_path_that_nix_gives_it() {
+    fn store_path_matches_nix() {
         // `nix store add --name source` of a file with `{}`, Nix 2.26.3.
         let lock = LockFile::of(&serde_json::json!({})).unwrap();
         assert_eq!(lock.path.as_str(), "/nix/store/7s7y7a50w6zi8b42ycjv03989s7gg66a-source");

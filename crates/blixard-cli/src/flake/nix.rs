@@ -1,6 +1,4 @@
-//! Calls of the Nix command line that lock a flake and read its sources, as the calling user.
-//!
-//! Owns: the only processes this program starts. Refuses to know: what becomes of the source.
+//! Runs the Nix command line, as the calling user, to lock a flake and read its sources.
 
 use std::ffi::OsStr;
 use std::io;
@@ -21,21 +19,21 @@ use super::tree::{in_tree, tree_of};
 use crate::error::{ErrorKind, Failure};
 use crate::output::lines;
 
-/// Bytes of a NAR that are sent at once.
-const PIECE: usize = 256 << 10;
+/// Size of the chunks in which a NAR is sent.
+const CHUNK: usize = 256 << 10;
 
-/// What is read of the words of a program that has failed.
-const WORDS_MAX: u64 = 64 << 10;
+/// Limit on the standard error that is read from a failed program.
+const STDERR_MAX: u64 = 64 << 10;
 
-/// Works whatever the user's nix.conf says.
+/// Enables flakes regardless of the user's nix.conf.
 const FEATURES: [&str; 2] = ["--extra-experimental-features", "nix-command flakes"];
 
-/// The Nix programs, and the store that they work with.
+/// The Nix programs, and the store that they use.
 #[derive(Debug, Clone)]
 pub(crate) struct Nix {
-    /// Where they are; in PATH if not said.
+    /// Directory of the programs; `None` searches `PATH`.
     dir: Option<PathBuf>,
-    /// The root of another store than the machine's.
+    /// Root of a private store; `None` uses the system store.
     store: Option<PathBuf>,
     /// Whether this is Determinate Nix with `lazy-trees`, which neither copies nor hashes a fetched tree.
     has_lazy_trees: bool,
@@ -49,29 +47,29 @@ pub(crate) struct LockOptions<'a> {
     pub(crate) show_trace: bool,
 }
 
-/// A flake whose source has its place in a store; [`LockedFlake::realise`] has it there.
+/// A locked flake. Its source has a store path, which may not exist until [`LockedFlake::realise`] is called.
 #[derive(Debug)]
 pub(crate) struct LockedFlake {
     pub(crate) source: FlakeSource,
-    /// What its lock file would be, if that lacks inputs or hashes, or if inputs are overridden.
+    /// The computed lock file, if the one in the tree lacks inputs or hashes, or if inputs are overridden.
     pub(crate) lock: Option<LockFile>,
     pub(crate) inputs: Vec<Input>,
-    /// What Nix had to say: a dirty tree, a lock file that is out of date.
+    /// Warnings from Nix, such as a dirty tree or an outdated lock file.
     pub(crate) warnings: String,
-    /// What Nix may have read the source by: the reference as it was given, or, if the flake asks for submodules or LFS
-    /// itself, as it was locked.
+    /// References that may yield the source: the one that the user gave, and the locked one, which differs if the flake
+    /// itself enables submodules or LFS.
     references: Vec<String>,
-    /// Works with the store that has the source.
+    /// Uses the store that contains the source.
     pub(crate) nix: Nix,
 }
 
 impl LockedFlake {
     /// Whether its lock file lacks inputs, or is missing.
     pub(crate) fn is_incomplete(&self) -> bool {
-        says_incomplete(&self.warnings)
+        reports_incomplete_lock(&self.warnings)
     }
 
-    /// Puts its source into the store unless it is there. From 2.35 on, Nix locks a flake without copying it.
+    /// Copies the source to the store if it is missing. Since 2.35, Nix locks a flake without copying it.
     pub(crate) fn realise(&self) -> Result<(), LockError> {
         let path = self.source.path.as_str();
         if self.nix.run("nix-store", &["--check-validity", "--print-invalid", path])?.stdout.is_empty() {
@@ -93,32 +91,32 @@ struct Prefetched {
     hash: Option<String>,
 }
 
-fn says_incomplete(stderr: &str) -> bool {
+fn reports_incomplete_lock(stderr: &str) -> bool {
     stderr.contains("not writing modified lock file")
 }
 
-/// Why a flake could not be locked, or a source of it not be read.
+/// A failure to lock a flake or to read one of its sources.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LockError {
     #[error("cannot start `{program}`")]
     Start { program: &'static str, source: io::Error },
-    #[error("`{command}` failed\n{}", told(stderr))]
+    #[error("`{command}` failed\n{}", indented(stderr))]
     Failed { command: String, stderr: String },
-    #[error("Nix cannot fetch it on this machine either\n{}", told(stderr))]
+    #[error("Nix cannot fetch it on this machine either\n{}", indented(stderr))]
     Fetch { stderr: String },
-    #[error("`{command}` printed something unexpected")]
+    #[error("cannot parse the output of `{command}`")]
     Json { command: &'static str, source: serde_json::Error },
-    #[error("`{command}` cannot be read")]
+    #[error("cannot read the output of `{command}`")]
     Read { command: String, source: io::Error },
-    #[error("Nix put the flake where it cannot be")]
+    #[error("Nix returned an invalid store path for the flake")]
     Path(#[source] StorePathError),
-    #[error("Nix gave a hash that is none")]
+    #[error("Nix returned an invalid hash for the flake")]
     Hash(#[source] HashError),
-    #[error("Nix has put an input of the flake at {found}, not {wanted}")]
+    #[error("Nix stored an input of the flake at {found} instead of {wanted}")]
     Moved { found: String, wanted: StorePath },
-    #[error("the flake has changed while it was read")]
+    #[error("the flake changed while it was being read")]
     Changed,
-    #[error("the lock file cannot be put into words")]
+    #[error("cannot serialize the lock file")]
     Lock(#[source] serde_json::Error),
 }
 
@@ -126,7 +124,7 @@ impl From<LockError> for Failure {
     fn from(error: LockError) -> Self {
         let hint = match &error {
             LockError::Start { source, .. } if source.kind() == io::ErrorKind::NotFound => {
-                Some("Nix is needed where `blixard deploy` runs; is it in the PATH?")
+                Some("`blixard deploy` needs Nix; install it or add it to PATH")
             }
             LockError::Failed { stderr, .. } => hint_for(stderr),
             LockError::Fetch { stderr } if stderr.contains("mismatch") => Some(
@@ -135,8 +133,8 @@ impl From<LockError> for Failure {
             LockError::Fetch { .. } => Some(
                 "check the input's URL and your credentials (SSH key, netrc, `access-tokens`), or replace it with `--override-input`",
             ),
-            LockError::Moved { .. } => Some("`nix flake update` locks its inputs anew"),
-            LockError::Changed => Some("nothing was sent; deploy again"),
+            LockError::Moved { .. } => Some("run `nix flake update` to lock the inputs again"),
+            LockError::Changed => Some("nothing was uploaded; deploy again"),
             _ => None,
         };
         let failure = Self::new(ErrorKind::Flake, error);
@@ -147,40 +145,43 @@ impl From<LockError> for Failure {
     }
 }
 
-/// What to do about words of Nix that many people meet.
+/// Hints for common Nix errors.
 fn hint_for(stderr: &str) -> Option<&'static str> {
-    let says = |text: &str| stderr.contains(text);
-    if says_barred(stderr) {
-        return Some("you may not use Nix here; on Debian the members of the group `nix-users` may");
+    let has = |text: &str| stderr.contains(text);
+    if reports_daemon_denied(stderr) {
+        return Some("this user may not use the Nix daemon; on Debian, add it to the group `nix-users`");
     }
-    if says("getting status of ") {
-        return Some("is there a flake.nix? The path is not there, or not yours to read");
+    if has("getting status of ") {
+        return Some("check that the path exists, is readable and contains a flake.nix");
     }
-    if says("' is unsupported") || says("is not a valid URL") || says("in the flake registries") {
+    if has("' is unsupported") || has("is not a valid URL") || has("in the flake registries") {
         return Some(
-            "what Nix takes for a flake: a path (`./NAME`, with the `./`), `github:OWNER/REPOSITORY`, `git+ssh://…`",
+            "a flake reference is a path (`./NAME`, including the `./`), `github:OWNER/REPOSITORY` or \
+             `git+ssh://…`",
         );
     }
-    if says("flake.nix' does not exist")
-        || says("is not tracked by Git")
-        || says("not find a flake.nix")
-        || says("not part of a flake")
+    if has("flake.nix' does not exist")
+        || has("is not tracked by Git")
+        || has("not find a flake.nix")
+        || has("not part of a flake")
     {
-        return Some("is there a flake.nix? In a git repository it must be tracked: `git add flake.nix`");
+        return Some(
+            "check that flake.nix exists; in a git repository it must be tracked: `git add flake.nix`",
+        );
     }
-    if says("not owned by current user") {
+    if has("not owned by current user") {
         return Some(
             "run it as the owner of the repository, or trust it: `git config --global --add safe.directory PATH`",
         );
     }
-    if says("cannot connect to socket") {
-        return Some("is the Nix daemon running? `systemctl status nix-daemon.socket`");
+    if has("cannot connect to socket") {
+        return Some("check that the Nix daemon is running: `systemctl status nix-daemon.socket`");
     }
     None
 }
 
-/// Nix's words within ours: there is one error, and it begins above.
-fn told(stderr: &str) -> String {
+/// Indents Nix's output and removes its `error:` prefixes, so that it reads as part of our error.
+fn indented(stderr: &str) -> String {
     let lines = lines(stderr).map(|line| match line.strip_prefix("error: ") {
         Some(words) => format!("  {words}"),
         None => format!("  {line}"),
@@ -188,33 +189,31 @@ fn told(stderr: &str) -> String {
     lines.collect::<Vec<_>>().join("\n").trim_end().to_owned()
 }
 
-/// Whether Nix says that this user may not reach the daemon, which alone writes to the machine's store.
-fn is_barred(error: &LockError) -> bool {
-    matches!(error, LockError::Failed { stderr, .. } if says_barred(stderr))
+/// Whether this user may not connect to the Nix daemon, which is the only writer of the system store.
+fn is_daemon_denied(error: &LockError) -> bool {
+    matches!(error, LockError::Failed { stderr, .. } if reports_daemon_denied(stderr))
 }
 
 /// Nix 2.26 has the path in single quotes, 2.34 in double ones.
-fn says_barred(stderr: &str) -> bool {
+fn reports_daemon_denied(stderr: &str) -> bool {
     stderr.replace('"', "'").contains("daemon-socket/socket': Permission denied")
 }
 
 impl Nix {
-    /// The programs in PATH.
     pub(crate) const fn in_path() -> Self {
         Self { dir: None, store: None, has_lazy_trees: false }
     }
 
-    /// The programs in a folder.
     #[cfg(test)]
     pub(crate) const fn in_dir(dir: PathBuf) -> Self {
         Self { dir: Some(dir), store: None, has_lazy_trees: false }
     }
 
-    /// Locks a flake with the machine's store; with one of the user's own where the machine's is
-    /// for others. Writes no lock file.
+    /// Locks a flake without writing a lock file. Falls back to a private store if the user cannot use the system
+    /// store.
     pub(crate) fn lock(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
-        match (self.lock_in_store(flake, options), own_store()) {
-            (Err(error), Some(store)) if is_barred(&error) && self.store.is_none() => {
+        match (self.lock_in_store(flake, options), private_store()) {
+            (Err(error), Some(store)) if is_daemon_denied(&error) && self.store.is_none() => {
                 Self { store: Some(store), ..self.clone() }.lock_in_store(flake, options)
             }
             (result, _) => result,
@@ -222,15 +221,15 @@ impl Nix {
     }
 
     fn lock_in_store(&self, flake: &str, options: LockOptions<'_>) -> Result<LockedFlake, LockError> {
-        let asked = self.metadata(flake, options)?;
-        let mut metadata: Metadata = parse("nix flake metadata --json", &asked.stdout)?;
+        let metadata_output = self.metadata(flake, options)?;
+        let mut metadata: Metadata = parse("nix flake metadata --json", &metadata_output.stdout)?;
         let lacks_hashes = !entries_without_hash(&mut metadata.locks).is_empty();
         let nix = Self { has_lazy_trees: metadata.path.is_none() || lacks_hashes, ..self.clone() };
         nix.add_hashes(&mut metadata.locks);
         let references = metadata.references(flake);
         let (path, hash) = nix.locate(&metadata, references.first().map_or(flake, String::as_str))?;
         let inputs = inputs(&metadata.locks);
-        let is_modified = says_incomplete(&asked.stderr);
+        let is_modified = reports_incomplete_lock(&metadata_output.stderr);
         let lock = (is_modified || lacks_hashes).then(|| LockFile::of(&metadata.locks)).transpose()?;
         let mut source = metadata.into_source(&path, hash);
         source.lock = lock.as_ref().map(|lock| lock.path.to_string());
@@ -238,10 +237,10 @@ impl Nix {
             // Nix hides the revision if it evaluates with a lock file that is not the one of that revision.
             (source.rev, source.rev_count) = (None, None);
         }
-        Ok(LockedFlake { source, lock, inputs, warnings: asked.stderr, references, nix })
+        Ok(LockedFlake { source, lock, inputs, warnings: metadata_output.stderr, references, nix })
     }
 
-    fn metadata(&self, flake: &str, options: LockOptions<'_>) -> Result<Printed, LockError> {
+    fn metadata(&self, flake: &str, options: LockOptions<'_>) -> Result<Output, LockError> {
         let [features, which] = FEATURES;
         let mut words = vec![features, which, "flake", "metadata", "--json", "--no-write-lock-file", flake];
         for pair in options.overrides.chunks(2) {
@@ -249,7 +248,7 @@ impl Nix {
             words.extend(pair.iter().map(String::as_str));
         }
         words.extend(options.show_trace.then_some("--show-trace"));
-        // Reading a flake is enough to find that it cannot be read.
+        // Errors name files in the store's copy of the tree; point to the user's files instead.
         self.run("nix", &words).map_err(|error| match (error, tree_of(flake)) {
             (LockError::Failed { command, stderr }, Some(tree)) => {
                 LockError::Failed { command, stderr: in_tree(&stderr, &tree) }
@@ -267,7 +266,7 @@ impl Nix {
         let path: StorePath = path.parse().map_err(LockError::Path)?;
         let hash = match hash {
             Some(hash) => hash,
-            // Nothing that is not locked has one.
+            // An unlocked reference has no NAR hash.
             None => self.run("nix-store", &["--query", "--hash", path.as_str()])?.stdout,
         };
         Ok((path, hash.trim().parse().map_err(LockError::Hash)?))
@@ -318,25 +317,25 @@ impl Nix {
         }
     }
 
-    /// Begins to print the NAR of a path of the store.
+    /// Starts streaming the NAR of a store path.
     pub(crate) fn dump(&self, path: &str) -> Result<Dump, LockError> {
         let [features, which] = FEATURES;
         let words = [features, which, "store", "dump-path", path];
         let mut command = tokio::process::Command::from(self.command("nix", &words));
         command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         let child = command.spawn().map_err(|source| LockError::Start { program: "nix", source })?;
-        Ok(Dump { child, command: shown("nix", &words) })
+        Ok(Dump { child, command: command_text("nix", &words) })
     }
 
-    /// Empties the user's own store; what is in it has been sent.
+    /// Empties the private store, if one was used. Its contents have been uploaded.
     pub(crate) fn forget(&self) {
         if self.store.is_some() {
-            // What stays is no harm, and goes the next time.
+            // Leftovers are harmless, and are collected next time.
             let _ = self.run("nix-store", &["--gc"]);
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "the one place where this program starts others")]
+    #[expect(clippy::disallowed_methods, reason = "the CLI is the adapter for its own subprocesses")]
     fn command(&self, program: &'static str, args: &[&str]) -> std::process::Command {
         let path = self.dir.as_ref().map(|dir| dir.join(program).into_os_string());
         let mut command = std::process::Command::new(path.as_deref().unwrap_or(OsStr::new(program)));
@@ -347,19 +346,19 @@ impl Nix {
         command
     }
 
-    pub(super) fn run(&self, program: &'static str, args: &[&str]) -> Result<Printed, LockError> {
+    pub(super) fn run(&self, program: &'static str, args: &[&str]) -> Result<Output, LockError> {
         let output = self.command(program, args).output();
         let output = output.map_err(|source| LockError::Start { program, source })?;
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let stderr = text(&output.stderr);
         if !output.status.success() {
-            return Err(LockError::Failed { command: shown(program, args), stderr });
+            return Err(LockError::Failed { command: command_text(program, args), stderr });
         }
-        Ok(Printed { stdout: text(&output.stdout), stderr })
+        Ok(Output { stdout: text(&output.stdout), stderr })
     }
 }
 
-/// A NAR that is being printed.
+/// A NAR that is being streamed.
 #[derive(Debug)]
 pub(crate) struct Dump {
     child: tokio::process::Child,
@@ -367,12 +366,12 @@ pub(crate) struct Dump {
 }
 
 impl Dump {
-    /// The next bytes; `None` at a good end.
+    /// The next chunk, or `None` after a successful end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, LockError> {
         let failed = |source| LockError::Read { command: self.command.clone(), source };
-        let mut bytes = BytesMut::with_capacity(PIECE);
+        let mut bytes = BytesMut::with_capacity(CHUNK);
         if let Some(stdout) = &mut self.child.stdout {
-            while bytes.len() < PIECE && stdout.read_buf(&mut bytes).await.map_err(failed)? > 0 {}
+            while bytes.len() < CHUNK && stdout.read_buf(&mut bytes).await.map_err(failed)? > 0 {}
         }
         if !bytes.is_empty() {
             return Ok(Some(bytes.freeze()));
@@ -383,27 +382,27 @@ impl Dump {
         }
         let mut stderr = Vec::new();
         if let Some(stream) = self.child.stderr.take() {
-            stream.take(WORDS_MAX).read_to_end(&mut stderr).await.map_err(failed)?;
+            stream.take(STDERR_MAX).read_to_end(&mut stderr).await.map_err(failed)?;
         }
         let stderr = String::from_utf8_lossy(&stderr).into_owned();
         Err(LockError::Failed { command: self.command.clone(), stderr })
     }
 }
 
-/// A store of the user's own.
-fn own_store() -> Option<PathBuf> {
+/// Location of the user's private store.
+fn private_store() -> Option<PathBuf> {
     let dir = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|dir| dir.is_absolute());
     let cache = dir("XDG_CACHE_HOME").or_else(|| Some(dir("HOME")?.join(".cache")))?;
     Some(cache.join("blixard/store"))
 }
 
-/// A command as it is told: without what makes it work whatever the user's nix.conf says.
-fn shown(program: &str, args: &[&str]) -> String {
+/// Formats a command for an error message, without the `FEATURES` flags.
+fn command_text(program: &str, args: &[&str]) -> String {
     let words = args.iter().copied().filter(|word| !FEATURES.contains(word));
     std::iter::once(program).chain(words).collect::<Vec<_>>().join(" ")
 }
 
-pub(super) struct Printed {
+pub(super) struct Output {
     stdout: String,
     stderr: String,
 }

@@ -1,38 +1,30 @@
-//! What people type for a flake: `REF`, `REF#NAME`, `REF#microvms.NAME`, `REF#nixosConfigurations.NAME`.
+//! Parses flake references: `REF`, `REF#NAME`, `REF#microvms.NAME`, `REF#nixosConfigurations.NAME`.
 //!
-//! Owns: splitting at the `#` and what may follow it. Refuses to know: what a `REF` may be; that is
-//! Nix's.
+//! Only the fragment is validated here. Nix validates `REF`.
 
 use std::str::FromStr;
 
 use blixard_types::{NameError, VmName};
 
-/// A flake and what is wanted of it.
+/// A flake, and the VMs selected from it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct FlakeReference {
-    /// The reference without its fragment, as Nix takes it.
+    /// The reference without its fragment.
     pub(crate) flake: String,
-    /// Which of its microVMs.
     pub(crate) selection: Selection,
 }
 
-/// Which microVMs of a flake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Selection {
-    /// All that it defines.
     All,
-    /// The one of this name.
     One(VmName),
     /// `nixosConfigurations.NAME`, a guest of microvm.nix.
     Configuration(VmName),
 }
 
-/// A text that names no microVM of a flake.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReferenceError {
-    #[error(
-        "`#{0}` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them"
-    )]
+    #[error("`#{0}` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`")]
     Fragment(String),
     #[error(
         "a flake reference cannot begin with `-`, and options are not passed on to Nix. The builder evaluates in pure mode; `--override-input` and `--show-trace` are options of `blixard deploy` itself"
@@ -50,7 +42,7 @@ impl FromStr for FlakeReference {
             return Err(ReferenceError::Option);
         }
         let (flake, fragment) = text.split_once('#').unwrap_or((text, ""));
-        // As Nix has it: `#hello` is `.#hello`.
+        // As in Nix, `#hello` means `.#hello`.
         let flake = if flake.is_empty() { "." } else { flake };
         Ok(Self { flake: flake.to_owned(), selection: selection(fragment)? })
     }
@@ -80,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fragment_names_one_microvm_and_no_fragment_all() {
+    fn fragment_selects_one_vm() {
         check(".", ".", None);
         check("", ".", None);
         check("#", ".", None);
@@ -94,19 +86,19 @@ mod tests {
     }
 
     #[test]
-    fn an_option_of_nix_is_not_a_flake() {
+    fn nix_option_is_not_flake_reference() {
         assert_eq!("--impure".parse::<FlakeReference>(), Err(ReferenceError::Option));
         check("./-x", "./-x", None);
     }
 
     #[test]
-    fn a_configuration_is_named_by_its_whole_path() {
+    fn configuration_is_selected_by_full_path() {
         let reference: FlakeReference = ".#nixosConfigurations.web".parse().unwrap();
         assert_eq!(reference.selection, Selection::Configuration("web".parse().unwrap()));
     }
 
     #[test]
-    fn another_fragment_is_refused_with_what_is_allowed() {
+    fn invalid_fragment_error_lists_valid_forms() {
         let refused = |text: &str| text.parse::<FlakeReference>().unwrap_err().to_string();
         insta::assert_snapshot!(refused(".#packages.x"), @"`#packages.x` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them");
         insta::assert_snapshot!(refused(".#microvms.a.b"), @"`#microvms.a.b` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them");

@@ -1,19 +1,16 @@
-//! What Nix says of a locked flake, and the id that stays the same from commit to commit.
-//!
-//! Owns: the part of `nix flake metadata --json` that is needed, and the id made of it.
-//! Pure. Refuses to know: how Nix is asked.
+//! Parses `nix flake metadata --json`, and derives a flake ID that is stable across commits. Pure.
 
 use blixard_proto::v1::{FlakeSource, GitTree};
 use blixard_types::{Sha256Hash, StorePath};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Query keys that change from commit to commit, or that say how to fetch and not what.
-const PASSING: [&str; 8] =
+/// Query keys that change between commits, or that only affect how the flake is fetched.
+const VOLATILE_KEYS: [&str; 8] =
     ["rev", "ref", "narHash", "lastModified", "revCount", "dirtyRev", "shallow", "allRefs"];
 
-/// Those that say which flake is meant, or what is in it. Any other is the server's own, and may be a token.
-const LASTING: [&str; 11] = [
+/// Query keys that identify the flake or its contents. Any other key is specific to the server, and may hold a token.
+const STABLE_KEYS: [&str; 11] = [
     "dir",
     "exportIgnore",
     "host",
@@ -27,7 +24,7 @@ const LASTING: [&str; 11] = [
     DIGEST,
 ];
 
-/// The key that stands for the server's own ones.
+/// The key under which the server-specific keys are hashed.
 const DIGEST: &str = "others";
 
 /// The part of `nix flake metadata --json` that is needed (Nix 2.18 to 2.35).
@@ -37,12 +34,12 @@ pub(super) struct Metadata {
     original_url: String,
     /// `original_url` with registry names looked up.
     resolved_url: Option<String>,
-    /// What that was locked to.
+    /// The locked URL.
     url: Option<String>,
-    /// Where the tree is in a store that has it. Determinate Nix leaves it out with `lazy-trees`.
+    /// Store path of the tree. Determinate Nix omits it with `lazy-trees`.
     pub(super) path: Option<String>,
     pub(super) locked: Locked,
-    /// Its lock file, or what that would be.
+    /// The lock file, as it is or as Nix would write it.
     #[serde(default)]
     pub(super) locks: Value,
 }
@@ -66,8 +63,8 @@ pub(super) struct Locked {
 }
 
 impl Metadata {
-    /// The references that may give the flake's tree, the likelier one first. The locked reference differs from the
-    /// given one if the flake itself asks for submodules or Git LFS.
+    /// The references that may yield the flake's tree, the likelier one first. The locked reference differs from the
+    /// given one if the flake itself enables submodules or Git LFS.
     pub(super) fn references(&self, given: &str) -> Vec<String> {
         let mut references: Vec<String> = std::iter::once(given.to_owned()).chain(self.url.clone()).collect();
         let is_added = |is_on: bool, key: &str| is_on && !given.contains(key);
@@ -77,7 +74,6 @@ impl Metadata {
         references
     }
 
-    /// The source as the daemon wants it.
     pub(super) fn into_source(self, path: &StorePath, nar_hash: Sha256Hash) -> FlakeSource {
         let url = self.resolved_url.unwrap_or(self.original_url);
         let Locked { kind, dir, rev, rev_count, last_modified, dirty_rev, submodules, .. } = self.locked;
@@ -95,8 +91,7 @@ impl Metadata {
     }
 }
 
-/// The stable id of a flake: its URL without what changes from commit to commit, without secrets, and
-/// in one form where Nix has several.
+/// The stable ID of a flake: its normalized URL without per-commit parts and without secrets.
 pub(super) fn source_id(url: &str) -> String {
     let (place, query) = url.split_once('?').unwrap_or((url, ""));
     let (scheme, rest) = place.split_once(':').unwrap_or(("", place));
@@ -111,26 +106,26 @@ pub(super) fn source_id(url: &str) -> String {
     };
     let place = match scheme {
         "" => rest.to_owned(),
-        // `git+file:/x` is what Nix makes of `git+file:./x`.
+        // Nix turns `git+file:./x` into `git+file:/x`.
         _ if scheme.ends_with("file") && rest.starts_with('/') && !rest.starts_with("//") => {
             format!("{scheme}://{rest}")
         }
         _ => format!("{scheme}:{rest}"),
     };
-    let kept = lasting(query);
+    let kept = stable_query(query);
     if kept.is_empty() { place } else { format!("{place}?{}", kept.join("&")) }
 }
 
-/// The part of a query that stays, sorted. Of what only the server understands (`?project=a&private_token=…`) there is a
-/// digest: left out, two flakes would be one, and `deploy --prune` of one would remove the vms of the other.
-fn lasting(query: &str) -> Vec<String> {
+/// The stable part of a query, sorted. Server-specific keys (`?project=a&private_token=…`) are replaced by a digest. If
+/// they were dropped, two flakes could share an ID, and `deploy --prune` of one would delete the VMs of the other.
+fn stable_query(query: &str) -> Vec<String> {
     let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let pairs = pairs.filter(|(key, value)| !value.is_empty() && !PASSING.contains(key));
-    let (known, mut others): (Vec<_>, Vec<_>) = pairs.partition(|(key, _)| LASTING.contains(key));
+    let pairs = pairs.filter(|(key, value)| !value.is_empty() && !VOLATILE_KEYS.contains(key));
+    let (known, mut others): (Vec<_>, Vec<_>) = pairs.partition(|(key, _)| STABLE_KEYS.contains(key));
     let mut kept: Vec<String> = known.iter().map(|(key, value)| format!("{key}={value}")).collect();
     if !others.is_empty() {
         others.sort_unstable();
-        // Too short to tell what it was made of.
+        // Truncated, so that a token cannot be recovered from it.
         let [a, b, c, d, ..] = Sha256Hash::of(format!("{others:?}").as_bytes()).0;
         kept.push(format!("{DIGEST}={:08x}", u32::from_be_bytes([a, b, c, d])));
     }
@@ -138,7 +133,7 @@ fn lasting(query: &str) -> Vec<String> {
     kept
 }
 
-/// Leaves out a password, and over HTTP the user too: there it is often a token.
+/// Removes the password. Over HTTP it also removes the user name, which is often a token.
 fn without_secret(scheme: &str, rest: &str) -> String {
     let Some(authority_on) = rest.strip_prefix("//") else {
         return rest.to_owned();

@@ -1,12 +1,10 @@
-//! Where a flake's files lie on this machine, so that a position in it can be jumped to.
-//!
-//! Owns: from the id of a source to its folder. Refuses to know: whether the file is there.
+//! Maps a flake's store paths to its local directory, so that errors point to files that the user can edit.
 
 use std::path::{Path, PathBuf};
 
 use blixard_proto::SourcePosition;
 
-/// The folder of a source with this id, if it is local: the top of its tree, whatever its `dir`.
+/// The root directory of a local source, ignoring its `dir` parameter.
 pub(crate) fn local_tree(source_id: &str) -> Option<PathBuf> {
     let place = source_id.split_once('?').map_or(source_id, |(place, _)| place);
     let path = place.strip_prefix("path:").or_else(|| place.strip_prefix("git+file:"))?;
@@ -14,16 +12,15 @@ pub(crate) fn local_tree(source_id: &str) -> Option<PathBuf> {
     path.starts_with('/').then(|| path.into())
 }
 
-/// A position as editors read it: `file:line:column`.
+/// Formats a position as `file:line:column`.
 pub(crate) fn position_text(position: &SourcePosition, tree: Option<&Path>) -> String {
     let SourcePosition { file, line, column } = position;
-    // What is not in the source has an absolute path already, and joining keeps it.
+    // A file outside the source has an absolute path, which `join` keeps.
     let file = tree.map_or_else(|| file.into(), |tree| tree.join(file));
     format!("{}:{line}:{column}", file.display())
 }
 
-/// The folder of the tree that a reference leads to, if it is a local path: within a git repository the
-/// whole of that.
+/// The root of the tree that contains a local flake reference. In a git repository, that is the repository's root.
 pub(super) fn tree_of(reference: &str) -> Option<PathBuf> {
     let reference =
         reference.strip_prefix("path:").or(reference.strip_prefix("git+file:")).unwrap_or(reference);
@@ -37,30 +34,30 @@ pub(super) fn tree_of(reference: &str) -> Option<PathBuf> {
     tree.map(Path::to_owned)
 }
 
-/// A text of Nix with positions in the user's tree instead of its copy in the store.
+/// Replaces paths in the store's copy of a tree with paths in the user's tree.
 pub(super) fn in_tree(text: &str, tree: &Path) -> String {
-    let mut told = String::with_capacity(text.len());
+    let mut mapped = String::with_capacity(text.len());
     let mut rest = text;
     while let Some((before, from)) = rest.split_once("/nix/store/") {
-        told.push_str(before);
+        mapped.push_str(before);
         let file =
             from.split_once("-source/").map(|(hash, file)| (hash, file.split(':').next().unwrap_or(file)));
         match file {
             Some((hash, file)) if hash.len() == 32 && tree.join(file).exists() => {
-                told.push_str(&tree.display().to_string());
-                told.push('/');
+                mapped.push_str(&tree.display().to_string());
+                mapped.push('/');
                 rest = from.get("0123456789abcdfghijklmnpqrsvwxyz-source/".len()..).unwrap_or_default();
             }
             _ => {
-                told.push_str("/nix/store/");
+                mapped.push_str("/nix/store/");
                 rest = from;
             }
         }
     }
-    told + rest
+    mapped + rest
 }
 
-/// Nix writes what a URL may not hold as `%20` and so on.
+/// Decodes percent-encoding.
 fn decoded(path: &str) -> Option<String> {
     let mut bytes = Vec::with_capacity(path.len());
     let mut rest = path.bytes();
@@ -81,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_local_source_has_a_folder() {
+    fn only_local_source_has_directory() {
         for (id, dir) in [
             ("path:/root/infra", Some("/root/infra")),
             ("path:///root/infra", Some("/root/infra")),
@@ -97,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn positions_in_the_copy_of_a_tree_become_positions_in_the_tree() {
+    fn store_positions_map_to_user_tree() {
         let dir = tempfile::tempdir().unwrap();
         let tree = dir.path().canonicalize().unwrap();
         std::fs::create_dir_all(tree.join("vms/web")).unwrap();
@@ -107,17 +104,17 @@ mod tests {
         assert_eq!(tree_of("github:owner/infra"), None);
         assert_eq!(tree_of(&tree.join("nowhere").display().to_string()), None);
         let copy = "/nix/store/a3aa6fyanw251lsf24kwjdq9gzwjpbh3-source";
-        let said =
+        let message =
             format!("error: bad\n at {copy}/vms/web/ü.nix:1:2:\n at {copy}/none.nix:3:4 in /nix/store/x");
-        let told = format!(
+        let mapped = format!(
             "error: bad\n at {}/vms/web/ü.nix:1:2:\n at {copy}/none.nix:3:4 in /nix/store/x",
             tree.display()
         );
-        assert_eq!(in_tree(&said, &tree), told);
+        assert_eq!(in_tree(&message, &tree), mapped);
     }
 
     #[test]
-    fn a_position_is_joined_with_the_folder_unless_it_is_elsewhere() {
+    fn relative_position_is_joined_with_tree() {
         let at = |file: &str| SourcePosition { file: file.to_owned(), line: 3, column: 7 };
         let tree = Path::new("/home/me/infra");
         assert_eq!(position_text(&at("vms/web.nix"), Some(tree)), "/home/me/infra/vms/web.nix:3:7");

@@ -1,5 +1,5 @@
-//! The cluster, its servers, tokens and events: as JSON and as people read them.
-#![expect(clippy::struct_field_names, reason = "a field is called as its key")]
+//! Text and JSON output for the cluster, its servers, tokens and events.
+#![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
 use std::io::{self, Write};
 
@@ -15,10 +15,10 @@ use super::{one_line, or_nothing, role};
 /// `cluster init`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Founded {
-    /// SHA-256 of the authority's certificate, 64 hex digits.
+pub(crate) struct Initialized {
+    /// SHA-256 of the CA certificate, 64 hex digits.
     pub(crate) authority: String,
-    /// Where others reach this node.
+    /// The address at which other nodes reach this one.
     pub(crate) address: String,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Token {
 pub(crate) struct Removal {
     pub(crate) node: String,
     pub(crate) gone: bool,
-    /// What keeps it from going.
+    /// What the removal is waiting for.
     pub(crate) waiting_on: Option<String>,
 }
 
@@ -49,10 +49,10 @@ pub(crate) struct Cluster {
     /// Null before `cluster init`.
     pub(crate) authority: Option<String>,
     pub(crate) answered_by: String,
-    /// Why this may be only what that node last knew; null if it is how things are.
+    /// Why this may be out of date; null if a quorum confirmed it.
     pub(crate) stale: Option<String>,
     pub(crate) term: u64,
-    /// The node that leads; null while there is none.
+    /// Null while there is no leader.
     pub(crate) leader: Option<String>,
     pub(crate) leader_id: Option<u64>,
     pub(crate) members: Vec<Member>,
@@ -67,13 +67,13 @@ pub(crate) struct Member {
     pub(crate) address: String,
     /// `leader`, `voter` or `learner`.
     pub(crate) role: &'static str,
-    /// Why it does not answer; null if it does.
+    /// Why the server is unreachable; null if it responded.
     pub(crate) unreachable: Option<String>,
     pub(crate) version: Option<String>,
     pub(crate) term: Option<u64>,
     pub(crate) last_log_index: Option<u64>,
     pub(crate) applied_index: Option<u64>,
-    /// Entries that it has applied less than the server that has most.
+    /// Applied entries behind the most advanced server.
     pub(crate) lag: Option<u64>,
     pub(crate) snapshot_index: Option<u64>,
     pub(crate) log_bytes: Option<u64>,
@@ -85,16 +85,15 @@ pub(crate) struct Member {
 
 /// `events`, `watch`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Told {
-    /// What `--after` takes to go on from here.
+pub(crate) struct EventLine {
+    /// The value of `--after` that resumes after this event.
     pub(crate) after: String,
-    /// The cluster's incarnation, to which the revision belongs: grows with each recovery.
+    /// The cluster incarnation of the revision. It grows with each recovery.
     pub(crate) incarnation: u64,
     #[serde(flatten)]
     pub(crate) event: Event,
 }
 
-/// Something that happened.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Event {
@@ -102,13 +101,13 @@ pub(crate) struct Event {
     pub(crate) at_ms: u64,
     pub(crate) event: String,
     pub(crate) vm: Option<String>,
-    /// Null if it is not known any more.
+    /// Null if the node's name is no longer known.
     pub(crate) node: Option<String>,
     pub(crate) node_id: Option<u64>,
     pub(crate) epoch: Option<u64>,
     pub(crate) generation: Option<u64>,
     pub(crate) detail: Option<String>,
-    /// Who asked for it.
+    /// The principal that caused the event.
     pub(crate) by: Option<String>,
 }
 
@@ -116,7 +115,7 @@ fn hex(bytes: &[u8]) -> Option<String> {
     (!bytes.is_empty()).then(|| HEXLOWER.encode(bytes))
 }
 
-impl From<v1::InitResponse> for Founded {
+impl From<v1::InitResponse> for Initialized {
     fn from(answer: v1::InitResponse) -> Self {
         Self { authority: HEXLOWER.encode(&answer.authority), address: answer.address }
     }
@@ -201,10 +200,10 @@ impl From<v1::Event> for Event {
     }
 }
 
-pub(crate) fn founded(out: &mut dyn Write, founded: &Founded) -> io::Result<()> {
-    writeln!(out, "Others can join at {}.", founded.address)?;
-    writeln!(out, "Fingerprint of the authority: {}", founded.authority)?;
-    writeln!(out, "`blixard cluster token create` makes a token for a machine.")
+pub(crate) fn initialized(out: &mut dyn Write, initialized: &Initialized) -> io::Result<()> {
+    writeln!(out, "Other nodes can join at {}.", initialized.address)?;
+    writeln!(out, "CA fingerprint: {}", initialized.authority)?;
+    writeln!(out, "Create a join token with `blixard cluster token create`.")
 }
 
 pub(crate) fn removal(out: &mut dyn Write, removal: &Removal) -> io::Result<()> {
@@ -216,7 +215,7 @@ pub(crate) fn status(out: &mut dyn Write, cluster: &Cluster) -> io::Result<()> {
     let leader = cluster.leader.as_deref().unwrap_or("none");
     writeln!(out, "Cluster {}, term {}, leader: {leader}", cluster.cluster_id, cluster.term)?;
     if let Some(authority) = &cluster.authority {
-        writeln!(out, "Authority {authority}")?;
+        writeln!(out, "CA fingerprint {authority}")?;
     }
     writeln!(out)?;
     let digests = cluster.members.iter().any(|member| member.digest.is_some());
@@ -245,7 +244,7 @@ pub(crate) fn status(out: &mut dyn Write, cluster: &Cluster) -> io::Result<()> {
     table.write(out)
 }
 
-/// An event in a line of its own, which begins with what `--after` takes.
+/// Writes an event as one line, which starts with the value for `--after`.
 pub(crate) fn event(out: &mut dyn Write, after: &str, event: &Event) -> io::Result<()> {
     write!(out, "{after} {} {}", utc(event.at_ms), event.event)?;
     if let Some(vm) = &event.vm {
@@ -258,7 +257,7 @@ pub(crate) fn event(out: &mut dyn Write, after: &str, event: &Event) -> io::Resu
     writeln!(out)
 }
 
-/// An event that is told in a sentence on its vm.
+/// Writes an event for a context that has already named its VM.
 pub(crate) fn event_of_vm(out: &mut dyn Write, event: &Event) -> io::Result<()> {
     write!(out, "{}", event.event)?;
     details(out, event)?;
@@ -270,14 +269,14 @@ pub(crate) fn event_of_vm(out: &mut dyn Write, event: &Event) -> io::Result<()> 
 
 fn details(out: &mut dyn Write, event: &Event) -> io::Result<()> {
     if let Some(id) = event.node_id {
-        let name = event.node.clone().unwrap_or_else(|| format!("number {id}"));
+        let name = event.node.clone().unwrap_or_else(|| format!("#{id}"));
         write!(out, " node {name}")?;
     }
     let numbers = [("epoch", event.epoch), ("generation", event.generation)];
     for (name, number) in numbers.into_iter().filter_map(|(name, number)| Some((name, number?))) {
         write!(out, " {name} {number}")?;
     }
-    // That a node was registered, and is called so, is said once.
+    // The detail of a registration only repeats the node's name.
     if let Some(detail) = event.detail.as_ref().filter(|detail| event.node.as_ref() != Some(*detail)) {
         write!(out, ": {}", one_line(detail))?;
     }

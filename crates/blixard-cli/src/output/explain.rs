@@ -1,4 +1,4 @@
-//! Why a vm is where it is: as JSON and as people read it.
+//! Text and JSON output of `vm explain`.
 
 use std::io::{self, Write};
 
@@ -10,7 +10,7 @@ use super::json::some;
 use super::table::Table;
 use super::{one_line, or_nothing, vm_status};
 
-/// What a task is that is placed no more.
+/// Status of a finished task, which is not scheduled again.
 const DONE: &str = "succeeded";
 
 /// `vm explain`.
@@ -19,46 +19,49 @@ const DONE: &str = "succeeded";
 pub(crate) struct Explanation {
     vm: String,
     status: &'static str,
-    /// The node it is on.
     node: Option<String>,
-    /// What it waits for, if it should run and cannot.
+    /// Why the VM is pending.
     waiting_on: Option<String>,
-    /// The node it would be placed on if it were placed now.
+    /// The node that the scheduler would choose now.
     best: Option<String>,
-    /// Those that will do first, the best first.
+    /// Eligible nodes first, by descending score.
     nodes: Vec<Verdict>,
-    /// What somebody asked of it last.
+    /// The last change that a user requested.
+    last_change: Option<Event>,
+    /// Older name of `lastChange`.
     asked: Option<Event>,
 }
 
-/// What is to be said of a node.
+/// The scheduler's result for one node.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Verdict {
     node: String,
     node_id: u64,
-    /// Why it will not do; null if it will.
+    /// Why the node is not eligible; null if it is.
     refusal: Option<String>,
-    /// How good it is; null if it will not do.
-    merit: Option<Merit>,
+    /// Null if the node is not eligible.
+    score: Option<Score>,
+    /// Older name of `score`.
+    merit: Option<Score>,
 }
 
-/// How good a node is.
-#[derive(Debug, Serialize)]
+/// A node's score: `points` is the sum of the next four fields.
+#[derive(Debug, Clone, Copy, Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Merit {
+struct Score {
     points: i32,
-    /// Of them, for labels of the host that it prefers.
+    /// For preferred host labels.
     preference: i32,
-    /// Of them, for affinities that are met.
+    /// For satisfied affinities.
     affinity: i32,
-    /// Of them, for vms there that it is better placed away from.
+    /// For anti-affinities to VMs on the node.
     anti_affinity: i32,
-    /// Of them, for its last run.
+    /// For the outcome of the VM's last run on the node.
     history: i32,
-    /// Without the vm.
+    /// Not counting this VM.
     free_memory_mib: u64,
-    /// It has what the vm should run, and goes before others that are hardly better.
+    /// The node has the VM's closure, so it wins over nodes with only a slightly higher score.
     has_closure: bool,
 }
 
@@ -71,6 +74,7 @@ impl From<v1::ExplainVmResponse> for Explanation {
             waiting_on: some(answer.waiting_on),
             best: some(answer.best),
             nodes: answer.verdicts.into_iter().map(Verdict::from).collect(),
+            last_change: answer.asked.clone().map(Event::from),
             asked: answer.asked.map(Event::from),
         }
     }
@@ -79,17 +83,17 @@ impl From<v1::ExplainVmResponse> for Explanation {
 impl From<v1::NodeVerdict> for Verdict {
     fn from(verdict: v1::NodeVerdict) -> Self {
         let (node, node_id) = (verdict.name, verdict.node);
-        let (refusal, merit) = match verdict.verdict {
+        let (refusal, score) = match verdict.verdict {
             Some(node_verdict::Verdict::Refusal(refusal)) => (Some(refusal), None),
-            Some(node_verdict::Verdict::Merit(merit)) => (None, Some(Merit::from(merit))),
-            // A newer daemon says something that this program does not know.
+            Some(node_verdict::Verdict::Merit(merit)) => (None, Some(Score::from(merit))),
+            // A newer daemon sent an unknown verdict.
             None => (None, None),
         };
-        Self { node, node_id, refusal, merit }
+        Self { node, node_id, refusal, score, merit: score }
     }
 }
 
-impl From<node_verdict::Merit> for Merit {
+impl From<node_verdict::Merit> for Score {
     fn from(merit: node_verdict::Merit) -> Self {
         Self {
             points: merit.points,
@@ -103,53 +107,53 @@ impl From<node_verdict::Merit> for Merit {
     }
 }
 
-pub(crate) fn explanation(out: &mut dyn Write, told: &Explanation) -> io::Result<()> {
-    let vm = &told.vm;
-    match &told.node {
-        Some(node) => writeln!(out, "{vm} is {} on {node}.", told.status)?,
-        None => writeln!(out, "{vm} is {} and on no host.", told.status)?,
+pub(crate) fn explanation(out: &mut dyn Write, result: &Explanation) -> io::Result<()> {
+    let vm = &result.vm;
+    match &result.node {
+        Some(node) => writeln!(out, "{vm} is {} on {node}.", result.status)?,
+        None => writeln!(out, "{vm} is {} and not on any host.", result.status)?,
     }
-    if let Some(asked) = &told.asked {
-        write!(out, "Asked last: ")?;
-        event_of_vm(out, asked)?;
+    if let Some(change) = &result.last_change {
+        write!(out, "Last change: ")?;
+        event_of_vm(out, change)?;
     }
-    if let Some(waiting) = &told.waiting_on {
-        writeln!(out, "It waits: {}", one_line(waiting))?;
+    if let Some(waiting) = &result.waiting_on {
+        writeln!(out, "Pending because: {}", one_line(waiting))?;
     }
-    match &told.best {
-        _ if told.status == DONE => {
-            writeln!(out, "It has run to its end; `blixard vm start` or a new generation runs it again.")?;
+    match &result.best {
+        _ if result.status == DONE => {
+            writeln!(out, "The task has finished. `blixard vm start` or a new generation runs it again.")?;
         }
-        Some(best) => writeln!(out, "Placed now, it would go to {best}.")?,
-        None => writeln!(out, "Placed now, it would find no host.")?,
+        Some(best) => writeln!(out, "Best node now: {best}")?,
+        None => writeln!(out, "Best node now: none is eligible")?,
     }
     writeln!(out)?;
-    let mut table = Table::new(["NODE", "POINTS", "FREE MEMORY", "BECAUSE"]);
-    for verdict in &told.nodes {
-        let merit = verdict.merit.as_ref();
+    let mut table = Table::new(["NODE", "SCORE", "FREE MEMORY", "REASON"]);
+    for verdict in &result.nodes {
+        let score = verdict.score.as_ref();
         table.row([
             verdict.node.clone(),
-            or_nothing(merit.map(|merit| merit.points)),
-            or_nothing(merit.map(|merit| format!("{} MiB", merit.free_memory_mib))),
-            because(verdict),
+            or_nothing(score.map(|score| score.points)),
+            or_nothing(score.map(|score| format!("{} MiB", score.free_memory_mib))),
+            reason_cell(verdict),
         ]);
     }
     table.write(out)
 }
 
-fn because(verdict: &Verdict) -> String {
+fn reason_cell(verdict: &Verdict) -> String {
     if let Some(refusal) = &verdict.refusal {
-        return format!("refused: {}", one_line(refusal));
+        return format!("not eligible: {}", one_line(refusal));
     }
-    let Some(merit) = &verdict.merit else { return "unknown".to_owned() };
-    let of = [
-        (merit.preference, "has labels it prefers"),
-        (merit.affinity, "near vms it likes"),
-        (merit.anti_affinity, "near vms it avoids"),
-        (merit.history, if merit.history < 0 { "failed there" } else { "was there last" }),
+    let Some(score) = &verdict.score else { return "unknown".to_owned() };
+    let parts = [
+        (score.preference, "preferred labels"),
+        (score.affinity, "affinity"),
+        (score.anti_affinity, "anti-affinity"),
+        (score.history, if score.history < 0 { "failed there before" } else { "ran there last" }),
     ];
-    let told =
-        of.iter().filter(|(points, _)| *points != 0).map(|(points, why)| format!("{why} ({points:+})"));
-    let copy = merit.has_closure.then(|| "has its closure".to_owned());
-    told.chain(copy).collect::<Vec<_>>().join(", ")
+    let result =
+        parts.iter().filter(|(points, _)| *points != 0).map(|(points, why)| format!("{why} ({points:+})"));
+    let closure = score.has_closure.then(|| "has the closure".to_owned());
+    result.chain(closure).collect::<Vec<_>>().join(", ")
 }

@@ -1,8 +1,8 @@
-//! The JSON that scripts read: keys here are stable, absent values are `null`.
+//! The JSON output. Keys are stable, and absent values are `null`.
 //!
-//! Owns: its own structs, so that a change of the gRPC messages is no change of this. Refuses to know:
-//! how it is asked for.
-#![expect(clippy::struct_field_names, reason = "a field is called as its key")]
+//! These structs are separate from the gRPC messages, so that changing a message cannot change the output. A key that
+//! was renamed is written under both names.
+#![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
 use std::io::Write;
 
@@ -18,13 +18,12 @@ use crate::args::cluster::After;
 use crate::command::Unlisted;
 use crate::error::Failure;
 
-/// Writes one value and ends the line.
 pub(crate) fn write(out: &mut dyn Write, value: &impl Serialize) -> Result<(), Failure> {
     serde_json::to_writer_pretty(&mut *out, value)?;
     Ok(writeln!(out)?)
 }
 
-/// Writes one value in one line, for a stream of them.
+/// Writes one value as one line, for streams.
 pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result<(), Failure> {
     serde_json::to_writer(&mut *out, value)?;
     Ok(writeln!(out)?)
@@ -34,9 +33,9 @@ pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result<
 #[derive(Debug, Serialize)]
 pub(crate) struct ReadAt {
     revision: u64,
-    /// The incarnation to which that belongs: grows with each recovery of the cluster.
+    /// The cluster incarnation of the revision. It grows with each recovery.
     incarnation: u64,
-    /// Both, as `events --after` and `watch --after` take them.
+    /// Both, in the form that `--after` accepts.
     after: String,
 }
 
@@ -54,58 +53,60 @@ pub(crate) struct Vms {
     pub(crate) read: ReadAt,
 }
 
-/// `vm show`, `vm start`, `vm stop`, and each of `vm list`.
+/// `vm show`, `vm start`, `vm stop`, and each entry of `vm list`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Vm {
     /// `tenant/name`.
     pub(crate) vm: String,
-    /// pending, starting, running, healthy, unhealthy, stopping, stopped, failed, deleting.
+    /// One of `VM_STATUSES`.
     pub(crate) status: &'static str,
     /// running or stopped.
     pub(crate) desired: &'static str,
-    /// The node it is on, or was on last.
+    /// The current node, or the last one.
     pub(crate) node: Option<String>,
-    /// How often it has been placed.
+    /// How often the VM has been placed.
     pub(crate) epoch: u64,
-    /// The generation it should run.
+    /// The target generation.
     pub(crate) generation: u64,
-    /// The generation that runs.
     pub(crate) running_generation: Option<u64>,
-    /// Why it is waiting, failed or unhealthy.
+    /// Why the VM is pending, failed or unhealthy.
     pub(crate) reason: Option<String>,
-    /// The id of the flake that defines it.
+    /// ID of the flake that defines the VM.
     pub(crate) source: String,
-    /// Failed starts in a row.
+    /// Consecutive failed starts.
     pub(crate) failures: u32,
-    /// How many calls have started or stopped it.
+    /// Number of start and stop requests.
+    pub(crate) desired_state_requests: u64,
+    /// Older name of `desiredStateRequests`.
     pub(crate) wishes: u64,
-    /// The nodes that have what it should run, its own host first.
+    /// The nodes that have the target closure, the VM's own host first.
     pub(crate) closure_on: Vec<String>,
-    /// Why fewer than two have it.
+    /// Why fewer than two nodes have the closure.
+    pub(crate) no_standby_reason: Option<String>,
+    /// Older name of `noStandbyReason`.
     pub(crate) closure_alone: Option<String>,
-    /// The generations that are kept, oldest first.
+    /// Oldest first.
     pub(crate) generations: Vec<Generation>,
-    /// What the flake says of it (docs/reference/spec-v1.schema.json).
+    /// See docs/reference/spec-v1.schema.json.
     pub(crate) spec: Value,
 }
 
-/// One generation of a vm.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Generation {
     pub(crate) number: u64,
-    /// The deployment that made it, 32 hex digits.
+    /// ID of the deployment that created it, 32 hex digits.
     pub(crate) deployment: String,
-    /// When, in milliseconds since the Unix epoch.
+    /// Milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
-    /// Who deployed it.
+    /// The principal that deployed it.
     pub(crate) by: Option<String>,
     pub(crate) drv: String,
     pub(crate) closure: Option<Closure>,
 }
 
-/// The generations of a vm, newest first.
+/// `vm history`: generations, newest first.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct History {
@@ -113,13 +114,12 @@ pub(crate) struct History {
     pub(crate) generations: Vec<PastGeneration>,
 }
 
-/// A generation, and what it is to its vm now.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PastGeneration {
-    /// Whether it is the one that runs.
+    /// Whether this is the running generation.
     pub(crate) runs: bool,
-    /// Whether it is the one that should run.
+    /// Whether this is the target generation.
     pub(crate) target: bool,
     #[serde(flatten)]
     pub(crate) generation: Generation,
@@ -137,7 +137,6 @@ impl From<Vm> for History {
     }
 }
 
-/// The closure that a generation is.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Closure {
@@ -157,9 +156,9 @@ pub(crate) struct Closure {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Deleted {
     pub(crate) vm: String,
-    /// False: it is still being stopped.
+    /// False while the VM is still stopping.
     pub(crate) gone: bool,
-    /// The node that keeps the files of its guest, if there are any; null if they go, or if it has never run.
+    /// The node that keeps the VM's files; null if they are deleted too, or if the VM has never run.
     pub(crate) kept_on: Option<String>,
 }
 
@@ -168,13 +167,12 @@ pub(crate) struct Deleted {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WouldDelete<'a> {
     vm: &'a str,
-    /// The host on which it would be stopped; null if it does not run.
+    /// The host on which the VM would be stopped; null if it is not running.
     stops_on: Option<&'a str>,
-    /// The generations that would be forgotten, and their roots removed.
+    /// The generations that would be deleted, with their GC roots.
     generations: Vec<u64>,
-    /// Whether its volumes and files would go.
+    /// Whether its volumes and files would be deleted.
     volumes: bool,
-    /// The volumes that would.
     removed_volumes: &'a [Volume],
 }
 
@@ -203,24 +201,23 @@ pub(crate) struct Nodes {
     pub(crate) read: ReadAt,
 }
 
-/// A machine of the cluster.
+/// `node show`, and each entry of `node list`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Node {
-    /// Its name, as everywhere.
     pub(crate) node: String,
     pub(crate) node_id: u64,
     /// server, host, builder.
     pub(crate) roles: Vec<&'static str>,
     /// joining, ready, cordoned, draining, lost or leaving.
     pub(crate) state: &'static str,
-    /// Vms placed on it.
+    /// Number of VMs placed on the node.
     pub(crate) vms: u64,
     pub(crate) used_vcpus: u64,
     pub(crate) used_memory_mib: u64,
     /// Volumes at their full size.
     pub(crate) used_disk_mib: u64,
-    /// Null until its daemon has spoken.
+    /// Null until the node's daemon has reported.
     pub(crate) facts: Option<NodeFacts>,
 }
 
@@ -231,15 +228,15 @@ pub(crate) struct Status {
     /// 32 hex digits.
     pub(crate) cluster_id: String,
     pub(crate) incarnation: u64,
-    /// The node that answered.
+    /// The node that responded.
     pub(crate) node: String,
     pub(crate) node_id: u64,
-    /// Why this may be only what it last knew; null if it is how things are.
+    /// Why this may be out of date; null if a quorum confirmed it.
     pub(crate) stale: Option<String>,
-    /// Of its daemon.
+    /// Version of the daemon.
     pub(crate) version: String,
     pub(crate) term: u64,
-    /// The node that leads; null while there is none.
+    /// Null while there is no leader.
     pub(crate) leader: Option<String>,
     pub(crate) leader_id: Option<u64>,
     pub(crate) voters: Vec<String>,
@@ -257,28 +254,28 @@ pub(crate) struct Status {
 pub(crate) struct Deployment {
     /// 32 hex digits.
     pub(crate) deployment: String,
-    /// Whether every vm is as its user wants it.
+    /// Whether every VM reached its desired state.
     pub(crate) good: bool,
     pub(crate) vms: Vec<DeployedVm>,
-    /// Those that the flake does not define any more.
+    /// VMs that were removed from the flake.
     pub(crate) unlisted: Vec<Unlisted>,
 }
 
-/// A vm of a deployment, at its end.
+/// The result of a deployment for one VM.
 #[derive(Debug, Serialize)]
 pub(crate) struct DeployedVm {
     pub(crate) vm: String,
     pub(crate) generation: u64,
     /// added, changed, unchanged.
     pub(crate) change: &'static str,
-    /// healthy, stopped, failed or superseded; null if nothing was heard of it.
+    /// healthy, stopped, failed or superseded; null if no status was reported.
     pub(crate) stage: Option<&'static str>,
     pub(crate) node: Option<String>,
     /// Why it failed.
     pub(crate) detail: Option<String>,
 }
 
-/// A text, unless there is none.
+/// Maps proto's empty string to `None`.
 pub(crate) fn some(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
@@ -300,11 +297,13 @@ impl From<v1::Vm> for Vm {
             reason: some(vm.reason),
             source: vm.source,
             failures: vm.failures,
+            desired_state_requests: vm.wishes,
             wishes: vm.wishes,
             closure_on: vm.closure_on,
+            no_standby_reason: some(vm.closure_alone.clone()),
             closure_alone: some(vm.closure_alone),
             generations: vm.generations.into_iter().map(Generation::from).collect(),
-            // What is no JSON is shown as the text it is.
+            // Invalid JSON is shown as a string.
             spec: match vm.spec.as_str() {
                 "" => Value::Null,
                 text => serde_json::from_str(text).unwrap_or_else(|_| Value::from(text)),

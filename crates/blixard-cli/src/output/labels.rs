@@ -1,4 +1,4 @@
-//! The words for each state, as in tables and JSON. A number of a newer daemon is `unknown`.
+//! Names of enum values in tables and JSON. A value from a newer daemon is `unknown`.
 
 use std::fmt::Display;
 
@@ -6,10 +6,10 @@ use blixard_proto::v1::{Desired, NodeState, Role, Stage, VmChange, VmStatus};
 
 const UNKNOWN: &str = "unknown";
 
-/// Stands for what is not there.
+/// Placeholder for an absent value.
 pub(crate) const NOTHING: &str = "-";
 
-/// What [`vm_status`] gives.
+/// The values of [`vm_status`].
 pub(crate) const VM_STATUSES: [&str; 11] = [
     "pending",
     "fetching",
@@ -24,14 +24,8 @@ pub(crate) const VM_STATUSES: [&str; 11] = [
     "deleting",
 ];
 
-/// A value in a table, or what stands for it.
 pub(crate) fn or_nothing(value: Option<impl Display>) -> String {
     value.map_or_else(|| NOTHING.to_owned(), |value| value.to_string())
-}
-
-/// So many of something: `1 vm`, `2 vms`.
-pub(crate) fn count(number: u64, one: &str) -> String {
-    format!("{number} {one}{}", if number == 1 { "" } else { "s" })
 }
 
 pub(crate) fn vm_status(number: i32) -> &'static str {

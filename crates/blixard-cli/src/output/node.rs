@@ -1,4 +1,4 @@
-//! Whether vms are placed on a node, and what is still there: as JSON and as people read it.
+//! Text and JSON output of `node cordon`, `uncordon`, `drain` and `lost`.
 
 use std::io::{self, Write};
 
@@ -9,19 +9,18 @@ use super::{count, node_state, one_line};
 
 /// `node cordon`, `node uncordon`, `node drain`.
 #[derive(Debug, Serialize)]
-pub(crate) struct Admission {
+pub(crate) struct Eligibility {
     node: String,
     /// ready, cordoned, draining, lost, leaving, joining.
     state: &'static str,
-    /// The vms that are there.
+    /// Number of VMs on the node.
     vms: u64,
-    /// Of a node that is drained: those that stay for now.
-    staying: Vec<Staying>,
+    /// VMs that a drain cannot move at the moment.
+    staying: Vec<StuckVm>,
 }
 
-/// A vm that stays on a node that is drained, for now.
 #[derive(Debug, Serialize)]
-struct Staying {
+struct StuckVm {
     vm: String,
     reason: String,
 }
@@ -30,22 +29,22 @@ struct Staying {
 #[derive(Debug, Serialize)]
 pub(crate) struct Lost {
     node: String,
-    /// Whether it was, or only would be.
+    /// False in a dry run.
     declared: bool,
-    /// The vms that are still waited for there.
+    /// Number of VMs to be rescheduled.
     vms: u64,
-    /// What spoke against it.
+    /// Risks of declaring the node lost.
     warnings: Vec<String>,
 }
 
-impl From<v1::SetAdmissionResponse> for Admission {
+impl From<v1::SetAdmissionResponse> for Eligibility {
     fn from(answer: v1::SetAdmissionResponse) -> Self {
         let staying = answer.staying.into_iter();
         Self {
             node: answer.node,
             state: node_state(answer.state),
             vms: answer.vms,
-            staying: staying.map(|one| Staying { vm: one.vm, reason: one.reason }).collect(),
+            staying: staying.map(|one| StuckVm { vm: one.vm, reason: one.reason }).collect(),
         }
     }
 }
@@ -56,7 +55,7 @@ impl Lost {
     }
 }
 
-impl Admission {
+impl Eligibility {
     pub(crate) fn is_empty(&self) -> bool {
         self.vms == 0
     }
@@ -67,25 +66,28 @@ impl Admission {
 
     pub(crate) fn still_there(&self) -> String {
         let are = if self.vms == 1 { "is" } else { "are" };
-        format!("{} {are} still on {}", count(self.vms, "vm"), self.node)
+        format!("{} {are} still on {}", count(self.vms, "VM"), self.node)
     }
 }
 
-pub(crate) fn admission(out: &mut dyn Write, told: &Admission) -> io::Result<()> {
-    writeln!(out, "{}: {}, {}", told.node, told.state, count(told.vms, "vm"))?;
-    told.staying.iter().try_for_each(|one| writeln!(out, "  {} stays: {}", one.vm, one_line(&one.reason)))
+pub(crate) fn eligibility(out: &mut dyn Write, result: &Eligibility) -> io::Result<()> {
+    writeln!(out, "{}: {}, {}", result.node, result.state, count(result.vms, "VM"))?;
+    result
+        .staying
+        .iter()
+        .try_for_each(|one| writeln!(out, "  {} cannot move: {}", one.vm, one_line(&one.reason)))
 }
 
-pub(crate) fn lost(out: &mut dyn Write, told: &Lost) -> io::Result<()> {
-    let Lost { node, vms, .. } = told;
-    if told.declared {
-        writeln!(out, "{node}: declared lost; {} to be placed elsewhere", count(*vms, "vm"))?;
+pub(crate) fn lost(out: &mut dyn Write, result: &Lost) -> io::Result<()> {
+    let Lost { node, vms, .. } = result;
+    if result.declared {
+        writeln!(out, "{node}: declared lost; {} will be rescheduled", count(*vms, "VM"))?;
     } else {
         writeln!(
             out,
-            "{node}: {} would be placed elsewhere, and run twice if it is not off",
-            count(*vms, "vm")
+            "{node}: {} would be rescheduled, and would run twice if the node is still on",
+            count(*vms, "VM")
         )?;
     }
-    told.warnings.iter().try_for_each(|warning| writeln!(out, "  warning: {}", one_line(warning)))
+    result.warnings.iter().try_for_each(|warning| writeln!(out, "  warning: {}", one_line(warning)))
 }

@@ -1,4 +1,4 @@
-//! What a rebalancing moves: as JSON and as people read it.
+//! Text and JSON output of `rebalance` and `cluster preemption`.
 
 use std::io::{self, Write};
 
@@ -12,26 +12,27 @@ use super::table::Table;
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Rebalance {
-    /// In the order in which they are made.
+    /// In execution order.
     moves: Vec<Move>,
-    /// The hosts that take vms.
+    /// The hosts that accept VMs.
     hosts: Vec<Host>,
-    /// How many of the moves are not made, or whose vm is not healthy yet.
+    /// Moves that have not started, or whose VM is not healthy yet.
     unfinished: u64,
-    /// How many vms are on their way for earlier moves, or are to go yet.
+    /// VMs that an earlier rebalance is still moving, or has yet to move.
     under_way: u64,
 }
 
-/// A vm that goes to another host.
 #[derive(Debug, Serialize)]
 struct Move {
     vm: String,
     from: String,
     to: String,
+    reason: String,
+    /// Older name of `reason`.
     because: String,
 }
 
-/// How full a host's memory is.
+/// A host's memory usage before and after the moves.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Host {
@@ -44,13 +45,18 @@ struct Host {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Preemption {
-    /// Whether vms make room for others of higher priority.
     on: bool,
 }
 
 impl From<v1::RebalanceResponse> for Rebalance {
     fn from(answer: v1::RebalanceResponse) -> Self {
-        let moved = |one: v1::VmMove| Move { vm: one.vm, from: one.from, to: one.to, because: one.because };
+        let moved = |one: v1::VmMove| Move {
+            vm: one.vm,
+            from: one.from,
+            to: one.to,
+            reason: one.because.clone(),
+            because: one.because,
+        };
         let percent = |thousandths: u32| f64::from(thousandths) / 10.0;
         let host = |one: v1::HostShare| {
             let (now_percent, then_percent) = (percent(one.now), percent(one.then));
@@ -77,39 +83,39 @@ impl Rebalance {
     }
 
     pub(crate) fn still_under_way(&self) -> String {
-        format!("{} of {} moves are not done", self.unfinished, self.moves.len())
+        format!("{} of {} moves have not finished", self.unfinished, self.moves.len())
     }
 }
 
-pub(crate) fn rebalance(out: &mut dyn Write, told: &Rebalance, would: bool) -> io::Result<()> {
-    if told.moves.is_empty() && told.under_way > 0 {
-        return writeln!(out, "nothing else to move; earlier moves under way: {}", told.under_way);
+pub(crate) fn rebalance(out: &mut dyn Write, result: &Rebalance, dry_run: bool) -> io::Result<()> {
+    if result.moves.is_empty() && result.under_way > 0 {
+        return writeln!(out, "nothing else to move; earlier moves in progress: {}", result.under_way);
     }
-    if told.moves.is_empty() {
-        return writeln!(out, "every microVM is where it is placed best");
+    if result.moves.is_empty() {
+        return writeln!(out, "the cluster is balanced; nothing to move");
     }
-    let mut moves = Table::new(["VM", "FROM", if would { "WOULD GO TO" } else { "TO" }, "BECAUSE"]);
-    for one in &told.moves {
-        moves.row([one.vm.clone(), one.from.clone(), one.to.clone(), one_line(&one.because)]);
+    let mut moves = Table::new(["VM", "FROM", if dry_run { "WOULD MOVE TO" } else { "TO" }, "REASON"]);
+    for one in &result.moves {
+        moves.row([one.vm.clone(), one.from.clone(), one.to.clone(), one_line(&one.reason)]);
     }
     moves.write(out)?;
     writeln!(out)?;
     let mut hosts = Table::new(["NODE", "MEMORY BEFORE", "AFTER"]);
-    for host in &told.hosts {
+    for host in &result.hosts {
         let percent = |share: f64| format!("{share:.0} %");
         hosts.row([host.node.clone(), percent(host.now_percent), percent(host.then_percent)]);
     }
     hosts.write(out)
 }
 
-pub(crate) fn preemption(out: &mut dyn Write, told: &Preemption) -> io::Result<()> {
+pub(crate) fn preemption(out: &mut dyn Write, result: &Preemption) -> io::Result<()> {
     writeln!(
         out,
         "{}",
-        if told.on {
-            "microVMs make room for those of higher priority that say `placement.preempts`"
+        if result.on {
+            "preemption is on: VMs with `placement.preempts` may stop VMs of lower priority"
         } else {
-            "microVMs make room for no others"
+            "preemption is off"
         }
     )
 }

@@ -1,6 +1,6 @@
-//! What people want to know of a spec, in a line each. All of it is in the JSON.
+//! One-line summaries of a VM's spec. The JSON output has the full spec.
 //!
-//! Read without its types, so that a spec of a newer daemon is shown as far as this program knows it.
+//! The spec is read as untyped JSON, so that the known parts of a newer daemon's spec are still shown.
 
 use serde_json::Value;
 
@@ -26,7 +26,7 @@ pub(super) fn memory(spec: &Value) -> Option<String> {
     resource(spec, "memoryMib").map(|mib| format!("{mib} MiB"))
 }
 
-/// Each element of a list as words; none if there is no list, or nothing in it.
+/// Formats and joins the elements of a list. Returns `None` if it is missing or empty.
 fn each(spec: &Value, key: &str, words: impl Fn(&Value) -> String) -> Option<String> {
     let all: Vec<String> = spec.get(key)?.as_array()?.iter().map(|one| one_line(&words(one))).collect();
     (!all.is_empty()).then(|| all.join(", "))
@@ -49,13 +49,13 @@ pub(super) fn volumes(spec: &Value) -> Option<String> {
     })
 }
 
-/// When it counts as healthy.
+/// The conditions under which the VM counts as healthy.
 pub(super) fn health(spec: &Value) -> Option<String> {
     let health = spec.get("health")?;
-    let up = number(health, "activeForMs").map(|ms| format!("up for {} s", ms.div_ceil(1000)));
+    let up = number(health, "activeForMs").map(|ms| format!("must stay up for {} s", ms.div_ceil(1000)));
     let checks = each(health, "checks", |check| {
         format!("{} {}{}", text(check, "kind"), text(check, "address"), text(check, "path"))
     });
-    let told: Vec<String> = up.into_iter().chain(checks).collect();
-    (!told.is_empty()).then(|| told.join(", then "))
+    let conditions: Vec<String> = up.into_iter().chain(checks).collect();
+    (!conditions.is_empty()).then(|| conditions.join(", then "))
 }

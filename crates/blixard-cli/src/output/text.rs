@@ -1,6 +1,4 @@
-//! What people read: tables of lists, fields of single things.
-//!
-//! Made of the same structs as the JSON, so that both say the same. Refuses to know: gRPC.
+//! Tables and field lists for VMs. They are built from the JSON structs, so that both formats agree.
 
 use std::fmt::Display;
 use std::io::{self, Write};
@@ -9,7 +7,7 @@ use super::json::{Generation, History, Node, Status, Vm};
 use super::table::Table;
 use super::time::utc;
 use super::volume::Volume;
-use super::{NOTHING, Width, cell, count, one_line, or_nothing, set_in, spec};
+use super::{NOTHING, Width, cell, count, indent_below, one_line, or_nothing, spec};
 
 /// `vm list`.
 pub(crate) fn vms(out: &mut dyn Write, vms: &[Vm]) -> io::Result<()> {
@@ -29,7 +27,7 @@ pub(crate) fn vms(out: &mut dyn Write, vms: &[Vm]) -> io::Result<()> {
     table.write(out)
 }
 
-/// The one that it should run, and before it the one that still runs.
+/// The target generation, preceded by the running one if they differ.
 fn generation(vm: &Vm) -> String {
     match vm.running_generation.filter(|running| *running != vm.generation) {
         Some(running) => format!("{running} -> {}", vm.generation),
@@ -42,13 +40,13 @@ pub(crate) fn vm(out: &mut dyn Write, vm: &Vm) -> io::Result<()> {
     field(out, "Name", &vm.vm)?;
     field(out, "Status", vm.status)?;
     if let Some(reason) = &vm.reason {
-        field(out, "Reason", set_in(reason, 15))?;
+        field(out, "Reason", indent_below(reason, 15))?;
     }
     field(out, "Desired", vm.desired)?;
     field(out, "Node", or_nothing(vm.node.as_ref()))?;
     field(out, "Generation", generation(vm))?;
     if let Some(closure) = closure(vm) {
-        field(out, "Closure", set_in(&closure, 15))?;
+        field(out, "Copies", indent_below(&closure, 15))?;
     }
     let resources = spec::vcpus(&vm.spec).zip(spec::memory(&vm.spec));
     let resources = resources.map(|(vcpus, memory)| format!("{}, {memory} of memory", count(vcpus, "vCPU")));
@@ -66,13 +64,13 @@ pub(crate) fn vm(out: &mut dyn Write, vm: &Vm) -> io::Result<()> {
     Ok(())
 }
 
-/// Which nodes have what it should run. A daemon of before does not say it.
+/// The nodes that have the VM's closure. An older daemon does not report them.
 fn closure(vm: &Vm) -> Option<String> {
     let on = vm.closure_on.join(", ");
-    match (&vm.closure_alone, vm.closure_on.is_empty()) {
+    match (&vm.no_standby_reason, vm.closure_on.is_empty()) {
         (Some(why), true) => Some(why.clone()),
-        (Some(why), false) => Some(format!("on {on} alone: {why}")),
-        (None, false) => Some(format!("on {on}")),
+        (Some(why), false) => Some(format!("{on} only ({why})")),
+        (None, false) => Some(format!("{on}")),
         (None, true) => None,
     }
 }
@@ -97,9 +95,9 @@ pub(crate) fn history(out: &mut dyn Write, history: &History) -> io::Result<()> 
     let mut table = Table::new(["GENERATION", "STATE", "DEPLOYED", "BY", "DEPLOYMENT", "RUNNER"]);
     for past in &history.generations {
         let state = match (past.runs, past.target) {
-            (true, true) => "runs",
-            (true, false) => "runs, to be replaced",
-            (false, true) => "wanted",
+            (true, true) => "running",
+            (true, false) => "running, outdated",
+            (false, true) => "target",
             (false, false) => NOTHING,
         };
         let generation = &past.generation;
@@ -181,7 +179,7 @@ fn field(out: &mut dyn Write, name: &str, value: impl Display) -> io::Result<()>
     writeln!(out, "{:<13}{value}", format!("{name}:"))
 }
 
-/// What deleting a vm would take away.
+/// `vm delete --dry-run`.
 pub(crate) fn would_delete(
     out: &mut dyn Write,
     vm: &Vm,
@@ -191,16 +189,16 @@ pub(crate) fn would_delete(
     let name = &vm.vm;
     match (vm.running_generation, &vm.node) {
         (Some(generation), Some(node)) => {
-            writeln!(out, "{name}: would be stopped on {node} (generation {generation} runs)")?;
+            writeln!(out, "{name}: would be stopped on {node} (running generation {generation})")?;
         }
-        _ => writeln!(out, "{name}: does not run")?,
+        _ => writeln!(out, "{name}: is not running")?,
     }
     let numbers: Vec<String> =
         vm.generations.iter().map(|generation| generation.number.to_string()).collect();
     let numbers = if numbers.is_empty() { NOTHING.to_owned() } else { numbers.join(", ") };
-    writeln!(out, "{name}: would be forgotten, with its roots (generations {numbers})")?;
-    let fate = if volumes { "be removed, with all that its guest has left" } else { "stay" };
-    writeln!(out, "{name}: its volumes would {fate}")?;
+    writeln!(out, "{name}: would be deleted (generations: {numbers})")?;
+    let action = if volumes { "be deleted, with all other files of the VM" } else { "be kept" };
+    writeln!(out, "{name}: its volumes would {action}")?;
     let line =
         |Volume { volume, node, size_mib, .. }: &Volume| format!("  {volume}: {size_mib} MiB on {node}");
     removed.iter().try_for_each(|volume| writeln!(out, "{}", line(volume)))

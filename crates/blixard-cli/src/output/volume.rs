@@ -1,4 +1,4 @@
-//! What `blixard volume …` shows.
+//! Text and JSON output of `blixard volume`.
 
 use std::io::{self, Write};
 
@@ -8,9 +8,6 @@ use serde::Serialize;
 use super::json::ReadAt;
 use super::one_line;
 use super::table::Table;
-
-/// No microVM has it any more.
-const GIVEN_UP: &str = "given-up";
 
 /// `volume list`.
 #[derive(Debug, Serialize)]
@@ -22,40 +19,45 @@ pub(crate) struct Volumes {
 }
 
 /// A local volume.
-#[expect(clippy::struct_field_names, reason = "the keys of the JSON are the words of the commands")]
+#[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Volume {
     pub(crate) volume: String,
-    /// The host that has it.
     pub(crate) node: String,
-    /// `promised`, `made`, `deleting` or `given-up`.
+    /// `reserved`, `created`, `deleting` or `abandoned`.
+    pub(crate) status: &'static str,
+    /// Older names of `status`: `promised`, `made`, `deleting` or `given-up`.
     pub(crate) state: &'static str,
-    /// What tells it from others of its name: `volume delete --life`.
+    /// Distinguishes volumes of the same name, for `volume delete --instance`.
+    pub(crate) instance: u64,
+    /// Older name of `instance`.
     pub(crate) life: u64,
     pub(crate) size_mib: u64,
-    /// Relative to the directory of the microVM on that host.
+    /// Relative to the VM's directory on that host.
     pub(crate) image: String,
-    /// Whether its microVM's spec names it.
+    /// Whether the VM's spec lists the volume.
     pub(crate) wanted: bool,
-    /// Whether its microVM is on its host with it.
+    /// Whether the VM is running with the volume.
     pub(crate) in_use: bool,
     pub(crate) host_lost: bool,
 }
 
 impl From<v1::Volume> for Volume {
     fn from(volume: v1::Volume) -> Self {
-        let state = match volume.state() {
-            VolumeState::Promised => "promised",
-            VolumeState::Made => "made",
-            VolumeState::Deleting => "deleting",
-            VolumeState::GivenUp => GIVEN_UP,
-            VolumeState::Unspecified => "unknown",
+        let (status, state) = match volume.state() {
+            VolumeState::Promised => ("reserved", "promised"),
+            VolumeState::Made => ("created", "made"),
+            VolumeState::Deleting => ("deleting", "deleting"),
+            VolumeState::GivenUp => ("abandoned", "given-up"),
+            VolumeState::Unspecified => ("unknown", "unknown"),
         };
         Self {
             volume: volume.volume,
             node: volume.node,
+            status,
             state,
+            instance: volume.life,
             life: volume.life,
             size_mib: volume.size_mib,
             image: volume.image,
@@ -70,7 +72,7 @@ impl From<v1::Volume> for Volume {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Deletion {
-    /// As it was before.
+    /// The volume before the deletion.
     #[serde(flatten)]
     pub(crate) volume: Volume,
     pub(crate) gone: bool,
@@ -83,7 +85,7 @@ pub(crate) struct Deletion {
 pub(crate) struct Imported {
     pub(crate) volume: String,
     pub(crate) node: String,
-    /// Where the disk is stored until the microVM starts.
+    /// Where the disk is stored until the VM starts.
     pub(crate) path: String,
     pub(crate) size_bytes: u64,
     /// The size without holes and blocks of zeros.
@@ -102,11 +104,13 @@ pub(crate) struct Forgotten {
 #[serde(rename_all = "camelCase")]
 struct ForgottenVolume {
     volume: String,
-    /// The host that still has it, should it come back.
+    /// The host that still has the image.
     node: String,
-    /// What it takes there until it is deleted; 0 for a shared one.
+    /// Disk space that the image uses until it is deleted; 0 for a shared volume.
     size_mib: u64,
-    /// By what it is deleted; 0 for a shared one.
+    /// The number for `volume delete --instance`; 0 for a shared volume.
+    instance: u64,
+    /// Older name of `instance`.
     life: u64,
 }
 
@@ -116,6 +120,7 @@ impl Forgotten {
             volume,
             node,
             size_mib,
+            instance: life,
             life,
         };
         Self { forgotten: answer.volumes.into_iter().map(one).collect(), dry_run }
@@ -127,11 +132,11 @@ pub(crate) fn volumes(out: &mut dyn Write, volumes: &[Volume]) -> io::Result<()>
     for volume in volumes {
         let used = match (volume.in_use, volume.wanted) {
             (true, _) => "in use",
-            (false, true) => "waited for",
+            (false, true) => "wanted",
             (false, false) => "unused",
         };
-        let left = format!("given up, life {}", volume.life);
-        let state = if volume.state == GIVEN_UP { left } else { volume.state.to_owned() };
+        let abandoned = format!("abandoned, instance {}", volume.instance);
+        let state = if volume.status == "abandoned" { abandoned } else { volume.status.to_owned() };
         let lost = if volume.host_lost { " (lost)" } else { "" };
         table.row([
             volume.volume.clone(),
@@ -155,7 +160,7 @@ pub(crate) fn deletion(out: &mut dyn Write, deletion: &Deletion) -> io::Result<(
     let Deletion { volume: Volume { volume, node, size_mib, .. }, gone, dry_run } = deletion;
     match (dry_run, gone) {
         (true, _) => {
-            writeln!(out, "{volume}: would be removed from {node}, with all that is in its {size_mib} MiB")
+            writeln!(out, "{volume}: would be deleted from {node}, with all its data ({size_mib} MiB)")
         }
         (false, true) => writeln!(out, "{volume}: deleted"),
         (false, false) => writeln!(out, "{volume}: deleting"),
@@ -163,17 +168,20 @@ pub(crate) fn deletion(out: &mut dyn Write, deletion: &Deletion) -> io::Result<(
 }
 
 pub(crate) fn forgotten(out: &mut dyn Write, forgotten: &Forgotten) -> io::Result<()> {
-    for ForgottenVolume { volume, node, size_mib, life } in &forgotten.forgotten {
-        let (given_up, stays, takes) = if forgotten.dry_run {
-            ("would be given up", "would stay there, unused", "would take")
+    for ForgottenVolume { volume, node, size_mib, instance, .. } in &forgotten.forgotten {
+        let (abandoned, stays, takes) = if forgotten.dry_run {
+            ("would be abandoned", "would remain, unused", "would use")
         } else {
-            ("given up", "stays there, unused", "takes")
+            ("abandoned", "remains, unused", "uses")
         };
         if *size_mib == 0 {
-            writeln!(out, "{volume}: {given_up}; what {node} has of it {stays}")?;
+            writeln!(out, "{volume}: {abandoned}; its data on {node} {stays}")?;
         } else {
-            let delete = format!("`blixard volume delete {volume} --life {life}`");
-            writeln!(out, "{volume}: {given_up}; it {takes} {size_mib} MiB of {node} until {delete}")?;
+            let delete = format!("`blixard volume delete {volume} --instance {instance} --confirm`");
+            writeln!(
+                out,
+                "{volume}: {abandoned}; it {takes} {size_mib} MiB on {node} until you run {delete}"
+            )?;
         }
     }
     Ok(())

@@ -69,7 +69,7 @@ fn events() -> Vec<WatchResponse> {
 }
 
 #[tokio::test]
-async fn a_cluster_is_made_and_says_how_others_join() {
+async fn cluster_init_explains_how_to_join() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("cluster init").await, @"
     Others can join at a:7440.
@@ -80,18 +80,18 @@ async fn a_cluster_is_made_and_says_how_others_join() {
 }
 
 #[tokio::test]
-async fn a_token_is_all_that_is_printed() {
+async fn token_create_prints_only_token() {
     let daemon = Daemon::start(Script::default());
     let made = daemon.blixard("cluster token create --ttl 10m --role server --role builder").await;
     insta::assert_snapshot!(made, @"
     blixard1.x
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"token [1, 3] for 600000 ms, id of 16 bytes");
+    insta::assert_snapshot!(daemon.calls(), @"token [1, 3] for 600000 ms, id of 16 bytes");
 }
 
 #[tokio::test]
-async fn a_server_that_does_not_answer_is_shown_with_the_reason() {
+async fn unreachable_server_is_shown_with_reason() {
     let daemon = Daemon::start(Script { status: status(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("cluster status --digest").await, @"
     Cluster 0123456789abcdef0123456789abcdef, term 4, leader: n2
@@ -106,7 +106,7 @@ async fn a_server_that_does_not_answer_is_shown_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_removal_that_waits_says_what_for_and_fails() {
+async fn unfinished_removal_fails_with_reason() {
     let removed = RemoveNodeResponse { gone: true, waiting_on: String::new() };
     let daemon = Daemon::start(Script { removed, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node remove n3").await, @"
@@ -125,7 +125,7 @@ async fn a_removal_that_waits_says_what_for_and_fails() {
 }
 
 #[tokio::test]
-async fn events_are_a_line_each_and_forgotten_ones_are_said_to_be() {
+async fn events_print_one_line_each_and_report_compaction() {
     let daemon = Daemon::start(Script { watched: events(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("events --after 6").await, @"
     7 2023-11-14T22:13:20Z placed shop/web node a epoch 2
@@ -137,7 +137,7 @@ async fn events_are_a_line_each_and_forgotten_ones_are_said_to_be() {
     {"after":"8","incarnation":1,"revision":8,"atMs":1700000000000,"event":"failed","vm":"shop/web","node":"a","nodeId":1,"epoch":2,"generation":null,"detail":"exit\n1","by":"root on a"}
     --- exit 0
     "#);
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     watch after Some(6) of 1 known only true
     watch after None of 0 known only false
     ");
@@ -159,15 +159,15 @@ async fn events_are_a_line_each_and_forgotten_ones_are_said_to_be() {
 }
 
 #[tokio::test]
-async fn revisions_are_those_of_an_incarnation_once_a_cluster_was_recovered() {
-    let watched = events().into_iter().map(|told| WatchResponse { incarnation: 2, ..told }).collect();
+async fn revisions_include_incarnation_after_recovery() {
+    let watched = events().into_iter().map(|response| WatchResponse { incarnation: 2, ..response }).collect();
     let daemon = Daemon::start(Script { watched, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("events --after 2/6").await, @"
     2/7 2023-11-14T22:13:20Z placed shop/web node a epoch 2
     2/8 2023-11-14T22:13:20Z failed shop/web node a epoch 2: exit 1 (by root on a)
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"watch after Some(6) of 2 known only true");
+    insta::assert_snapshot!(daemon.calls(), @"watch after Some(6) of 2 known only true");
     let ended = WatchResponse { answer: Some(Answer::Compacted(Compacted { oldest: 4 })), incarnation: 2 };
     let daemon = Daemon::start(Script { watched: vec![ended], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("watch --after 6").await, @"
@@ -179,7 +179,7 @@ async fn revisions_are_those_of_an_incarnation_once_a_cluster_was_recovered() {
 }
 
 #[tokio::test]
-async fn what_a_list_says_is_taken_by_after_also_once_a_cluster_was_recovered() {
+async fn list_position_is_accepted_by_after() {
     let daemon = Daemon::start(Script { recoveries: 1, ..Script::default() });
     let listed = daemon.blixard("vm list -o json").await;
     insta::assert_snapshot!(listed, @r#"
@@ -194,14 +194,14 @@ async fn what_a_list_says_is_taken_by_after_also_once_a_cluster_was_recovered() 
     let listed: serde_json::Value = serde_json::from_str(&listed.out).unwrap();
     let after = listed["after"].as_str().unwrap();
     assert_eq!(daemon.blixard(&format!("events --after {after}")).await.code, 0);
-    insta::assert_snapshot!(daemon.asked(), @r#"
+    insta::assert_snapshot!(daemon.calls(), @r#"
     list ""
     watch after Some(42) of 2 known only true
     "#);
 }
 
 #[tokio::test]
-async fn events_are_those_of_a_vm_or_a_node_where_that_is_asked_for() {
+async fn events_are_filtered_by_vm_and_node() {
     let event = |revision, vm: &str, node: u64| {
         let (at_ms, kind, node_name) = (0, "placed".to_owned(), if node == 1 { "a" } else { "" }.to_owned());
         let placed = Event {
@@ -235,7 +235,7 @@ async fn events_are_those_of_a_vm_or_a_node_where_that_is_asked_for() {
 }
 
 #[tokio::test]
-async fn a_revision_in_which_the_stream_ends_is_not_printed_in_part() {
+async fn incomplete_revision_is_not_printed() {
     let event = |(revision, vm): (u64, &str)| {
         let event = Event { revision, kind: "deleted".to_owned(), vm: vm.to_owned(), ..Event::default() };
         WatchResponse { answer: Some(Answer::Event(event)), incarnation: 1 }

@@ -1,4 +1,4 @@
-//! What is lost for good is shown first, and goes only with `--confirm`.
+//! Destructive commands show a preview, and require `--confirm`.
 
 use blixard_proto::v1::{ForgottenVolume, VmStatus, Volume};
 
@@ -28,7 +28,7 @@ fn daemon() -> Daemon {
 }
 
 #[tokio::test]
-async fn volumes_go_with_their_vm_only_when_that_is_confirmed() {
+async fn deleting_vm_with_volumes_requires_confirm() {
     let daemon = daemon();
     insta::assert_snapshot!(daemon.blixard("vm delete db --volumes").await, @"
     default/db: would be stopped on a (generation 2 runs)
@@ -71,7 +71,7 @@ async fn volumes_go_with_their_vm_only_when_that_is_confirmed() {
     waiting up to 90 s for default/db
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     get default/db
     get default/db
     get default/db
@@ -80,7 +80,7 @@ async fn volumes_go_with_their_vm_only_when_that_is_confirmed() {
 }
 
 #[tokio::test]
-async fn a_volume_goes_only_when_that_is_confirmed() {
+async fn deleting_or_abandoning_volume_requires_confirm() {
     let daemon = daemon();
     insta::assert_snapshot!(daemon.blixard("volume delete db:data").await, @"
     default/db:data: would be removed from a, with all that is in its 4096 MiB
@@ -96,7 +96,7 @@ async fn a_volume_goes_only_when_that_is_confirmed() {
     hint: the same with `--confirm` does it
     --- exit 6
     ");
-    insta::assert_snapshot!(daemon.asked(), @r#"
+    insta::assert_snapshot!(daemon.calls(), @r#"
     delete default/db:data wait 0 ms, dry run true, id of 16 bytes
     forget default/db "", dry run true, id of 16 bytes
     "#);

@@ -1,4 +1,4 @@
-//! A daemon that answers from a script and remembers what it was asked.
+//! A fake daemon that responds from a script and records its calls.
 
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -34,7 +34,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{Request, Response, Status, Streaming};
 
-/// What the daemon answers; what is not said is an empty answer.
+/// The daemon's responses. Fields that are not set give empty responses.
 #[derive(Default)]
 pub(super) struct Script {
     pub(super) vms: Vec<Vm>,
@@ -42,11 +42,11 @@ pub(super) struct Script {
     pub(super) recoveries: u64,
     pub(super) volumes: Vec<Volume>,
     pub(super) forgotten: Vec<ForgottenVolume>,
-    /// To start and stop.
+    /// The response to start, stop and restart.
     pub(super) changed: Option<Result<Vm, Status>>,
     pub(super) gone: bool,
     pub(super) log: Vec<Result<LogLine, Status>>,
-    /// Lines go on for ever after those.
+    /// Whether log lines continue indefinitely after `log`.
     pub(super) endless: bool,
     pub(super) nodes: ListNodesResponse,
     pub(super) status: StatusResponse,
@@ -59,25 +59,23 @@ pub(super) struct Script {
     pub(super) events: Vec<Result<DeployEvent, Status>>,
     /// Sources that the store lacks.
     pub(super) wanted: Vec<String>,
-    /// What becomes of an upload, once its first piece has come.
+    /// The error that ends an upload after its first chunk.
     pub(super) refused: Option<Status>,
-    /// After the events nothing comes, not even the end.
+    /// Whether the stream stays open after `events`.
     pub(super) hang: bool,
 }
 
-/// A running daemon.
 pub(super) struct Daemon {
     dir: TempDir,
-    asked: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
     _server: JoinSet<Result<(), tonic::transport::Error>>,
 }
 
 impl Daemon {
-    /// Starts a daemon with a script.
     pub(super) fn start(script: Script) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let asked = Arc::default();
-        let services = Services { script: Arc::new(script), asked: Arc::clone(&asked) };
+        let calls = Arc::default();
+        let services = Services { script: Arc::new(script), calls: Arc::clone(&calls) };
         let socket = UnixListener::bind(dir.path().join("socket")).unwrap();
         let router = tonic::transport::Server::builder()
             .add_service(VmServiceServer::new(services.clone()))
@@ -88,35 +86,35 @@ impl Daemon {
             .add_service(DeployServiceServer::new(services));
         let mut server = JoinSet::new();
         server.spawn(router.serve_with_incoming(UnixListenerStream::new(socket)));
-        Self { dir, asked, _server: server }
+        Self { dir, calls, _server: server }
     }
 
     pub(super) fn socket(&self) -> PathBuf {
         self.dir.path().join("socket")
     }
 
-    /// Every call so far, a line each.
-    pub(super) fn asked(&self) -> String {
-        self.asked.lock().unwrap().join("\n")
+    /// The calls so far, one per line.
+    pub(super) fn calls(&self) -> String {
+        self.calls.lock().unwrap().join("\n")
     }
 }
 
 #[derive(Clone)]
 struct Services {
     script: Arc<Script>,
-    asked: Arc<Mutex<Vec<String>>>,
+    calls: Arc<Mutex<Vec<String>>>,
 }
 
 impl Services {
-    fn note(&self, call: String) {
-        self.asked.lock().unwrap().push(call);
+    fn record(&self, call: String) {
+        self.calls.lock().unwrap().push(call);
     }
 
     fn vm(&self, name: &str) -> Result<Vm, Status> {
         let vm = self.script.vms.iter().find(|vm| vm.vm == name);
         let unknown = || {
-            let status = Status::not_found(format!("no vm {name}"));
-            blixard_proto::hint::with_hint(status, "`blixard vm list` shows the vms there are")
+            let status = Status::not_found(format!("VM {name} not found"));
+            blixard_proto::hint::with_hint(status, "list the VMs with `blixard vm list`")
         };
         vm.cloned().ok_or_else(unknown)
     }
@@ -128,7 +126,7 @@ type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 impl VmService for Services {
     async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
         let tenant = request.into_inner().tenant;
-        self.note(format!("list {tenant:?}"));
+        self.record(format!("list {tenant:?}"));
         let mut vms = self.script.vms.clone();
         vms.retain(|vm| tenant.is_empty() || vm.vm.starts_with(&format!("{tenant}/")));
         let incarnation = 1 + self.script.recoveries;
@@ -137,7 +135,7 @@ impl VmService for Services {
 
     async fn get(&self, request: Request<GetVmRequest>) -> Result<Response<Vm>, Status> {
         let vm = request.into_inner().vm;
-        self.note(format!("get {vm}"));
+        self.record(format!("get {vm}"));
         self.vm(&vm).map(Response::new)
     }
 
@@ -145,7 +143,7 @@ impl VmService for Services {
         &self,
         request: Request<ExplainVmRequest>,
     ) -> Result<Response<ExplainVmResponse>, Status> {
-        self.note(format!("explain {}", request.into_inner().vm));
+        self.record(format!("explain {}", request.into_inner().vm));
         Ok(Response::new(self.script.explained.clone()))
     }
 
@@ -153,7 +151,7 @@ impl VmService for Services {
         let request = request.into_inner();
         let desired = request.desired();
         let id = request.request_id.len();
-        self.note(format!("set {} {desired:?} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
+        self.record(format!("set {} {desired:?} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
         match &self.script.changed {
             Some(answer) => answer.clone().map(Response::new),
             None => self.vm(&request.vm).map(Response::new),
@@ -163,7 +161,7 @@ impl VmService for Services {
     async fn restart(&self, request: Request<RestartVmRequest>) -> Result<Response<Vm>, Status> {
         let request = request.into_inner();
         let id = request.request_id.len();
-        self.note(format!("restart {} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
+        self.record(format!("restart {} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
         match &self.script.changed {
             Some(answer) => answer.clone().map(Response::new),
             None => self.vm(&request.vm).map(Response::new),
@@ -174,7 +172,7 @@ impl VmService for Services {
         let request = request.into_inner();
         let id = request.request_id.len();
         let files = if request.discard_files { "with its files " } else { "" };
-        self.note(format!("delete {} {files}wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
+        self.record(format!("delete {} {files}wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
         let host = self.vm(&request.vm)?.node;
         let kept_on = if request.discard_files { String::new() } else { host };
         Ok(Response::new(DeleteVmResponse { gone: self.script.gone, kept_on }))
@@ -184,7 +182,7 @@ impl VmService for Services {
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
         let request = request.into_inner();
-        self.note(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
+        self.record(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
         let lines = stream::iter(self.script.log.clone());
         if !self.script.endless {
             return Ok(Response::new(lines.boxed()));
@@ -211,13 +209,13 @@ impl VolumeService for Services {
         request: Request<DeleteVolumeRequest>,
     ) -> Result<Response<DeleteVolumeResponse>, Status> {
         let DeleteVolumeRequest { request_id, volume: id, wait_ms, dry_run, life } = request.into_inner();
-        let life = life.map(|life| format!(" of life {life}")).unwrap_or_default();
-        self.note(format!(
+        let life = life.map(|life| format!(" instance {life}")).unwrap_or_default();
+        self.record(format!(
             "delete {id}{life} wait {wait_ms} ms, dry run {dry_run}, id of {} bytes",
             request_id.len()
         ));
         let volume = self.script.volumes.iter().find(|volume| volume.volume == id).cloned();
-        let volume = Some(volume.ok_or_else(|| Status::not_found(format!("there is no volume {id}")))?);
+        let volume = Some(volume.ok_or_else(|| Status::not_found(format!("volume {id} not found")))?);
         Ok(Response::new(DeleteVolumeResponse { volume, gone: self.script.gone && !dry_run }))
     }
 
@@ -226,7 +224,7 @@ impl VolumeService for Services {
         request: Request<ForgetVolumesRequest>,
     ) -> Result<Response<ForgetVolumesResponse>, Status> {
         let ForgetVolumesRequest { request_id, vm, name, dry_run } = request.into_inner();
-        self.note(format!("forget {vm} {name:?}, dry run {dry_run}, id of {} bytes", request_id.len()));
+        self.record(format!("forget {vm} {name:?}, dry run {dry_run}, id of {} bytes", request_id.len()));
         Ok(Response::new(ForgetVolumesResponse { volumes: self.script.forgotten.clone() }))
     }
 }
@@ -251,7 +249,7 @@ impl ClusterService for Services {
         request: Request<CreateTokenRequest>,
     ) -> Result<Response<CreateTokenResponse>, Status> {
         let CreateTokenRequest { request_id, roles, ttl_ms } = request.into_inner();
-        self.note(format!("token {roles:?} for {ttl_ms} ms, id of {} bytes", request_id.len()));
+        self.record(format!("token {roles:?} for {ttl_ms} ms, id of {} bytes", request_id.len()));
         Ok(Response::new(CreateTokenResponse { token: "blixard1.x".to_owned(), roles, expires_at_ms: 1000 }))
     }
 
@@ -260,7 +258,7 @@ impl ClusterService for Services {
         request: Request<RemoveNodeRequest>,
     ) -> Result<Response<RemoveNodeResponse>, Status> {
         let request = request.into_inner();
-        self.note(format!("remove {} wait {} ms", request.node, request.wait_ms));
+        self.record(format!("remove {} wait {} ms", request.node, request.wait_ms));
         Ok(Response::new(self.script.removed.clone()))
     }
 
@@ -271,7 +269,7 @@ impl ClusterService for Services {
         let SetAdmissionRequest { node, max_parallel, deadline_in_ms, wait_ms, .. } = request.get_ref();
         let admission = request.get_ref().admission();
         let how = format!("{max_parallel} at a time, until {deadline_in_ms:?} ms, wait {wait_ms} ms");
-        self.note(format!("{node} {admission:?}, {how}"));
+        self.record(format!("{node} {admission:?}, {how}"));
         Ok(Response::new(self.script.admitted.clone()))
     }
 
@@ -281,7 +279,7 @@ impl ClusterService for Services {
     ) -> Result<Response<DeclareLostResponse>, Status> {
         let DeclareLostRequest { node, force, dry_run, .. } = request.into_inner();
         let (how, real) = (if force { " by force" } else { "" }, if dry_run { "would be " } else { "" });
-        self.note(format!("{real}lost {node}{how}"));
+        self.record(format!("{real}lost {node}{how}"));
         let warnings = if force { vec!["its daemon\nanswers".to_owned()] } else { Vec::new() };
         Ok(Response::new(DeclareLostResponse { node, vms: 2, warnings }))
     }
@@ -290,7 +288,7 @@ impl ClusterService for Services {
 
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         let WatchRequest { after_revision, known_only, incarnation } = request.into_inner();
-        self.note(format!("watch after {after_revision:?} of {incarnation} known only {known_only}"));
+        self.record(format!("watch after {after_revision:?} of {incarnation} known only {known_only}"));
         Ok(Response::new(stream::iter(self.script.watched.clone()).map(Ok).boxed()))
     }
 }
@@ -303,7 +301,7 @@ impl PlacementService for Services {
     ) -> Result<Response<RebalanceResponse>, Status> {
         let RebalanceRequest { request_id, dry_run, max_parallel, wait_ms, stop } = request.into_inner();
         let how = format!("{max_parallel} at a time, wait {wait_ms} ms, id of {} bytes", request_id.len());
-        self.note(format!("rebalance dry {dry_run} stop {stop}, {how}"));
+        self.record(format!("rebalance dry {dry_run} stop {stop}, {how}"));
         Ok(Response::new(self.script.rebalanced.clone()))
     }
 
@@ -312,7 +310,7 @@ impl PlacementService for Services {
         request: Request<SetPreemptionRequest>,
     ) -> Result<Response<SetPreemptionResponse>, Status> {
         let on = request.into_inner().on;
-        self.note(format!("preemption {on}"));
+        self.record(format!("preemption {on}"));
         Ok(Response::new(SetPreemptionResponse { on, revision: 42 }))
     }
 }
@@ -330,7 +328,7 @@ impl StoreService for Services {
         &self,
         _: Request<CollectStoreRequest>,
     ) -> Result<Response<CollectStoreResponse>, Status> {
-        Err(Status::unimplemented("servers ask this of nodes"))
+        Err(Status::unimplemented("only servers call this"))
     }
 }
 
@@ -341,7 +339,7 @@ impl DeployService for Services {
     async fn deploy(&self, request: Request<DeployRequest>) -> Result<Response<Self::DeployStream>, Status> {
         let request = request.into_inner();
         let (source, id) = (request.source.unwrap_or_default(), request.request_id.len());
-        self.note(format!(
+        self.record(format!(
             "deploy {:?} take over {}, id of {id} bytes\n{source:#?}",
             request.attributes, request.take_over
         ));
@@ -367,7 +365,7 @@ impl DeployService for Services {
 }
 
 impl Services {
-    /// Takes what is wanted, then waits for the end of the call.
+    /// Receives the wanted sources, then waits for the call to end.
     async fn take(
         &self,
         mut parts: Streaming<UploadRequest>,
@@ -377,7 +375,7 @@ impl Services {
         let answer = |event| answers.send(Ok(UploadResponse { event: Some(event) }));
         if let Some(UploadRequest { part: Some(Part::Offer(offer)) }) = parts.message().await? {
             let offered: Vec<String> = offer.sources.into_iter().map(|source| source.path).collect();
-            self.note(format!("upload of {}", offered.join(" ")));
+            self.record(format!("upload of {}", offered.join(" ")));
         }
         let paths = self.script.wanted.clone();
         let _ = answer(upload_response::Event::Wanted(upload_response::Wanted { paths })).await;
@@ -389,7 +387,7 @@ impl Services {
                 }
                 size += bytes.len();
             }
-            self.note(format!("took {path} of {size} bytes"));
+            self.record(format!("took {path} of {size} bytes"));
             let _ = answer(upload_response::Event::Taken(upload_response::Taken { path })).await;
         }
         parts.message().await.map(drop)

@@ -13,8 +13,8 @@ use tonic::Status;
 
 use super::daemon::{Daemon, Script};
 use super::nix::FakeNix;
-use super::{Ran, blixard};
-use crate::run::{World, run};
+use super::{Run, blixard};
+use crate::run::{Environment, run};
 
 const STORE: &str = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm";
 
@@ -94,13 +94,13 @@ fn ending_with(mut events: Events, last: Status) -> Events {
     events
 }
 
-pub(super) async fn deploy(events: Events, nix: &FakeNix, words: &str) -> Ran {
+pub(super) async fn deploy(events: Events, nix: &FakeNix, words: &str) -> Run {
     let daemon = Daemon::start(Script { events, ..Script::default() });
     blixard(&daemon.socket(), &nix.nix(), &format!("deploy {words}")).await
 }
 
 #[tokio::test]
-async fn every_change_is_a_line() {
+async fn deploy_prints_one_line_per_change() {
     insta::assert_snapshot!(deploy(all_well(), &FakeNix::new(), "").await, @"
     --- stderr
     locking .
@@ -144,7 +144,7 @@ fn planned() -> Events {
         on("b", vm("shop/same", VmChange::Unchanged, Some(2), 2, Fate::Stays)),
         vm("shop/idle", VmChange::Changed, Some(2), 3, Fate::Stopped),
         PlannedVm {
-            detail: "no host will do:\na: needs 8192 MiB of memory, 100 free".to_owned(),
+            detail: "no eligible node:\na: needs 8192 MiB of memory, 100 free".to_owned(),
             ..vm("shop/huge", VmChange::Added, None, 1, Fate::Waits)
         },
     ];
@@ -152,7 +152,7 @@ fn planned() -> Events {
 }
 
 #[tokio::test]
-async fn a_dry_run_gives_a_line_for_each_vm_and_claims_nothing() {
+async fn dry_run_prints_plan_for_each_vm() {
     insta::assert_snapshot!(deploy(planned(), &FakeNix::new(), "--dry-run").await, @"
     default/new: added, generation 1, to be built, starts on a
     shop/web: changed, generation 7 -> 8, restarts on a
@@ -166,13 +166,13 @@ async fn a_dry_run_gives_a_line_for_each_vm_and_claims_nothing() {
 }
 
 #[tokio::test]
-async fn build_logs_are_printed_when_asked_for() {
+async fn build_logs_are_printed_on_request() {
     let ran = deploy(all_well(), &FakeNix::new(), "-L").await;
     assert!(ran.err.contains("building 0/3\nmicrovm-run> patching\nbuilding 0/3 microvm-hello\n"), "{ran}");
 }
 
 #[tokio::test]
-async fn the_result_is_json_when_asked_for() {
+async fn deploy_result_is_available_as_json() {
     insta::assert_snapshot!(deploy(all_well(), &FakeNix::new(), "-o json").await.out, @r#"
     {
       "deployment": "0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f",
@@ -244,7 +244,7 @@ async fn the_result_is_json_when_asked_for() {
 }
 
 #[tokio::test]
-async fn a_vm_that_does_not_come_up_is_named_with_its_reason() {
+async fn failed_vm_is_listed_with_reason() {
     let ran = deploy(one_failed(), &FakeNix::new(), "").await;
     let (_, end) = ran.err.split_once("shop/web: failed").unwrap();
     insta::assert_snapshot!(format!("shop/web: failed{end}--- exit {}", ran.code), @"
@@ -256,7 +256,7 @@ async fn a_vm_that_does_not_come_up_is_named_with_its_reason() {
     ");
 }
 
-/// Standard error, and a bell that rings once a word is written to it.
+/// Captures standard error, and notifies when `word` has been written.
 struct Bell {
     text: Vec<u8>,
     word: &'static str,
@@ -277,24 +277,25 @@ impl Write for Bell {
     }
 }
 
-/// Deploys, interrupts once the word is read, and gives what was said from there on.
+/// Deploys, interrupts when `word` is printed, and returns the error.
 async fn interrupted(events: Events, word: &'static str) -> String {
     let daemon = Daemon::start(Script { events, hang: true, ..Script::default() });
     let ring = Rc::new(Notify::new());
     let mut err = Bell { text: Vec::new(), word, ring: Rc::clone(&ring) };
     let interrupt = Box::pin(async move { ring.notified().await });
     let nix = FakeNix::new();
-    let world = World { out: &mut Vec::new(), err: &mut err, terminal: None, nix: nix.nix(), interrupt };
+    let environment =
+        Environment { out: &mut Vec::new(), err: &mut err, terminal: None, nix: nix.nix(), interrupt };
     let socket = daemon.socket();
     let words = ["blixard", "--socket", socket.to_str().unwrap(), "deploy"];
-    let code = run(words.map(Into::into), world).await;
+    let code = run(words.map(Into::into), environment).await;
     let text = String::from_utf8(err.text).unwrap();
     let (_, end) = text.split_once("error: ").unwrap();
     format!("{end}--- exit {code}")
 }
 
 #[tokio::test]
-async fn an_interruption_says_whether_the_deployment_goes_on() {
+async fn interruption_reports_whether_deployment_continues() {
     insta::assert_snapshot!(interrupted(evaluated(), "building 3/3").await, @"
     interrupted
     hint: the cluster had not said that it accepted the deployment; `blixard vm list` shows whether it has
@@ -308,7 +309,7 @@ async fn an_interruption_says_whether_the_deployment_goes_on() {
 }
 
 #[tokio::test]
-async fn a_failed_evaluation_and_a_failed_build_are_the_flakes_fault() {
+async fn evaluation_and_build_failures_exit_with_7() {
     let status = Status::invalid_argument("evaluation failed: undefined variable `lib`");
     let events = ending_with(vec![event(Event::Evaluating(Evaluating {}))], status);
     insta::assert_snapshot!(deploy(events, &FakeNix::new(), ".").await, @"
@@ -323,7 +324,7 @@ async fn a_failed_evaluation_and_a_failed_build_are_the_flakes_fault() {
 }
 
 #[tokio::test]
-async fn a_deployment_that_the_cluster_refuses_is_not() {
+async fn rejected_deployment_exits_with_6() {
     let status = Status::failed_precondition("vm shop/web is defined by github:owner/shop");
     let status = with_hint(status, "`--take-over` takes it over");
     insta::assert_snapshot!(deploy(ending_with(evaluated(), status), &FakeNix::new(), ".").await, @"
@@ -344,7 +345,7 @@ async fn a_deployment_that_the_cluster_refuses_is_not() {
 }
 
 #[tokio::test]
-async fn a_daemon_that_goes_away_after_accepting_does_not_end_the_deployment() {
+async fn lost_daemon_hint_depends_on_acceptance() {
     let events = ending_with(accepted(), Status::unavailable("this server has stopped"));
     let ran = deploy(events, &FakeNix::new(), "").await;
     let (_, end) = ran.err.split_once("healthy on a\n").unwrap();

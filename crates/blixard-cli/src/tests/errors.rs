@@ -1,20 +1,20 @@
-//! A daemon that cannot be reached, in every way.
+//! Errors for an unreachable daemon.
 
 use std::path::Path;
 
 use tokio::io::AsyncReadExt as _;
 
-use super::{Ran, blixard};
+use super::{Run, blixard};
 use crate::flake::Nix;
 
-async fn list(socket: &Path) -> Ran {
+async fn list(socket: &Path) -> Run {
     let mut ran = blixard(socket, &Nix::in_path(), "vm list").await;
     ran.err = ran.err.replace(socket.parent().unwrap().to_str().unwrap(), "/run/blixard");
     ran
 }
 
 #[tokio::test]
-async fn no_socket_means_no_daemon() {
+async fn missing_socket_exits_with_3() {
     let dir = tempfile::tempdir().unwrap();
     insta::assert_snapshot!(list(&dir.path().join("blixardd.sock")).await, @"
     --- stderr
@@ -26,7 +26,7 @@ async fn no_socket_means_no_daemon() {
 }
 
 #[tokio::test]
-async fn a_socket_that_nobody_listens_at_means_no_daemon() {
+async fn socket_without_listener_exits_with_3() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("blixardd.sock");
     drop(std::os::unix::net::UnixListener::bind(&socket).unwrap());
@@ -40,20 +40,20 @@ async fn a_socket_that_nobody_listens_at_means_no_daemon() {
 }
 
 #[tokio::test]
-async fn a_daemon_that_hangs_up_is_lost_and_not_called_again() {
+async fn lost_connection_is_not_retried() {
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("blixardd.sock");
     let listener = tokio::net::UnixListener::bind(&socket).unwrap();
     let hang_up = async {
         let (mut stream, _) = listener.accept().await.unwrap();
-        // Only once the client has begun to speak HTTP/2 (RFC 9113 §3.4) is it a lost connection.
+        // It is a lost connection only after the client has sent the HTTP/2 preface (RFC 9113 §3.4).
         stream.read_exact(&mut [0; 24]).await.unwrap();
         drop(stream);
         listener.accept().await.unwrap();
     };
     tokio::select! {
         ran = list(&socket) => {
-            assert!(ran.err.starts_with("error: lost contact with blixardd\ncaused by: "), "{ran}");
+            assert!(ran.err.starts_with("error: lost the connection to blixardd\ncaused by: "), "{ran}");
             assert_eq!(ran.code, 3, "{ran}");
         }
         () = hang_up => panic!("connected twice"),

@@ -16,7 +16,7 @@ fn explained() -> ExplainVmResponse {
         has_closure: true,
     };
     let verdict = |node, name: &str, verdict| NodeVerdict { node, name: name.to_owned(), verdict };
-    let asked = Event {
+    let calls = Event {
         revision: 40,
         at_ms: 1_700_000_000_000,
         kind: "desired-set".to_owned(),
@@ -28,7 +28,7 @@ fn explained() -> ExplainVmResponse {
     ExplainVmResponse {
         vm: "shop/web".to_owned(),
         status: VmStatus::Pending.into(),
-        waiting_on: "no host will do: c: is lost".to_owned(),
+        waiting_on: "no eligible node: c is lost".to_owned(),
         best: "b".to_owned(),
         verdicts: vec![
             verdict(2, "b", Some(Verdict::Merit(merit))),
@@ -36,13 +36,13 @@ fn explained() -> ExplainVmResponse {
             verdict(3, "c", Some(Verdict::Refusal("is\nlost".to_owned()))),
             verdict(9, "of-the-future", None),
         ],
-        asked: Some(asked),
+        calls: Some(calls),
         ..ExplainVmResponse::default()
     }
 }
 
 #[tokio::test]
-async fn each_node_is_told_with_its_reasons() {
+async fn explain_lists_each_node_with_reasons() {
     let daemon = Daemon::start(Script { explained: explained(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm explain shop/web").await, @"
     shop/web is pending and on no host.
@@ -57,7 +57,7 @@ async fn each_node_is_told_with_its_reasons() {
     of-the-future   -        -             unknown
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"explain shop/web");
+    insta::assert_snapshot!(daemon.calls(), @"explain shop/web");
     insta::assert_snapshot!(daemon.blixard("vm explain shop/web -o json").await, @r#"
     {
       "vm": "shop/web",
@@ -125,7 +125,7 @@ async fn each_node_is_told_with_its_reasons() {
 }
 
 #[tokio::test]
-async fn a_vm_that_runs_is_told_with_its_host() {
+async fn explain_names_host_of_running_vm() {
     let there = ExplainVmResponse { node: "b".to_owned(), status: VmStatus::Healthy.into(), ..explained() };
     let there = ExplainVmResponse { waiting_on: String::new(), best: String::new(), ..there };
     let daemon = Daemon::start(Script { explained: there, ..Script::default() });

@@ -1,15 +1,15 @@
-//! What the program says of itself.
+//! Help, version and usage errors.
 
 use super::blixard;
 use crate::flake::Nix;
 
-async fn says(words: &str) -> String {
+async fn output(words: &str) -> String {
     blixard("/nonexistent/socket".as_ref(), &Nix::in_path(), words).await.to_string()
 }
 
 #[tokio::test]
 async fn help_lists_commands_and_exit_codes() {
-    insta::assert_snapshot!(says("--help").await, @"
+    insta::assert_snapshot!(output("--help").await, @"
     Deploys microVMs that are outputs of a Nix flake, and looks after them
 
     Usage: blixard [OPTIONS] <COMMAND>
@@ -72,8 +72,8 @@ async fn help_lists_commands_and_exit_codes() {
 }
 
 #[tokio::test]
-async fn help_of_a_command_has_examples() {
-    insta::assert_snapshot!(says("deploy --help").await, @"
+async fn commands_have_examples_in_help() {
+    insta::assert_snapshot!(output("deploy --help").await, @"
     Evaluate a flake, build its microVMs, and run them.
 
     Locks the flake as the calling user, hands it to the daemon, and follows the microVMs until each is healthy or has failed. Once the cluster has accepted the deployment it goes on by itself, also when this command is interrupted.
@@ -136,21 +136,21 @@ async fn help_of_a_command_has_examples() {
     let vm = ["list", "show", "start", "stop", "restart", "history", "delete", "logs", "console"];
     let vm = vm.map(|verb| format!("vm {verb}"));
     for command in vm.into_iter().chain(["node list", "status"].map(str::to_owned)) {
-        let help = says(&format!("{command} --help")).await;
+        let help = output(&format!("{command} --help")).await;
         assert!(help.contains(&format!("Example:\n  blixard {command}")), "{help}");
         assert!(help.ends_with("--- exit 0"), "{help}");
     }
 }
 
 #[tokio::test]
-async fn the_version_is_a_result() {
-    assert_eq!(says("--version").await, format!("blixard {}\n--- exit 0", env!("CARGO_PKG_VERSION")));
+async fn version_goes_to_standard_output() {
+    assert_eq!(output("--version").await, format!("blixard {}\n--- exit 0", env!("CARGO_PKG_VERSION")));
 }
 
 #[tokio::test]
-async fn a_noun_alone_is_no_command() {
-    assert!(says("vm").await.ends_with("--- exit 2"));
-    insta::assert_snapshot!(says("vm lst").await, @"
+async fn invalid_command_line_exits_with_2() {
+    assert!(output("vm").await.ends_with("--- exit 2"));
+    insta::assert_snapshot!(output("vm lst").await, @"
     --- stderr
     error: unrecognized subcommand 'lst'
 
@@ -161,7 +161,7 @@ async fn a_noun_alone_is_no_command() {
     For more information, try '--help'.
     --- exit 2
     ");
-    insta::assert_snapshot!(says("deploy .#packages.x").await, @"
+    insta::assert_snapshot!(output("deploy .#packages.x").await, @"
     --- stderr
     error: invalid value '.#packages.x' for '[FLAKEREF]': `#packages.x` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them
 

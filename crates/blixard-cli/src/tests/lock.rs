@@ -1,4 +1,4 @@
-//! `blixard deploy`: how the flake is locked.
+//! `blixard deploy`: locking the flake.
 
 use super::blixard;
 use super::daemon::{Daemon, Script};
@@ -6,15 +6,15 @@ use super::deploy::{all_well, deploy};
 use super::nix::FakeNix;
 
 #[tokio::test]
-async fn the_flake_is_locked_by_the_caller_and_handed_over() {
+async fn flake_is_locked_locally_and_uploaded() {
     let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
     let nix = FakeNix::new();
     let words = "deploy /home/me/infra/sub/vm#hello --take-over";
     assert_eq!(blixard(&daemon.socket(), &nix.nix(), words).await.code, 0);
-    insta::assert_snapshot!(nix.asked(), @"
+    insta::assert_snapshot!(nix.calls(), @"
     nix --extra-experimental-features nix-command flakes flake metadata --json --no-write-lock-file /home/me/infra/sub/vm
     ");
-    insta::assert_snapshot!(daemon.asked(), @r#"
+    insta::assert_snapshot!(daemon.calls(), @r#"
     upload of /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
     deploy ["hello"] take over true, id of 16 bytes
     FlakeSource {
@@ -43,39 +43,39 @@ async fn the_flake_is_locked_by_the_caller_and_handed_over() {
 }
 
 #[tokio::test]
-async fn what_nix_warns_of_is_passed_on() {
+async fn nix_warnings_are_printed_once() {
     let nix = FakeNix::new();
-    nix.complains("metadata", "warning: Git tree '/home/me/infra' is dirty\n");
+    nix.set_stderr("metadata", "warning: Git tree '/home/me/infra' is dirty\n");
     let ran = deploy(all_well(), &nix, ".").await;
     assert_eq!(ran.err.matches("is dirty\n").count(), 1, "{ran}");
 }
 
 #[tokio::test]
-async fn an_incomplete_lock_file_is_worth_a_hint() {
+async fn incomplete_lock_file_prints_hint() {
     let nix = FakeNix::new();
-    nix.complains(
+    nix.set_stderr(
         "metadata",
         "warning: not writing modified lock file of flake 'path:/x':\n\u{2022} Added\n",
     );
     let ran = deploy(all_well(), &nix, ".").await;
-    assert!(ran.err.contains("Added\nhint: `nix flake lock` pins"), "{ran}");
+    assert!(ran.err.contains("Added\nhint: run `nix flake lock`"), "{ran}");
 }
 
 #[tokio::test]
-async fn a_hash_that_nix_does_not_tell_is_asked_of_the_store_in_whatever_form() {
-    // What Nix 2.26.3 says of one plain folder.
+async fn missing_hash_is_queried_from_store() {
+    // The output of Nix 2.26.3 for a plain directory.
     let nix = FakeNix::new();
     let path = "/nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source";
-    nix.says(
+    nix.set_stdout(
         "metadata",
         &format!(r#"{{"originalUrl":"path:/home/me/plain","path":"{path}","locked":{{}}}}"#),
     );
-    nix.says("hash", "sha256:0706805kjyg7n3ihvgf45gx5z16d3h8andb440a4293zclbpby5l\n");
+    nix.set_stdout("hash", "sha256:0706805kjyg7n3ihvgf45gx5z16d3h8andb440a4293zclbpby5l\n");
     let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
     assert_eq!(blixard(&daemon.socket(), &nix.nix(), "deploy").await.code, 0);
     let nar_hash = "sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=";
-    assert!(daemon.asked().contains(nar_hash), "{}", daemon.asked());
-    nix.says("hash", "none");
+    assert!(daemon.calls().contains(nar_hash), "{}", daemon.calls());
+    nix.set_stdout("hash", "none");
     insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @r#"
     --- stderr
     locking .
@@ -86,7 +86,7 @@ async fn a_hash_that_nix_does_not_tell_is_asked_of_the_store_in_whatever_form() 
 }
 
 #[tokio::test]
-async fn what_nix_says_of_a_failure_is_told_with_a_hint() {
+async fn nix_errors_are_printed_with_hints() {
     let nix = FakeNix::new();
     nix.fails(
         "path '/root' does not contain a 'flake.nix', searching up\nerror: could not find a flake.nix file\n",
@@ -117,7 +117,7 @@ async fn what_nix_says_of_a_failure_is_told_with_a_hint() {
       syntax error, unexpected end of file
     --- exit 7
     ");
-    nix.says("metadata", "{}");
+    nix.set_stdout("metadata", "{}");
     insta::assert_snapshot!(deploy(all_well(), &FakeNix::missing(), ".").await, @"
     --- stderr
     locking .
@@ -129,9 +129,9 @@ async fn what_nix_says_of_a_failure_is_told_with_a_hint() {
 }
 
 #[tokio::test]
-async fn output_of_nix_that_is_not_understood_is_no_panic() {
+async fn unexpected_nix_output_is_error() {
     let nix = FakeNix::new();
-    nix.says("metadata", r#"{"originalUrl":"path:/x","path":"/tmp/x"}"#);
+    nix.set_stdout("metadata", r#"{"originalUrl":"path:/x","path":"/tmp/x"}"#);
     insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @"
     --- stderr
     locking .
@@ -139,7 +139,7 @@ async fn output_of_nix_that_is_not_understood_is_no_panic() {
     caused by: missing field `locked` at line 1 column 41
     --- exit 7
     ");
-    nix.says("metadata", r#"{"originalUrl":"path:/x","path":"/tmp/x","locked":{}}"#);
+    nix.set_stdout("metadata", r#"{"originalUrl":"path:/x","path":"/tmp/x","locked":{}}"#);
     insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @r#"
     --- stderr
     locking .
@@ -151,17 +151,17 @@ async fn output_of_nix_that_is_not_understood_is_no_panic() {
 }
 
 #[tokio::test]
-async fn an_override_reaches_nix_and_hides_the_revision() {
+async fn override_reaches_nix_and_hides_revision() {
     let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
     let nix = FakeNix::new();
-    nix.complains("metadata", "warning: not writing modified lock file of flake 'path:/x':\n");
+    nix.set_stderr("metadata", "warning: not writing modified lock file of flake 'path:/x':\n");
     let words = "deploy --override-input a ./a --show-trace --override-input b/c github:o/c";
     let ran = blixard(&daemon.socket(), &nix.nix(), words).await;
     assert!(ran.code == 0 && !ran.err.contains("hint"), "{ran}");
     let options = " . --override-input a ./a --override-input b/c github:o/c --show-trace\n";
-    assert!(nix.asked().ends_with(options), "{}", nix.asked());
-    let asked = daemon.asked();
-    assert!(asked.contains(" rev: None") && asked.contains("lock: Some("), "{asked}");
+    assert!(nix.calls().ends_with(options), "{}", nix.calls());
+    let calls = daemon.calls();
+    assert!(calls.contains(" rev: None") && calls.contains("lock: Some("), "{calls}");
 }
 
 #[tokio::test]
@@ -171,7 +171,7 @@ async fn impure_is_refused_before_nix_runs() {
         let ran = deploy(all_well(), &nix, words).await;
         assert!(ran.code == 2 && ran.err.contains("in pure mode"), "{ran}");
     }
-    assert_eq!(nix.asked(), "");
+    assert_eq!(nix.calls(), "");
 }
 
 /// The fields are those that `CmdFlakeMetadata` of Determinate Nix 3 prints with `lazy-trees` and `lazy-locks`: no
@@ -192,15 +192,15 @@ async fn lazy_trees_and_lazy_locks_are_resolved_by_the_caller() {
         } },
     });
     let nix = FakeNix::new();
-    nix.says("metadata", &metadata.to_string());
-    nix.says("prefetch", &serde_json::json!({ "storePath": path, "hash": hash }).to_string());
-    nix.says("--json", r#""sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=""#);
+    nix.set_stdout("metadata", &metadata.to_string());
+    nix.set_stdout("prefetch", &serde_json::json!({ "storePath": path, "hash": hash }).to_string());
+    nix.set_stdout("--json", r#""sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=""#);
     let daemon = Daemon::start(Script { events: all_well(), ..Script::default() });
     let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
     assert_eq!(ran.code, 0, "{ran}");
-    assert!(nix.asked().contains(".narHash --option lazy-trees false\n"), "{}", nix.asked());
-    let asked = daemon.asked();
+    assert!(nix.calls().contains(".narHash --option lazy-trees false\n"), "{}", nix.calls());
+    let calls = daemon.calls();
     for expected in [path, hash, rev, "lock: Some(", "nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source\n"] {
-        assert!(asked.contains(expected), "{expected}: {asked}");
+        assert!(calls.contains(expected), "{expected}: {calls}");
     }
 }

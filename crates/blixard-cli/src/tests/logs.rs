@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::daemon::{Daemon, Script};
 use crate::flake::Nix;
-use crate::run::{World, run};
+use crate::run::{Environment, run};
 
 fn lines() -> Vec<Result<LogLine, Status>> {
     let line = |at_ms, text: &str| Ok(LogLine { at_ms, text: text.to_owned() });
@@ -15,20 +15,20 @@ fn lines() -> Vec<Result<LogLine, Status>> {
 }
 
 #[tokio::test]
-async fn a_guests_lines_are_printed_as_they_are() {
+async fn logs_pass_tail_and_follow_to_daemon() {
     let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
     let ran = daemon.blixard("vm logs hello").await;
     assert_eq!(ran.out, "[    0.000000] Linux\n\n\u{1b}[32mhello login: \n");
     assert_eq!((ran.code, ran.err.as_str()), (0, ""));
     daemon.blixard("vm logs -n 5 -f shop/web").await;
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     logs default/hello tail None follow false
     logs shop/web tail Some(5) follow true
     ");
 }
 
 #[tokio::test]
-async fn as_json_each_line_is_a_value() {
+async fn json_logs_print_one_object_per_line() {
     let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm logs hello -o json").await, @r#"
     {"atMs":1,"text":"[    0.000000] Linux"}
@@ -39,16 +39,16 @@ async fn as_json_each_line_is_a_value() {
 }
 
 #[tokio::test]
-async fn a_console_follows_from_a_screen_ago_and_says_that_it_is_read_only() {
+async fn console_follows_last_screen_read_only() {
     let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
     let ran = daemon.blixard("vm console hello").await;
     assert!(ran.out.ends_with("hello login: \n"), "{ran}");
-    assert_eq!(ran.err, "console of default/hello, read-only; Ctrl-C ends\n");
-    assert_eq!(daemon.asked(), "logs default/hello tail Some(24) follow true");
+    assert_eq!(ran.err, "console of default/hello (read-only); press Ctrl-C to exit\n");
+    assert_eq!(daemon.calls(), "logs default/hello tail Some(24) follow true");
 }
 
 #[tokio::test]
-async fn lines_before_a_failure_are_printed() {
+async fn lines_before_error_are_printed() {
     let mut log = lines();
     log.push(Err(Status::unavailable("the host has gone away")));
     let daemon = Daemon::start(Script { log, ..Script::default() });
@@ -63,7 +63,7 @@ async fn lines_before_a_failure_are_printed() {
     ");
 }
 
-/// A reader that takes some bytes and goes away, like `head`.
+/// A reader that closes the pipe after some bytes, like `head`.
 struct Head(usize);
 
 impl Write for Head {
@@ -81,16 +81,17 @@ impl Write for Head {
 }
 
 #[tokio::test]
-async fn a_reader_that_has_read_enough_ends_it_quietly() {
+async fn closed_pipe_ends_logs_successfully() {
     let daemon = Daemon::start(Script { log: lines(), endless: true, ..Script::default() });
     for format in ["table", "json"] {
         let (mut out, mut err) = (Head(40), Vec::new());
         let interrupt = Box::pin(std::future::pending());
-        let world = World { out: &mut out, err: &mut err, terminal: None, nix: Nix::in_path(), interrupt };
+        let environment =
+            Environment { out: &mut out, err: &mut err, terminal: None, nix: Nix::in_path(), interrupt };
         let socket = daemon.socket();
         let words =
             ["blixard", "--socket", socket.to_str().unwrap(), "-o", format, "vm", "logs", "-f", "hello"];
-        let code = run(words.map(Into::into), world).await;
+        let code = run(words.map(Into::into), environment).await;
         assert_eq!((code, String::from_utf8(err).unwrap().as_str()), (0, ""), "{format}");
     }
 }

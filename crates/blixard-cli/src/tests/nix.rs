@@ -1,4 +1,4 @@
-//! Nix programs that answer from a script.
+//! Fake Nix programs that print scripted output.
 
 use std::fs::{Permissions, write};
 use std::os::unix::fs::PermissionsExt as _;
@@ -11,56 +11,56 @@ use crate::flake::Nix;
 /// `nix flake metadata --json` of Nix 2.26.3 for a clean git tree.
 pub(crate) const METADATA: &str = r#"{"fingerprint":"2cd39c78c8977224538581501253e6bff8cf7fc11697cbc7c49df59e56d3d82d","lastModified":1795466744,"locked":{"__final":true,"dir":"sub/vm","lastModified":1795466744,"narHash":"sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=","ref":"refs/heads/main","rev":"bd2177b39202014038211550309ff8ca4c103437","revCount":1,"type":"git","url":"file:///home/me/infra"},"locks":{"nodes":{"root":{}},"root":"root","version":7},"original":{"dir":"sub/vm","type":"git","url":"file:///home/me/infra"},"originalUrl":"git+file:///home/me/infra?dir=sub/vm","path":"/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source","resolved":{"dir":"sub/vm","type":"git","url":"file:///home/me/infra"},"resolvedUrl":"git+file:///home/me/infra?dir=sub/vm","revCount":1,"revision":"bd2177b39202014038211550309ff8ca4c103437","url":"git+file:///home/me/infra?dir=sub/vm&ref=refs/heads/main&rev=bd2177b39202014038211550309ff8ca4c103437"}"#;
 
-/// A text in place of a NAR.
+/// Stands in for a NAR.
 pub(super) const NAR: &str = "nix-archive-1";
 
-/// `nix-store --query --hash` of the same.
+/// `nix-store --query --hash` of the same tree.
 const HASH: &str = "sha256-yLT71u/TtULkqW31/gaIhBtcZFqG7hfk5pd2eUAjiqg=";
 
-/// A folder with the programs.
+/// A directory with the fake programs.
 pub(super) struct FakeNix {
     dir: TempDir,
 }
 
 impl FakeNix {
-    /// Programs that lock a flake.
+    /// Programs that lock a flake successfully.
     pub(super) fn new() -> Self {
         let nix = Self { dir: tempfile::tempdir().unwrap() };
-        nix.says("metadata", METADATA);
-        nix.says("hash", HASH);
-        nix.says("print-invalid", "");
-        nix.says("dump-path", NAR);
+        nix.set_stdout("metadata", METADATA);
+        nix.set_stdout("hash", HASH);
+        nix.set_stdout("print-invalid", "");
+        nix.set_stdout("dump-path", NAR);
         nix.program("nix", r#"echo "nix $*" >> "$here/asked"; cat "$here/$4.err" >&2; cat "$here/$4"; exec test ! -e "$here/$4.breaks""#);
         nix.program("nix-store", r#"echo "nix-store $*" >> "$here/asked"; cat "$here/${2#--}""#);
         nix
     }
 
-    /// No program at all.
+    /// An empty directory, as if Nix were not installed.
     pub(super) fn missing() -> Self {
         Self { dir: tempfile::tempdir().unwrap() }
     }
 
-    /// What `metadata`, `prefetch`, `dump-path`, `--json` (of `nix eval`), `print-invalid` or `hash` prints.
-    pub(super) fn says(&self, what: &str, text: &str) {
+    /// Sets the output of `metadata`, `prefetch`, `dump-path`, `--json` (of `nix eval`), `print-invalid` or `hash`.
+    pub(super) fn set_stdout(&self, what: &str, text: &str) {
         write(self.path(what), text).unwrap();
-        self.complains(what, "");
+        self.set_stderr(what, "");
     }
 
-    /// What one of them prints on standard error.
-    pub(super) fn complains(&self, what: &str, text: &str) {
+    /// Sets the standard error of one subcommand.
+    pub(super) fn set_stderr(&self, what: &str, text: &str) {
         write(self.path(&format!("{what}.err")), text).unwrap();
     }
 
-    /// One of them prints this error and fails.
-    pub(super) fn breaks(&self, what: &str, text: &str) {
-        self.says(what, "");
-        self.complains(what, text);
+    /// Makes one subcommand fail with this error.
+    pub(super) fn fail_subcommand(&self, what: &str, text: &str) {
+        self.set_stdout(what, "");
+        self.set_stderr(what, text);
         write(self.path(&format!("{what}.breaks")), "").unwrap();
     }
 
-    /// `nix` fails with these words.
+    /// Makes every call of `nix` fail with this error.
     pub(super) fn fails(&self, text: &str) {
-        self.complains("metadata", text);
+        self.set_stderr("metadata", text);
         self.program("nix", r#"cat "$here/metadata.err" >&2; exit 1"#);
     }
 
@@ -79,8 +79,8 @@ impl FakeNix {
         Nix::in_dir(self.dir.path().to_owned())
     }
 
-    /// Every call so far, a line each.
-    pub(super) fn asked(&self) -> String {
+    /// The calls so far, one per line.
+    pub(super) fn calls(&self) -> String {
         std::fs::read_to_string(self.path("asked")).unwrap_or_default()
     }
 }

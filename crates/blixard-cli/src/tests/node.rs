@@ -73,7 +73,7 @@ fn status() -> StatusResponse {
 }
 
 #[tokio::test]
-async fn nodes_are_listed_also_before_their_daemon_has_spoken() {
+async fn node_list_includes_nodes_without_facts() {
     let daemon = Daemon::start(Script { nodes: nodes(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node list").await, @"
     NAME      STATE     ROLES                 VMS   VCPUS   MEMORY           DISK
@@ -159,7 +159,7 @@ async fn nodes_are_listed_also_before_their_daemon_has_spoken() {
 }
 
 #[tokio::test]
-async fn the_status_says_who_leads() {
+async fn status_shows_leader() {
     let daemon = Daemon::start(Script { status: status(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("status").await, @"
     Cluster:     0123456789abcdef0123456789abcdef
@@ -205,7 +205,7 @@ async fn the_status_says_who_leads() {
 }
 
 #[tokio::test]
-async fn a_cluster_without_leader_or_snapshot_has_a_status_too() {
+async fn status_works_without_leader_or_snapshot() {
     let status = StatusResponse {
         leader: None,
         leader_name: String::new(),
@@ -232,7 +232,7 @@ async fn a_cluster_without_leader_or_snapshot_has_a_status_too() {
 }
 
 #[tokio::test]
-async fn a_node_is_cordoned_drained_and_taken_back() {
+async fn cordon_uncordon_and_drain_set_eligibility() {
     let admitted = SetAdmissionResponse {
         node: "b".to_owned(),
         state: NodeState::Cordoned.into(),
@@ -264,7 +264,7 @@ async fn a_node_is_cordoned_drained_and_taken_back() {
     For more information, try '--help'.
     --- exit 2
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     b Cordoned, 0 at a time, until None ms, wait 0 ms
     b Open, 0 at a time, until None ms, wait 0 ms
     b Draining, 1 at a time, until None ms, wait 0 ms
@@ -272,8 +272,8 @@ async fn a_node_is_cordoned_drained_and_taken_back() {
 }
 
 #[tokio::test]
-async fn a_drain_that_does_not_end_says_what_stays() {
-    let stays = StayingVm { vm: "shop/db".to_owned(), reason: "no other\nhost will do".to_owned() };
+async fn unfinished_drain_lists_remaining_vms() {
+    let stays = StayingVm { vm: "shop/db".to_owned(), reason: "no other\nhost is eligible".to_owned() };
     let state = NodeState::Draining.into();
     let admitted = SetAdmissionResponse { node: "b".to_owned(), state, vms: 1, staying: vec![stays] };
     let daemon = Daemon::start(Script { admitted, ..Script::default() });
@@ -286,11 +286,11 @@ async fn a_drain_that_does_not_end_says_what_stays() {
     hint: the drain goes on; `blixard node uncordon b` ends it
     --- exit 8
     ");
-    insta::assert_snapshot!(daemon.asked(), @"b Draining, 3 at a time, until Some(600000) ms, wait 900000 ms");
+    insta::assert_snapshot!(daemon.calls(), @"b Draining, 3 at a time, until Some(600000) ms, wait 900000 ms");
 }
 
 #[tokio::test]
-async fn a_machine_is_declared_lost_only_by_who_confirms_it() {
+async fn node_lost_requires_confirm() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("node lost b").await, @"
     b: 2 vms would be placed elsewhere, and run twice if it is not off
@@ -308,7 +308,7 @@ async fn a_machine_is_declared_lost_only_by_who_confirms_it() {
       warning: its daemon answers
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     would be lost b
     lost b
     lost b by force

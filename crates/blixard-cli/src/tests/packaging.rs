@@ -1,14 +1,14 @@
-//! Completions and the manual; without a daemon.
+//! Shell completions and man pages, which need no daemon.
 
 use super::blixard;
 use crate::flake::Nix;
 
-async fn ran(words: &str) -> super::Ran {
+async fn ran(words: &str) -> super::Run {
     blixard("/nonexistent/socket".as_ref(), &Nix::in_path(), words).await
 }
 
 #[tokio::test]
-async fn every_shell_gets_a_script_that_knows_the_commands() {
+async fn completions_include_commands_for_every_shell() {
     for (shell, begins) in
         [("bash", "_blixard() {"), ("zsh", "#compdef blixard"), ("fish", "# Print an optspec")]
     {
@@ -16,14 +16,14 @@ async fn every_shell_gets_a_script_that_knows_the_commands() {
         assert_eq!((ran.code, ran.err.as_str()), (0, ""), "{ran}");
         assert!(ran.out.starts_with(begins), "{shell}: {}", ran.out.lines().next().unwrap());
         for word in ["deploy", "take-over", "completions", "logs"] {
-            assert!(ran.out.contains(word), "{shell} does not know {word}");
+            assert!(ran.out.contains(word), "{shell} lacks {word}");
         }
     }
     assert_eq!(ran("completions tcsh").await.code, 2);
 }
 
 #[tokio::test]
-async fn every_command_has_a_page_of_the_manual() {
+async fn every_command_has_man_page() {
     let dir = tempfile::tempdir().unwrap();
     let pages = dir.path().join("share/man1");
     let made = ran(&format!("man {}", pages.display())).await;
@@ -42,7 +42,7 @@ async fn every_command_has_a_page_of_the_manual() {
 }
 
 #[tokio::test]
-async fn a_manual_that_cannot_be_written_names_the_folder() {
+async fn man_page_error_names_directory() {
     insta::assert_snapshot!(ran("man /proc/nowhere").await, @"
     --- stderr
     error: cannot write the manual to /proc/nowhere

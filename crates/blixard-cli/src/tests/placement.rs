@@ -13,7 +13,7 @@ fn moves(unfinished: u64) -> Script {
     };
     let share = |node: &str, now, then| HostShare { node: node.to_owned(), now, then };
     let rebalanced = RebalanceResponse {
-        moves: vec![one("shop/web", "its host does\nnot meet"), one("shop/db", "its host is 90 % full")],
+        moves: vec![one("shop/web", "constraint does\nnot match"), one("shop/db", "its host is 90 % full")],
         hosts: vec![share("a", 900, 454), share("b", 0, 450)],
         unfinished,
         under_way: 0,
@@ -23,7 +23,7 @@ fn moves(unfinished: u64) -> Script {
 }
 
 #[tokio::test]
-async fn what_would_move_is_shown_with_its_reasons() {
+async fn rebalance_dry_run_shows_moves_with_reasons() {
     let daemon = Daemon::start(moves(0));
     insta::assert_snapshot!(daemon.blixard("rebalance --dry-run").await, @"
     VM         FROM   WOULD GO TO   BECAUSE
@@ -68,14 +68,14 @@ async fn what_would_move_is_shown_with_its_reasons() {
     }
     --- exit 0
     "#);
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     rebalance dry true stop false, 1 at a time, wait 0 ms, id of 16 bytes
     rebalance dry true stop false, 1 at a time, wait 0 ms, id of 16 bytes
     ");
 }
 
 #[tokio::test]
-async fn a_rebalancing_is_waited_for_and_what_is_left_is_a_failure_of_its_own_kind() {
+async fn unfinished_rebalance_exits_with_8() {
     let daemon = Daemon::start(moves(1));
     insta::assert_snapshot!(daemon.blixard("rebalance --max-parallel 2").await, @"
     VM         FROM   TO   BECAUSE
@@ -105,7 +105,7 @@ async fn a_rebalancing_is_waited_for_and_what_is_left_is_a_failure_of_its_own_ki
     no more microVMs are moved
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     rebalance dry false stop false, 2 at a time, wait 1800000 ms, id of 16 bytes
     rebalance dry false stop false, 1 at a time, wait 0 ms, id of 16 bytes
     rebalance dry false stop true, 1 at a time, wait 0 ms, id of 16 bytes
@@ -113,7 +113,7 @@ async fn a_rebalancing_is_waited_for_and_what_is_left_is_a_failure_of_its_own_ki
 }
 
 #[tokio::test]
-async fn what_is_under_way_is_not_called_placed_best() {
+async fn moves_in_progress_are_not_called_balanced() {
     let rebalanced = RebalanceResponse { under_way: 3, ..RebalanceResponse::default() };
     let daemon = Daemon::start(Script { rebalanced, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("rebalance --dry-run").await, @"
@@ -123,7 +123,7 @@ async fn what_is_under_way_is_not_called_placed_best() {
 }
 
 #[tokio::test]
-async fn where_nothing_is_better_elsewhere_that_is_said() {
+async fn balanced_cluster_is_reported() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("rebalance").await, @"
     every microVM is where it is placed best
@@ -134,7 +134,7 @@ async fn where_nothing_is_better_elsewhere_that_is_said() {
 }
 
 #[tokio::test]
-async fn preemption_is_a_setting_of_the_cluster() {
+async fn preemption_is_switched_on_and_off() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("cluster preemption on").await, @"
     microVMs make room for those of higher priority that say `placement.preempts`
@@ -144,7 +144,7 @@ async fn preemption_is_a_setting_of_the_cluster() {
     microVMs make room for no others
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     preemption true
     preemption false
     ");

@@ -1,4 +1,4 @@
-//! MicroVMs that a flake does not define any more, as `blixard deploy` tells them.
+//! `blixard deploy`: VMs that were removed from the flake.
 
 use blixard_proto::v1::deploy_event::{Accepted, Event, Finished, Planned, Unlisted};
 use blixard_proto::v1::{DeployEvent, UnlistedVm};
@@ -11,7 +11,7 @@ fn unlisted(removed: bool, detail: &str) -> Event {
     Event::Unlisted(Unlisted { vms: vec![vm] })
 }
 
-async fn told(first: Event, unlisted: Event, words: &str) -> String {
+async fn output(first: Event, unlisted: Event, words: &str) -> String {
     let events = [first, unlisted, Event::Finished(Finished { good: true })];
     let events = events.map(|event| Ok(DeployEvent { event: Some(event) })).into();
     let ran = deploy(events, &FakeNix::new(), words).await.to_string();
@@ -19,19 +19,19 @@ async fn told(first: Event, unlisted: Event, words: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_deployment_names_what_is_not_in_the_flake_any_more() {
+async fn deploy_lists_vms_removed_from_flake() {
     let accepted = || Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new() });
-    insta::assert_snapshot!(told(accepted(), unlisted(false, ""), "").await, @"
+    insta::assert_snapshot!(output(accepted(), unlisted(false, ""), "").await, @"
     vm default/old: not in the flake any more, stays as it is; `blixard deploy --prune` removes it
     deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     --- exit 0
     ");
-    insta::assert_snapshot!(told(accepted(), unlisted(true, ""), "--prune").await, @"
+    insta::assert_snapshot!(output(accepted(), unlisted(true, ""), "--prune").await, @"
     vm default/old: not in the flake any more, is stopped and removed; its volumes stay
     deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     --- exit 0
     ");
-    insta::assert_snapshot!(told(accepted(), unlisted(false, "its host\nmay write"), "--prune").await, @"
+    insta::assert_snapshot!(output(accepted(), unlisted(false, "its host\nmay write"), "--prune").await, @"
     vm default/old: not in the flake any more, cannot be removed: its host may write
     deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     error: 1 of the flake's former microVMs could not be removed
@@ -41,13 +41,13 @@ async fn a_deployment_names_what_is_not_in_the_flake_any_more() {
 }
 
 #[tokio::test]
-async fn so_does_a_plan() {
+async fn dry_run_lists_vms_removed_from_flake() {
     let planned = || Event::Planned(Planned { vms: Vec::new() });
-    insta::assert_snapshot!(told(planned(), unlisted(false, ""), "--dry-run").await, @"
+    insta::assert_snapshot!(output(planned(), unlisted(false, ""), "--dry-run").await, @"
     default/old: not in the flake any more, stays as it is; `blixard deploy --prune` removes it
     --- exit 0
     ");
-    insta::assert_snapshot!(told(planned(), unlisted(true, ""), "--dry-run --prune -o json").await, @r#"
+    insta::assert_snapshot!(output(planned(), unlisted(true, ""), "--dry-run --prune -o json").await, @r#"
     {
       "vms": [],
       "unlisted": [
@@ -64,7 +64,7 @@ async fn so_does_a_plan() {
 }
 
 #[tokio::test]
-async fn a_part_of_a_flake_says_nothing_of_the_rest() {
+async fn prune_requires_whole_flake() {
     insta::assert_snapshot!(deploy(Vec::new(), &FakeNix::new(), ".#hello --prune").await, @"
     --- stderr
     error: --prune needs the whole flake: what is missing in a part of it may be in the rest
@@ -74,11 +74,11 @@ async fn a_part_of_a_flake_says_nothing_of_the_rest() {
 }
 
 #[tokio::test]
-async fn one_that_is_a_configuration_of_the_flake_stays_and_that_is_no_failure() {
+async fn kept_configuration_is_not_failure() {
     let accepted = Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new() });
     let detail = "still a configuration of the flake".to_owned();
     let vm = UnlistedVm { vm: "default/old".to_owned(), removed: false, detail, kept: true };
-    insta::assert_snapshot!(told(accepted, Event::Unlisted(Unlisted { vms: vec![vm] }), "--prune").await, @"
+    insta::assert_snapshot!(output(accepted, Event::Unlisted(Unlisted { vms: vec![vm] }), "--prune").await, @"
     vm default/old: not listed by the flake, stays as it is: still a configuration of the flake
     deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     --- exit 0

@@ -1,4 +1,4 @@
-//! `blixard deploy`: how sources come to the builder.
+//! `blixard deploy`: uploading sources to the builder.
 
 use blixard_proto::missing_input::with_missing_input;
 use tonic::Status;
@@ -6,46 +6,46 @@ use tonic::Status;
 use super::daemon::{Daemon, Script};
 use super::deploy::all_well;
 use super::nix::{FakeNix, METADATA};
-use super::{Ran, blixard};
+use super::{Run, blixard};
 
 const OWN: &str = "/nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source";
 const LOCAL: &str = "/nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source";
 
-/// A flake with a local input, one that is elsewhere, and one in its own tree.
+/// A flake with a local, a remote and a relative input.
 fn with_inputs() -> FakeNix {
     let nix = FakeNix::new();
     let nodes = r#""nodes":{"lib":{"locked":{"__final":true,"dir":"nix","lastModified":1,"narHash":"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=","path":"/home/me/$lib","type":"path"}},"far":{"locked":{"narHash":"sha256-47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=","type":"github"}},"sub":{"locked":{"narHash":"sha256-47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=","path":"./sub","type":"path"},"parent":[]},"#;
-    nix.says("metadata", &METADATA.replace(r#""nodes":{"#, nodes));
-    nix.says("--json", &format!(r#""{LOCAL}""#));
+    nix.set_stdout("metadata", &METADATA.replace(r#""nodes":{"#, nodes));
+    nix.set_stdout("--json", &format!(r#""{LOCAL}""#));
     nix
 }
 
-async fn deploy(script: Script, nix: &FakeNix) -> (Ran, String) {
+async fn deploy(script: Script, nix: &FakeNix) -> (Run, String) {
     let daemon = Daemon::start(Script { events: all_well(), ..script });
     let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
-    (ran, daemon.asked())
+    (ran, daemon.calls())
 }
 
 #[tokio::test]
-async fn what_the_builder_has_is_offered_and_not_sent() {
+async fn sources_known_to_builder_are_not_sent() {
     let nix = with_inputs();
-    let (ran, asked) = deploy(Script::default(), &nix).await;
+    let (ran, calls) = deploy(Script::default(), &nix).await;
     assert_eq!(ran.code, 0, "{ran}");
-    assert_eq!(asked.lines().next(), Some(format!("upload of {OWN} {LOCAL}").as_str()));
-    assert!(!asked.contains("took") && !ran.err.contains("uploading"), "{asked} {ran}");
-    assert_eq!(nix.asked().lines().count(), 1, "{}", nix.asked());
+    assert_eq!(calls.lines().next(), Some(format!("upload of {OWN} {LOCAL}").as_str()));
+    assert!(!calls.contains("took") && !ran.err.contains("uploading"), "{calls} {ran}");
+    assert_eq!(nix.calls().lines().count(), 1, "{}", nix.calls());
 }
 
 #[tokio::test]
-async fn what_the_builder_lacks_is_sent_whole_and_in_its_order() {
+async fn missing_sources_are_sent_in_requested_order() {
     let nix = with_inputs();
     let wanted = vec![LOCAL.to_owned(), OWN.to_owned()];
-    let (ran, asked) = deploy(Script { wanted, ..Script::default() }, &nix).await;
+    let (ran, calls) = deploy(Script { wanted, ..Script::default() }, &nix).await;
     assert_eq!(ran.code, 0, "{ran}");
-    let took: Vec<_> = asked.lines().filter(|line| line.starts_with("took")).collect();
+    let took: Vec<_> = calls.lines().filter(|line| line.starts_with("took")).collect();
     assert_eq!(took, [format!("took {LOCAL} of 13 bytes"), format!("took {OWN} of 13 bytes")]);
     assert!(ran.err.contains(&format!("uploading {OWN}\n")), "{ran}");
-    insta::assert_snapshot!(nix.asked(), @r#"
+    insta::assert_snapshot!(nix.calls(), @r#"
     nix --extra-experimental-features nix-command flakes flake metadata --json --no-write-lock-file .
     nix-store --realise /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
     nix --extra-experimental-features nix-command flakes eval --json --impure --expr (builtins.fetchTree (builtins.fromJSON "{\"narHash\":\"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=\",\"path\":\"/home/me/\$lib\",\"type\":\"path\"}")).outPath
@@ -56,10 +56,10 @@ async fn what_the_builder_lacks_is_sent_whole_and_in_its_order() {
 }
 
 #[tokio::test]
-async fn a_source_that_is_refused_ends_the_deployment_with_the_builders_words() {
+async fn rejected_upload_fails_with_builder_error() {
     let refused = Some(Status::resource_exhausted("the source has more than 1 MiB"));
     let script = Script { wanted: vec![OWN.to_owned()], refused, ..Script::default() };
-    let (ran, asked) = deploy(script, &FakeNix::new()).await;
+    let (ran, calls) = deploy(script, &FakeNix::new()).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
@@ -67,15 +67,15 @@ async fn a_source_that_is_refused_ends_the_deployment_with_the_builders_words() 
     error: the source has more than 1 MiB
     --- exit 6
     ");
-    assert!(!asked.contains("deploy"), "{asked}");
+    assert!(!calls.contains("deploy"), "{calls}");
 }
 
 #[tokio::test]
-async fn a_source_that_nix_cannot_print_ends_the_deployment() {
+async fn failed_nar_dump_fails_deployment() {
     let nix = FakeNix::new();
-    nix.breaks("dump-path", "error: path is not valid");
+    nix.fail_subcommand("dump-path", "error: path is not valid");
     let script = Script { wanted: vec![OWN.to_owned()], ..Script::default() };
-    let (ran, asked) = deploy(script, &nix).await;
+    let (ran, calls) = deploy(script, &nix).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
@@ -84,23 +84,23 @@ async fn a_source_that_nix_cannot_print_ends_the_deployment() {
       path is not valid
     --- exit 7
     ");
-    assert!(!asked.contains("deploy"), "{asked}");
+    assert!(!calls.contains("deploy"), "{calls}");
 }
 
 /// Deploys with a builder that always reports this input as missing.
-async fn deploy_without(path: &str, nix: &FakeNix) -> (Ran, String) {
+async fn deploy_without(path: &str, nix: &FakeNix) -> (Run, String) {
     let status = Status::aborted("the builder cannot fetch the input: HTTP error 401");
     let events = vec![Err(with_missing_input(status, &path.parse().unwrap()))];
     let daemon = Daemon::start(Script { events, ..Script::default() });
     let ran = blixard(&daemon.socket(), &nix.nix(), "deploy").await;
-    (ran, daemon.asked())
+    (ran, daemon.calls())
 }
 
 #[tokio::test]
-async fn a_local_input_that_is_not_what_was_locked_is_not_sent() {
+async fn changed_local_input_is_not_sent() {
     let nix = with_inputs();
-    nix.says("--json", &format!(r#""{OWN}""#));
-    let (ran, asked) = deploy_without(LOCAL, &nix).await;
+    nix.set_stdout("--json", &format!(r#""{OWN}""#));
+    let (ran, calls) = deploy_without(LOCAL, &nix).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
@@ -110,31 +110,31 @@ async fn a_local_input_that_is_not_what_was_locked_is_not_sent() {
     hint: `nix flake update` locks its inputs anew
     --- exit 7
     ");
-    assert_eq!(asked.matches("upload of").count(), 1, "{asked}");
+    assert_eq!(calls.matches("upload of").count(), 1, "{calls}");
 }
 
 #[tokio::test]
-async fn a_missing_input_is_offered_once() {
-    let (ran, asked) = deploy_without(LOCAL, &with_inputs()).await;
+async fn missing_input_is_offered_once() {
+    let (ran, calls) = deploy_without(LOCAL, &with_inputs()).await;
     assert_eq!(ran.code, 7, "{ran}");
-    assert_eq!(asked.matches(&format!("upload of {LOCAL}\n")).count(), 1, "{asked}");
-    assert_eq!(asked.matches("deploy [").count(), 2, "{asked}");
+    assert_eq!(calls.matches(&format!("upload of {LOCAL}\n")).count(), 1, "{calls}");
+    assert_eq!(calls.matches("deploy [").count(), 2, "{calls}");
 }
 
 #[tokio::test]
-async fn a_missing_path_outside_the_lock_file_is_not_offered() {
+async fn missing_path_outside_lock_file_is_not_offered() {
     let other = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-source";
-    let (ran, asked) = deploy_without(other, &with_inputs()).await;
+    let (ran, calls) = deploy_without(other, &with_inputs()).await;
     assert_eq!(ran.code, 7, "{ran}");
-    assert!(!asked.contains(other), "{asked}");
+    assert!(!calls.contains(other), "{calls}");
 }
 
 #[tokio::test]
-async fn a_builder_gets_no_path_that_it_was_not_offered() {
+async fn builder_cannot_request_unoffered_path() {
     let nix = with_inputs();
     let other = "/nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-private";
     let wanted = vec![OWN.to_owned(), other.to_owned()];
-    let (ran, asked) = deploy(Script { wanted, ..Script::default() }, &nix).await;
+    let (ran, calls) = deploy(Script { wanted, ..Script::default() }, &nix).await;
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
@@ -142,14 +142,14 @@ async fn a_builder_gets_no_path_that_it_was_not_offered() {
     hint: nothing was sent; is the builder to be trusted?
     --- exit 6
     ");
-    assert!(!asked.contains("deploy") && !nix.asked().contains("dump-path"), "{asked} {}", nix.asked());
+    assert!(!calls.contains("deploy") && !nix.calls().contains("dump-path"), "{calls} {}", nix.calls());
 }
 
 #[tokio::test]
-async fn a_flake_that_changes_between_its_locking_and_its_copying_is_not_sent() {
+async fn flake_changed_after_locking_is_not_sent() {
     let nix = FakeNix::new();
-    nix.says("print-invalid", OWN);
-    nix.says("prefetch", &format!(r#"{{"storePath":"{LOCAL}"}}"#));
+    nix.set_stdout("print-invalid", OWN);
+    nix.set_stdout("prefetch", &format!(r#"{{"storePath":"{LOCAL}"}}"#));
     let (ran, _) = deploy(Script { wanted: vec![OWN.to_owned()], ..Script::default() }, &nix).await;
     insta::assert_snapshot!(ran, @"
     --- stderr

@@ -53,7 +53,7 @@ fn shop() -> Script {
 }
 
 #[tokio::test]
-async fn the_list_is_a_table() {
+async fn vm_list_prints_table() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm list").await, @"
     NAME                 STATUS     NODE   GENERATION   VCPUS   MEMORY    REASON
@@ -63,11 +63,11 @@ async fn the_list_is_a_table() {
     shop/of-the-future   unknown    a      2            1       256 MiB
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @r#"list """#);
+    insta::assert_snapshot!(daemon.calls(), @r#"list """#);
 }
 
 #[tokio::test]
-async fn the_list_of_a_tenant_has_only_its_vms() {
+async fn vm_list_filters_by_tenant() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm list --tenant shop").await, @"
     NAME                 STATUS     NODE   GENERATION   VCPUS   MEMORY    REASON
@@ -76,12 +76,12 @@ async fn the_list_of_a_tenant_has_only_its_vms() {
     shop/of-the-future   unknown    a      2            1       256 MiB
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.blixard("vm list --tenant nobody").await, @"
+    insta::assert_snapshot!(daemon.blixard("vm list --tenant other").await, @"
     --- stderr
     no vms
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.blixard("vm list --tenant nobody -o json").await, @r#"
+    insta::assert_snapshot!(daemon.blixard("vm list --tenant other -o json").await, @r#"
     {
       "vms": [],
       "revision": 42,
@@ -90,7 +90,7 @@ async fn the_list_of_a_tenant_has_only_its_vms() {
     }
     --- exit 0
     "#);
-    insta::assert_snapshot!(daemon.blixard("vm list --tenant NOBODY").await, @r#"
+    insta::assert_snapshot!(daemon.blixard("vm list --tenant OTHER").await, @r#"
     --- stderr
     error: invalid value 'NOBODY' for '--tenant <TENANT>': the tenant name "NOBODY" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
 
@@ -100,7 +100,7 @@ async fn the_list_of_a_tenant_has_only_its_vms() {
 }
 
 #[tokio::test]
-async fn the_list_as_json_has_everything() {
+async fn vm_list_json_has_all_fields() {
     let hello =
         Vm { generations: vec![generation(1), generation(2)], ..vm("default/hello", VmStatus::Healthy) };
     let bare = Vm { vm: "default/bare".to_owned(), ..Vm::default() };
@@ -188,7 +188,7 @@ async fn the_list_as_json_has_everything() {
 }
 
 #[tokio::test]
-async fn a_vm_is_shown_with_its_generations_newest_first() {
+async fn vm_show_lists_generations_newest_first() {
     let hello =
         Vm { generations: vec![generation(1), generation(2)], ..vm("default/hello", VmStatus::Healthy) };
     let daemon = Daemon::start(Script { vms: vec![hello], ..Script::default() });
@@ -214,7 +214,7 @@ async fn a_vm_is_shown_with_its_generations_newest_first() {
 }
 
 #[tokio::test]
-async fn a_vm_is_found_with_and_without_its_tenant() {
+async fn vm_name_defaults_to_default_tenant() {
     let daemon = Daemon::start(shop());
     assert_eq!(daemon.blixard("vm show hello").await.out, daemon.blixard("vm show default/hello").await.out);
     insta::assert_snapshot!(daemon.blixard("vm show shop/web").await, @"
@@ -244,7 +244,7 @@ async fn a_vm_is_found_with_and_without_its_tenant() {
 }
 
 #[tokio::test]
-async fn a_bad_name_is_refused_before_any_call() {
+async fn invalid_name_fails_before_any_call() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm show Hello").await, @r#"
     --- stderr
@@ -260,11 +260,11 @@ async fn a_bad_name_is_refused_before_any_call() {
     For more information, try '--help'.
     --- exit 2
     "#);
-    assert_eq!(daemon.asked(), "");
+    assert_eq!(daemon.calls(), "");
 }
 
 #[tokio::test]
-async fn a_started_vm_is_waited_for() {
+async fn start_waits_until_vm_is_healthy() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm start hello").await, @"
     default/hello: healthy on a
@@ -272,11 +272,11 @@ async fn a_started_vm_is_waited_for() {
     waiting up to 120 s for default/hello
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"set default/hello Running wait 120000 ms, id of 16 bytes");
+    insta::assert_snapshot!(daemon.calls(), @"set default/hello Running wait 120000 ms, id of 16 bytes");
 }
 
 #[tokio::test]
-async fn a_vm_that_does_not_come_up_is_a_failure_of_its_own_kind() {
+async fn failed_start_exits_with_8() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm start shop/web").await, @"
     --- stderr
@@ -294,7 +294,7 @@ async fn a_vm_that_does_not_come_up_is_a_failure_of_its_own_kind() {
 }
 
 #[tokio::test]
-async fn without_waiting_any_status_will_do() {
+async fn no_wait_accepts_any_status() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm start shop/web --no-wait").await, @"
     shop/web: pending
@@ -310,7 +310,7 @@ async fn without_waiting_any_status_will_do() {
     files of its guest, if there are any, stay on a in vms/default/hello of its state directory
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     set shop/web Running wait 0 ms, id of 16 bytes
     set default/hello Stopped wait 0 ms, id of 16 bytes
     delete default/hello wait 0 ms, id of 16 bytes
@@ -318,7 +318,7 @@ async fn without_waiting_any_status_will_do() {
 }
 
 #[tokio::test]
-async fn a_vm_may_take_as_long_to_stop_as_its_flake_says() {
+async fn stop_waits_for_spec_stop_timeout() {
     let stopped = Vm { desired: Desired::Stopped.into(), ..vm("default/hello", VmStatus::Stopped) };
     let daemon = Daemon::start(Script { changed: Some(Ok(stopped)), ..shop() });
     insta::assert_snapshot!(daemon.blixard("vm stop hello").await, @"
@@ -327,14 +327,14 @@ async fn a_vm_may_take_as_long_to_stop_as_its_flake_says() {
     waiting up to 90 s for default/hello
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     get default/hello
     set default/hello Stopped wait 90000 ms, id of 16 bytes
     ");
 }
 
 #[tokio::test]
-async fn a_vm_that_still_stops_has_not_stopped() {
+async fn unfinished_stop_exits_with_8() {
     let stopping = vm("default/hello", VmStatus::Stopping);
     let daemon = Daemon::start(Script { changed: Some(Ok(stopping)), ..shop() });
     insta::assert_snapshot!(daemon.blixard("vm stop hello").await, @"
@@ -347,7 +347,7 @@ async fn a_vm_that_still_stops_has_not_stopped() {
 }
 
 #[tokio::test]
-async fn a_deleted_vm_is_gone_or_is_said_not_to_be() {
+async fn delete_reports_whether_vm_is_gone() {
     let daemon = Daemon::start(Script { gone: true, ..shop() });
     insta::assert_snapshot!(daemon.blixard("vm delete hello").await, @"
     default/hello: deleted
@@ -367,7 +367,7 @@ async fn a_deleted_vm_is_gone_or_is_said_not_to_be() {
     files of its guest, if there are any, stay on a in vms/default/hello of its state directory
     --- exit 0
     "#);
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     get default/hello
     delete default/hello wait 90000 ms, id of 16 bytes
     get default/hello
@@ -382,7 +382,7 @@ async fn a_deleted_vm_is_gone_or_is_said_not_to_be() {
     hint: it goes on by itself; `blixard vm list` shows when it is gone
     --- exit 8
     ");
-    insta::assert_snapshot!(daemon.blixard("vm delete nobody").await, @"
+    insta::assert_snapshot!(daemon.blixard("vm delete missing").await, @"
     --- stderr
     error: no vm default/nobody
     hint: `blixard vm list` shows the vms there are
@@ -391,7 +391,7 @@ async fn a_deleted_vm_is_gone_or_is_said_not_to_be() {
 }
 
 #[tokio::test]
-async fn files_go_with_the_vm_where_that_is_asked_for() {
+async fn volumes_flag_deletes_files() {
     let daemon = Daemon::start(Script { gone: true, ..shop() });
     insta::assert_snapshot!(daemon.blixard("vm delete hello --volumes --dry-run").await.out, @"
     default/hello: would be stopped on a (generation 2 runs)
@@ -400,11 +400,11 @@ async fn files_go_with_the_vm_where_that_is_asked_for() {
     ");
     let ran = daemon.blixard("vm delete hello --volumes --confirm --no-wait").await;
     assert!(ran.code == 0 && ran.err.is_empty(), "{ran}");
-    assert!(daemon.asked().ends_with("delete default/hello with its files wait 0 ms, id of 16 bytes"));
+    assert!(daemon.calls().ends_with("delete default/hello with its files wait 0 ms, id of 16 bytes"));
 }
 
 #[tokio::test]
-async fn a_dry_run_of_a_deletion_says_what_would_go_and_orders_nothing() {
+async fn delete_dry_run_changes_nothing() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm delete hello --dry-run").await, @"
     default/hello: would be stopped on a (generation 2 runs)
@@ -422,15 +422,15 @@ async fn a_dry_run_of_a_deletion_says_what_would_go_and_orders_nothing() {
     }
     --- exit 0
     "#);
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     get default/hello
     get default/hello
     ");
 }
 
 #[tokio::test]
-async fn what_the_cluster_refuses_is_told_with_its_hint() {
-    let refused = Status::failed_precondition("vm default/hello is being deleted");
+async fn rejection_is_printed_with_its_hint() {
+    let refused = Status::failed_precondition("VM default/hello is being deleted");
     let refused = blixard_proto::hint::with_hint(refused, "wait until `blixard vm list` no longer shows it");
     let daemon = Daemon::start(Script { changed: Some(Err(refused)), ..shop() });
     insta::assert_snapshot!(daemon.blixard("vm start hello").await, @"
@@ -443,7 +443,7 @@ async fn what_the_cluster_refuses_is_told_with_its_hint() {
 }
 
 #[tokio::test]
-async fn a_restarted_vm_is_given_time_to_stop_and_to_start() {
+async fn restart_waits_for_stop_and_start() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm restart hello").await, @"
     default/hello: healthy on a
@@ -455,7 +455,7 @@ async fn a_restarted_vm_is_given_time_to_stop_and_to_start() {
     default/hello: healthy on a
     --- exit 0
     ");
-    insta::assert_snapshot!(daemon.asked(), @"
+    insta::assert_snapshot!(daemon.calls(), @"
     get default/hello
     restart default/hello wait 210000 ms, id of 16 bytes
     restart default/hello wait 0 ms, id of 16 bytes
@@ -463,7 +463,7 @@ async fn a_restarted_vm_is_given_time_to_stop_and_to_start() {
 }
 
 #[tokio::test]
-async fn the_history_of_a_vm_begins_with_its_newest_generation() {
+async fn history_lists_newest_generation_first() {
     let generation = |number: u64| Generation {
         number,
         deployment_id: format!("{number:032x}"),

@@ -18,8 +18,8 @@ fn data() -> Volume {
     }
 }
 
-/// What is left on a host that is back.
-fn left() -> Volume {
+/// An abandoned instance on a host that has come back.
+fn abandoned() -> Volume {
     Volume {
         node: "b".to_owned(),
         state: VolumeState::GivenUp.into(),
@@ -49,7 +49,7 @@ fn daemon(gone: bool) -> Daemon {
         ForgottenVolume { volume, node, size_mib, life }
     };
     Daemon::start(Script {
-        volumes: vec![old(), data(), left()],
+        volumes: vec![old(), data(), abandoned()],
         forgotten: vec![of("shop/db:data", 4096, 3), of("shop/db:media", 0, 0)],
         gone,
         ..Script::default()
@@ -57,7 +57,7 @@ fn daemon(gone: bool) -> Daemon {
 }
 
 #[tokio::test]
-async fn volumes_are_listed_with_their_hosts_and_whether_somebody_uses_them() {
+async fn volume_list_shows_host_and_use() {
     let daemon = daemon(false);
     insta::assert_snapshot!(daemon.blixard("volume list").await, @"
     VOLUME                NODE       SIZE       STATE              USE      IMAGE
@@ -107,7 +107,7 @@ async fn volumes_are_listed_with_their_hosts_and_whether_somebody_uses_them() {
 }
 
 #[tokio::test]
-async fn a_volume_is_deleted_once_its_host_has_said_so() {
+async fn volume_delete_waits_for_host() {
     let gone = daemon(true);
     insta::assert_snapshot!(gone.blixard("volume delete shop/db:data --confirm").await, @"
     shop/db:data: deleted
@@ -134,7 +134,7 @@ async fn a_volume_is_deleted_once_its_host_has_said_so() {
     --- exit 0
     "#);
     gone.blixard("volume delete shop/db:data --life 1 --confirm").await;
-    insta::assert_snapshot!(gone.asked(), @"
+    insta::assert_snapshot!(gone.calls(), @"
     delete shop/db:data wait 30000 ms, dry run false, id of 16 bytes
     delete shop/db:data wait 0 ms, dry run true, id of 16 bytes
     delete shop/db:data wait 30000 ms, dry run false, id of 16 bytes
@@ -157,7 +157,7 @@ async fn a_volume_is_deleted_once_its_host_has_said_so() {
     hint: it is removed when that host is back; `blixard volume forget default/old:scratch` does not wait for that
     --- exit 8
     ");
-    insta::assert_snapshot!(stays.blixard("volume delete nobody:data --confirm").await, @"
+    insta::assert_snapshot!(stays.blixard("volume delete missing:data --confirm").await, @"
     --- stderr
     error: there is no volume default/nobody:data
     --- exit 5
@@ -172,7 +172,7 @@ async fn a_volume_is_deleted_once_its_host_has_said_so() {
 }
 
 #[tokio::test]
-async fn what_is_given_up_is_named_with_the_host_that_has_it() {
+async fn forget_names_host_of_each_volume() {
     let daemon = daemon(false);
     insta::assert_snapshot!(daemon.blixard("volume forget shop/db --dry-run").await, @"
     shop/db:data: would be given up; it would take 4096 MiB of a until `blixard volume delete shop/db:data --life 3`
@@ -211,7 +211,7 @@ async fn what_is_given_up_is_named_with_the_host_that_has_it() {
     For more information, try '--help'.
     --- exit 2
     "#);
-    insta::assert_snapshot!(daemon.asked(), @r#"
+    insta::assert_snapshot!(daemon.calls(), @r#"
     forget shop/db "", dry run true, id of 16 bytes
     forget shop/db "data", dry run false, id of 16 bytes
     forget shop/db "", dry run false, id of 16 bytes

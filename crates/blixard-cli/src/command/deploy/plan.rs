@@ -1,7 +1,5 @@
-//! What a deployment would do, for a person or a script.
-//!
-//! Owns: its lines and its JSON. Refuses to know: how it is foreseen; the daemon does that.
-#![expect(clippy::struct_field_names, reason = "a field is called as its key")]
+//! The output of `deploy --dry-run`.
+#![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
 use blixard_proto::v1::deploy_event::Planned;
 use blixard_proto::v1::{Fate, PlannedVm};
@@ -12,34 +10,33 @@ use crate::command::Session;
 use crate::error::Failure;
 use crate::output::{Format, change, json, one_line};
 
-/// `deploy --dry-run`.
 #[derive(Debug, Serialize)]
 struct Plan {
     vms: Vec<Vm>,
-    /// Those that the flake does not define any more.
+    /// VMs that were removed from the flake.
     unlisted: Vec<Unlisted>,
 }
 
-/// A vm as it would be.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Vm {
     vm: String,
     /// added, changed, unchanged.
     change: &'static str,
-    /// The generation it should run now; null for a new vm.
+    /// The current target generation; null for a new VM.
     generation_before: Option<u64>,
     generation: u64,
     /// Whether its runner would be built.
     builds: bool,
-    /// stays, restarts, starts, waits, stopped.
+    /// stays, restarts, starts, waits, stopped, done.
+    action: &'static str,
+    /// Older name of `action`.
     fate: &'static str,
     node: Option<String>,
-    /// What it would wait for.
+    /// Why the VM would be pending.
     detail: Option<String>,
 }
 
-/// Writes the plan as the result of the command.
 pub(super) fn write(
     session: &mut Session<'_>,
     planned: Planned,
@@ -57,7 +54,7 @@ pub(super) fn write(
 
 impl From<PlannedVm> for Vm {
     fn from(vm: PlannedVm) -> Self {
-        let fate = match vm.fate() {
+        let action = match vm.fate() {
             Fate::Stays => "stays",
             Fate::Restarts => "restarts",
             Fate::Placed => "starts",
@@ -71,7 +68,8 @@ impl From<PlannedVm> for Vm {
             generation_before: vm.generation_before,
             generation: vm.generation,
             builds: vm.builds,
-            fate,
+            action,
+            fate: action,
             node: json::some(vm.node),
             detail: json::some(vm.detail),
             vm: vm.vm,
@@ -88,6 +86,6 @@ impl Vm {
         let build = if self.builds { ", to be built" } else { "" };
         let on = self.node.as_ref().map(|node| format!(" on {node}")).unwrap_or_default();
         let why = self.detail.as_ref().map(|why| format!(": {}", one_line(why))).unwrap_or_default();
-        format!("{}: {}, {generation}{build}, {}{on}{why}", self.vm, self.change, self.fate)
+        format!("{}: {}, {generation}{build}, {}{on}{why}", self.vm, self.change, self.action)
     }
 }

@@ -1,7 +1,6 @@
-//! A deployment as its events tell it.
+//! Prints the events of a deployment, and collects the result of each VM.
 //!
-//! Owns: one line for each change, and what each vm came to. Refuses to know: where events come from and
-//! when a vm counts as well; the daemon says so at the end.
+//! The daemon decides whether the deployment succeeded.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +8,10 @@ use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Event, Planned, StageR
 use blixard_proto::v1::{DeployedVm, Stage, VmChange};
 use blixard_types::derivation_name;
 
-use super::super::progress::{Notes, bar};
+use super::super::progress::{Reporter, bar};
 use super::unlisted::Unlisted;
-use crate::output::{change, count, json, lines, one_line, set_in, stage};
+use crate::output::{change, count, indent_below, json, lines, one_line, stage};
 
-/// What has been told of a deployment so far.
 pub(super) struct Progress {
     source: String,
     build_logs: bool,
@@ -22,21 +20,20 @@ pub(super) struct Progress {
     planned: Option<Planned>,
     unlisted: Vec<Unlisted>,
     last_line: String,
-    /// Built, and known to be needed.
+    /// Finished and expected builds.
     built: (u64, u64),
-    /// The derivation whose build has begun last.
+    /// The derivation whose build started last.
     current: String,
 }
 
-/// What became of a deployment.
-pub(super) struct Ending {
+/// The result of a deployment.
+pub(super) struct Outcome {
     pub(super) deployment: json::Deployment,
-    /// A line for each vm that is not well.
+    /// One line for each VM that is not healthy.
     pub(super) bad: Vec<String>,
 }
 
 impl Progress {
-    /// Nothing has been told yet of the deployment of this source.
     pub(super) fn new(source: &str, build_logs: bool) -> Self {
         Self {
             source: source.to_owned(),
@@ -51,105 +48,105 @@ impl Progress {
         }
     }
 
-    /// Whether the cluster carries it on by itself.
+    /// Whether the deployment continues without this client.
     pub(super) const fn is_accepted(&self) -> bool {
         self.accepted.is_some()
     }
 
-    /// What it would do, if only that was asked.
+    /// The plan of a dry run.
     pub(super) const fn planned(&mut self) -> Option<Planned> {
         self.planned.take()
     }
 
-    /// What the flake does not define any more.
+    /// VMs that were removed from the flake.
     pub(super) fn unlisted(&mut self) -> Vec<Unlisted> {
         std::mem::take(&mut self.unlisted)
     }
 
-    /// Tells what an event changes.
-    pub(super) fn tell(&mut self, notes: &mut Notes<'_>, event: Event) {
+    pub(super) fn handle(&mut self, reporter: &mut Reporter<'_>, event: Event) {
         match event {
-            Event::Evaluating(_) => self.passing(notes, format!("evaluating {}", self.source)),
+            Event::Evaluating(_) => self.transient(reporter, format!("evaluating {}", self.source)),
             Event::Fetching(fetching) => {
-                self.passing(notes, format!("fetching {}", count(fetching.inputs, "locked input")));
+                self.transient(reporter, format!("fetching {}", count(fetching.inputs, "locked input")));
             }
-            Event::Recalled(_) => self.passing(notes, format!("evaluated before: {}", self.source)),
+            Event::Recalled(_) => {
+                self.transient(reporter, format!("using the cached evaluation of {}", self.source))
+            }
             Event::Building(building) => {
                 self.built = (building.done, building.expected);
-                self.building(notes);
+                self.building(reporter);
             }
             Event::BuildStarted(started) => {
                 self.current = one_line(derivation_name(&started.drv));
-                self.building(notes);
+                self.building(reporter);
             }
-            Event::BuildLog(log) if self.build_logs => build_log(notes, &log),
-            Event::Message(message) => lines(&message.text).for_each(|line| notes.line(line)),
+            Event::BuildLog(log) if self.build_logs => build_log(reporter, &log),
+            Event::Message(message) => lines(&message.text).for_each(|line| reporter.line(line)),
             Event::Accepted(accepted) => {
                 for vm in &accepted.vms {
-                    self.line(notes, accepted_line(vm));
+                    self.line(reporter, accepted_line(vm));
                 }
-                notes.foot("");
+                reporter.status_line("");
                 self.accepted = Some(accepted);
             }
             Event::Planned(planned) => {
-                notes.foot("");
+                reporter.status_line("");
                 self.planned = Some(planned);
             }
             Event::Unlisted(unlisted) => {
                 self.unlisted = unlisted.vms.into_iter().map(Unlisted::from).collect();
-                // What is only planned is told with the plan.
+                // A dry run prints them with the plan.
                 if self.is_accepted() {
-                    self.unlisted.iter().for_each(|vm| notes.line(format_args!("vm {}", vm.line())));
+                    self.unlisted.iter().for_each(|vm| reporter.line(format_args!("VM {}", vm.line())));
                 }
             }
-            Event::Stage(reached) => self.stage(notes, reached),
+            Event::Stage(reached) => self.stage(reporter, reached),
             Event::BuildLog(_) | Event::Finished(_) => {}
         }
     }
 
-    /// One line for each change: what has just been said is not said again.
-    fn line(&mut self, notes: &mut Notes<'_>, line: String) {
+    /// Prints a line unless it repeats the previous one.
+    fn line(&mut self, reporter: &mut Reporter<'_>, line: String) {
         if line != self.last_line {
-            notes.line(&line);
+            reporter.line(&line);
             self.last_line = line;
         }
     }
 
-    /// What only matters until the next: it stands at the foot where there is one.
-    fn passing(&mut self, notes: &mut Notes<'_>, line: String) {
-        if notes.is_watched() {
-            notes.foot(&line);
+    /// Prints transient progress: in the status line on a terminal, otherwise as a line.
+    fn transient(&mut self, reporter: &mut Reporter<'_>, line: String) {
+        if reporter.is_terminal() {
+            reporter.status_line(&line);
         } else {
-            self.line(notes, line);
+            self.line(reporter, line);
         }
     }
 
-    fn building(&mut self, notes: &mut Notes<'_>) {
+    fn building(&mut self, reporter: &mut Reporter<'_>) {
         let (done, expected) = self.built;
-        let bar = if notes.is_watched() { format!(" [{}]", bar(done, expected)) } else { String::new() };
+        let bar = if reporter.is_terminal() { format!(" [{}]", bar(done, expected)) } else { String::new() };
         let current = match self.current.as_str() {
-            // With the last one built there is no current one.
+            // No build is running once all have finished.
             current if done < expected && !current.is_empty() => format!(" {current}"),
             _ => String::new(),
         };
-        self.passing(notes, format!("building{bar} {done}/{expected}{current}"));
+        self.transient(reporter, format!("building{bar} {done}/{expected}{current}"));
     }
 
-    fn stage(&mut self, notes: &mut Notes<'_>, reached: StageReached) {
+    fn stage(&mut self, reporter: &mut Reporter<'_>, reached: StageReached) {
         let line = stage_line(&reached);
         let is_final = is_final(&reached);
         self.reached.insert(reached.vm.clone(), reached);
-        if !notes.is_watched() || is_final {
-            self.line(notes, line.clone());
+        if !reporter.is_terminal() || is_final {
+            self.line(reporter, line.clone());
         }
         let total = self.accepted.as_ref().map_or(0, |accepted| accepted.vms.len()) as u64;
         let settled = self.reached.values().filter(|reached| self::is_final(reached)).count() as u64;
         let now = if is_final { String::new() } else { format!(" {line}") };
-        notes.foot(&format!("rolling out [{}] {settled}/{total}{now}", bar(settled, total)));
+        reporter.status_line(&format!("rolling out [{}] {settled}/{total}{now}", bar(settled, total)));
     }
 
-    /// The deployment has ended, well or not.
-    pub(super) fn end(mut self, good: bool) -> Ending {
+    pub(super) fn end(mut self, good: bool) -> Outcome {
         let accepted = self.accepted.take().unwrap_or_default();
         let mut vms = Vec::with_capacity(accepted.vms.len());
         let mut bad = Vec::new();
@@ -158,12 +155,12 @@ impl Progress {
             let stage = reached.as_ref().map_or(Stage::Unspecified, StageReached::stage);
             if !is_good(stage) {
                 let line = reached.as_ref().map(stage_line);
-                bad.push(line.unwrap_or_else(|| format!("{}: nothing was heard of it", vm.vm)));
+                bad.push(line.unwrap_or_else(|| format!("{}: no status was reported", vm.vm)));
             }
             vms.push(deployed(vm, reached));
         }
         let (deployment, unlisted) = (accepted.deployment_id, self.unlisted);
-        Ending { deployment: json::Deployment { deployment, good, vms, unlisted }, bad }
+        Outcome { deployment: json::Deployment { deployment, good, vms, unlisted }, bad }
     }
 }
 
@@ -183,16 +180,16 @@ fn is_good(stage: Stage) -> bool {
     matches!(stage, Stage::Healthy | Stage::Runs | Stage::Succeeded | Stage::Stopped)
 }
 
-/// A line of a build, marked with the name of its derivation.
-fn build_log(notes: &mut Notes<'_>, log: &BuildLog) {
+/// Prints a build log line, prefixed with its derivation's name.
+fn build_log(reporter: &mut Reporter<'_>, log: &BuildLog) {
     let name = one_line(&log.drv);
-    lines(&log.line).for_each(|line| notes.line(format_args!("{name}> {line}")));
+    lines(&log.line).for_each(|line| reporter.line(format_args!("{name}> {line}")));
 }
 
 fn accepted_line(DeployedVm { vm, generation, change: made }: &DeployedVm) -> String {
     match VmChange::try_from(*made) {
-        Ok(VmChange::Unchanged) => format!("vm {vm}: unchanged (generation {generation})"),
-        _ => format!("vm {vm}: generation {generation} ({})", change(*made)),
+        Ok(VmChange::Unchanged) => format!("VM {vm}: unchanged (generation {generation})"),
+        _ => format!("VM {vm}: generation {generation} ({})", change(*made)),
     }
 }
 
@@ -202,7 +199,10 @@ fn stage_line(reached: &StageReached) -> String {
         Stage::Checking => format!("running{on}, checking health"),
         _ => format!("{}{on}", stage(reached.stage)),
     };
-    let why =
-        if reached.detail.is_empty() { String::new() } else { format!(": {}", set_in(&reached.detail, 2)) };
+    let why = if reached.detail.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", indent_below(&reached.detail, 2))
+    };
     format!("{}: {what}{why}", reached.vm)
 }

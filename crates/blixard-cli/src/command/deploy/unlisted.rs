@@ -1,21 +1,18 @@
-//! MicroVMs that the flake has defined and does not define any more.
-//!
-//! Owns: how they are told. Refuses to know: which they are; the daemon compares.
+//! Output for deployed VMs that their flake no longer defines.
 
 use blixard_proto::v1::UnlistedVm;
 use serde::Serialize;
 
 use crate::output::{json, one_line};
 
-/// One of them.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Unlisted {
     vm: String,
-    /// Whether it is being removed, or would be.
+    /// Whether the VM is being pruned, or would be in a dry run.
     removed: bool,
-    /// Why it could not be removed, or is kept.
+    /// Why the VM could not be pruned, or is kept.
     detail: Option<String>,
-    /// Whether it is kept as it should be.
+    /// Whether the VM is kept deliberately, which is not a failure.
     kept: bool,
 }
 
@@ -26,21 +23,20 @@ impl From<UnlistedVm> for Unlisted {
 }
 
 impl Unlisted {
-    /// What becomes of it.
     pub(super) fn line(&self) -> String {
         if let (Some(why), true) = (&self.detail, self.kept) {
-            return format!("{}: not listed by the flake, stays as it is: {}", self.vm, one_line(why));
+            return format!("{}: not listed in the flake, kept: {}", self.vm, one_line(why));
         }
-        let fate = match (&self.detail, self.removed) {
-            (Some(why), _) => format!("cannot be removed: {}", one_line(why)),
-            (None, true) => "is stopped and removed; its volumes stay".to_owned(),
-            (None, false) => "stays as it is; `blixard deploy --prune` removes it".to_owned(),
+        let action = match (&self.detail, self.removed) {
+            (Some(why), _) => format!("cannot be pruned: {}", one_line(why)),
+            (None, true) => "pruned; its volumes are kept".to_owned(),
+            (None, false) => "kept; use `blixard deploy --prune` to delete it".to_owned(),
         };
-        format!("{}: not in the flake any more, {fate}", self.vm)
+        format!("{}: removed from the flake, {action}", self.vm)
     }
 }
 
-/// A line for each that should be gone and is not.
+/// One line for each VM that could not be pruned.
 pub(super) fn not_removed(unlisted: &[Unlisted]) -> Vec<String> {
     unlisted.iter().filter(|vm| vm.detail.is_some() && !vm.kept).map(Unlisted::line).collect()
 }

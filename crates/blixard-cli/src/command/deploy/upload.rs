@@ -1,10 +1,9 @@
-//! Brings the sources of a flake to the builder that deploys it.
+//! Uploads the sources of a flake to the builder.
 //!
 //! ```text
 //! offer path and hash of each ─▶ wanted: what the builder lacks ─▶ for each: its NAR ─▶ taken ─▶ held
 //! ```
-//! Owns: what is sent, in pieces, so that no source is ever whole in memory. Refuses to know: how a source came
-//! into the store; that is Nix's.
+//! Sources are streamed in chunks, so none is ever held in memory in full.
 
 use std::collections::BTreeSet;
 
@@ -16,14 +15,14 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use super::super::{Notes, Session};
+use super::super::{Reporter, Session};
 use crate::error::{ErrorKind, Failure};
 use crate::flake::{Input, LockedFlake};
 
-/// Pieces that wait to be sent: the next is read while one is on its way.
-const PIECES_QUEUED: usize = 4;
+/// Chunks queued for sending, so that reading and sending overlap.
+const CHUNKS_QUEUED: usize = 4;
 
-/// The builder keeps the sources for as long as this is there.
+/// The builder keeps the sources until this is dropped.
 pub(super) struct Held {
     _parts: mpsc::Sender<UploadRequest>,
     _answers: Streaming<UploadResponse>,
@@ -46,9 +45,9 @@ pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake)
             if call.wanted.contains(&flake.source.path) {
                 flake.realise()?;
             }
-            return call.send(&mut session.notes, flake).await;
+            return call.send(&mut session.reporter, flake).await;
         }
-        // The flake may not use them. If it does, the builder asks for them later.
+        // The flake may not use these inputs. If it does, the builder requests them later.
         sources.retain(|source| !unavailable.contains(&source.path.as_str()));
     }
 }
@@ -60,7 +59,7 @@ pub(super) async fn upload_input(
     input: &Input,
 ) -> Result<Held, Failure> {
     let call = Call::begin(session, vec![offered(&input.path, &input.nar_hash)]).await?;
-    call.send(&mut session.notes, flake).await
+    call.send(&mut session.reporter, flake).await
 }
 
 fn offered(path: &StorePath, hash: &Sha256Hash) -> OfferedSource {
@@ -76,7 +75,7 @@ struct Call {
 
 impl Call {
     async fn begin(session: &mut Session<'_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
-        let (parts, queue) = mpsc::channel(PIECES_QUEUED);
+        let (parts, queue) = mpsc::channel(CHUNKS_QUEUED);
         let offered: BTreeSet<String> = sources.iter().map(|source| source.path.clone()).collect();
         // The queue is empty and its receiver is still here, so this cannot fail.
         let _ = parts.send(UploadRequest { part: Some(Part::Offer(Offer { sources })) }).await;
@@ -84,18 +83,19 @@ impl Call {
         let Event::Wanted(wanted) = answer(&mut answers).await? else {
             return Err(unexpected().into());
         };
-        // A builder that could name any path would read whatever else is in this machine's store.
+        // A builder that could request any path could read everything in this machine's store.
         if let Some(path) = wanted.paths.iter().find(|path| !offered.contains(*path)) {
-            let error =
-                std::io::Error::other(format!("the builder asks for {path}, which is no part of the flake"));
+            let error = std::io::Error::other(format!(
+                "the builder requested {path}, which is not part of the flake"
+            ));
             return Err(Failure::new(ErrorKind::Refused, error)
-                .hint("nothing was sent; is the builder to be trusted?"));
+                .hint("nothing was uploaded; check that the builder is trustworthy"));
         }
         Ok(Self { parts, answers, wanted: wanted.paths })
     }
 
-    async fn send(mut self, notes: &mut Notes<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
-        let mut upload = Upload { parts: self.parts, notes, flake };
+    async fn send(mut self, reporter: &mut Reporter<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
+        let mut upload = Upload { parts: self.parts, reporter, flake };
         for path in &self.wanted {
             upload.source(path, &mut self.answers).await?;
         }
@@ -105,38 +105,38 @@ impl Call {
 
 struct Upload<'a, 'n> {
     parts: mpsc::Sender<UploadRequest>,
-    notes: &'a mut Notes<'n>,
+    reporter: &'a mut Reporter<'n>,
     flake: &'a LockedFlake,
 }
 
-/// Whether the builder still listens.
+/// Whether the builder is still receiving.
 #[derive(PartialEq, Eq)]
-enum Listener {
-    There,
-    Gone,
+enum Receiver {
+    Open,
+    Closed,
 }
 
 impl Upload<'_, '_> {
-    async fn send(&self, part: Part) -> Listener {
+    async fn send(&self, part: Part) -> Receiver {
         match self.parts.send(UploadRequest { part: Some(part) }).await {
-            Ok(()) => Listener::There,
-            Err(_) => Listener::Gone,
+            Ok(()) => Receiver::Open,
+            Err(_) => Receiver::Closed,
         }
     }
 
     async fn nar(&mut self, path: &str) -> Result<(), Failure> {
-        if !self.notes.is_watched() {
-            self.notes.line(format_args!("uploading {path}"));
+        if !self.reporter.is_terminal() {
+            self.reporter.line(format_args!("uploading {path}"));
         }
         let mut dump = self.flake.nix.dump(path)?;
         let mut sent = 0;
         while let Some(bytes) = dump.next().await? {
             sent += bytes.len() as u64;
-            // What the builder has against it comes as its answer.
-            if self.send(Part::Nar(bytes)).await == Listener::Gone {
+            // If the builder rejected the upload, its response has the reason.
+            if self.send(Part::Nar(bytes)).await == Receiver::Closed {
                 break;
             }
-            self.notes.foot(&format!("uploading {path} {} MiB", sent >> 20));
+            self.reporter.status_line(&format!("uploading {path} {} MiB", sent >> 20));
         }
         Ok(())
     }
@@ -158,9 +158,9 @@ impl Upload<'_, '_> {
 
 async fn answer(answers: &mut Streaming<UploadResponse>) -> Result<Event, Status> {
     let answer = answers.message().await?.and_then(|answer| answer.event);
-    answer.ok_or_else(|| Status::unavailable("the daemon has ended the upload"))
+    answer.ok_or_else(|| Status::unavailable("the daemon ended the upload early"))
 }
 
 fn unexpected() -> Status {
-    Status::internal("the daemon has answered to something else")
+    Status::internal("the daemon sent an unexpected response to the upload")
 }

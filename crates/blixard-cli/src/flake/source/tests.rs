@@ -2,11 +2,11 @@ use super::*;
 
 fn check(url: &str, id: &str) {
     assert_eq!(source_id(url), id, "{url}");
-    assert_eq!(source_id(id), id, "the id of an id is the id");
+    assert_eq!(source_id(id), id, "source_id is idempotent");
 }
 
 #[test]
-fn what_changes_from_commit_to_commit_is_not_in_the_id() {
+fn id_omits_per_commit_query_keys() {
     let infra = "git+file:///home/me/infra";
     check(infra, infra);
     check("git+file:///home/me/infra?ref=main&rev=87f3c0946320001972b321b84dd61d731e4a972d", infra);
@@ -16,7 +16,7 @@ fn what_changes_from_commit_to_commit_is_not_in_the_id() {
 }
 
 #[test]
-fn a_branch_or_revision_in_the_path_is_not_in_the_id() {
+fn id_omits_branch_and_revision_in_path() {
     check("github:owner/repo", "github:owner/repo");
     check("github:owner/repo/main", "github:owner/repo");
     check("github:owner/repo/feature/x?host=git.example.org", "github:owner/repo?host=git.example.org");
@@ -25,9 +25,9 @@ fn a_branch_or_revision_in_the_path_is_not_in_the_id() {
 }
 
 #[test]
-fn one_place_has_one_id() {
+fn equivalent_urls_have_same_id() {
     check("git+file:///home/me/infra/", "git+file:///home/me/infra");
-    // Nix 2.26 makes this of `git+file:./infra`.
+    // Nix 2.26 turns `git+file:./infra` into this.
     check("git+file:/home/me/infra", "git+file:///home/me/infra");
     check("path:/home/me/infra/", "path:/home/me/infra");
     check("git+file:///home/me/infra?submodules=1&dir=a", "git+file:///home/me/infra?dir=a&submodules=1");
@@ -36,13 +36,13 @@ fn one_place_has_one_id() {
 }
 
 #[test]
-fn a_folder_in_a_flake_is_another_flake() {
+fn subdirectory_has_its_own_id() {
     check("git+file:///home/me/infra?dir=sub/vm", "git+file:///home/me/infra?dir=sub/vm");
     check("path:/home/me/sp%20ace?dir=vms", "path:/home/me/sp%20ace?dir=vms");
 }
 
 #[test]
-fn no_secret_is_in_the_id() {
+fn id_contains_no_secrets() {
     check("git+https://token@example.org/infra", "git+https://example.org/infra");
     check("git+https://me:token@example.org/infra.git?ref=main", "git+https://example.org/infra.git");
     check("https://me:p%40ss@example.org/infra.tar.gz", "https://example.org/infra.tar.gz");
@@ -52,12 +52,12 @@ fn no_secret_is_in_the_id() {
 }
 
 #[test]
-fn what_only_the_server_understands_tells_flakes_apart_and_no_secret() {
+fn server_specific_keys_are_hashed_into_id() {
     let id = |query: &str| source_id(&format!("https://example.org/archive.tar.gz?{query}"));
     let one = id("project=a&private_token=secret&dir=vms");
     let digest = one.strip_prefix("https://example.org/archive.tar.gz?dir=vms&others=").unwrap();
     assert_eq!(digest.len(), 8, "{one}");
-    assert_eq!(source_id(&one), one, "the id of an id is the id");
+    assert_eq!(source_id(&one), one, "source_id is idempotent");
     assert_eq!(id("dir=vms&private_token=secret&project=a"), one);
     assert_ne!(id("project=b&private_token=secret&dir=vms"), one);
 }
@@ -69,7 +69,7 @@ fn source(json: &str) -> FlakeSource {
 }
 
 #[test]
-fn a_clean_git_tree_has_a_revision() {
+fn clean_git_tree_has_revision() {
     insta::assert_debug_snapshot!(source(crate::tests::nix::METADATA), @r#"
     FlakeSource {
         id: "git+file:///home/me/infra?dir=sub/vm",
@@ -97,7 +97,7 @@ fn a_clean_git_tree_has_a_revision() {
 }
 
 #[test]
-fn a_tree_with_uncommitted_changes_has_none() {
+fn dirty_git_tree_has_no_revision() {
     // Nix 2.26.3.
     let json = r#"{"dirtyRevision":"bd2177b39202014038211550309ff8ca4c103437-dirty","lastModified":1795466744,"locked":{"__final":true,"dirtyRev":"bd2177b39202014038211550309ff8ca4c103437-dirty","dirtyShortRev":"bd2177b-dirty","lastModified":1795466744,"narHash":"sha256-0W0kVNfdrNpuajouHgsDCI5M7OYBCmsBOpWmCaByo9Q=","type":"git","url":"file:///home/me/infra"},"original":{"type":"git","url":"file:///home/me/infra"},"originalUrl":"git+file:///home/me/infra","path":"/nix/store/8kh492isbm55xzz9c1rxmcff46zqvavc-source","resolved":{"type":"git","url":"file:///home/me/infra"},"resolvedUrl":"git+file:///home/me/infra","url":"git+file:///home/me/infra"}"#;
     insta::assert_debug_snapshot!(source(json), @r#"
@@ -125,7 +125,7 @@ fn a_tree_with_uncommitted_changes_has_none() {
 }
 
 #[test]
-fn a_plain_folder_has_a_time_only() {
+fn plain_directory_has_only_modification_time() {
     // Nix 2.26.3.
     let json = r#"{"lastModified":1795466744,"locked":{"__final":true,"lastModified":1795466744,"narHash":"sha256-tPh1F2V/JEEUIGQ1qxAczYRf+ivEvQ3jsOd5OQtABhw=","path":"/home/me/plain","type":"path"},"original":{"path":"/home/me/plain","type":"path"},"originalUrl":"path:/home/me/plain","path":"/nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source","resolved":{"path":"/home/me/plain","type":"path"},"resolvedUrl":"path:/home/me/plain","url":"path:/home/me/plain?lastModified=1795466744&narHash=sha256-tPh1F2V/JEEUIGQ1qxAczYRf%2BivEvQ3jsOd5OQtABhw%3D"}"#;
     insta::assert_debug_snapshot!(source(json), @r#"
@@ -146,7 +146,7 @@ fn a_plain_folder_has_a_time_only() {
 }
 
 #[test]
-fn a_registry_name_is_looked_up() {
+fn registry_name_is_resolved() {
     let json = r#"{"originalUrl":"flake:infra","resolvedUrl":"github:owner/infra","path":"/nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source","locked":{"lastModified":1}}"#;
     assert_eq!(source(json).id, "github:owner/infra");
 }

@@ -1,4 +1,4 @@
-//! `blixard deploy` on a terminal, and where an evaluation failed.
+//! `blixard deploy` on a terminal, and source positions of evaluation errors.
 
 use blixard_proto::SourcePosition;
 use blixard_proto::position::with_position;
@@ -7,24 +7,24 @@ use tonic::Status;
 use super::daemon::{Daemon, Script};
 use super::deploy::{Events, all_well, deploy, one_failed};
 use super::nix::FakeNix;
-use crate::run::{World, run};
+use crate::run::{Environment, run};
 
-/// Deploys on a terminal of 60 columns; `<` stands for the clearing of a line.
-async fn watched(events: Events) -> String {
+/// Deploys on a terminal of 60 columns. In the result, `<` marks where a line was cleared.
+async fn on_terminal(events: Events) -> String {
     let daemon = Daemon::start(Script { events, ..Script::default() });
     let (mut out, mut err) = (Vec::new(), Vec::new());
     let interrupt = Box::pin(std::future::pending());
     let terminal: Option<fn() -> usize> = Some(|| 60);
     let nix = FakeNix::new();
-    let world = World { out: &mut out, err: &mut err, terminal, nix: nix.nix(), interrupt };
+    let environment = Environment { out: &mut out, err: &mut err, terminal, nix: nix.nix(), interrupt };
     let socket = daemon.socket();
-    run(["blixard", "--socket", socket.to_str().unwrap(), "deploy"].map(Into::into), world).await;
+    run(["blixard", "--socket", socket.to_str().unwrap(), "deploy"].map(Into::into), environment).await;
     String::from_utf8(err).unwrap().replace("\r\u{1b}[K", "<")
 }
 
 #[tokio::test]
-async fn what_passes_stands_at_the_foot_and_what_stays_above_it() {
-    insta::assert_snapshot!(watched(all_well()).await, @"
+async fn transient_progress_uses_status_line() {
+    insta::assert_snapshot!(on_terminal(all_well()).await, @"
     locking .
     <evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<evaluation warning: `x` is old
     evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<use `y`
@@ -40,8 +40,8 @@ async fn what_passes_stands_at_the_foot_and_what_stays_above_it() {
 }
 
 #[tokio::test]
-async fn a_failure_begins_on_a_line_of_its_own() {
-    let text = watched(one_failed()).await;
+async fn error_starts_on_cleared_line() {
+    let text = on_terminal(one_failed()).await;
     let (_, end) = text.split_once("shop/web: failed").unwrap();
     insta::assert_snapshot!(format!("shop/web: failed{end}"), @"
     shop/web: failed: no host has 8192 MiB
@@ -52,7 +52,7 @@ async fn a_failure_begins_on_a_line_of_its_own() {
 }
 
 #[tokio::test]
-async fn a_position_leads_to_the_users_own_file() {
+async fn error_position_points_to_local_file() {
     let at = |file: &str| {
         let position = SourcePosition { file: file.to_owned(), line: 3, column: 7 };
         let status = Status::invalid_argument("evaluation failed: microvms.web: undefined variable `lib`");

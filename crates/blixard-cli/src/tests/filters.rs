@@ -1,4 +1,4 @@
-//! Only a part of what there is, and more of each.
+//! List filters and optional details.
 
 use blixard_proto::v1::{LogLine, VmStatus};
 
@@ -6,7 +6,7 @@ use super::daemon::{Daemon, Script};
 use super::vm::vm;
 
 #[tokio::test]
-async fn vms_are_listed_by_their_node_and_their_status() {
+async fn vm_list_filters_by_node_and_status() {
     let elsewhere = blixard_proto::v1::Vm { node: "b".to_owned(), ..vm("shop/db", VmStatus::Failed) };
     let vms = vec![vm("shop/web", VmStatus::Failed), elsewhere, vm("shop/ok", VmStatus::Healthy)];
     let daemon = Daemon::start(Script { vms, ..Script::default() });
@@ -32,7 +32,7 @@ async fn vms_are_listed_by_their_node_and_their_status() {
 }
 
 #[tokio::test]
-async fn a_vm_that_has_left_a_node_is_not_listed_there() {
+async fn pending_vm_is_not_listed_on_last_node() {
     let vms = vec![vm("shop/web", VmStatus::Pending), vm("shop/db", VmStatus::Stopped)];
     let daemon = Daemon::start(Script { vms, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm list --node a").await, @"
@@ -43,7 +43,7 @@ async fn a_vm_that_has_left_a_node_is_not_listed_there() {
 }
 
 #[tokio::test]
-async fn a_vm_is_shown_with_what_its_spec_says() {
+async fn vm_show_summarizes_spec() {
     let spec = include_str!("../../../../checks/offline/snapshots/whole.spec.json");
     let whole = blixard_proto::v1::Vm { spec: spec.to_owned(), ..vm("shop/web", VmStatus::Healthy) };
     let daemon = Daemon::start(Script { vms: vec![whole], ..Script::default() });
@@ -65,7 +65,7 @@ async fn a_vm_is_shown_with_what_its_spec_says() {
 }
 
 #[tokio::test]
-async fn a_guests_lines_begin_with_their_time_where_that_is_asked_for() {
+async fn timestamps_flag_prefixes_log_lines() {
     let log = vec![Ok(LogLine { at_ms: 1_700_000_000_000, text: "hello".to_owned() })];
     let daemon = Daemon::start(Script { log, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm logs -t web").await, @"
