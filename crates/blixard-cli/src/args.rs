@@ -3,18 +3,24 @@
 //! VM names and flake references are validated here, before any call to the daemon.
 
 pub(crate) mod cluster;
+mod duration;
+pub(crate) mod events;
+pub(crate) mod node;
+pub(crate) mod selector;
+pub(crate) mod vm;
 pub(crate) mod volume;
 
 use std::path::PathBuf;
 
-use blixard_types::{TenantName, VmId};
 use clap::{Args, Parser, Subcommand};
 
-use self::cluster::WatchArgs;
-use self::cluster::{ClusterCommand, DrainArgs, EventsArgs, LostArgs, NodeArg, RebalanceArgs, RemoveArgs};
+use self::cluster::{ClusterCommand, RebalanceArgs};
+use self::events::{EventFilter, EventsArgs};
+use self::node::NodeCommand;
+use self::vm::{ListArgs, LogsArgs, VmCommand};
 use self::volume::VolumeCommand;
 use crate::flake::FlakeReference;
-use crate::output::{OutputFormat, VM_STATUSES};
+use crate::output::OutputFormat;
 
 const AFTER_HELP: &str = "\
 Exit codes:
@@ -34,6 +40,8 @@ Examples:
   blixard vm list           show which VMs run on which nodes
   blixard vm logs -f hello  follow a guest's console";
 
+const GLOBAL: &str = "Global options";
+
 /// Deploy and manage VMs that are defined in a Nix flake.
 #[derive(Debug, Parser)]
 #[command(name = "blixard", version, after_help = AFTER_HELP)]
@@ -41,7 +49,7 @@ pub(crate) struct Cli {
     /// Path of the daemon's Unix socket.
     #[arg(
         long,
-        global = true,
+        global = true, help_heading = GLOBAL,
         value_name = "PATH",
         env = "BLIXARD_SOCKET",
         hide_env_values = true,
@@ -49,10 +57,22 @@ pub(crate) struct Cli {
     )]
     pub(crate) socket: PathBuf,
     /// Output format.
-    #[arg(short, long, global = true, value_name = "FORMAT", value_enum, default_value_t = OutputFormat::Table)]
-    pub(crate) output: OutputFormat,
+    #[arg(short, long, global = true, help_heading = GLOBAL, value_name = "FORMAT", value_enum, default_value_t = OutputFormat::Table)]
+    output: OutputFormat,
+    /// Same as `--output json`. Errors are then JSON too, on standard error.
+    #[arg(long, global = true, help_heading = GLOBAL)]
+    json: bool,
+    /// Print no progress. Lists print only names.
+    #[arg(short, long, global = true, help_heading = GLOBAL)]
+    pub(crate) quiet: bool,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+impl Cli {
+    pub(crate) const fn output(&self) -> OutputFormat {
+        if self.json { OutputFormat::Json } else { self.output }
+    }
 }
 
 #[derive(Debug, Subcommand)]
@@ -65,6 +85,12 @@ pub(crate) enum Command {
     /// Inspect, start, stop, restart and delete VMs.
     #[command(subcommand)]
     Vm(VmCommand),
+    /// List VMs. Same as `vm list`.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard ps -o wide")]
+    Ps(ListArgs),
+    /// Print a guest's console. Same as `vm logs`.
+    #[command(after_help = "Example:\n  blixard logs -f hello")]
+    Logs(LogsArgs),
     /// List, import, delete and abandon volumes.
     #[command(subcommand)]
     Volume(VolumeCommand),
@@ -88,7 +114,7 @@ pub(crate) enum Command {
     Events(EventsArgs),
     /// Stream new cluster events until interrupted.
     #[command(after_help = "Example:\n  blixard watch --node beta")]
-    Watch(WatchArgs),
+    Watch(EventFilter),
     /// Run Nix garbage collection on the nodes.
     ///
     /// This collects each node's whole Nix store, including unrooted paths that Blixard did not create. The closures of
@@ -97,11 +123,24 @@ pub(crate) enum Command {
     /// Show a summary of the cluster.
     #[command(after_help = "Example:\n  blixard status -o json")]
     Status,
+    /// Check that this machine can run Blixard, and suggest a fix for each problem.
+    ///
+    /// Checks KVM, Nix, systemd, cgroups, disk space, the clock, the daemon and its peers. It also works without a
+    /// daemon, and changes nothing. The exit code is 8 if a check fails; warnings do not affect it.
+    #[command(after_help = "Example:\n  blixard doctor")]
+    Doctor {
+        /// The daemon's `host.state_dir`, whose free space is checked.
+        #[arg(long, value_name = "DIR", default_value = "/var/lib/blixard")]
+        state_dir: PathBuf,
+    },
+    /// Print the versions of this program and of the daemon.
+    #[command(after_help = "Example:\n  blixard version --json")]
+    Version,
     /// Print a shell completion script.
     #[command(after_help = "Example:\n  blixard completions bash > /etc/bash_completion.d/blixard")]
     Completions {
         /// Shell to generate completions for.
-        #[arg(value_enum)]
+        #[arg(value_enum, value_name = "SHELL")]
         shell: Shell,
     },
     /// Write the man pages to a directory (for packagers).
@@ -155,7 +194,7 @@ pub(crate) struct DeployArgs {
     /// Flake reference, optionally with a VM: `REF#NAME`, `REF#microvms.NAME` or, for a microvm.nix guest,
     /// `REF#nixosConfigurations.NAME`. Without `#`, all VMs are deployed. Several references must name the same flake.
     #[arg(value_name = "FLAKEREF", env = "BLIXARD_FLAKE", hide_env_values = true, default_value = ".")]
-    pub(crate) flake: FlakeReference,
+    pub(crate) flakes: Vec<FlakeReference>,
     /// Take over VMs that were deployed from another flake.
     #[arg(long)]
     pub(crate) take_over: bool,
@@ -177,173 +216,6 @@ pub(crate) struct DeployArgs {
     /// Always rejected. It is parsed so that the error can give the reason.
     #[arg(long, hide = true)]
     pub(crate) impure: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum VmCommand {
-    /// List VMs.
-    #[command(
-        after_help = "Examples:\n  blixard vm list --tenant shop --status failed\n  blixard vm list -l app=db --watch"
-    )]
-    List(ListArgs),
-    /// Show the details of a VM. `-o json` includes its full spec.
-    #[command(after_help = "Example:\n  blixard vm show hello -o json")]
-    Show {
-        #[command(flatten)]
-        vm: VmArg,
-        #[command(flatten)]
-        stale: StaleArg,
-    },
-    /// Explain a VM's placement: each host's score, or why it is not eligible.
-    ///
-    /// The eligible host with the highest score wins. A tie goes to the host with the most free memory, or with the
-    /// least if the spec uses `binpack`.
-    #[command(after_help = "Example:\n  blixard vm explain shop/web")]
-    Explain {
-        #[command(flatten)]
-        vm: VmArg,
-        #[command(flatten)]
-        stale: StaleArg,
-    },
-    /// Start VMs and wait until they are healthy.
-    #[command(after_help = "Example:\n  blixard vm start shop/web")]
-    Start(ChangeArgs),
-    /// Stop VMs. They stay stopped when their flake is deployed again.
-    #[command(after_help = "Examples:\n  blixard vm stop web api --no-wait\n  blixard vm stop -l app=db")]
-    Stop(ChangeArgs),
-    /// Shut VMs down gracefully, start them again, and wait until they are healthy.
-    #[command(after_help = "Example:\n  blixard vm restart shop/web")]
-    Restart(ChangeArgs),
-    /// List a VM's generations, newest first. Up to ten are kept.
-    #[command(after_help = "Example:\n  blixard vm history hello")]
-    History {
-        #[command(flatten)]
-        vm: VmArg,
-    },
-    /// Stop and delete VMs. Their volumes and files are kept unless `--volumes` is given.
-    #[command(after_help = "Example:\n  blixard vm delete hello --volumes --confirm")]
-    Delete(DeleteArgs),
-    /// Print a guest's console.
-    #[command(after_help = "Example:\n  blixard vm logs -n 50 -f hello")]
-    Logs(LogsArgs),
-    /// Follow a guest's console (read-only) until interrupted.
-    #[command(after_help = "Example:\n  blixard vm console hello")]
-    Console {
-        #[command(flatten)]
-        vm: VmArg,
-    },
-}
-
-impl VmCommand {
-    /// The VM that the command names, if it names exactly one.
-    pub(crate) const fn vm(&self) -> Option<&VmId> {
-        match self {
-            Self::List(_) => None,
-            Self::Show { vm, .. }
-            | Self::Explain { vm, .. }
-            | Self::History { vm }
-            | Self::Console { vm } => Some(&vm.vm),
-            Self::Start(args) | Self::Stop(args) | Self::Restart(args) => Some(&args.vm.vm),
-            Self::Delete(args) => Some(&args.change.vm.vm),
-            Self::Logs(args) => Some(&args.vm.vm),
-        }
-    }
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ListArgs {
-    /// Only list VMs of this tenant.
-    #[arg(long, value_name = "TENANT")]
-    pub(crate) tenant: Option<TenantName>,
-    /// Only list VMs that are on this node or last ran there.
-    #[arg(long, value_name = "NODE")]
-    pub(crate) node: Option<String>,
-    /// Only list VMs with this status.
-    #[arg(long, value_name = "STATUS", value_parser = VM_STATUSES)]
-    pub(crate) status: Option<String>,
-    #[command(flatten)]
-    pub(crate) stale: StaleArg,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct VmArg {
-    /// VM name: `tenant/name`, or `name` in the tenant `default`.
-    #[arg(value_name = "VM")]
-    pub(crate) vm: VmId,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct ChangeArgs {
-    #[command(flatten)]
-    pub(crate) vm: VmArg,
-    /// Return immediately.
-    #[arg(long)]
-    pub(crate) no_wait: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct DeleteArgs {
-    #[command(flatten)]
-    pub(crate) change: ChangeArgs,
-    /// Also delete the VM's volumes and all other files in its state directory. Requires `--confirm`.
-    #[arg(long)]
-    pub(crate) volumes: bool,
-    /// Show what would be deleted, without deleting it.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
-    /// Confirm `--volumes`, which otherwise only shows what would be deleted.
-    #[arg(long)]
-    pub(crate) confirm: bool,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct LogsArgs {
-    #[command(flatten)]
-    pub(crate) vm: VmArg,
-    /// Follow new output until interrupted or a task ends, even if the VM moves to another host.
-    #[arg(short, long)]
-    pub(crate) follow: bool,
-    /// Start with the last N lines.
-    #[arg(short = 'n', long, value_name = "N")]
-    pub(crate) lines: Option<u32>,
-    /// Prefix each line with its timestamp.
-    #[arg(short, long)]
-    pub(crate) timestamps: bool,
-}
-
-#[derive(Debug, Subcommand)]
-pub(crate) enum NodeCommand {
-    /// List nodes.
-    #[command(after_help = "Example:\n  blixard node list -o wide")]
-    List {
-        #[command(flatten)]
-        stale: StaleArg,
-    },
-    /// Stop scheduling new VMs on a node. Its current VMs keep running.
-    #[command(after_help = "Example:\n  blixard node cordon beta")]
-    Cordon(NodeArg),
-    /// Allow scheduling on a node again, and cancel its drain.
-    #[command(after_help = "Example:\n  blixard node uncordon beta")]
-    Uncordon(NodeArg),
-    /// Cordon a node and move all its VMs to other hosts.
-    ///
-    /// Each VM is shut down gracefully and rescheduled. The next move starts when it is healthy. A VM that fits on no
-    /// other host, or that has a local volume, stays until the deadline.
-    #[command(after_help = "Example:\n  blixard node drain beta --deadline 30m --max-parallel 2")]
-    Drain(DrainArgs),
-    /// Declare that a node is powered off, so that its VMs are rescheduled.
-    ///
-    /// A host is declared lost automatically when its lease expires. Use this command for what a lease does not cover:
-    /// VMs that keep running during a network partition, and hosts that held no lease. If the node is still powered on,
-    /// two copies of those VMs will run.
-    #[command(after_help = "Example:\n  blixard node lost beta --confirm")]
-    Lost(LostArgs),
-    /// Remove a node from the cluster.
-    ///
-    /// The node must not run any VMs. A leader transfers leadership first. Afterwards, all nodes reject its
-    /// certificate.
-    #[command(after_help = "Example:\n  blixard node remove beta")]
-    Remove(RemoveArgs),
 }
 
 #[derive(Debug, Clone, Copy, Args)]

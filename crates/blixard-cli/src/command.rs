@@ -1,9 +1,12 @@
 //! Dispatches commands, and holds the helpers that they share.
 
+mod change;
 mod clients;
 mod cluster;
 mod delete;
 mod deploy;
+mod doctor;
+mod drain;
 mod events;
 mod explain;
 mod gc;
@@ -14,6 +17,7 @@ mod packaging;
 mod placement;
 mod progress;
 mod status;
+mod targets;
 mod vm;
 mod volume;
 
@@ -24,94 +28,155 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 use crate::args::cluster::{ClusterCommand, TokenCommand};
+use crate::args::node::NodeCommand;
+use crate::args::vm::VmCommand;
 use crate::args::volume::VolumeCommand;
-use crate::args::{Cli, Command, NodeCommand, VmCommand};
+use crate::args::{Cli, Command};
 use crate::connect::connect;
 use crate::error::{ErrorKind, Failure};
-use crate::output::{Format, Width};
+use crate::output::sanitize::Screen;
+use crate::output::{Format, Out, OutputFormat};
 use crate::run::Environment;
-use progress::Reporter;
-
+use change::Action;
 pub(crate) use deploy::Unlisted;
-pub(crate) use progress::Columns;
+use progress::Reporter;
 
 /// Timeout of a call, in addition to any time that the call asks the daemon to wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The daemon connection and the output streams of one command.
-struct Session<'a> {
+struct Session<'a, 'out> {
     channel: Channel,
     format: Format,
-    width: Width,
-    out: &'a mut dyn Write,
+    /// Whether lists print only names.
+    quiet: bool,
+    poll_interval: Duration,
+    out: &'a mut Out<'out>,
     reporter: Reporter<'a>,
 }
 
 pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<(), Failure> {
-    match cli.command {
-        Command::Completions { shell } => return packaging::completions(shell, environment.out),
-        Command::Man { dir } => return packaging::manual(&dir),
-        _ => {}
-    }
-    // Connect first, so that a missing daemon is reported before slow work such as locking a flake.
-    let channel = connect(&cli.socket).await?;
-    let Environment { out, err, terminal, nix, interrupt } = environment;
-    let reporter = Reporter::new(&mut **err, *terminal);
-    let (format, width) = cli.output.parts();
-    let mut session = Session { channel, format, width, out: &mut **out, reporter };
-    match cli.command {
-        Command::Deploy(args) => deploy::run(&mut session, args, nix, interrupt.as_mut()).await,
-        Command::Vm(command) => of_vm(&mut session, command).await,
+    let (output, quiet) = (cli.output(), cli.quiet);
+    let format = Format::from(output);
+    let is_raw = matches!(&cli.command, Command::Logs(args) | Command::Vm(VmCommand::Logs(args)) if args.raw);
+    let mut screen;
+    let to: &mut dyn Write = if environment.out_terminal.is_some() && !is_raw {
+        screen = Screen::new(&mut *environment.out);
+        &mut screen
+    } else {
+        &mut *environment.out
+    };
+    let wide = output == OutputFormat::Wide;
+    let out = &mut Out { to, terminal: environment.out_terminal, wide, now_ms: environment.now_ms };
+    let result = match cli.command {
+        Command::Completions { shell } => packaging::completions(shell, out),
+        Command::Man { dir } => packaging::manual(&dir),
+        Command::Version => status::version(out, format, &cli.socket).await,
+        Command::Doctor { state_dir } => {
+            let machine = (environment.probe)(state_dir).await;
+            doctor::run(out, format, &cli.socket, &machine).await
+        }
+        command => {
+            // Connect first, so that a missing daemon is reported before slow work such as locking a flake.
+            let channel = connect(&cli.socket).await?;
+            let redrawable = environment.err_terminal.filter(|terminal| terminal.can_redraw);
+            let reporter = if quiet {
+                Reporter::quiet(&mut *environment.err)
+            } else {
+                Reporter::new(&mut *environment.err, redrawable.map(|terminal| terminal.columns))
+            };
+            let poll_interval = environment.poll_interval;
+            let session = &mut Session { channel, format, quiet, poll_interval, out, reporter };
+            match command {
+                Command::Deploy(args) => {
+                    deploy::run(session, args, &environment.nix, environment.interrupt.as_mut()).await
+                }
+                command => dispatch(session, command).await,
+            }
+        }
+    };
+    // Output that was written before a failure must appear before the error.
+    let flushed = out.flush();
+    result.and_then(|()| Ok(flushed?))
+}
+
+/// Runs a command that needs only the daemon.
+async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Vm(command) => vm_command(session, command).await,
+        Command::Ps(args) => vm_command(session, VmCommand::List(args)).await,
+        Command::Logs(args) => vm_command(session, VmCommand::Logs(args)).await,
         Command::Volume(VolumeCommand::List { tenant, stale }) => {
-            volume::list(&mut session, tenant, stale.stale).await
+            volume::list(session, tenant, stale.stale).await
         }
-        Command::Volume(VolumeCommand::Import(args)) => import::run(&mut session, &args).await,
-        Command::Volume(VolumeCommand::Delete(args)) => volume::delete(&mut session, &args).await,
-        Command::Volume(VolumeCommand::Forget(args)) => volume::forget(&mut session, &args).await,
-        Command::Node(NodeCommand::List { stale }) => node::list(&mut session, stale.stale).await,
-        Command::Node(NodeCommand::Cordon(args)) => node::cordon(&mut session, args).await,
-        Command::Node(NodeCommand::Uncordon(args)) => node::uncordon(&mut session, args).await,
-        Command::Node(NodeCommand::Drain(args)) => node::drain(&mut session, args).await,
-        Command::Node(NodeCommand::Lost(args)) => node::lost(&mut session, args).await,
-        Command::Node(NodeCommand::Remove(args)) => cluster::remove(&mut session, &args).await,
-        Command::Cluster(ClusterCommand::Init) => cluster::init(&mut session).await,
-        Command::Cluster(ClusterCommand::Token(TokenCommand::Create { ttl, roles })) => {
-            cluster::create_token(&mut session, ttl, &roles).await
-        }
-        Command::Cluster(ClusterCommand::Status { digest }) => cluster::status(&mut session, digest).await,
-        Command::Cluster(ClusterCommand::Preemption { to }) => placement::preempt(&mut session, to).await,
-        Command::Rebalance(args) => placement::rebalance(&mut session, &args).await,
-        Command::Events(args) => events::known(&mut session, &args).await,
-        Command::Watch(args) => events::watch(&mut session, &args).await,
-        Command::Gc(args) => gc::run(&mut session, &args).await,
-        Command::Status => status::run(&mut session).await,
-        // Handled above, without a daemon.
-        Command::Completions { .. } | Command::Man { .. } => Ok(()),
+        Command::Volume(VolumeCommand::Import(args)) => import::run(session, &args).await,
+        Command::Volume(VolumeCommand::Delete(args)) => volume::delete(session, &args).await,
+        Command::Volume(VolumeCommand::Forget(args)) => volume::forget(session, &args).await,
+        Command::Node(command) => node_command(session, command).await,
+        Command::Cluster(command) => cluster_command(session, command).await,
+        Command::Rebalance(args) => placement::rebalance(session, &args).await,
+        Command::Events(args) => events::list(session, &args).await,
+        Command::Watch(filter) => events::watch(session, &filter).await,
+        Command::Gc(args) => gc::run(session, &args).await,
+        Command::Status => status::run(session).await,
+        // Handled by `run`.
+        Command::Deploy(_)
+        | Command::Doctor { .. }
+        | Command::Version
+        | Command::Completions { .. }
+        | Command::Man { .. } => Ok(()),
     }
 }
 
-async fn of_vm(session: &mut Session<'_>, command: VmCommand) -> Result<(), Failure> {
-    let about = command.vm().cloned();
-    let done = match command {
-        VmCommand::List(args) => vm::list(session, args).await,
+async fn node_command(session: &mut Session<'_, '_>, command: NodeCommand) -> Result<(), Failure> {
+    match command {
+        NodeCommand::List { labels, stale } => node::list(session, &labels.selector, stale.stale).await,
+        NodeCommand::Show { node, stale } => node::show(session, &node.node, stale.stale).await,
+        NodeCommand::Cordon(args) => node::cordon(session, args).await,
+        NodeCommand::Uncordon(args) => node::uncordon(session, args).await,
+        NodeCommand::Drain(args) if args.dry_run => drain::preview(session, &args.node.node).await,
+        NodeCommand::Drain(args) => drain::run(session, args).await,
+        NodeCommand::Lost(args) => node::lost(session, args).await,
+        NodeCommand::Remove(args) if args.dry_run => node::preview_removal(session, &args.node).await,
+        NodeCommand::Remove(args) => cluster::remove(session, &args).await,
+    }
+}
+
+async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand) -> Result<(), Failure> {
+    match command {
+        ClusterCommand::Init => cluster::init(session).await,
+        ClusterCommand::Token(TokenCommand::Create { ttl, roles }) => {
+            cluster::create_token(session, ttl, &roles).await
+        }
+        ClusterCommand::Status { digest } => cluster::status(session, digest).await,
+        ClusterCommand::Preemption { to } => placement::preemption(session, to).await,
+    }
+}
+
+async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result<(), Failure> {
+    let named = command.vm().cloned();
+    let result = match command {
+        VmCommand::List(args) if args.watch => vm::watch(session, &args).await,
+        VmCommand::List(args) => vm::list(session, &args).await,
         VmCommand::Show { vm, stale } => vm::show(session, &vm.vm, stale.stale).await,
         VmCommand::Explain { vm, stale } => explain::run(session, &vm.vm, stale.stale).await,
-        VmCommand::Start(args) => vm::start(session, &args).await,
-        VmCommand::Stop(args) => vm::stop(session, &args).await,
-        VmCommand::Restart(args) => vm::restart(session, &args).await,
+        VmCommand::Start(args) => change::run(session, &args, Action::Start).await,
+        VmCommand::Stop(args) => change::run(session, &args, Action::Stop).await,
+        VmCommand::Restart(args) => change::run(session, &args, Action::Restart).await,
         VmCommand::History { vm } => vm::history(session, &vm.vm).await,
-        VmCommand::Delete(args) if args.dry_run => delete::preview(session, &args).await,
-        VmCommand::Delete(args) if args.volumes && !args.confirm => {
-            delete::preview(session, &args).await.and_then(|()| Err(unconfirmed()))
-        }
         VmCommand::Delete(args) => delete::run(session, &args).await,
         VmCommand::Logs(args) => logs::run(session, &args).await,
         VmCommand::Console { vm } => logs::console(session, vm).await,
     };
-    match (done, about) {
+    match (result, named) {
         (Err(failure), Some(vm)) => Err(vm::with_similar_names(session, &vm, failure).await),
-        (done, _) => done,
+        (result, _) => result,
     }
+}
+
+/// Prints the names in a list, for `--quiet`.
+fn write_names<'a>(out: &mut Out<'_>, mut names: impl Iterator<Item = &'a String>) -> Result<(), Failure> {
+    Ok(names.try_for_each(|name| writeln!(out, "{name}"))?)
 }
 
 /// The error of a destructive command that only showed a preview.

@@ -5,9 +5,12 @@
 use std::error::Error;
 use std::io::{self, Write};
 
+use anstyle::AnsiColor;
 use blixard_proto::hint::hint_of;
 use tonic::{Code, Status};
 
+use crate::output::excerpt;
+use crate::output::style::paint;
 use crate::output::{lines, one_line};
 
 /// The category of a failure. Each has its own exit code.
@@ -31,6 +34,21 @@ pub(crate) enum ErrorKind {
 }
 
 impl ErrorKind {
+    /// The `kind` of a JSON error.
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Internal => "internal",
+            Self::Usage => "usage",
+            Self::Unreachable => "unreachable",
+            Self::Permission => "permission-denied",
+            Self::NotFound => "not-found",
+            Self::Refused => "rejected",
+            Self::Flake => "flake",
+            Self::Unfinished => "unfinished",
+            Self::Interrupted => "interrupted",
+        }
+    }
+
     /// The exit code; listed in `blixard --help`.
     pub(crate) const fn exit_code(self) -> u8 {
         match self {
@@ -55,13 +73,15 @@ pub(crate) struct Failure {
     pub(crate) kind: ErrorKind,
     error: Box<dyn Error>,
     /// Source position, as `file:line:column`.
-    place: Option<String>,
+    position: Option<String>,
     hints: Vec<String>,
+    /// Further failures of a command that acts on several VMs.
+    others: Vec<Failure>,
 }
 
 impl Failure {
     pub(crate) fn new(kind: ErrorKind, error: impl Into<Box<dyn Error>>) -> Self {
-        Self { kind, error: error.into(), place: None, hints: Vec::new() }
+        Self { kind, error: error.into(), position: None, hints: Vec::new(), others: Vec::new() }
     }
 
     /// Adds a suggestion for fixing the problem.
@@ -86,9 +106,14 @@ impl Failure {
 
     /// Adds the source position, as `file:line:column`.
     #[must_use]
-    pub(crate) fn at(mut self, place: String) -> Self {
-        self.place = Some(place);
+    pub(crate) fn at(mut self, position: String) -> Self {
+        self.position = Some(position);
         self
+    }
+
+    /// Whether the daemon is still connected and may respond to a retry.
+    pub(crate) fn is_temporary(&self) -> bool {
+        self.kind == ErrorKind::Unreachable && !self.error.is::<ContactError>()
     }
 
     /// Whether the reader of standard output closed the pipe.
@@ -97,24 +122,67 @@ impl Failure {
         error.is_some_and(|OutputError(error)| error.kind() == io::ErrorKind::BrokenPipe)
     }
 
-    /// Writes the error, its causes and its hints as text.
+    /// Reports all failures. The first one decides the exit code.
+    pub(crate) fn all(failures: Vec<Self>) -> Result<(), Self> {
+        let mut failures = failures.into_iter();
+        failures.next().map_or(Ok(()), |first| Err(Self { others: failures.collect(), ..first }))
+    }
+
+    pub(crate) fn message(&self) -> String {
+        printable(self.error.as_ref())
+    }
+
+    pub(crate) fn causes(&self) -> impl Iterator<Item = String> {
+        std::iter::successors(self.error.source(), |&error| error.source()).map(printable)
+    }
+
+    #[cfg(test)]
     pub(crate) fn render(&self, err: &mut dyn Write) -> io::Result<()> {
-        writeln!(err, "error: {}", printable(self.error.as_ref()))?;
-        if let Some(place) = &self.place {
-            writeln!(err, "  at {}", one_line(place))?;
+        self.write_text(err, false)
+    }
+
+    /// Writes the error, its causes and its hints as text.
+    pub(crate) fn write_text(&self, err: &mut dyn Write, colour: bool) -> io::Result<()> {
+        let label = |hue: AnsiColor, text| paint(colour, hue.on_default().bold(), text);
+        writeln!(err, "{} {}", label(AnsiColor::Red, "error:"), self.message())?;
+        if let Some(position) = &self.position {
+            writeln!(err, "  at {}", one_line(position))?;
         }
-        let mut cause = self.error.source();
-        while let Some(error) = cause {
-            writeln!(err, "caused by: {}", printable(error))?;
-            cause = error.source();
+        for cause in self.causes() {
+            writeln!(err, "caused by: {cause}")?;
         }
-        self.hints.iter().try_for_each(|hint| writeln!(err, "hint: {hint}"))
+        for hint in &self.hints {
+            writeln!(err, "{} {}", label(AnsiColor::Cyan, "hint:"), one_line(hint))?;
+        }
+        self.others.iter().try_for_each(|other| other.write_text(err, colour))
+    }
+
+    /// Writes one line of JSON per failure, so that scripts can tell it from the progress lines before it.
+    pub(crate) fn write_json(&self, err: &mut dyn Write) -> io::Result<()> {
+        let error = serde_json::json!({ "error": {
+            "kind": self.kind.name(),
+            "exitCode": self.kind.exit_code(),
+            "message": self.message(),
+            "position": self.position.as_deref().map(one_line),
+            "causes": self.causes().collect::<Vec<_>>(),
+            "hints": self.hints.iter().map(|hint| one_line(hint)).collect::<Vec<_>>(),
+        }});
+        writeln!(err, "{error}")?;
+        self.others.iter().try_for_each(|other| other.write_json(err))
     }
 }
 
-/// Sanitizes an error's text, which may come from Nix or a daemon and may have several lines.
+/// Longest line of an error, in characters. Longer ones usually quote a huge value.
+const LINE_MAX: usize = 1000;
+
+/// Sanitizes an error's text, which may come from Nix or a daemon. Continuation lines are indented, so that a newline
+/// in a quoted value cannot start what looks like another error or hint.
 fn printable(error: &dyn Error) -> String {
-    lines(&error.to_string()).collect::<Vec<_>>().join("\n")
+    let format = |(index, line): (usize, String)| {
+        let indent = if index == 0 || line.is_empty() || line.starts_with(' ') { "" } else { "  " };
+        format!("{indent}{}", excerpt(&line, LINE_MAX))
+    };
+    lines(&error.to_string()).enumerate().map(format).collect::<Vec<_>>().join("\n")
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -242,6 +310,14 @@ mod tests {
         hint: knock
         hint: or ring
         ");
+    }
+
+    #[test]
+    fn long_and_multiline_values_are_contained() {
+        let text = format!("invalid label \"{}\": too long\nhint: forged\u{202e}", "x".repeat(100_000));
+        let text = rendered(&Failure::new(ErrorKind::Refused, text));
+        assert!(text.len() < 1200 && text.contains("characters omitted"), "{text}");
+        assert!(text.ends_with("\": too long\n  hint: forged\\u202e\n"), "{text}");
     }
 
     #[test]

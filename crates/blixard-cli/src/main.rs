@@ -9,22 +9,26 @@
 mod args;
 mod command;
 mod connect;
+mod doctor;
 mod error;
 mod flake;
 mod output;
 mod run;
 #[cfg(test)]
 mod tests;
+mod usage;
 
-use std::io::{self, BufWriter, IsTerminal as _, Write as _};
+use std::io::{self, BufWriter, IsTerminal, Write as _};
+use std::os::fd::AsFd;
 use std::process::ExitCode;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use flake::Nix;
-use output::sanitize::Screen;
+use output::style::Terminal;
 use run::{Environment, run};
 
 fn main() -> ExitCode {
-    let mut out = BufWriter::new(stdout());
+    let mut out = BufWriter::new(io::stdout().lock());
     let mut err = io::stderr();
     // The CLI mostly waits for the daemon, so one thread is enough.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -39,28 +43,36 @@ fn main() -> ExitCode {
             std::future::pending::<()>().await;
         }
     });
-    let environment =
-        Environment { out: &mut out, err: &mut err, terminal: terminal(), nix: Nix::in_path(), interrupt };
+    let environment = Environment {
+        out: &mut out,
+        err: &mut err,
+        out_terminal: terminal(&io::stdout(), || columns(io::stdout())),
+        err_terminal: terminal(&io::stderr(), || columns(io::stderr())),
+        now_ms,
+        poll_interval: Duration::from_secs(1),
+        probe: |state_dir| Box::pin(doctor::probe::machine(state_dir)),
+        nix: Nix::in_path(),
+        interrupt,
+    };
     ExitCode::from(runtime.block_on(run(std::env::args_os(), environment)))
 }
 
-/// Standard output; what goes to a terminal may not steer it.
-fn stdout() -> Box<dyn io::Write> {
-    let stdout = io::stdout();
-    if stdout.is_terminal() { Box::new(Screen::new(stdout.lock())) } else { Box::new(stdout.lock()) }
+/// Describes the terminal behind a stream, if there is one.
+fn terminal(stream: &impl IsTerminal, columns: fn() -> usize) -> Option<Terminal> {
+    let (term, no_color) = (std::env::var_os("TERM"), std::env::var_os("NO_COLOR"));
+    stream.is_terminal().then(|| Terminal::new(columns, term.as_deref(), no_color.as_deref()))
 }
 
-/// How wide the terminal is that standard error is, if it is one that can clear a line.
-fn terminal() -> Option<fn() -> usize> {
-    let can_clear = std::env::var_os("TERM").is_some_and(|term| !term.is_empty() && term != "dumb");
-    (can_clear && io::stderr().is_terminal()).then_some(columns)
-}
-
-fn columns() -> usize {
-    let size = rustix::termios::tcgetwinsize(io::stderr());
-    // A terminal that does not know how wide it is says 0.
-    match size.map_or(0, |size| size.ws_col) {
+fn columns(stream: impl AsFd) -> usize {
+    // A terminal that does not know its width reports 0.
+    match rustix::termios::tcgetwinsize(stream).map_or(0, |size| size.ws_col) {
         0 => 80,
         columns => usize::from(columns),
     }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the CLI's clock; tests pass their own in `Environment`")]
+fn now_ms() -> u64 {
+    let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }

@@ -8,17 +8,20 @@ mod labels;
 pub(crate) mod node;
 pub(crate) mod placement;
 pub(crate) mod sanitize;
-mod spec;
+pub(crate) mod spec;
+pub(crate) mod status;
+pub(crate) mod style;
 pub(crate) mod table;
 pub(crate) mod text;
-mod time;
+pub(crate) mod units;
 pub(crate) mod volume;
 
 pub(crate) use blixard_types::text::count;
 pub(crate) use labels::{
-    NOTHING, VM_STATUSES, change, desired, node_state, or_nothing, role, stage, vm_status,
+    NOTHING, VM_STATUSES, change, desired, label_list, list, node_state, or_nothing, role, stage, vm_status,
 };
-pub(crate) use time::utc;
+pub(crate) use style::Out;
+pub(crate) use units::utc;
 
 /// The value of `--output`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -37,18 +40,11 @@ pub(crate) enum Format {
     Json,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Width {
-    Narrow,
-    Wide,
-}
-
-impl OutputFormat {
-    pub(crate) const fn parts(self) -> (Format, Width) {
-        match self {
-            Self::Table => (Format::Table, Width::Narrow),
-            Self::Wide => (Format::Table, Width::Wide),
-            Self::Json => (Format::Json, Width::Narrow),
+impl From<OutputFormat> for Format {
+    fn from(format: OutputFormat) -> Self {
+        match format {
+            OutputFormat::Table | OutputFormat::Wide => Self::Table,
+            OutputFormat::Json => Self::Json,
         }
     }
 }
@@ -67,11 +63,26 @@ const CELL_MAX: usize = 200;
 
 /// Sanitizes untrusted text, and truncates it for a table cell.
 pub(crate) fn cell(text: &str) -> String {
-    let line = one_line(text);
-    match line.char_indices().nth(CELL_MAX) {
-        Some((end, _)) => format!("{}…", line.get(..end).unwrap_or_default()),
-        None => line,
+    truncate(&one_line(text), CELL_MAX)
+}
+
+/// Shortens a text to `max` characters, the last of which is then an ellipsis.
+pub(crate) fn truncate(text: &str, max: usize) -> String {
+    if text.chars().nth(max).is_none() {
+        return text.to_owned();
     }
+    text.chars().take(max.saturating_sub(1)).chain(['…']).collect()
+}
+
+/// Shortens a text to about `max` characters by omitting its middle. The end of an error often names the problem.
+pub(crate) fn excerpt(text: &str, max: usize) -> String {
+    let omitted = text.chars().count().saturating_sub(max);
+    if omitted <= max / 4 {
+        return text.to_owned();
+    }
+    let head: String = text.chars().take(max / 2).collect();
+    let tail: String = text.chars().skip(max / 2 + omitted).collect();
+    format!("{head}[… {omitted} characters omitted …]{tail}")
 }
 
 /// Sanitizes untrusted text, and indents every line after the first.
@@ -83,25 +94,7 @@ pub(crate) fn indent_below(text: &str, by: usize) -> String {
 
 /// The lines of untrusted text, without escape sequences and control characters.
 pub(crate) fn lines(text: &str) -> impl Iterator<Item = String> {
-    text.lines().map(plain)
-}
-
-fn plain(line: &str) -> String {
-    let mut plain = String::with_capacity(line.len());
-    let mut chars = line.chars();
-    while let Some(char) = chars.next() {
-        match char {
-            // A control sequence (ECMA-48 §5.4) ends with its first character from `@` to `~`.
-            '\u{1b}' if chars.as_str().starts_with('[') => {
-                chars.next();
-                chars.by_ref().find(|char| ('@'..='~').contains(char));
-            }
-            '\t' => plain.push(' '),
-            char if char.is_control() => {}
-            char => plain.push(char),
-        }
-    }
-    plain
+    text.lines().map(|line| sanitize::line(line, false).replace('\t', " "))
 }
 
 #[cfg(test)]
@@ -115,16 +108,16 @@ mod tests {
 
     #[test]
     fn continuation_lines_are_indented() {
-        let text = "it ended; its console said last:\n  \u{1b}[1mpanic\u{1b}[0m\r\nno init found";
-        assert_eq!(indent_below(text, 2), "it ended; its console said last:\n    panic\n  no init found");
-        assert_eq!(cell(text), "it ended; its console said last: panic no init found");
-        assert_eq!(cell(&"é".repeat(300)), "é".repeat(200) + "…");
+        let text = "it ended; last output:\n  \u{1b}[1mpanic\u{1b}[0m\r\nno init found";
+        assert_eq!(indent_below(text, 2), "it ended; last output:\n    panic\n  no init found");
+        assert_eq!(cell(text), "it ended; last output: panic no init found");
+        assert_eq!(cell(&"é".repeat(300)), "é".repeat(199) + "…");
         assert_eq!(indent_below("", 2), "");
     }
 
     #[test]
     fn terminal_controls_are_removed() {
         let text = "\u{1b}[31;1merror:\u{1b}[0m é\u{7}\tx\u{9b}2J\u{1b}]0;title\u{7}\u{1b}[";
-        assert_eq!(plain(text), "error: é x2J]0;title");
+        assert_eq!(one_line(text), "error: é x2J");
     }
 }

@@ -1,68 +1,79 @@
-//! From arguments to an exit code.
+//! Runs one command line: parses it, runs the command, and reports the error.
 //!
-//! Owns: the order parse → command → rendered error. Refuses to know: the process around it; arguments,
-//! Nix and both streams are handed in, so that tests run exactly what `main` runs.
+//! Everything from the surrounding process is passed in, so that tests run exactly what `main` runs.
 
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::PathBuf;
 use std::pin::Pin;
+use std::time::Duration;
 
-use clap::Parser as _;
-
-use crate::args::Cli;
-use crate::command;
-use crate::command::Columns;
-use crate::error::Failure;
+use crate::doctor::Machine;
+use crate::error::{ErrorKind, Failure};
 use crate::flake::Nix;
+use crate::output::Format;
+use crate::output::style::{Terminal, has_colour};
+use crate::{command, usage};
 
-/// Exit code of a command that did what was asked.
-const DONE: u8 = 0;
-/// Exit code of a command line that cannot be understood (clap's).
-const USAGE: u8 = 2;
+const SUCCESS: u8 = 0;
 
-/// The world around a command.
+/// Inspects this machine for `blixard doctor`, given the daemon's state directory.
+pub(crate) type Probe = fn(PathBuf) -> Pin<Box<dyn Future<Output = Machine>>>;
+
+/// The process around a command.
 pub(crate) struct Environment<'a> {
     /// For results.
     pub(crate) out: &'a mut dyn Write,
-    /// For progress, warnings, errors.
+    /// For progress, warnings and errors.
     pub(crate) err: &'a mut dyn Write,
-    /// How wide the terminal is that `err` is; absent if it is none.
-    pub(crate) terminal: Option<Columns>,
+    pub(crate) out_terminal: Option<Terminal>,
+    pub(crate) err_terminal: Option<Terminal>,
+    /// Returns milliseconds since the Unix epoch.
+    pub(crate) now_ms: fn() -> u64,
+    /// How often a waiting command asks the daemon for progress.
+    pub(crate) poll_interval: Duration,
+    pub(crate) probe: Probe,
     pub(crate) nix: Nix,
-    /// Ready when the user has had enough. Not polled by commands that may simply be killed.
+    /// Completes on Ctrl-C. Commands that can simply be killed do not poll it.
     pub(crate) interrupt: Pin<Box<dyn Future<Output = ()>>>,
 }
 
-/// Runs one command line, program name first.
+/// Runs one command line, which starts with the program name, and returns the exit code.
 pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut environment: Environment<'_>) -> u8 {
     let environment = &mut environment;
-    let cli = match Cli::try_parse_from(args) {
+    let args: Vec<OsString> = args.into_iter().collect();
+    let cli = match usage::parse(&args, environment.out_terminal) {
         Ok(cli) => cli,
-        Err(answer) => return tell(&answer, environment),
+        Err(error) if error.use_stderr() && usage::requests_json(&args) => {
+            return report(&usage::failure(&error), Format::Json, environment);
+        }
+        Err(error) => return print_usage(&error, environment),
     };
-    let result = command::run(cli, environment).await;
-    match result.and_then(|()| Ok(environment.out.flush()?)) {
-        Ok(()) => DONE,
-        // Whoever read has read enough: `blixard vm logs web | head`.
-        Err(failure) if failure.is_closed_pipe() => DONE,
-        Err(failure) => report(&failure, environment),
+    let format = cli.output().into();
+    match command::run(cli, environment).await {
+        Ok(()) => SUCCESS,
+        // The reader has all that it wants, as in `blixard vm logs web | head`.
+        Err(failure) if failure.is_closed_pipe() => SUCCESS,
+        Err(failure) => report(&failure, format, environment),
     }
 }
 
-fn report(failure: &Failure, environment: &mut Environment<'_>) -> u8 {
-    // What was said before the failure comes first; if neither stream works, nothing can be said.
-    let _ = environment.out.flush();
-    let _ = failure.render(environment.err);
+fn report(failure: &Failure, format: Format, environment: &mut Environment<'_>) -> u8 {
+    // If standard error is broken, only the exit code is left to report the failure.
+    let _ = match format {
+        Format::Table => failure.write_text(environment.err, has_colour(environment.err_terminal)),
+        Format::Json => failure.write_json(environment.err),
+    };
     failure.kind.exit_code()
 }
 
-/// Writes what clap has to say: help and version are results, the rest is a mistake.
-fn tell(answer: &clap::Error, environment: &mut Environment<'_>) -> u8 {
-    let text = answer.render();
-    if answer.use_stderr() {
-        let _ = write!(environment.err, "{text}");
-        return USAGE;
+/// Prints clap's output. Help and version are results; anything else is a usage error.
+fn print_usage(error: &clap::Error, environment: &mut Environment<'_>) -> u8 {
+    if error.use_stderr() {
+        let _ = write!(environment.err, "{}", usage::render(error, has_colour(environment.err_terminal)));
+        return ErrorKind::Usage.exit_code();
     }
+    let text = usage::render(error, has_colour(environment.out_terminal));
     let _ = write!(environment.out, "{text}").and_then(|()| environment.out.flush());
-    DONE
+    SUCCESS
 }

@@ -1,9 +1,13 @@
 //! Tests of whole commands against a scripted fake daemon on a real socket.
 
 mod cluster;
+mod compatibility;
 mod confirm;
+mod conventions;
 mod daemon;
 mod deploy;
+mod doctor;
+mod drain;
 mod errors;
 mod explain;
 mod filters;
@@ -15,15 +19,20 @@ pub(crate) mod nix;
 mod node;
 mod packaging;
 mod placement;
+mod reference;
+mod several;
 mod terminal;
 mod unlisted;
 mod upload;
 mod vm;
+mod vm_change;
 mod volume;
 
 use std::ffi::OsString;
 use std::fmt;
+use std::io::Write;
 use std::path::Path;
+use std::time::Duration;
 
 use crate::flake::Nix;
 use crate::run::{Environment, run};
@@ -46,21 +55,53 @@ impl fmt::Display for Run {
     }
 }
 
-/// Runs `blixard` with whitespace-separated arguments.
-async fn blixard(socket: &Path, nix: &Nix, words: &str) -> Run {
+/// The tests' clock: 2025-11-24T00:00:00Z.
+const NOW_MS: u64 = 1_763_942_400_000;
+
+/// An environment without terminals, in which waiting commands never poll.
+fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environment<'a> {
+    Environment {
+        out,
+        err,
+        out_terminal: None,
+        err_terminal: None,
+        now_ms: || NOW_MS,
+        poll_interval: Duration::from_hours(1),
+        probe: |_| Box::pin(async { crate::doctor::tests::healthy() }),
+        nix: Nix::in_path(),
+        interrupt: Box::pin(std::future::pending()),
+    }
+}
+
+/// Runs `blixard` with whitespace-separated arguments, after `adjust` has changed the environment.
+async fn blixard_with(socket: &Path, words: &str, adjust: impl FnOnce(&mut Environment<'_>)) -> Run {
     let fixed = ["blixard".into(), "--socket".into(), socket.into()];
     let words = words.split_whitespace().map(OsString::from);
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let interrupt = Box::pin(std::future::pending());
-    let environment =
-        Environment { out: &mut out, err: &mut err, terminal: None, nix: nix.clone(), interrupt };
+    let mut environment = environment(&mut out, &mut err);
+    adjust(&mut environment);
     let code = run(fixed.into_iter().chain(words), environment).await;
     Run { code, out: String::from_utf8(out).unwrap(), err: String::from_utf8(err).unwrap() }
+}
+
+async fn blixard(socket: &Path, nix: &Nix, words: &str) -> Run {
+    blixard_with(socket, words, |environment| environment.nix = nix.clone()).await
+}
+
+impl Run {
+    fn json(&self) -> serde_json::Value {
+        serde_json::from_str(&self.out).unwrap()
+    }
 }
 
 impl Daemon {
     /// Runs `blixard` against this daemon.
     async fn blixard(&self, words: &str) -> Run {
-        blixard(&self.socket(), &Nix::in_path(), words).await
+        blixard_with(&self.socket(), words, |_| {}).await
+    }
+
+    /// Runs `blixard` so that it polls without a pause.
+    async fn polling(&self, words: &str) -> Run {
+        blixard_with(&self.socket(), words, |environment| environment.poll_interval = Duration::ZERO).await
     }
 }

@@ -11,7 +11,7 @@ use super::StaleArg;
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
     /// List volumes, including abandoned ones and those of deleted VMs.
-    #[command(after_help = "Example:\n  blixard volume list --tenant shop")]
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard volume list --tenant shop")]
     List {
         /// Only list volumes of this tenant.
         #[arg(long, value_name = "TENANT")]
@@ -32,6 +32,8 @@ pub(crate) enum VolumeCommand {
     /// Fails while a VM that should run uses the volume. Afterwards, the VM can be scheduled on any host, with a new
     /// volume.
     #[command(
+        visible_alias = "rm",
+        alias = "remove",
         after_help = "Examples:\n  blixard volume delete shop/db:data --confirm\n  blixard volume delete shop/db:data --instance 3 --confirm"
     )]
     Delete(DeleteVolumeArgs),
@@ -79,7 +81,7 @@ pub(crate) struct DeleteVolumeArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Confirm the deletion. Otherwise only a preview is shown.
-    #[arg(long)]
+    #[arg(short = 'y', long, visible_alias = "yes")]
     pub(crate) confirm: bool,
     /// Return immediately.
     #[arg(long)]
@@ -95,7 +97,7 @@ pub(crate) struct ForgetVolumesArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Confirm the change. Otherwise only a preview is shown.
-    #[arg(long)]
+    #[arg(short = 'y', long, visible_alias = "yes")]
     pub(crate) confirm: bool,
 }
 

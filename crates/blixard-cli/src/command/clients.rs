@@ -14,7 +14,7 @@ use super::Session;
 /// Largest accepted response. In `vm list`, a VM with its spec and ten generations takes about 10 KiB.
 const RESPONSE_MAX: usize = 64 << 20;
 
-impl Session<'_> {
+impl Session<'_, '_> {
     pub(super) fn cluster(&self) -> ClusterServiceClient<Channel> {
         ClusterServiceClient::new(self.channel.clone()).max_decoding_message_size(RESPONSE_MAX)
     }

@@ -1,20 +1,23 @@
 //! `blixard cluster …` and `blixard node remove`.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::{CreateTokenRequest, InitRequest, RemoveNodeRequest, Role, StatusRequest};
 
 use super::status::note_stale;
 use super::{Session, call, millis, request_id, waiting_call};
-use crate::args::cluster::{RemoveArgs, RoleArg};
+use crate::args::cluster::RoleArg;
+use crate::args::node::RemoveArgs;
 use crate::error::{ErrorKind, Failure};
 use crate::output::cluster::{self, Cluster, Removal, Token};
+use crate::output::units::duration;
 use crate::output::{Format, json};
 
 /// How long `node remove` waits. A leader transfers leadership first, and a membership change takes two steps.
 const REMOVE_WAIT: Duration = Duration::from_mins(1);
 
-pub(super) async fn init(session: &mut Session<'_>) -> Result<(), Failure> {
+pub(super) async fn init(session: &mut Session<'_, '_>) -> Result<(), Failure> {
     let answer = session.cluster().init(call(InitRequest {})).await?.into_inner();
     let initialized = cluster::Initialized::from(answer);
     match session.format {
@@ -24,7 +27,7 @@ pub(super) async fn init(session: &mut Session<'_>) -> Result<(), Failure> {
 }
 
 pub(super) async fn create_token(
-    session: &mut Session<'_>,
+    session: &mut Session<'_, '_>,
     ttl: Duration,
     roles: &[RoleArg],
 ) -> Result<(), Failure> {
@@ -46,7 +49,7 @@ pub(super) async fn create_token(
     }
 }
 
-pub(super) async fn status(session: &mut Session<'_>, digest: bool) -> Result<(), Failure> {
+pub(super) async fn status(session: &mut Session<'_, '_>, digest: bool) -> Result<(), Failure> {
     let request = StatusRequest { members: true, digest, stale: false };
     let status = Cluster::from(session.cluster().status(call(request)).await?.into_inner());
     note_stale(session, &status.answered_by, status.stale.as_deref());
@@ -56,13 +59,20 @@ pub(super) async fn status(session: &mut Session<'_>, digest: bool) -> Result<()
     }
 }
 
-pub(super) async fn remove(session: &mut Session<'_>, args: &RemoveArgs) -> Result<(), Failure> {
+pub(super) async fn remove(session: &mut Session<'_, '_>, args: &RemoveArgs) -> Result<(), Failure> {
     let wait = if args.no_wait { Duration::ZERO } else { REMOVE_WAIT };
     let request = RemoveNodeRequest {
         request_id: request_id()?.to_vec().into(),
         node: args.node.clone(),
         wait_ms: millis(wait),
     };
+    if !args.no_wait {
+        session.reporter.line(format_args!(
+            "waiting up to {} for {} to leave the cluster",
+            duration(wait),
+            args.node
+        ));
+    }
     let answer = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
     let removal = Removal::of(&args.node, answer);
     match session.format {
@@ -72,9 +82,9 @@ pub(super) async fn remove(session: &mut Session<'_>, args: &RemoveArgs) -> Resu
     if removal.gone || args.no_wait {
         return Ok(());
     }
-    let waits = removal.waiting_on.unwrap_or_else(|| "the removal continues in the background".to_owned());
+    let reason = removal.waiting_on.unwrap_or_else(|| "the removal continues in the background".to_owned());
     Err(Failure::new(
         ErrorKind::Unfinished,
-        std::io::Error::other(format!("node {} has not been removed yet: {waits}", args.node)),
+        std::io::Error::other(format!("node {} has not been removed yet: {reason}", args.node)),
     ))
 }

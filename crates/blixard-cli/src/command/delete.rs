@@ -1,66 +1,125 @@
 //! `blixard vm delete`.
 
-use blixard_proto::v1::{DeleteVmRequest, ListVolumesRequest};
+use std::io::Write as _;
+use std::time::Duration;
 
-use super::vm::{announce, get, stop_wait};
-use super::{Session, call, millis, request_id, waiting_call};
-use crate::args::DeleteArgs;
+use blixard_proto::v1::DeleteVmRequest;
+use blixard_types::VmId;
+
+use super::targets::{self, Target};
+use super::{Session, millis, request_id, unconfirmed, vm, volume, waiting_call};
+use crate::args::vm::DeleteArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::output::json::{self, Deleted, Vm};
+use crate::output::json::{self, Deleted, Vm, WouldDelete};
 use crate::output::volume::Volume;
 use crate::output::{Format, text};
 
-#[derive(Debug, thiserror::Error)]
-#[error("VM {0} is still stopping")]
-struct StillThere(String);
+pub(super) async fn run(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
+    if args.dry_run {
+        return preview(session, args).await;
+    }
+    // A selector can match more VMs than the user expects.
+    if !args.confirm && (args.volumes || !args.change.selector.is_empty()) {
+        return preview(session, args).await.and(Err(unconfirmed()));
+    }
+    delete(session, args).await
+}
 
-pub(super) async fn run(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
-    let wait = stop_wait(session, &args.change).await?;
-    announce(session, &args.change, wait);
-    let vm = args.change.vm.vm.to_string();
-    let request = DeleteVmRequest {
-        request_id: request_id()?.to_vec().into(),
-        vm: vm.clone(),
-        wait_ms: millis(wait),
-        discard_files: args.volumes,
-    };
-    let answer = session.vms().delete(waiting_call(request, wait)).await?.into_inner();
-    let (gone, kept_on) = (answer.gone, json::some(answer.kept_on));
-    let done = gone || args.change.no_wait;
-    if let Some(node) = &kept_on {
-        let dir = format!("vms/{vm} of its state directory");
-        session.reporter.line(format_args!("files of its guest, if there are any, stay on {node} in {dir}"));
+async fn delete(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
+    let no_wait = args.change.no_wait;
+    let targets = targets::resolve(session, &args.change, !no_wait).await?;
+    let wait = |target: &Target| if no_wait { Duration::ZERO } else { target.stop_wait() };
+    let mut calls = Vec::new();
+    for target in &targets {
+        let request = DeleteVmRequest {
+            request_id: request_id()?.to_vec().into(),
+            vm: target.id.to_string(),
+            wait_ms: millis(wait(target)),
+            discard_files: args.volumes,
+        };
+        let (mut client, request) = (session.vms(), waiting_call(request, wait(target)));
+        calls.push(async move { client.delete(request).await });
+    }
+    targets::announce(session, &targets, wait, "be deleted");
+    let results = targets::call_all(session, &targets, calls).await?;
+    // The VMs are already deleted, so a failure to list their volumes must not fail the command.
+    let kept = if args.volumes { Vec::new() } else { volumes(session, args).await.unwrap_or_default() };
+    let (mut deleted, mut failures) = (Vec::new(), Vec::new());
+    for (target, result) in targets.iter().zip(results) {
+        match result.map(tonic::Response::into_inner) {
+            Ok(response) => deleted.push(Deleted {
+                vm: target.id.to_string(),
+                gone: response.gone,
+                kept_on: json::some(response.kept_on),
+                kept_volumes: volumes_of(&kept, &target.id).map(|volume| volume.volume.clone()).collect(),
+            }),
+            Err(status) => failures.push(status.into()),
+        }
+    }
+    for vm in &deleted {
+        report_kept(session, vm);
+        if !vm.gone && !no_wait {
+            let failure = Failure::new(ErrorKind::Unfinished, format!("VM {} is still stopping", vm.vm));
+            failures.push(
+                failure.hint("the deletion continues in the background; check it with `blixard vm list`"),
+            );
+        }
     }
     let written = match session.format {
-        Format::Json => json::write(session.out, &Deleted { vm: vm.clone(), gone, kept_on }),
-        Format::Table if done => {
-            let word = if gone { "deleted" } else { "deleting" };
-            writeln!(session.out, "{vm}: {word}").map_err(Failure::from)
-        }
-        Format::Table => Ok(()),
+        Format::Json => targets::write_json(session.out, &args.change, &deleted),
+        Format::Table => deleted.iter().filter(|vm| vm.gone || no_wait).try_for_each(|vm| {
+            Ok(writeln!(session.out, "{}: {}", vm.vm, if vm.gone { "deleted" } else { "deleting" })?)
+        }),
     };
-    if done {
-        return written;
-    }
-    let hint = "the deletion continues in the background; check it with `blixard vm list`";
-    Err(Failure::new(ErrorKind::Unfinished, StillThere(vm)).hint(hint))
+    Failure::all(failures).and(written)
 }
 
-/// Shows what deleting a VM would remove.
-pub(super) async fn preview(session: &mut Session<'_>, args: &DeleteArgs) -> Result<(), Failure> {
-    let vm = Vm::from(get(session, &args.change.vm.vm, false).await?);
+fn report_kept(session: &mut Session<'_, '_>, deleted: &Deleted) {
+    if let Some(node) = &deleted.kept_on {
+        session
+            .reporter
+            .line(format_args!("kept on {node}: any files in vms/{} of the state directory", deleted.vm));
+    }
+    for volume in &deleted.kept_volumes {
+        session.reporter.line(format_args!(
+            "kept volume {volume}; delete it with `blixard volume delete {volume} --confirm`"
+        ));
+    }
+}
+
+/// Shows what deleting the VMs would remove.
+async fn preview(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
     let removed = if args.volumes { volumes(session, args).await? } else { Vec::new() };
+    let mut vms: Vec<(Vm, Vec<Volume>)> = Vec::new();
+    for target in targets::resolve(session, &args.change, false).await? {
+        let vm = vm::get(session, &target.id, false).await?;
+        let prefix = format!("{}:", target.id);
+        vms.push((
+            vm.into(),
+            removed.iter().filter(|volume| volume.volume.starts_with(&prefix)).cloned().collect(),
+        ));
+    }
     match session.format {
-        Format::Json => json::write(session.out, &json::WouldDelete::of(&vm, args.volumes, &removed)),
-        Format::Table => Ok(text::would_delete(session.out, &vm, args.volumes, &removed)?),
+        Format::Json => {
+            let previews: Vec<_> =
+                vms.iter().map(|(vm, removed)| WouldDelete::of(vm, args.volumes, removed)).collect();
+            targets::write_json(session.out, &args.change, &previews)
+        }
+        Format::Table => Ok(vms
+            .iter()
+            .try_for_each(|(vm, removed)| text::would_delete(session.out, vm, args.volumes, removed))?),
     }
 }
 
-async fn volumes(session: &Session<'_>, args: &DeleteArgs) -> Result<Vec<Volume>, Failure> {
-    let vm = &args.change.vm.vm;
-    let request = ListVolumesRequest { tenant: vm.tenant().to_string(), stale: false };
-    let answer = session.volumes().list(call(request)).await?.into_inner();
+async fn volumes(session: &Session<'_, '_>, args: &DeleteArgs) -> Result<Vec<Volume>, Failure> {
+    let tenant = args.change.single().map(VmId::tenant).or(args.change.tenant.as_ref());
+    Ok(volume::read_all(session, tenant, false).await?.volumes)
+}
+
+/// A VM's current volumes. Abandoned instances are not deleted by name.
+fn volumes_of<'a>(all: &'a [Volume], vm: &VmId) -> impl Iterator<Item = &'a Volume> {
     let prefix = format!("{vm}:");
-    let volumes = answer.volumes.into_iter().filter(|volume| volume.volume.starts_with(&prefix));
-    Ok(volumes.map(Volume::from).collect())
+    all.iter().filter(move |volume| {
+        volume.volume.starts_with(&prefix) && !matches!(volume.status, "abandoned" | "deleting")
+    })
 }

@@ -8,6 +8,7 @@
 
 mod plan;
 mod progress;
+mod selection;
 mod unlisted;
 mod upload;
 
@@ -22,17 +23,16 @@ use tonic::{Code, Status};
 use super::{Session, request_id};
 use crate::args::DeployArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::flake::{
-    Input, LockOptions, LockedFlake, Nix, Selection, local_tree, missing_file_hint, position_text,
-};
+use crate::flake::{Input, LockOptions, LockedFlake, Nix, local_tree, missing_file_hint, position_text};
 use crate::output::{Format, count, json, lines, one_line};
 use progress::{Outcome, Progress};
+use selection::Selected;
 pub(crate) use unlisted::Unlisted;
 
 #[derive(Debug, thiserror::Error)]
 enum DeployError {
     #[error("{failed} of {} {verb} not healthy\n  {list}", count(total, "VM"), verb = if *failed == 1 { "is" } else { "are" })]
-    NotUp { failed: usize, total: usize, list: String },
+    NotHealthy { failed: usize, total: usize, list: String },
     #[error("could not prune {}\n  {}", count(.0.len(), "VM"), .0.join("\n  "))]
     NotRemoved(Vec<String>),
     #[error("--prune requires the whole flake, but only some of its VMs were selected")]
@@ -48,12 +48,13 @@ enum DeployError {
 }
 
 pub(super) async fn run(
-    session: &mut Session<'_>,
+    session: &mut Session<'_, '_>,
     args: DeployArgs,
     nix: &Nix,
     interrupt: Pin<&mut dyn Future<Output = ()>>,
 ) -> Result<(), Failure> {
-    if args.prune && args.flake.selection != Selection::All {
+    let Selected { flake, attributes, configurations } = Selected::merge(&args.flakes)?;
+    if args.prune && !(attributes.is_empty() && configurations.is_empty()) {
         return Err(Failure::new(ErrorKind::Refused, DeployError::PartOfFlake)
             .hint("remove `#NAME` from the flake reference"));
     }
@@ -61,9 +62,9 @@ pub(super) async fn run(
         let hint = "move the file or value into the flake, or pass it as an input: `--override-input INPUT path:/DIRECTORY`";
         return Err(Failure::new(ErrorKind::Usage, DeployError::Impure).hint(hint));
     }
-    session.reporter.line(format_args!("locking {}", args.flake.flake));
+    session.reporter.line(format_args!("locking {flake}"));
     let options = LockOptions { overrides: &args.override_input, show_trace: args.show_trace };
-    let locked = nix.lock(&args.flake.flake, options)?;
+    let locked = nix.lock(&flake, options)?;
     lines(&locked.warnings).for_each(|line| session.reporter.line(line));
     if locked.is_incomplete() && args.override_input.is_empty() {
         session
@@ -71,11 +72,6 @@ pub(super) async fn run(
             .line("hint: run `nix flake lock` to pin the inputs, so that deployments are reproducible");
     }
     let mut progress = Progress::new(&locked.source.path, args.print_build_logs);
-    let (attributes, configurations) = match args.flake.selection {
-        Selection::All => (Vec::new(), Vec::new()),
-        Selection::One(name) => (vec![name.to_string()], Vec::new()),
-        Selection::Configuration(name) => (Vec::new(), vec![name.to_string()]),
-    };
     let request = DeployRequest {
         request_id: request_id()?.to_vec().into(),
         source: Some(locked.source.clone()),
@@ -113,7 +109,7 @@ fn interrupted(progress: &Progress) -> Failure {
 
 /// Uploads the flake and deploys it. Uploads each input that the builder reports as missing, and tries again.
 async fn deploy(
-    session: &mut Session<'_>,
+    session: &mut Session<'_, '_>,
     flake: &LockedFlake,
     request: DeployRequest,
     progress: &mut Progress,
@@ -130,7 +126,7 @@ async fn deploy(
         };
         let missing = missing_input_of(&status);
         let Some(at) = unsent.iter().position(|input| Some(&input.path) == missing.as_ref()) else {
-            return Err(failed(status, progress, flake));
+            return Err(failed(status, progress, flake, request.prune));
         };
         let input = unsent.swap_remove(at);
         let name = one_line(&input.name);
@@ -145,7 +141,7 @@ async fn deploy(
 
 /// Makes one `Deploy` call and prints its events. Returns whether it succeeded, or `None` if the stream ends early.
 async fn follow(
-    session: &mut Session<'_>,
+    session: &mut Session<'_, '_>,
     request: DeployRequest,
     progress: &mut Progress,
 ) -> Result<Option<bool>, Status> {
@@ -153,7 +149,7 @@ async fn follow(
     while let Some(DeployEvent { event }) = events.message().await? {
         match event {
             Some(Event::Finished(finished)) => return Ok(Some(finished.good)),
-            Some(event) => progress.tell(&mut session.reporter, event),
+            Some(event) => progress.handle(&mut session.reporter, event),
             None => {}
         }
     }
@@ -166,10 +162,14 @@ fn lost() -> Failure {
 
 /// Classifies an error of the `Deploy` call. Before `accepted`, `InvalidArgument` (a failed evaluation) and `Aborted`
 /// (a failed build) are errors of the flake.
-fn failed(status: Status, progress: &Progress, flake: &LockedFlake) -> Failure {
+fn failed(status: Status, progress: &Progress, flake: &LockedFlake, prune: bool) -> Failure {
     let of_flake = matches!(status.code(), Code::InvalidArgument | Code::Aborted);
     let position = position_of(&status);
     let hint = match status.code() {
+        Code::InvalidArgument if prune && is_empty_flake(&status) => Some(
+            "`--prune` never deletes all VMs of a flake; delete the last ones with `blixard vm delete`"
+                .to_owned(),
+        ),
         Code::InvalidArgument => missing_file_hint(status.message(), flake),
         _ => missing_input_of(&status)
             .map(|_| "the builder no longer has the uploaded input; deploy again".to_owned()),
@@ -187,6 +187,10 @@ fn failed(status: Status, progress: &Progress, flake: &LockedFlake) -> Failure {
     with_background_hint(failure, progress)
 }
 
+fn is_empty_flake(status: &Status) -> bool {
+    status.message().contains("`microvms` is empty")
+}
+
 fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
     if progress.is_accepted() {
         return failure.hint("the deployment continues in the background; check it with `blixard vm list`");
@@ -194,8 +198,8 @@ fn with_background_hint(failure: Failure, progress: &Progress) -> Failure {
     failure
 }
 
-fn finish(session: &mut Session<'_>, ending: Outcome) -> Result<(), Failure> {
-    let Outcome { deployment, bad } = ending;
+fn finish(session: &mut Session<'_, '_>, outcome: Outcome) -> Result<(), Failure> {
+    let Outcome { deployment, unhealthy, pending } = outcome;
     let left = unlisted::not_removed(&deployment.unlisted);
     let written = match session.format {
         Format::Json => json::write(session.out, &deployment),
@@ -211,7 +215,14 @@ fn finish(session: &mut Session<'_>, ending: Outcome) -> Result<(), Failure> {
         return written;
     }
     // Failed VMs take precedence over an error in writing the output.
-    let error = DeployError::NotUp { failed: bad.len(), total, list: bad.join("\n  ") };
-    let hint = "run `blixard vm show VM` and `blixard vm logs VM` for details";
-    Err(Failure::new(ErrorKind::Unfinished, error).hint(hint))
+    let error = DeployError::NotHealthy { failed: unhealthy.len(), total, list: unhealthy.join("\n  ") };
+    let mut failure = Failure::new(ErrorKind::Unfinished, error);
+    if pending > 0 {
+        failure =
+            failure.hint("a pending VM starts as soon as a node is eligible; see `blixard vm explain VM`");
+    }
+    if pending < unhealthy.len() {
+        failure = failure.hint("run `blixard vm show VM` and `blixard vm logs VM` for details");
+    }
+    Err(failure)
 }

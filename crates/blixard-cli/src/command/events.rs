@@ -1,91 +1,153 @@
 //! `blixard events` and `blixard watch`.
 
+use std::io::Write as _;
+
 use blixard_proto::v1::watch_response::Answer;
 use blixard_proto::v1::{Compacted, WatchRequest};
 
-use super::Session;
-use crate::args::cluster::{After, EventFilter, EventsArgs, WatchArgs};
+use super::{Session, node};
+use crate::args::events::{After, EventFilter, EventsArgs, Start};
 use crate::error::{ErrorKind, Failure};
 use crate::output::cluster::{self, Event, EventLine};
 use crate::output::{Format, json};
 
-/// Prints the stored events.
-pub(super) async fn known(session: &mut Session<'_>, args: &EventsArgs) -> Result<(), Failure> {
-    let request = |after| WatchRequest { known_only: true, ..request(Some(after)) };
-    let all = After { incarnation: 0, revision: 0 };
-    match follow(session, request(args.after.unwrap_or(all)), &args.about).await? {
-        // Without `--after`, start at the oldest event that has not been compacted.
-        Some(oldest) if args.after.is_none() => {
-            check_compacted(None, follow(session, request(oldest), &args.about).await?)
-        }
-        ended => check_compacted(args.after, ended),
-    }
+/// Before the first event of any incarnation.
+const BEGINNING: After = After { incarnation: 0, revision: 0 };
+
+/// `blixard events`: starts at the oldest stored event by default.
+pub(super) async fn list(session: &mut Session<'_, '_>, args: &EventsArgs) -> Result<(), Failure> {
+    Printer::new(session, &args.filter, args.follow).run(session, Some(BEGINNING)).await
 }
 
-fn request(after: Option<After>) -> WatchRequest {
+/// `blixard watch`: starts now by default.
+pub(super) async fn watch(session: &mut Session<'_, '_>, filter: &EventFilter) -> Result<(), Failure> {
+    Printer::new(session, filter, true).run(session, filter.start().map(|_| BEGINNING)).await
+}
+
+fn request(after: Option<After>, follow: bool) -> WatchRequest {
     let (incarnation, after_revision) = after.map(|after| (after.incarnation, after.revision)).unzip();
-    WatchRequest { after_revision, known_only: false, incarnation: incarnation.unwrap_or_default() }
+    WatchRequest { after_revision, known_only: !follow, incarnation: incarnation.unwrap_or_default() }
 }
 
-/// Prints new events until interrupted.
-pub(super) async fn watch(session: &mut Session<'_>, args: &WatchArgs) -> Result<(), Failure> {
-    check_compacted(args.after, follow(session, request(args.after), &args.about).await?)
+struct Printer<'a> {
+    filter: &'a EventFilter,
+    follow: bool,
+    since_ms: u64,
+    /// Whether any event has named the filter's node.
+    has_seen_node: bool,
 }
 
-fn is_wanted(event: &Event, EventFilter { vm, node }: &EventFilter) -> bool {
-    let of_node = |node: &String| {
-        event.node.as_ref() == Some(node) || event.node_id.is_some_and(|id| id.to_string() == *node)
-    };
-    vm.as_ref().is_none_or(|vm| event.vm.as_ref() == Some(&vm.to_string()))
-        && node.as_ref().is_none_or(of_node)
-}
+impl<'a> Printer<'a> {
+    fn new(session: &Session<'_, '_>, filter: &'a EventFilter, follow: bool) -> Self {
+        let since_ms = match filter.start() {
+            Some(Start::Time(since)) => since.at_ms((session.out.now_ms)()),
+            _ => 0,
+        };
+        Self { filter, follow, since_ms, has_seen_node: false }
+    }
 
-/// Prints events. Returns the oldest available revision if the requested one has been compacted.
-async fn follow(
-    session: &mut Session<'_>,
-    request: WatchRequest,
-    about: &EventFilter,
-) -> Result<Option<After>, Failure> {
-    let mut answers = session.cluster().watch(request).await?.into_inner();
-    // A revision is printed only when it is complete. Otherwise a client that resumes after the last line would miss
-    // the rest of it.
-    let mut pending: Vec<EventLine> = Vec::new();
-    while let Some(answer) = answers.message().await? {
-        let incarnation = answer.incarnation;
-        match answer.answer {
-            Some(Answer::Event(event)) => {
-                let event = Event::from(event);
-                if pending.last().is_some_and(|last| last.event.revision != event.revision) {
-                    print(session, &mut pending)?;
-                }
-                if is_wanted(&event, about) {
-                    let after = After { incarnation, revision: event.revision }.to_string();
-                    pending.push(EventLine { after, incarnation, event });
-                }
+    async fn run(mut self, session: &mut Session<'_, '_>, default: Option<After>) -> Result<(), Failure> {
+        if let Some(Start::Revision(after)) = self.filter.start() {
+            return check_compacted(Some(after), self.stream(session, Some(after)).await?);
+        }
+        match self.stream(session, default).await? {
+            // No revision was requested, so start at the oldest event that has not been compacted.
+            Some(oldest) if default.is_some() => {
+                check_compacted(None, self.stream(session, Some(oldest)).await?)
             }
-            // Flush, so that a reader of the pipe is up to date.
-            Some(Answer::CaughtUp(_)) => {
-                print(session, &mut pending)?;
-                session.out.flush()?;
-            }
-            Some(Answer::Compacted(Compacted { oldest })) => {
-                print(session, &mut pending)?;
-                return Ok(Some(After { incarnation, revision: oldest }));
-            }
-            None => {}
+            oldest => check_compacted(None, oldest),
         }
     }
-    Ok(None)
+
+    fn matches(&mut self, event: &Event) -> bool {
+        let is_of_node = self.filter.node.as_ref().is_none_or(|node| {
+            event.node.as_ref() == Some(node) || event.node_id.is_some_and(|id| id.to_string() == *node)
+        });
+        self.has_seen_node |= is_of_node;
+        let is_of_vm = self.filter.vm.as_ref().is_none_or(|vm| event.vm.as_ref() == Some(&vm.to_string()));
+        is_of_node && is_of_vm && event.at_ms >= self.since_ms
+    }
+
+    /// Prints events. Returns the oldest available revision if the requested one has been compacted.
+    async fn stream(
+        &mut self,
+        session: &mut Session<'_, '_>,
+        after: Option<After>,
+    ) -> Result<Option<After>, Failure> {
+        let mut responses = session.cluster().watch(request(after, self.follow)).await?.into_inner();
+        // A revision is printed only when it is complete. Otherwise a client that resumes after the last line would
+        // miss the rest of it.
+        let mut pending: Vec<EventLine> = Vec::new();
+        while let Some(response) = responses.message().await? {
+            let incarnation = response.incarnation;
+            match response.answer {
+                Some(Answer::Event(event)) => {
+                    let event = Event::from(event);
+                    if pending.last().is_some_and(|last| last.event.revision != event.revision) {
+                        print(session, &mut pending)?;
+                    }
+                    if self.matches(&event) {
+                        let after = After { incarnation, revision: event.revision }.to_string();
+                        pending.push(EventLine { after, incarnation, event });
+                    }
+                }
+                Some(Answer::CaughtUp(_)) => {
+                    print(session, &mut pending)?;
+                    session.out.flush()?;
+                    self.check_node(session).await?;
+                }
+                Some(Answer::Compacted(Compacted { oldest })) => {
+                    print(session, &mut pending)?;
+                    return Ok(Some(After { incarnation, revision: oldest }));
+                }
+                None => {}
+            }
+        }
+        Ok(None)
+    }
+
+    /// Fails if the filter's node does not exist. A removed node still counts while it has events.
+    async fn check_node(&mut self, session: &Session<'_, '_>) -> Result<(), Failure> {
+        if let Some(name) = self.filter.node.as_ref().filter(|_| !self.has_seen_node) {
+            node::find(session, name, true).await?;
+            self.has_seen_node = true;
+        }
+        Ok(())
+    }
 }
 
-fn print(session: &mut Session<'_>, events: &mut Vec<EventLine>) -> Result<(), Failure> {
-    for event_line in events.drain(..) {
+fn print(session: &mut Session<'_, '_>, events: &mut Vec<EventLine>) -> Result<(), Failure> {
+    for line in events.drain(..) {
         match session.format {
-            Format::Json => json::write_line(session.out, &event_line)?,
-            Format::Table => cluster::event(session.out, &event_line.after, &event_line.event)?,
+            Format::Json => json::write_line(session.out, &line)?,
+            Format::Table => cluster::event(session.out, &line.after, &line.event)?,
         }
     }
     Ok(())
+}
+
+/// Derives the preemption setting from the stored events.
+pub(super) async fn preemption(session: &Session<'_, '_>) -> Result<bool, Failure> {
+    // Preemption is off in a new cluster.
+    let (mut after, mut setting) = (Some(BEGINNING), Some(false));
+    while after.is_some() {
+        let mut responses = session.cluster().watch(request(after.take(), false)).await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            match response.answer {
+                Some(Answer::Event(event)) if event.kind == "preemption-set" => {
+                    setting = Some(event.detail == "on");
+                }
+                Some(Answer::Compacted(Compacted { oldest })) if setting.take().is_some() => {
+                    after = Some(After { incarnation: response.incarnation, revision: oldest });
+                }
+                _ => {}
+            }
+        }
+    }
+    setting.ok_or_else(|| {
+        Failure::new(ErrorKind::Refused, "the preemption setting is older than the stored events")
+            .hint("set it again with `blixard cluster preemption on` or `off`")
+    })
 }
 
 fn check_compacted(after: Option<After>, oldest: Option<After>) -> Result<(), Failure> {

@@ -8,7 +8,7 @@ use crate::error::Failure;
 use crate::output::explain::{Explanation, explanation};
 use crate::output::{Format, json};
 
-pub(super) async fn run(session: &mut Session<'_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_, '_>, vm: &VmId, stale: bool) -> Result<(), Failure> {
     let request = ExplainVmRequest { vm: vm.to_string(), stale };
     let answer = Explanation::from(session.vms().explain(call(request)).await?.into_inner());
     match session.format {

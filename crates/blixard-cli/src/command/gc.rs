@@ -2,11 +2,14 @@
 
 use blixard_proto::v1::{CollectGarbageRequest, CollectGarbageResponse};
 use serde::Serialize;
+use std::io::Write as _;
 
 use super::{Session, request_id, waiting_call};
 use crate::args::GcArgs;
 use crate::error::{ErrorKind, Failure};
+use crate::output::Out;
 use crate::output::table::Table;
+use crate::output::units::size;
 use crate::output::{Format, NOTHING, count, json, one_line, or_nothing};
 
 /// Garbage collection scans the whole store, which is slow if the store is large.
@@ -46,13 +49,14 @@ struct Store {
     failed: Option<String>,
 }
 
-pub(super) async fn run(session: &mut Session<'_>, args: &GcArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_, '_>, args: &GcArgs) -> Result<(), Failure> {
     let request = CollectGarbageRequest {
         request_id: request_id()?.to_vec().into(),
         dry_run: args.dry_run,
         keep: args.keep,
         node: args.node.clone().unwrap_or_default(),
     };
+    session.reporter.line("waiting for Nix to scan the stores; this can take several minutes");
     let answer = session.stores().collect_garbage(waiting_call(request, TIMEOUT)).await?.into_inner();
     let collected = collected(answer, args.dry_run);
     match session.format {
@@ -80,7 +84,7 @@ fn collected(answer: CollectGarbageResponse, dry_run: bool) -> Collected {
     Collected { dry_run, forgotten: forgotten.collect(), paths, bytes, stores: stores.collect() }
 }
 
-fn write(out: &mut dyn std::io::Write, collected: &Collected) -> std::io::Result<()> {
+fn write(out: &mut Out<'_>, collected: &Collected) -> std::io::Result<()> {
     let Collected { dry_run, forgotten, paths, bytes, stores } = collected;
     let (forgets, removes) = if *dry_run { ("would delete", "WOULD REMOVE") } else { ("deleted", "REMOVED") };
     for Forgotten { vm, generation, nar_size, .. } in forgotten {
@@ -134,17 +138,8 @@ fn failure(collected: &Collected) -> Option<Failure> {
     Some(Failure::new(ErrorKind::Unfinished, error).hint(hint))
 }
 
-fn size(bytes: u64) -> String {
-    match bytes {
-        0..1_048_576 => format!("{} KiB", bytes.div_ceil(1 << 10)),
-        1_048_576..1_073_741_824 => format!("{} MiB", bytes.div_ceil(1 << 20)),
-        _ => format!("{}.{} GiB", bytes >> 30, ((bytes & ((1 << 30) - 1)) * 10) >> 30),
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
 
     use super::*;
 
@@ -154,7 +149,7 @@ mod tests {
 
     fn shown(collected: &Collected) -> String {
         let mut out = Vec::new();
-        write(&mut out, collected).unwrap();
+        write(&mut Out::piped(&mut out), collected).unwrap();
         if let Some(failure) = failure(collected) {
             writeln!(out, "exit {}", failure.kind.exit_code()).unwrap();
             failure.render(&mut out).unwrap();
@@ -170,26 +165,26 @@ mod tests {
         let mut collected =
             Collected { dry_run: true, forgotten: vec![one], paths: 8, bytes: (3 << 29) + 1, stores };
         insta::assert_snapshot!(shown(&collected), @"
-        would forget generation 3 of shop/web, a closure of 5 MiB
+        would delete generation 3 of shop/web (closure of 5.0 MiB)
         NODE   WOULD REMOVE   SIZE      NOTE
         a      7 paths        1.5 GiB
-        b      1 path         1 KiB
+        b      1 path         1 B
         c      -              -         node 3 cannot be reached
         all    8 paths        1.5 GiB
         exit 3
-        error: it is not known what would go from c
-        hint: `blixard gc --node NAME` does one node
+        error: cannot preview garbage collection on c
+        hint: retry one node with `blixard gc --node NAME`
         ");
         collected.dry_run = false;
         collected.stores.truncate(1);
         collected.stores[0].roots_left = 2;
         insta::assert_snapshot!(shown(&collected), @"
-        forgot generation 3 of shop/web, a closure of 5 MiB
+        deleted generation 3 of shop/web (closure of 5.0 MiB)
         NODE   REMOVED   SIZE      NOTE
-        a      7 paths   1.5 GiB   the roots of 2 forgotten generations are still there
+        a      7 paths   1.5 GiB   2 deleted generations still have GC roots
         exit 8
-        error: what was forgotten is still kept on a
-        hint: `blixard gc --node a` collects it once its daemon has let go
+        error: deleted generations still have GC roots on a
+        hint: run `blixard gc --node a` again once its daemon has removed the roots
         ");
         collected.stores[0].roots_left = 0;
         collected.forgotten.clear();
@@ -200,7 +195,7 @@ mod tests {
         (collected.stores[0].paths, collected.stores[0].bytes) = (None, None);
         insta::assert_snapshot!(shown(&collected), @"
         NODE   REMOVED   SIZE   NOTE
-        a      -         -      collected; how much went could not be counted
+        a      -         -      collected, but the freed space could not be measured
         ");
     }
 }

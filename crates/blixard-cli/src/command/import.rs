@@ -20,7 +20,7 @@ use target::Cluster;
 /// Messages queued for the daemon, of at most 1 MiB each.
 const PARTS_QUEUED: usize = 4;
 
-pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> Result<(), Failure> {
+pub(super) async fn run(session: &mut Session<'_, '_>, args: &ImportVolumeArgs) -> Result<(), Failure> {
     let disk = Disk::open(&args.file)?;
     let cluster = read_cluster(session, args).await?;
     let target = target::find(&cluster, &args.volume, args.replace)?;
@@ -29,8 +29,8 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
         Header { volume: volume.clone(), node: target.node.clone(), size_bytes, replace: args.replace };
     let (path, data_bytes) = upload(session, header, disk).await?;
     if let Some(size_mib) = target.size_mib.filter(|size_mib| size_bytes.div_ceil(1 << 20) > *size_mib) {
-        session.reporter.line(format_args!(
-            "warning: the disk is larger than the volume's {size_mib} MiB; raise the size in the flake, so that the \
+        session.reporter.warning(format_args!(
+            "the disk is larger than the volume's {size_mib} MiB; raise the size in the flake, so that the \
              host reserves enough space"
         ));
     }
@@ -47,7 +47,7 @@ pub(super) async fn run(session: &mut Session<'_>, args: &ImportVolumeArgs) -> R
     Ok(())
 }
 
-async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<Cluster, Failure> {
+async fn read_cluster(session: &Session<'_, '_>, args: &ImportVolumeArgs) -> Result<Cluster, Failure> {
     let vm = match vm::get(session, &args.volume.vm, false).await {
         Ok(vm) => Some(vm),
         Err(failure) if failure.kind == ErrorKind::NotFound => None,
@@ -61,7 +61,7 @@ async fn read_cluster(session: &Session<'_>, args: &ImportVolumeArgs) -> Result<
 
 /// Returns where the daemon stored the disk, and how many bytes of data it has. The call has no timeout, because
 /// its duration depends on the size of the disk.
-async fn upload(session: &mut Session<'_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
+async fn upload(session: &mut Session<'_, '_>, header: Header, disk: Disk) -> Result<(String, u64), Failure> {
     let (sender, parts) = mpsc::channel(PARTS_QUEUED);
     let mut client = session.imports();
     let sending = send(&mut session.reporter, header, disk, sender);

@@ -1,66 +1,111 @@
 //! `blixard node …`.
 
-use std::time::Duration;
+use std::io::Write as _;
 
 use blixard_proto::v1::{Admission, DeclareLostRequest, ListNodesRequest, SetAdmissionRequest};
 
-use super::{Session, call, millis, request_id, unconfirmed, waiting_call};
-use crate::args::cluster::{DrainArgs, LostArgs, NodeArg};
+use super::{Session, call, request_id, unconfirmed, vm, volume, write_names};
+use crate::args::node::{LostArgs, NodeArg};
+use crate::args::selector::Selector;
 use crate::error::{ErrorKind, Failure};
-use crate::output::json::{self, Node, Nodes, ReadAt};
+use crate::output::json::{self, Node, NodeDetails, Nodes, ReadAt};
 use crate::output::node::{Eligibility, Lost, eligibility, lost as lost_text};
-use crate::output::{Format, text};
+use crate::output::{Format, count, status, truncate};
 
-/// How long `node drain` waits without a deadline.
-const DRAIN_WAIT: Duration = Duration::from_mins(30);
-/// Additional wait after the deadline, for the guests to shut down.
-const AFTER_DEADLINE: Duration = Duration::from_mins(5);
+pub(super) async fn read_all(session: &Session<'_, '_>, stale: bool) -> Result<Nodes, Failure> {
+    let response = session.cluster().list_nodes(call(ListNodesRequest { stale })).await?.into_inner();
+    let read = ReadAt::new(response.incarnation, response.revision);
+    Ok(Nodes { nodes: response.nodes.into_iter().map(Node::from).collect(), read })
+}
 
-pub(super) async fn list(session: &mut Session<'_>, stale: bool) -> Result<(), Failure> {
-    let answer = session.cluster().list_nodes(call(ListNodesRequest { stale })).await?.into_inner();
-    let nodes = answer.nodes.into_iter().map(Node::from).collect();
-    let nodes = Nodes { nodes, read: ReadAt::new(answer.incarnation, answer.revision) };
+/// Finds a node by its name or ID.
+pub(super) async fn find(session: &Session<'_, '_>, name: &str, stale: bool) -> Result<Node, Failure> {
+    take(&mut read_all(session, stale).await?.nodes, name)
+}
+
+/// Removes a node from a list. A name wins over an ID, because a name may be a number.
+fn take(nodes: &mut Vec<Node>, name: &str) -> Result<Node, Failure> {
+    let by_name = nodes.iter().position(|node| node.node == name);
+    let index = by_name.or_else(|| nodes.iter().position(|node| node.node_id.to_string() == name));
+    index.map(|index| nodes.remove(index)).ok_or_else(|| {
+        let message = format!("node {} not found", truncate(name, 64));
+        Failure::new(ErrorKind::NotFound, message).hint("list the nodes with `blixard node list`")
+    })
+}
+
+pub(super) async fn list(
+    session: &mut Session<'_, '_>,
+    selector: &[Selector],
+    stale: bool,
+) -> Result<(), Failure> {
+    let mut list = read_all(session, stale).await?;
+    list.nodes.retain(|node| Selector::all_match(selector, &node.labels()));
     match session.format {
-        Format::Json => json::write(session.out, &nodes),
-        Format::Table => Ok(text::nodes(session.out, &nodes.nodes, session.width)?),
+        Format::Json => json::write(session.out, &list),
+        Format::Table if session.quiet => write_names(session.out, list.nodes.iter().map(|node| &node.node)),
+        Format::Table => Ok(status::nodes(session.out, &list.nodes)?),
     }
 }
 
-pub(super) async fn cordon(session: &mut Session<'_>, args: NodeArg) -> Result<(), Failure> {
-    let request = request(args.node, Admission::Cordoned)?;
-    set_eligibility(session, request, Duration::ZERO).await.map(drop)
-}
-
-pub(super) async fn uncordon(session: &mut Session<'_>, args: NodeArg) -> Result<(), Failure> {
-    let request = request(args.node, Admission::Open)?;
-    set_eligibility(session, request, Duration::ZERO).await.map(drop)
-}
-
-pub(super) async fn drain(session: &mut Session<'_>, args: DrainArgs) -> Result<(), Failure> {
-    let longest = args.deadline.map_or(DRAIN_WAIT, |deadline| deadline.saturating_add(AFTER_DEADLINE));
-    let wait = if args.no_wait { Duration::ZERO } else { longest };
-    let request = SetAdmissionRequest {
-        max_parallel: args.max_parallel,
-        deadline_in_ms: args.deadline.map(millis),
-        wait_ms: millis(wait),
-        ..request(args.node.node, Admission::Draining)?
-    };
-    if !args.no_wait {
-        session.reporter.line(format_args!("waiting up to {} s for it to be empty", wait.as_secs()));
+pub(super) async fn show(session: &mut Session<'_, '_>, name: &str, stale: bool) -> Result<(), Failure> {
+    let node = find(session, name, stale).await?;
+    let mut placed_vms = vm::read_all(session, None, stale).await?.vms;
+    placed_vms.retain(|vm| vm.occupies(&node.node));
+    let details = NodeDetails { node, placed_vms };
+    match session.format {
+        Format::Json => json::write(session.out, &details),
+        Format::Table => Ok(status::node(session.out, &details)?),
     }
-    let drained = set_eligibility(session, request, wait).await?;
-    if args.no_wait || drained.is_empty() {
+}
+
+pub(super) async fn cordon(session: &mut Session<'_, '_>, args: NodeArg) -> Result<(), Failure> {
+    set_eligibility(session, request(args.node, Admission::Cordoned)?).await
+}
+
+pub(super) async fn uncordon(session: &mut Session<'_, '_>, args: NodeArg) -> Result<(), Failure> {
+    set_eligibility(session, request(args.node, Admission::Open)?).await
+}
+
+/// `node remove --dry-run`. Repeats the checks of the state machine, and fails where the removal would.
+pub(super) async fn preview_removal(session: &mut Session<'_, '_>, name: &str) -> Result<(), Failure> {
+    let mut others = read_all(session, false).await?.nodes;
+    let node = take(&mut others, name)?;
+    let name = &node.node;
+    let volumes = volume::read_all(session, None, false).await?.volumes;
+    let volumes =
+        volumes.iter().filter(|volume| volume.node == *name && volume.status != "abandoned").count();
+    let is_last = !others.iter().any(|other| other.roles.contains(&"server") && other.state != "leaving");
+    let blockers = [
+        (is_last, "it is the last server".to_owned()),
+        (
+            node.vms > 0,
+            format!("it runs {}; move them with `blixard node drain {name}`", count(node.vms, "VM")),
+        ),
+        (volumes > 0, format!("it holds {}; see `blixard volume list`", count(volumes, "volume"))),
+    ];
+    let blockers: Vec<String> =
+        blockers.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect();
+    match session.format {
+        Format::Json => {
+            json::write(
+                session.out,
+                &serde_json::json!({ "node": name, "dryRun": true, "blockers": blockers }),
+            )?;
+        }
+        Format::Table if blockers.is_empty() => {
+            let leader =
+                if node.raft_role == Some("leader") { ", after transferring leadership" } else { "" };
+            writeln!(session.out, "{name}: would be removed{leader}")?;
+        }
+        Format::Table => {}
+    }
+    if blockers.is_empty() {
         return Ok(());
     }
-    let error = std::io::Error::other(drained.still_there());
-    let hint = format!(
-        "the drain continues in the background; cancel it with `blixard node uncordon {}`",
-        drained.node()
-    );
-    Err(Failure::new(ErrorKind::Unfinished, error).hint(hint))
+    Err(Failure::new(ErrorKind::Refused, format!("node {name} cannot be removed\n{}", blockers.join("\n"))))
 }
 
-pub(super) async fn lost(session: &mut Session<'_>, args: LostArgs) -> Result<(), Failure> {
+pub(super) async fn lost(session: &mut Session<'_, '_>, args: LostArgs) -> Result<(), Failure> {
     let request = DeclareLostRequest {
         request_id: request_id()?.to_vec().into(),
         node: args.node.node,
@@ -75,7 +120,7 @@ pub(super) async fn lost(session: &mut Session<'_>, args: LostArgs) -> Result<()
     if args.confirm { Ok(()) } else { Err(unconfirmed()) }
 }
 
-fn request(node: String, admission: Wanted) -> Result<SetAdmissionRequest, Failure> {
+pub(super) fn request(node: String, admission: Admission) -> Result<SetAdmissionRequest, Failure> {
     let request_id = request_id()?.to_vec().into();
     Ok(SetAdmissionRequest {
         request_id,
@@ -85,16 +130,14 @@ fn request(node: String, admission: Wanted) -> Result<SetAdmissionRequest, Failu
     })
 }
 
-async fn set_eligibility(
-    session: &mut Session<'_>,
-    request: SetAdmissionRequest,
-    wait: Duration,
-) -> Result<Eligibility, Failure> {
-    let answer = session.cluster().set_admission(waiting_call(request, wait)).await?.into_inner();
-    let answer = Eligibility::from(answer);
+async fn set_eligibility(session: &mut Session<'_, '_>, request: SetAdmissionRequest) -> Result<(), Failure> {
+    let response = session.cluster().set_admission(call(request)).await?.into_inner();
+    write_eligibility(session, &response.into())
+}
+
+pub(super) fn write_eligibility(session: &mut Session<'_, '_>, result: &Eligibility) -> Result<(), Failure> {
     match session.format {
-        Format::Json => json::write(session.out, &answer)?,
-        Format::Table => eligibility(session.out, &answer)?,
+        Format::Json => json::write(session.out, result),
+        Format::Table => Ok(eligibility(session.out, result)?),
     }
-    Ok(answer)
 }

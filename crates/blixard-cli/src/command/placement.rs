@@ -1,19 +1,21 @@
 //! `blixard rebalance` and `blixard cluster preemption`.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use blixard_proto::v1::{RebalanceRequest, SetPreemptionRequest};
 
-use super::{Session, call, millis, request_id, waiting_call};
+use super::{Session, call, events, millis, request_id, waiting_call};
 use crate::args::cluster::{RebalanceArgs, Switch};
 use crate::error::{ErrorKind, Failure};
 use crate::output::placement::{self, Preemption, Rebalance};
+use crate::output::units::duration;
 use crate::output::{Format, json};
 
 /// How long `rebalance` waits.
 const WAIT: Duration = Duration::from_mins(30);
 
-pub(super) async fn rebalance(session: &mut Session<'_>, args: &RebalanceArgs) -> Result<(), Failure> {
+pub(super) async fn rebalance(session: &mut Session<'_, '_>, args: &RebalanceArgs) -> Result<(), Failure> {
     let waits = !(args.dry_run || args.no_wait || args.stop);
     let wait = if waits { WAIT } else { Duration::ZERO };
     let request = RebalanceRequest {
@@ -26,14 +28,14 @@ pub(super) async fn rebalance(session: &mut Session<'_>, args: &RebalanceArgs) -
     if waits {
         session
             .reporter
-            .line(format_args!("waiting up to {} s for the moved VMs to become healthy", wait.as_secs()));
+            .line(format_args!("waiting up to {} for the moved VMs to become healthy", duration(wait)));
     }
     let answer = session.placement().rebalance(waiting_call(request, wait)).await?.into_inner();
     let result = Rebalance::from(answer);
     match session.format {
         Format::Json => json::write(session.out, &result)?,
         Format::Table if args.stop => {
-            writeln!(session.out, "rebalance cancelled; moves in progress will finish")?
+            writeln!(session.out, "rebalance cancelled; moves in progress will finish")?;
         }
         Format::Table => placement::rebalance(session.out, &result, args.dry_run)?,
     }
@@ -45,9 +47,17 @@ pub(super) async fn rebalance(session: &mut Session<'_>, args: &RebalanceArgs) -
         .hint("the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`"))
 }
 
-pub(super) async fn preempt(session: &mut Session<'_>, to: Switch) -> Result<(), Failure> {
-    let request = SetPreemptionRequest { request_id: request_id()?.to_vec().into(), on: to == Switch::On };
-    let result = Preemption::from(session.placement().set_preemption(call(request)).await?.into_inner());
+/// Sets preemption, or shows the setting if `to` is `None`.
+pub(super) async fn preemption(session: &mut Session<'_, '_>, to: Option<Switch>) -> Result<(), Failure> {
+    let on = match to {
+        Some(to) => {
+            let request =
+                SetPreemptionRequest { request_id: request_id()?.to_vec().into(), on: to == Switch::On };
+            session.placement().set_preemption(call(request)).await?.into_inner().on
+        }
+        None => events::preemption(session).await?,
+    };
+    let result = Preemption { on };
     match session.format {
         Format::Json => json::write(session.out, &result),
         Format::Table => Ok(placement::preemption(session.out, &result)?),

@@ -5,22 +5,28 @@
 use std::fmt::Display;
 use std::io::Write;
 
+use crate::output::style::Columns;
+
 /// Returns to the beginning of the line and clears it (ECMA-48: CR, EL).
 const CLEAR: &str = "\r\u{1b}[K";
-
-/// Returns the terminal's current width.
-pub(crate) type Columns = fn() -> usize;
 
 pub(super) struct Reporter<'a> {
     to: &'a mut dyn Write,
     /// `None` if standard error is not a terminal.
     terminal: Option<Columns>,
     status_line: String,
+    /// Whether only warnings are printed.
+    quiet: bool,
 }
 
 impl<'a> Reporter<'a> {
     pub(super) fn new(to: &'a mut dyn Write, terminal: Option<Columns>) -> Self {
-        Self { to, terminal, status_line: String::new() }
+        Self { to, terminal, status_line: String::new(), quiet: false }
+    }
+
+    /// A reporter that prints only warnings.
+    pub(super) fn quiet(to: &'a mut dyn Write) -> Self {
+        Self { to, terminal: None, status_line: String::new(), quiet: true }
     }
 
     /// Whether a status line is shown.
@@ -30,6 +36,16 @@ impl<'a> Reporter<'a> {
 
     /// Prints a permanent line.
     pub(super) fn line(&mut self, line: impl Display) {
+        if !self.quiet {
+            self.print(line);
+        }
+    }
+
+    pub(super) fn warning(&mut self, text: impl Display) {
+        self.print(format_args!("warning: {text}"));
+    }
+
+    fn print(&mut self, line: impl Display) {
         if self.status_line.is_empty() {
             let _ = writeln!(self.to, "{line}");
         } else {

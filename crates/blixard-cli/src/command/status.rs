@@ -1,26 +1,62 @@
-//! `blixard status`.
+//! `blixard status` and `blixard version`.
 
-use blixard_proto::v1::StatusRequest;
+use std::io::Write as _;
+use std::path::Path;
+use std::time::Duration;
 
-use super::{Session, call};
-use crate::error::Failure;
+use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
+use blixard_proto::v1::{StatusRequest, StatusResponse};
+
+use super::{Session, call, node, vm};
+use crate::connect::connect;
+use crate::error::{ErrorKind, Failure};
 use crate::output::json::{self, Status};
-use crate::output::{Format, one_line, text};
+use crate::output::{Format, Out, one_line, status};
 
-pub(super) async fn run(session: &mut Session<'_>) -> Result<(), Failure> {
-    let status = Status::from(session.cluster().status(call(StatusRequest::default())).await?.into_inner());
+/// Timeout of commands that also work without a daemon. The daemon needs 2 s each to miss a quorum and a peer.
+const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(session: &mut Session<'_, '_>) -> Result<(), Failure> {
+    let mut status =
+        Status::from(session.cluster().status(call(StatusRequest::default())).await?.into_inner());
     note_stale(session, &status.node, status.stale.as_deref());
+    // Stale reads work without a quorum. If they fail anyway, the totals are still worth showing.
+    for node in node::read_all(session, true).await.iter().flat_map(|list| &list.nodes) {
+        *status.nodes_by_state.entry(node.state).or_default() += 1;
+    }
+    for vm in vm::read_all(session, None, true).await.iter().flat_map(|list| &list.vms) {
+        *status.vms_by_status.entry(vm.status).or_default() += 1;
+    }
     match session.format {
         Format::Json => json::write(session.out, &status),
-        Format::Table => Ok(text::status(session.out, &status)?),
+        Format::Table => Ok(status::status(session.out, &status)?),
     }
 }
 
 /// Warns that the output is a server's local state, which may be out of date.
-pub(super) fn note_stale(session: &mut Session<'_>, node: &str, stale: Option<&str>) {
+pub(super) fn note_stale(session: &mut Session<'_, '_>, node: &str, stale: Option<&str>) {
     if let Some(reason) = stale {
         session
             .reporter
-            .line(format_args!("warning: showing the last state known to {node}: {}", one_line(reason)));
+            .warning(format_args!("showing the last state known to {node}: {}", one_line(reason)));
     }
+}
+
+/// Connects and reads the status, for a command that continues if this fails.
+pub(super) async fn try_read(socket: &Path, request: StatusRequest) -> Result<StatusResponse, Failure> {
+    let read =
+        async { Ok(ClusterServiceClient::new(connect(socket).await?).status(request).await?.into_inner()) };
+    let timed_out = |_| Err(Failure::new(ErrorKind::Unreachable, "blixardd did not respond in time"));
+    tokio::time::timeout(OPTIONAL_TIMEOUT, read).await.unwrap_or_else(timed_out)
+}
+
+pub(super) async fn version(out: &mut Out<'_>, format: Format, socket: &Path) -> Result<(), Failure> {
+    let client = env!("CARGO_PKG_VERSION");
+    let daemon = try_read(socket, StatusRequest { stale: true, ..StatusRequest::default() }).await;
+    let daemon = daemon.map(|status| status.version);
+    if format == Format::Json {
+        return json::write(out, &serde_json::json!({ "client": client, "daemon": daemon.ok() }));
+    }
+    let daemon = daemon.unwrap_or_else(|failure| format!("unknown ({})", failure.message()));
+    Ok(writeln!(out, "blixard {client}\nblixardd {}", one_line(&daemon))?)
 }

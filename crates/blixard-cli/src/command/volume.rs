@@ -5,11 +5,12 @@ use std::time::Duration;
 use blixard_proto::v1::{DeleteVolumeRequest, ForgetVolumesRequest, ListVolumesRequest};
 use blixard_types::TenantName;
 
-use super::{Session, call, millis, request_id, unconfirmed, waiting_call};
+use super::{Session, call, millis, request_id, unconfirmed, waiting_call, write_names};
 use crate::args::volume::{DeleteVolumeArgs, ForgetVolumesArgs};
 use crate::error::{ErrorKind, Failure};
 use crate::output::Format;
 use crate::output::json::{self, ReadAt};
+use crate::output::units::duration;
 use crate::output::volume::{self, Deletion, Forgotten, Volume, Volumes};
 
 /// How long `volume delete` waits. A reachable host removes the file immediately.
@@ -23,17 +24,29 @@ struct NotRemovedYet {
     lost: bool,
 }
 
+/// Reads the volumes of one tenant, or of all.
+pub(super) async fn read_all(
+    session: &Session<'_, '_>,
+    tenant: Option<&TenantName>,
+    stale: bool,
+) -> Result<Volumes, Failure> {
+    let tenant = tenant.map(ToString::to_string).unwrap_or_default();
+    let response = session.volumes().list(call(ListVolumesRequest { tenant, stale })).await?.into_inner();
+    let read = ReadAt::new(response.incarnation, response.revision);
+    Ok(Volumes { volumes: response.volumes.into_iter().map(Volume::from).collect(), read })
+}
+
 pub(super) async fn list(
-    session: &mut Session<'_>,
+    session: &mut Session<'_, '_>,
     tenant: Option<TenantName>,
     stale: bool,
 ) -> Result<(), Failure> {
-    let tenant = tenant.map(|tenant| tenant.to_string()).unwrap_or_default();
-    let answer = session.volumes().list(call(ListVolumesRequest { tenant, stale })).await?.into_inner();
-    let volumes = answer.volumes.into_iter().map(Volume::from).collect();
-    let volumes = Volumes { volumes, read: ReadAt::new(answer.incarnation, answer.revision) };
+    let volumes = read_all(session, tenant.as_ref(), stale).await?;
     match session.format {
         Format::Json => json::write(session.out, &volumes),
+        Format::Table if session.quiet => {
+            write_names(session.out, volumes.volumes.iter().map(|volume| &volume.volume))
+        }
         Format::Table if volumes.volumes.is_empty() => {
             session.reporter.line("no volumes");
             Ok(())
@@ -42,7 +55,7 @@ pub(super) async fn list(
     }
 }
 
-pub(super) async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -> Result<(), Failure> {
+pub(super) async fn delete(session: &mut Session<'_, '_>, args: &DeleteVolumeArgs) -> Result<(), Failure> {
     let dry_run = args.dry_run || !args.confirm;
     let wait = if args.no_wait || dry_run { Duration::ZERO } else { DELETE_WAIT };
     let request = DeleteVolumeRequest {
@@ -52,6 +65,13 @@ pub(super) async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -
         dry_run,
         life: args.instance,
     };
+    if !wait.is_zero() {
+        session.reporter.line(format_args!(
+            "waiting up to {} for the host to remove {}",
+            duration(wait),
+            args.volume
+        ));
+    }
     let answer = session.volumes().delete(waiting_call(request, wait)).await?.into_inner();
     let gone = answer.gone;
     let deletion = Deletion { volume: Volume::from(answer.volume.unwrap_or_default()), gone, dry_run };
@@ -81,7 +101,7 @@ pub(super) async fn delete(session: &mut Session<'_>, args: &DeleteVolumeArgs) -
     Err(Failure::new(ErrorKind::Unfinished, NotRemovedYet { volume, node, lost }).hint(hint))
 }
 
-pub(super) async fn forget(session: &mut Session<'_>, args: &ForgetVolumesArgs) -> Result<(), Failure> {
+pub(super) async fn forget(session: &mut Session<'_, '_>, args: &ForgetVolumesArgs) -> Result<(), Failure> {
     let dry_run = args.dry_run || !args.confirm;
     let request = ForgetVolumesRequest {
         request_id: request_id()?.to_vec().into(),

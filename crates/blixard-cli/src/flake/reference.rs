@@ -100,12 +100,12 @@ mod tests {
     #[test]
     fn invalid_fragment_error_lists_valid_forms() {
         let refused = |text: &str| text.parse::<FlakeReference>().unwrap_err().to_string();
-        insta::assert_snapshot!(refused(".#packages.x"), @"`#packages.x` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them");
-        insta::assert_snapshot!(refused(".#microvms.a.b"), @"`#microvms.a.b` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them");
-        insta::assert_snapshot!(refused(".#microvms.\"a\""), @r#"`#microvms."a"` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them"#);
-        insta::assert_snapshot!(refused(".#microvms."), @"the vm name is empty");
-        insta::assert_snapshot!(refused(".#nixosConfigurations."), @"the vm name is empty");
-        insta::assert_snapshot!(refused(".#Web"), @r#"the vm name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
-        insta::assert_snapshot!(refused(".#a#b"), @"`#a#b` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them");
+        insta::assert_snapshot!(refused(".#packages.x"), @"`#packages.x` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`");
+        insta::assert_snapshot!(refused(".#microvms.a.b"), @"`#microvms.a.b` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`");
+        insta::assert_snapshot!(refused(".#microvms.\"a\""), @r#"`#microvms."a"` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`"#);
+        insta::assert_snapshot!(refused(".#microvms."), @"the VM name is empty");
+        insta::assert_snapshot!(refused(".#nixosConfigurations."), @"the VM name is empty");
+        insta::assert_snapshot!(refused(".#Web"), @r#"the VM name "Web" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit"#);
+        insta::assert_snapshot!(refused(".#a#b"), @"`#a#b` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`");
     }
 }

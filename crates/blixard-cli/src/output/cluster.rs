@@ -1,15 +1,16 @@
 //! Text and JSON output for the cluster, its servers, tokens and events.
 #![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 
 use blixard_proto::v1;
 use data_encoding::HEXLOWER;
 use serde::Serialize;
 
+use super::Out;
 use super::json::some;
 use super::table::Table;
-use super::time::utc;
+use super::units::utc;
 use super::{one_line, or_nothing, role};
 
 /// `cluster init`.
@@ -139,7 +140,12 @@ impl From<v1::StatusResponse> for Cluster {
         let applied = |member: &v1::MemberStatus| member.report.as_ref().map(|report| report.applied_index);
         let most = status.members.iter().filter_map(applied).max().unwrap_or_default();
         let leader = status.leader;
-        let members = status.members.into_iter().map(|one| member(one, leader, most)).collect();
+        let mut members: Vec<_> = status.members.into_iter().map(|one| member(one, leader, most)).collect();
+        // The Raft membership has no name for the bootstrap node until a second server joins.
+        for own in members.iter_mut().filter(|member| member.node_id == status.node && member.node.is_empty())
+        {
+            own.node.clone_from(&status.node_name);
+        }
         Self {
             cluster_id: status.cluster_id,
             authority: hex(&status.authority),
@@ -200,18 +206,18 @@ impl From<v1::Event> for Event {
     }
 }
 
-pub(crate) fn initialized(out: &mut dyn Write, initialized: &Initialized) -> io::Result<()> {
+pub(crate) fn initialized(out: &mut Out<'_>, initialized: &Initialized) -> io::Result<()> {
     writeln!(out, "Other nodes can join at {}.", initialized.address)?;
     writeln!(out, "CA fingerprint: {}", initialized.authority)?;
     writeln!(out, "Create a join token with `blixard cluster token create`.")
 }
 
-pub(crate) fn removal(out: &mut dyn Write, removal: &Removal) -> io::Result<()> {
+pub(crate) fn removal(out: &mut Out<'_>, removal: &Removal) -> io::Result<()> {
     let state = if removal.gone { "removed" } else { "leaving" };
     writeln!(out, "{}: {state}", removal.node)
 }
 
-pub(crate) fn status(out: &mut dyn Write, cluster: &Cluster) -> io::Result<()> {
+pub(crate) fn status(out: &mut Out<'_>, cluster: &Cluster) -> io::Result<()> {
     let leader = cluster.leader.as_deref().unwrap_or("none");
     writeln!(out, "Cluster {}, term {}, leader: {leader}", cluster.cluster_id, cluster.term)?;
     if let Some(authority) = &cluster.authority {
@@ -232,7 +238,7 @@ pub(crate) fn status(out: &mut dyn Write, cluster: &Cluster) -> io::Result<()> {
         table.row([
             member.node.clone(),
             member.role.to_owned(),
-            member.address.clone(),
+            or_nothing(some(member.address.clone())),
             or_nothing(member.applied_index),
             or_nothing(member.lag),
             or_nothing(member.snapshot_index),
@@ -245,7 +251,7 @@ pub(crate) fn status(out: &mut dyn Write, cluster: &Cluster) -> io::Result<()> {
 }
 
 /// Writes an event as one line, which starts with the value for `--after`.
-pub(crate) fn event(out: &mut dyn Write, after: &str, event: &Event) -> io::Result<()> {
+pub(crate) fn event(out: &mut Out<'_>, after: &str, event: &Event) -> io::Result<()> {
     write!(out, "{after} {} {}", utc(event.at_ms), event.event)?;
     if let Some(vm) = &event.vm {
         write!(out, " {vm}")?;
@@ -258,7 +264,7 @@ pub(crate) fn event(out: &mut dyn Write, after: &str, event: &Event) -> io::Resu
 }
 
 /// Writes an event for a context that has already named its VM.
-pub(crate) fn event_of_vm(out: &mut dyn Write, event: &Event) -> io::Result<()> {
+pub(crate) fn event_of_vm(out: &mut Out<'_>, event: &Event) -> io::Result<()> {
     write!(out, "{}", event.event)?;
     details(out, event)?;
     if let Some(by) = &event.by {
@@ -267,7 +273,7 @@ pub(crate) fn event_of_vm(out: &mut dyn Write, event: &Event) -> io::Result<()> 
     writeln!(out, ", at {} (revision {})", utc(event.at_ms), event.revision)
 }
 
-fn details(out: &mut dyn Write, event: &Event) -> io::Result<()> {
+fn details(out: &mut Out<'_>, event: &Event) -> io::Result<()> {
     if let Some(id) = event.node_id {
         let name = event.node.clone().unwrap_or_else(|| format!("#{id}"));
         write!(out, " node {name}")?;

@@ -1,10 +1,11 @@
 //! Text and JSON output of `vm explain`.
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 
 use blixard_proto::v1::{self, node_verdict};
 use serde::Serialize;
 
+use super::Out;
 use super::cluster::{Event, event_of_vm};
 use super::json::some;
 use super::table::Table;
@@ -107,7 +108,7 @@ impl From<node_verdict::Merit> for Score {
     }
 }
 
-pub(crate) fn explanation(out: &mut dyn Write, result: &Explanation) -> io::Result<()> {
+pub(crate) fn explanation(out: &mut Out<'_>, result: &Explanation) -> io::Result<()> {
     let vm = &result.vm;
     match &result.node {
         Some(node) => writeln!(out, "{vm} is {} on {node}.", result.status)?,

@@ -4,6 +4,7 @@
 //! was renamed is written under both names.
 #![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
 use blixard_proto::v1;
@@ -14,7 +15,7 @@ use serde_json::Value;
 use super::facts::NodeFacts;
 use super::volume::Volume;
 use super::{desired, node_state, role, vm_status};
-use crate::args::cluster::After;
+use crate::args::events::After;
 use crate::command::Unlisted;
 use crate::error::Failure;
 
@@ -54,7 +55,7 @@ pub(crate) struct Vms {
 }
 
 /// `vm show`, `vm start`, `vm stop`, and each entry of `vm list`.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Vm {
     /// `tenant/name`.
@@ -92,7 +93,24 @@ pub(crate) struct Vm {
     pub(crate) spec: Value,
 }
 
-#[derive(Debug, Serialize)]
+impl Vm {
+    /// Whether the VM occupies this node now. Otherwise its `node` is only the last one that it ran on.
+    pub(crate) fn occupies(&self, node: &str) -> bool {
+        self.node.as_deref() == Some(node)
+            && !matches!(self.status, "pending" | "stopped" | "succeeded" | "failed")
+    }
+
+    /// The VM's status as one line: `shop/web: starting on n1: REASON`.
+    pub(crate) fn progress(&self) -> String {
+        let node = self.node.as_ref().filter(|_| self.status != "pending");
+        let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
+        let reason =
+            self.reason.as_ref().map(|reason| format!(": {}", super::cell(reason))).unwrap_or_default();
+        format!("{}: {}{on}{reason}", self.vm, self.status)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Generation {
     pub(crate) number: u64,
@@ -137,7 +155,7 @@ impl From<Vm> for History {
     }
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Closure {
     /// Store path of the runner.
@@ -160,6 +178,8 @@ pub(crate) struct Deleted {
     pub(crate) gone: bool,
     /// The node that keeps the VM's files; null if they are deleted too, or if the VM has never run.
     pub(crate) kept_on: Option<String>,
+    /// The volumes that remain after the deletion.
+    pub(crate) kept_volumes: Vec<String>,
 }
 
 /// `vm delete --dry-run`.
@@ -201,7 +221,7 @@ pub(crate) struct Nodes {
     pub(crate) read: ReadAt,
 }
 
-/// `node show`, and each entry of `node list`.
+/// Each entry of `node list`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Node {
@@ -219,6 +239,26 @@ pub(crate) struct Node {
     pub(crate) used_disk_mib: u64,
     /// Null until the node's daemon has reported.
     pub(crate) facts: Option<NodeFacts>,
+    /// The address at which other nodes reach it; null if it does not listen.
+    pub(crate) address: Option<String>,
+    /// `leader`, `voter` or `learner`; null if the node is not a Raft member.
+    pub(crate) raft_role: Option<&'static str>,
+}
+
+impl Node {
+    pub(crate) fn labels(&self) -> BTreeMap<String, String> {
+        let policy = self.facts.as_ref().and_then(|facts| facts.policy.as_ref());
+        policy.map(|policy| policy.labels.clone()).unwrap_or_default()
+    }
+}
+
+/// `node show`.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct NodeDetails {
+    #[serde(flatten)]
+    pub(crate) node: Node,
+    pub(crate) placed_vms: Vec<Vm>,
 }
 
 /// `status`.
@@ -247,6 +287,8 @@ pub(crate) struct Status {
     pub(crate) nodes: u64,
     pub(crate) vms: u64,
     pub(crate) vms_healthy: u64,
+    pub(crate) nodes_by_state: BTreeMap<&'static str, u64>,
+    pub(crate) vms_by_status: BTreeMap<&'static str, u64>,
 }
 
 /// `deploy`.
@@ -333,6 +375,12 @@ impl From<v1::Generation> for Generation {
 
 impl From<v1::Node> for Node {
     fn from(node: v1::Node) -> Self {
+        let raft_role = match node.member() {
+            _ if node.leads => Some("leader"),
+            v1::MemberRole::Voter => Some("voter"),
+            v1::MemberRole::Learner => Some("learner"),
+            v1::MemberRole::Unspecified => None,
+        };
         Self {
             node: node.name,
             node_id: node.id,
@@ -343,6 +391,8 @@ impl From<v1::Node> for Node {
             used_memory_mib: node.used_memory_mib,
             used_disk_mib: node.used_disk_mib,
             facts: node.facts.map(NodeFacts::from),
+            address: some(node.address),
+            raft_role,
         }
     }
 }
@@ -367,6 +417,8 @@ impl From<v1::StatusResponse> for Status {
             nodes: status.nodes,
             vms: status.vms,
             vms_healthy: status.vms_healthy,
+            nodes_by_state: BTreeMap::new(),
+            vms_by_status: BTreeMap::new(),
         }
     }
 }

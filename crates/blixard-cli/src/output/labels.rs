@@ -1,5 +1,6 @@
 //! Names of enum values in tables and JSON. A value from a newer daemon is `unknown`.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use blixard_proto::v1::{Desired, NodeState, Role, Stage, VmChange, VmStatus};
@@ -97,4 +98,15 @@ pub(crate) fn stage(number: i32) -> &'static str {
         Ok(Stage::Superseded) => "superseded",
         Ok(Stage::Unspecified) | Err(_) => UNKNOWN,
     }
+}
+
+/// Formats labels as a selector would match them: `app=db,zone=a`.
+pub(crate) fn label_list(labels: &BTreeMap<String, String>) -> String {
+    let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    list(&pairs, ",")
+}
+
+/// Joins and sanitizes untrusted names.
+pub(crate) fn list(names: &[String], separator: &str) -> String {
+    if names.is_empty() { NOTHING.to_owned() } else { super::one_line(&names.join(separator)) }
 }

@@ -1,18 +1,22 @@
 //! Text and JSON output of `node cordon`, `uncordon`, `drain` and `lost`.
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 
 use blixard_proto::v1;
 use serde::Serialize;
 
+use super::Out;
 use super::{count, node_state, one_line};
 
 /// `node cordon`, `node uncordon`, `node drain`.
 #[derive(Debug, Serialize)]
+#[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 pub(crate) struct Eligibility {
     node: String,
     /// ready, cordoned, draining, lost, leaving, joining.
     state: &'static str,
+    /// Whether the node accepts new VMs: `eligible` or `ineligible`.
+    eligibility: &'static str,
     /// Number of VMs on the node.
     vms: u64,
     /// VMs that a drain cannot move at the moment.
@@ -43,6 +47,11 @@ impl From<v1::SetAdmissionResponse> for Eligibility {
         Self {
             node: answer.node,
             state: node_state(answer.state),
+            eligibility: if answer.state == i32::from(v1::NodeState::Ready) {
+                "eligible"
+            } else {
+                "ineligible"
+            },
             vms: answer.vms,
             staying: staying.map(|one| StuckVm { vm: one.vm, reason: one.reason }).collect(),
         }
@@ -55,30 +64,22 @@ impl Lost {
     }
 }
 
-impl Eligibility {
-    pub(crate) fn is_empty(&self) -> bool {
-        self.vms == 0
-    }
-
-    pub(crate) fn node(&self) -> &str {
-        &self.node
-    }
-
-    pub(crate) fn still_there(&self) -> String {
-        let are = if self.vms == 1 { "is" } else { "are" };
-        format!("{} {are} still on {}", count(self.vms, "VM"), self.node)
-    }
+/// One VM of `node drain --dry-run`.
+#[derive(Debug, Serialize)]
+pub(crate) struct PlannedMove {
+    pub(crate) vm: String,
+    /// The best other host now; null if the VM cannot move.
+    pub(crate) to: Option<String>,
+    /// Why the VM cannot move.
+    pub(crate) reason: Option<String>,
 }
 
-pub(crate) fn eligibility(out: &mut dyn Write, result: &Eligibility) -> io::Result<()> {
+pub(crate) fn eligibility(out: &mut Out<'_>, result: &Eligibility) -> io::Result<()> {
     writeln!(out, "{}: {}, {}", result.node, result.state, count(result.vms, "VM"))?;
-    result
-        .staying
-        .iter()
-        .try_for_each(|one| writeln!(out, "  {} cannot move: {}", one.vm, one_line(&one.reason)))
+    result.staying.iter().try_for_each(|one| writeln!(out, "  {} stays: {}", one.vm, one_line(&one.reason)))
 }
 
-pub(crate) fn lost(out: &mut dyn Write, result: &Lost) -> io::Result<()> {
+pub(crate) fn lost(out: &mut Out<'_>, result: &Lost) -> io::Result<()> {
     let Lost { node, vms, .. } = result;
     if result.declared {
         writeln!(out, "{node}: declared lost; {} will be rescheduled", count(*vms, "VM"))?;

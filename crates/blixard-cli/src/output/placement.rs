@@ -1,10 +1,11 @@
 //! Text and JSON output of `rebalance` and `cluster preemption`.
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 
 use blixard_proto::v1;
 use serde::Serialize;
 
+use super::Out;
 use super::one_line;
 use super::table::Table;
 
@@ -45,7 +46,7 @@ struct Host {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Preemption {
-    on: bool,
+    pub(crate) on: bool,
 }
 
 impl From<v1::RebalanceResponse> for Rebalance {
@@ -71,12 +72,6 @@ impl From<v1::RebalanceResponse> for Rebalance {
     }
 }
 
-impl From<v1::SetPreemptionResponse> for Preemption {
-    fn from(answer: v1::SetPreemptionResponse) -> Self {
-        Self { on: answer.on }
-    }
-}
-
 impl Rebalance {
     pub(crate) fn is_done(&self) -> bool {
         self.unfinished == 0
@@ -87,7 +82,7 @@ impl Rebalance {
     }
 }
 
-pub(crate) fn rebalance(out: &mut dyn Write, result: &Rebalance, dry_run: bool) -> io::Result<()> {
+pub(crate) fn rebalance(out: &mut Out<'_>, result: &Rebalance, dry_run: bool) -> io::Result<()> {
     if result.moves.is_empty() && result.under_way > 0 {
         return writeln!(out, "nothing else to move; earlier moves in progress: {}", result.under_way);
     }
@@ -108,7 +103,7 @@ pub(crate) fn rebalance(out: &mut dyn Write, result: &Rebalance, dry_run: bool) 
     hosts.write(out)
 }
 
-pub(crate) fn preemption(out: &mut dyn Write, result: &Preemption) -> io::Result<()> {
+pub(crate) fn preemption(out: &mut Out<'_>, result: &Preemption) -> io::Result<()> {
     writeln!(
         out,
         "{}",

@@ -2,6 +2,9 @@
 //!
 //! The spec is read as untyped JSON, so that the known parts of a newer daemon's spec are still shown.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use serde_json::Value;
 
 use super::one_line;
@@ -16,6 +19,19 @@ fn number(of: &Value, key: &str) -> Option<u64> {
 
 fn resource(spec: &Value, key: &str) -> Option<u64> {
     number(spec.get("resources")?, key)
+}
+
+pub(crate) fn is_task(spec: &Value) -> bool {
+    text(spec, "kind") == "task"
+}
+
+pub(crate) fn stop_timeout(spec: &Value) -> Duration {
+    Duration::from_millis(number(spec, "stopTimeoutMs").unwrap_or_default())
+}
+
+pub(crate) fn labels(spec: &Value) -> BTreeMap<String, String> {
+    let labels = spec.get("labels").and_then(Value::as_object).into_iter().flatten();
+    labels.filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
 }
 
 pub(super) fn vcpus(spec: &Value) -> Option<u64> {
@@ -52,7 +68,8 @@ pub(super) fn volumes(spec: &Value) -> Option<String> {
 /// The conditions under which the VM counts as healthy.
 pub(super) fn health(spec: &Value) -> Option<String> {
     let health = spec.get("health")?;
-    let up = number(health, "activeForMs").map(|ms| format!("must stay up for {} s", ms.div_ceil(1000)));
+    let up = number(health, "activeForMs")
+        .map(|ms| format!("must stay up for {}", super::units::duration(Duration::from_millis(ms))));
     let checks = each(health, "checks", |check| {
         format!("{} {}{}", text(check, "kind"), text(check, "address"), text(check, "path"))
     });

@@ -1,65 +1,183 @@
-//! Aligned columns.
+//! Aligned columns that fit the terminal.
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 
-/// Blanks between columns.
+use super::style::{Out, has_colour, paint};
+use super::truncate;
+
+/// Spaces between columns.
 const GAP: usize = 3;
+/// Spaces between columns of a table that is too wide.
+const NARROW_GAP: usize = 2;
+/// Columns are not truncated below this width.
+const WIDTH_MIN: usize = 10;
+/// If less than this is left for free text, its long cells move to their own lines.
+const LAST_WIDTH_MIN: usize = 30;
+/// Last columns whose cells make sense without their heading.
+const FREE_TEXT_COLUMNS: [&str; 5] = ["REASON", "NOTE", "STATE", "RUNNER", "IMAGE"];
+/// Columns whose cells are coloured.
+const STATUS_COLUMNS: [&str; 2] = ["STATUS", "STATE"];
 
-/// Rows of equal length, the heading first.
 pub(crate) struct Table<const N: usize> {
+    heading: [&'static str; N],
     rows: Vec<[String; N]>,
+    hidden: Vec<&'static str>,
+}
+
+/// A visible column.
+struct Column {
+    index: usize,
+    heading: &'static str,
+    width: usize,
+    gap: usize,
 }
 
 impl<const N: usize> Table<N> {
-    pub(crate) fn new(heading: [&str; N]) -> Self {
-        Self { rows: vec![heading.map(str::to_owned)] }
+    pub(crate) fn new(heading: [&'static str; N]) -> Self {
+        Self { heading, rows: Vec::new(), hidden: Vec::new() }
     }
 
     pub(crate) fn row(&mut self, row: [String; N]) {
         self.rows.push(row);
     }
 
-    /// Writes all rows; nothing is padded at the end of a line.
-    pub(crate) fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.write_first(N, out)
+    /// Hides the columns with these headings.
+    pub(crate) fn hide(&mut self, headings: &[&'static str]) {
+        self.hidden.extend(headings);
     }
 
-    /// Writes the first columns of all rows.
-    pub(crate) fn write_first(&self, columns: usize, out: &mut dyn Write) -> io::Result<()> {
-        let mut widths = [0; N];
-        for row in &self.rows {
-            for (width, cell) in widths.iter_mut().zip(row) {
-                *width = (*width).max(cell.chars().count());
-            }
-        }
-        for row in &self.rows {
-            let mut line = String::new();
-            for (width, cell) in widths.iter().zip(row).take(columns) {
-                line.push_str(cell);
-                let blanks = width.saturating_sub(cell.chars().count()) + GAP;
-                line.extend(std::iter::repeat_n(' ', blanks));
-            }
-            writeln!(out, "{}", line.trim_end())?;
+    pub(crate) fn write(&self, out: &mut Out<'_>) -> io::Result<()> {
+        self.write_heading(out)?;
+        self.write_rows(out, |_| true)
+    }
+
+    pub(crate) fn write_heading(&self, out: &mut Out<'_>) -> io::Result<()> {
+        let columns = self.layout(out.max_width());
+        let text = line(out, &columns, &self.heading.map(str::to_owned));
+        let text = paint(has_colour(out.terminal), anstyle::Style::new().bold(), &text);
+        writeln!(out, "{text}")
+    }
+
+    /// Writes the rows whose index is selected, aligned as if all rows were written.
+    pub(crate) fn write_rows(
+        &self,
+        out: &mut Out<'_>,
+        is_selected: impl Fn(usize) -> bool,
+    ) -> io::Result<()> {
+        let columns = self.layout(out.max_width());
+        let Some((last, others)) = columns.split_last() else { return Ok(()) };
+        for (_, row) in self.rows.iter().enumerate().filter(|(index, _)| is_selected(*index)) {
+            let tail = row.get(last.index).map_or("", String::as_str);
+            let text = match out.max_width() {
+                Some(width)
+                    if FREE_TEXT_COLUMNS.contains(&last.heading)
+                        && last.width < LAST_WIDTH_MIN
+                        && tail.chars().count() > last.width =>
+                {
+                    format!("{}\n  {}", line(out, others, row), truncate(tail, width.saturating_sub(2)))
+                }
+                _ => line(out, &columns, row),
+            };
+            writeln!(out, "{text}")?;
         }
         Ok(())
     }
+
+    /// Sizes the visible columns.
+    fn layout(&self, max_width: Option<usize>) -> Vec<Column> {
+        let visible = self.heading.into_iter().enumerate().filter(|(_, name)| !self.hidden.contains(name));
+        let column = |(index, heading): (usize, &'static str)| {
+            let cells = self.rows.iter().filter_map(|row| row.get(index)).map(|cell| cell.chars().count());
+            Column { index, heading, width: cells.fold(heading.len(), usize::max), gap: GAP }
+        };
+        let mut columns: Vec<Column> = visible.map(column).collect();
+        if let Some(max_width) = max_width.filter(|max_width| total_width(&columns) > *max_width) {
+            shrink(&mut columns, max_width);
+        }
+        columns
+    }
+}
+
+fn total_width(columns: &[Column]) -> usize {
+    let visible = columns.iter().filter(|column| column.width > 0);
+    visible.enumerate().map(|(index, column)| column.width + if index > 0 { column.gap } else { 0 }).sum()
+}
+
+/// Narrows the gaps first, then free text, and then the widest columns. The first column holds names that users copy,
+/// so it never shrinks.
+fn shrink(columns: &mut [Column], max_width: usize) {
+    for column in columns.iter_mut() {
+        column.gap = NARROW_GAP;
+    }
+    let excess = total_width(columns).saturating_sub(max_width);
+    if let Some(last) = columns.last_mut().filter(|last| FREE_TEXT_COLUMNS.contains(&last.heading)) {
+        last.width = last.width.checked_sub(excess).filter(|width| *width >= last.heading.len()).unwrap_or(0);
+    }
+    while total_width(columns) > max_width {
+        let can_shrink = |column: &&mut Column| column.width > WIDTH_MIN.max(column.heading.len());
+        let widest = columns.iter_mut().skip(1).filter(can_shrink).max_by_key(|column| column.width);
+        let Some(widest) = widest else { break };
+        widest.width -= 1;
+    }
+}
+
+fn line(out: &Out<'_>, columns: &[Column], row: &[String]) -> String {
+    let mut line = String::new();
+    for column in columns.iter().filter(|column| column.width > 0) {
+        let cell = truncate(row.get(column.index).map_or("", String::as_str), column.width);
+        let padding = column.width.saturating_sub(cell.chars().count()) + column.gap;
+        line.push_str(&if STATUS_COLUMNS.contains(&column.heading) { out.status(&cell) } else { cell });
+        line.extend(std::iter::repeat_n(' ', padding));
+    }
+    line.trim_end().to_owned()
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::style::{Columns, Terminal};
     use super::*;
 
-    #[test]
-    fn columns_are_as_wide_as_their_widest_cell() {
+    fn written(columns: Option<Columns>) -> String {
         let mut table = Table::new(["NAME", "NODE", "REASON"]);
         table.row(["default/hello", "ä", ""].map(str::to_owned));
-        table.row(["a", "-", "waits for room"].map(str::to_owned));
+        let reason = "no eligible node: n1 does not match the constraint zone in [b]";
+        table.row(["a", "node-with-a-long-name", reason].map(str::to_owned));
         let mut text = Vec::new();
-        table.write(&mut text).unwrap();
-        insta::assert_snapshot!(String::from_utf8(text).unwrap(), @"
-        NAME            NODE   REASON
+        let terminal = columns.map(|columns| Terminal::new(columns, None, None));
+        table.write(&mut Out { terminal, ..Out::piped(&mut text) }).unwrap();
+        String::from_utf8(text).unwrap()
+    }
+
+    #[test]
+    fn piped_table_is_never_truncated() {
+        insta::assert_snapshot!(written(None), @"
+        NAME            NODE                    REASON
         default/hello   ä
-        a               -      waits for room
+        a               node-with-a-long-name   no eligible node: n1 does not match the constraint zone in [b]
         ");
+    }
+
+    #[test]
+    fn last_column_is_truncated_first() {
+        insta::assert_snapshot!(written(Some(|| 80)), @"
+        NAME           NODE                   REASON
+        default/hello  ä
+        a              node-with-a-long-name  no eligible node: n1 does not match the c…
+        ");
+    }
+
+    #[test]
+    fn narrow_terminal_moves_last_column_below_row() {
+        insta::assert_snapshot!(written(Some(|| 40)), @"
+        NAME           NODE
+        default/hello  ä
+        a              node-with-a-long-name
+          no eligible node: n1 does not match t…
+        ");
+    }
+
+    #[test]
+    fn tiny_terminal_keeps_names_intact() {
+        assert!(written(Some(|| 0)).contains("default/hello"));
     }
 }

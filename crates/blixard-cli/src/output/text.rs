@@ -1,19 +1,19 @@
 //! Tables and field lists for VMs. They are built from the JSON structs, so that both formats agree.
 
-use std::fmt::Display;
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 
-use super::json::{Generation, History, Node, Status, Vm};
+use super::json::{Generation, History, Vm};
+use super::style::FIELD_WIDTH;
 use super::table::Table;
-use super::time::utc;
+use super::units::utc;
 use super::volume::Volume;
-use super::{NOTHING, Width, cell, count, indent_below, one_line, or_nothing, spec};
+use super::{NOTHING, Out, cell, count, indent_below, label_list, one_line, or_nothing, spec};
 
-/// `vm list`.
-pub(crate) fn vms(out: &mut dyn Write, vms: &[Vm]) -> io::Result<()> {
-    let mut table = Table::new(["NAME", "STATUS", "NODE", "GENERATION", "VCPUS", "MEMORY", "REASON"]);
+/// `vm list`. Scripts read the piped table by position, so its columns are fixed.
+pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<9> {
+    let mut table =
+        Table::new(["NAME", "STATUS", "NODE", "GENERATION", "VCPUS", "MEMORY", "AGE", "LABELS", "REASON"]);
     for vm in vms {
-        let reason = vm.reason.as_deref().map(cell).unwrap_or_default();
         table.row([
             vm.vm.clone(),
             vm.status.to_owned(),
@@ -21,10 +21,20 @@ pub(crate) fn vms(out: &mut dyn Write, vms: &[Vm]) -> io::Result<()> {
             generation(vm),
             or_nothing(spec::vcpus(&vm.spec)),
             or_nothing(spec::memory(&vm.spec)),
-            reason,
+            or_nothing(deployed_at(vm).map(|at_ms| out.age(at_ms))),
+            label_list(&spec::labels(&vm.spec)),
+            vm.reason.as_deref().map(cell).unwrap_or_default(),
         ]);
     }
-    table.write(out)
+    if !out.wide {
+        table.hide(if out.terminal.is_some() { &["LABELS"] } else { &["AGE", "LABELS"] });
+    }
+    table
+}
+
+/// When the target generation was deployed.
+fn deployed_at(vm: &Vm) -> Option<u64> {
+    vm.generations.iter().find(|generation| generation.number == vm.generation).map(|target| target.at_ms)
 }
 
 /// The target generation, preceded by the running one if they differ.
@@ -36,27 +46,31 @@ fn generation(vm: &Vm) -> String {
 }
 
 /// `vm show`.
-pub(crate) fn vm(out: &mut dyn Write, vm: &Vm) -> io::Result<()> {
-    field(out, "Name", &vm.vm)?;
-    field(out, "Status", vm.status)?;
+pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
+    out.field("Name", &vm.vm)?;
+    out.field("Status", out.status(vm.status))?;
     if let Some(reason) = &vm.reason {
-        field(out, "Reason", indent_below(reason, 15))?;
+        out.field("Reason", indent_below(reason, FIELD_WIDTH + 2))?;
     }
-    field(out, "Desired", vm.desired)?;
-    field(out, "Node", or_nothing(vm.node.as_ref()))?;
-    field(out, "Generation", generation(vm))?;
+    out.field("Desired", vm.desired)?;
+    out.field("Node", or_nothing(vm.node.as_ref()))?;
+    out.field("Generation", generation(vm))?;
+    if let Some(at_ms) = deployed_at(vm) {
+        out.field("Deployed", format!("{} ({} ago)", utc(at_ms), out.age(at_ms)))?;
+    }
     if let Some(closure) = closure(vm) {
-        field(out, "Copies", indent_below(&closure, 15))?;
+        out.field("Copies", indent_below(&closure, FIELD_WIDTH + 2))?;
     }
     let resources = spec::vcpus(&vm.spec).zip(spec::memory(&vm.spec));
     let resources = resources.map(|(vcpus, memory)| format!("{}, {memory} of memory", count(vcpus, "vCPU")));
-    field(out, "Resources", or_nothing(resources))?;
-    field(out, "Interfaces", or_nothing(spec::interfaces(&vm.spec)))?;
-    field(out, "Volumes", or_nothing(spec::volumes(&vm.spec)))?;
-    field(out, "Health", or_nothing(spec::health(&vm.spec)))?;
-    field(out, "Epoch", vm.epoch)?;
-    field(out, "Failures", vm.failures)?;
-    field(out, "Source", one_line(&vm.source))?;
+    out.field("Resources", or_nothing(resources))?;
+    out.field("Interfaces", or_nothing(spec::interfaces(&vm.spec)))?;
+    out.field("Volumes", or_nothing(spec::volumes(&vm.spec)))?;
+    out.field("Health check", or_nothing(spec::health(&vm.spec)))?;
+    out.field("Labels", label_list(&spec::labels(&vm.spec)))?;
+    out.field("Epoch", vm.epoch)?;
+    out.field("Failures", vm.failures)?;
+    out.field("Source", one_line(&vm.source))?;
     if !vm.generations.is_empty() {
         writeln!(out)?;
         generations(out, &vm.generations)?;
@@ -70,12 +84,12 @@ fn closure(vm: &Vm) -> Option<String> {
     match (&vm.no_standby_reason, vm.closure_on.is_empty()) {
         (Some(why), true) => Some(why.clone()),
         (Some(why), false) => Some(format!("{on} only ({why})")),
-        (None, false) => Some(format!("{on}")),
+        (None, false) => Some(on),
         (None, true) => None,
     }
 }
 
-fn generations(out: &mut dyn Write, generations: &[Generation]) -> io::Result<()> {
+fn generations(out: &mut Out<'_>, generations: &[Generation]) -> io::Result<()> {
     let mut table = Table::new(["GENERATION", "DEPLOYED", "SIZE", "PATHS", "RUNNER"]);
     for generation in generations.iter().rev() {
         let closure = generation.closure.as_ref();
@@ -91,7 +105,7 @@ fn generations(out: &mut dyn Write, generations: &[Generation]) -> io::Result<()
 }
 
 /// `vm history`.
-pub(crate) fn history(out: &mut dyn Write, history: &History) -> io::Result<()> {
+pub(crate) fn history(out: &mut Out<'_>, history: &History) -> io::Result<()> {
     let mut table = Table::new(["GENERATION", "STATE", "DEPLOYED", "BY", "DEPLOYMENT", "RUNNER"]);
     for past in &history.generations {
         let state = match (past.runs, past.target) {
@@ -113,79 +127,8 @@ pub(crate) fn history(out: &mut dyn Write, history: &History) -> io::Result<()> 
     table.write(out)
 }
 
-/// Columns of `node list` that are shown without `-o wide`.
-const NODE_COLUMNS: usize = 7;
-
-/// `node list`.
-pub(crate) fn nodes(out: &mut dyn Write, nodes: &[Node], width: Width) -> io::Result<()> {
-    let mut table = Table::new([
-        "NAME",
-        "STATE",
-        "ROLES",
-        "VMS",
-        "VCPUS",
-        "MEMORY",
-        "DISK",
-        "ID",
-        "SYSTEM",
-        "KVM",
-        "HYPERVISORS",
-        "KERNEL",
-        "NIX",
-        "VERSION",
-    ]);
-    for node in nodes {
-        let facts = node.facts.as_ref();
-        let memory = or_nothing(facts.map(|facts| facts.memory_mib));
-        table.row([
-            node.node.clone(),
-            node.state.to_owned(),
-            node.roles.join(","),
-            node.vms.to_string(),
-            format!("{}/{}", node.used_vcpus, or_nothing(facts.map(|facts| facts.cpus))),
-            format!("{}/{memory} MiB", node.used_memory_mib),
-            format!("{}/{} MiB", node.used_disk_mib, or_nothing(facts.and_then(|facts| facts.disk_mib))),
-            node.node_id.to_string(),
-            or_nothing(facts.map(|facts| one_line(&facts.system))),
-            or_nothing(facts.map(|facts| if facts.kvm { "yes" } else { "no" })),
-            or_nothing(facts.map(|facts| facts.hypervisors.join(",")).filter(|names| !names.is_empty())),
-            or_nothing(facts.map(|facts| one_line(&facts.kernel))),
-            or_nothing(facts.and_then(|facts| facts.nix_version.as_deref()).map(one_line)),
-            or_nothing(facts.map(|facts| one_line(&facts.version))),
-        ]);
-    }
-    match width {
-        Width::Narrow => table.write_first(NODE_COLUMNS, out),
-        Width::Wide => table.write(out),
-    }
-}
-
-/// `status`.
-pub(crate) fn status(out: &mut dyn Write, status: &Status) -> io::Result<()> {
-    field(out, "Cluster", &status.cluster_id)?;
-    field(out, "Incarnation", status.incarnation)?;
-    field(out, "Answered by", &status.node)?;
-    field(out, "Version", one_line(&status.version))?;
-    field(out, "Leader", status.leader.as_deref().unwrap_or("none"))?;
-    field(out, "Voters", status.voters.join(", "))?;
-    field(out, "Term", status.term)?;
-    let snapshot = status.snapshot_index.map(|index| format!(", snapshot {index}")).unwrap_or_default();
-    field(out, "Log", format!("{} applied of {}{snapshot}", status.applied_index, status.last_log_index))?;
-    field(out, "Nodes", status.nodes)?;
-    field(out, "Vms", format!("{} healthy of {}", status.vms_healthy, status.vms))
-}
-
-fn field(out: &mut dyn Write, name: &str, value: impl Display) -> io::Result<()> {
-    writeln!(out, "{:<13}{value}", format!("{name}:"))
-}
-
 /// `vm delete --dry-run`.
-pub(crate) fn would_delete(
-    out: &mut dyn Write,
-    vm: &Vm,
-    volumes: bool,
-    removed: &[Volume],
-) -> io::Result<()> {
+pub(crate) fn would_delete(out: &mut Out<'_>, vm: &Vm, volumes: bool, removed: &[Volume]) -> io::Result<()> {
     let name = &vm.vm;
     match (vm.running_generation, &vm.node) {
         (Some(generation), Some(node)) => {

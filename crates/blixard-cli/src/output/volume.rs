@@ -1,10 +1,11 @@
 //! Text and JSON output of `blixard volume`.
 
-use std::io::{self, Write};
+use std::io::{self, Write as _};
 
 use blixard_proto::v1::{self, ForgetVolumesResponse, VolumeState};
 use serde::Serialize;
 
+use super::Out;
 use super::json::ReadAt;
 use super::one_line;
 use super::table::Table;
@@ -20,7 +21,7 @@ pub(crate) struct Volumes {
 
 /// A local volume.
 #[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
-#[derive(Debug, Serialize)]
+#[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Volume {
     pub(crate) volume: String,
@@ -127,7 +128,7 @@ impl Forgotten {
     }
 }
 
-pub(crate) fn volumes(out: &mut dyn Write, volumes: &[Volume]) -> io::Result<()> {
+pub(crate) fn volumes(out: &mut Out<'_>, volumes: &[Volume]) -> io::Result<()> {
     let mut table = Table::new(["VOLUME", "NODE", "SIZE", "STATE", "USE", "IMAGE"]);
     for volume in volumes {
         let used = match (volume.in_use, volume.wanted) {
@@ -150,13 +151,13 @@ pub(crate) fn volumes(out: &mut dyn Write, volumes: &[Volume]) -> io::Result<()>
     table.write(out)
 }
 
-pub(crate) fn imported(out: &mut dyn Write, imported: &Imported) -> io::Result<()> {
+pub(crate) fn imported(out: &mut Out<'_>, imported: &Imported) -> io::Result<()> {
     let Imported { volume, node, path, size_bytes, data_bytes } = imported;
     let [size, data] = [size_bytes, data_bytes].map(|bytes| bytes.div_ceil(1 << 20));
     writeln!(out, "{volume}: imported {size} MiB ({data} MiB of data) to {} on {node}", one_line(path))
 }
 
-pub(crate) fn deletion(out: &mut dyn Write, deletion: &Deletion) -> io::Result<()> {
+pub(crate) fn deletion(out: &mut Out<'_>, deletion: &Deletion) -> io::Result<()> {
     let Deletion { volume: Volume { volume, node, size_mib, .. }, gone, dry_run } = deletion;
     match (dry_run, gone) {
         (true, _) => {
@@ -167,7 +168,7 @@ pub(crate) fn deletion(out: &mut dyn Write, deletion: &Deletion) -> io::Result<(
     }
 }
 
-pub(crate) fn forgotten(out: &mut dyn Write, forgotten: &Forgotten) -> io::Result<()> {
+pub(crate) fn forgotten(out: &mut Out<'_>, forgotten: &Forgotten) -> io::Result<()> {
     for ForgottenVolume { volume, node, size_mib, instance, .. } in &forgotten.forgotten {
         let (abandoned, stays, takes) = if forgotten.dry_run {
             ("would be abandoned", "would remain, unused", "would use")

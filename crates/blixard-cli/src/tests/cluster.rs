@@ -72,9 +72,9 @@ fn events() -> Vec<WatchResponse> {
 async fn cluster_init_explains_how_to_join() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("cluster init").await, @"
-    Others can join at a:7440.
-    Fingerprint of the authority: abababababababababababababababababababababababababababababababab
-    `blixard cluster token create` makes a token for a machine.
+    Other nodes can join at a:7440.
+    CA fingerprint: abababababababababababababababababababababababababababababababab
+    Create a join token with `blixard cluster token create`.
     --- exit 0
     ");
 }
@@ -95,7 +95,7 @@ async fn unreachable_server_is_shown_with_reason() {
     let daemon = Daemon::start(Script { status: status(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("cluster status --digest").await, @"
     Cluster 0123456789abcdef0123456789abcdef, term 4, leader: n2
-    Authority abababababababababababababababababababababababababababababababab
+    CA fingerprint abababababababababababababababababababababababababababababababab
 
     NAME   ROLE      ADDRESS   APPLIED   LAG   SNAPSHOT   LOG     FREE       STATE
     n1     voter     n1:7440   110       10    100        5 MiB   9216 MiB   ok cdcdcdcdcdcd
@@ -111,6 +111,8 @@ async fn unfinished_removal_fails_with_reason() {
     let daemon = Daemon::start(Script { removed, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node remove n3").await, @"
     n3: removed
+    --- stderr
+    waiting up to 1m for n3 to leave the cluster
     --- exit 0
     ");
     let waiting_on = "too few of the other servers answer".to_owned();
@@ -119,7 +121,8 @@ async fn unfinished_removal_fails_with_reason() {
     insta::assert_snapshot!(daemon.blixard("node remove n3").await, @"
     n3: leaving
     --- stderr
-    error: n3 is still there: too few of the other servers answer
+    waiting up to 1m for n3 to leave the cluster
+    error: node n3 has not been removed yet: too few of the other servers answer
     --- exit 8
     ");
 }
@@ -146,14 +149,14 @@ async fn events_print_one_line_each_and_report_compaction() {
     let daemon = Daemon::start(Script { watched: vec![forgotten], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("watch --since 6").await, @"
     --- stderr
-    error: events up to revision 40 are forgotten
-    hint: list what there is with `vm list`, then go on with `--after 40`
+    error: events up to revision 40 have been compacted
+    hint: get the current state with `blixard vm list`, then continue with `--after 40`
     --- exit 6
     ");
     insta::assert_snapshot!(daemon.blixard("watch --since 900").await, @"
     --- stderr
-    error: there is no revision 900: it is yet to come, or was lost with a recovery
-    hint: list what there is with `vm list`, then go on with `--after 40`
+    error: revision 900 does not exist: it is in the future, or was lost in a recovery
+    hint: get the current state with `blixard vm list`, then continue with `--after 40`
     --- exit 6
     ");
 }
@@ -172,8 +175,8 @@ async fn revisions_include_incarnation_after_recovery() {
     let daemon = Daemon::start(Script { watched: vec![ended], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("watch --after 6").await, @"
     --- stderr
-    error: the cluster has been recovered since revision 6: what followed it may be lost
-    hint: list what there is with `vm list`, then go on with `--after 2/4`
+    error: the cluster was recovered after revision 6, so later events may be lost
+    hint: get the current state with `blixard vm list`, then continue with `--after 2/4`
     --- exit 6
     ");
 }
@@ -220,7 +223,7 @@ async fn events_are_filtered_by_vm_and_node() {
     let daemon = Daemon::start(Script { watched, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("events --vm shop/web").await, @"
     1 1970-01-01T00:00:00Z placed shop/web node a
-    3 1970-01-01T00:00:00Z placed shop/web node number 2
+    3 1970-01-01T00:00:00Z placed shop/web node #2
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("watch --node a").await, @"
@@ -229,7 +232,7 @@ async fn events_are_filtered_by_vm_and_node() {
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("watch --node 2 --vm shop/web").await, @"
-    3 1970-01-01T00:00:00Z placed shop/web node number 2
+    3 1970-01-01T00:00:00Z placed shop/web node #2
     --- exit 0
     ");
 }
@@ -247,4 +250,38 @@ async fn incomplete_revision_is_not_printed() {
     1 1970-01-01T00:00:00Z deleted shop/b
     --- exit 0
     ");
+}
+
+#[tokio::test]
+async fn bootstrap_server_is_shown_with_its_name() {
+    let mut status = StatusResponse { node: 1, ..status() };
+    status.members.truncate(1);
+    (status.members[0].name, status.members[0].address) = (String::new(), String::new());
+    let ran = Daemon::start(Script { status, ..Script::default() }).blixard("cluster status").await;
+    assert!(ran.out.contains("\nn1     voter   - "), "{ran}");
+}
+
+#[tokio::test]
+async fn events_since_filters_by_time() {
+    let daemon = Daemon::start(Script { watched: events(), ..Script::default() });
+    for (since, lines) in [("1h", 0), ("3years", 2), ("2023-11-14T22:13:20Z", 2), ("2023-11-14T22:13:21Z", 0)]
+    {
+        assert_eq!(
+            daemon.blixard(&format!("events --since {since}")).await.out.lines().count(),
+            lines,
+            "{since}"
+        );
+    }
+    daemon.blixard("events -f --since 120").await;
+    assert!(daemon.calls().ends_with("watch after Some(120) of 1 known only false"));
+}
+
+#[tokio::test]
+async fn unknown_node_in_filter_exits_with_5() {
+    let daemon =
+        Daemon::start(Script { watched: events(), nodes: super::node::nodes(), ..Script::default() });
+    for command in ["events", "watch", "vm list"] {
+        assert_eq!(daemon.blixard(&format!("{command} --node nope")).await.code, 5, "{command}");
+        assert_eq!(daemon.blixard(&format!("{command} --node witness")).await.code, 0, "{command}");
+    }
 }

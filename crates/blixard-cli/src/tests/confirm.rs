@@ -31,13 +31,13 @@ fn daemon() -> Daemon {
 async fn deleting_vm_with_volumes_requires_confirm() {
     let daemon = daemon();
     insta::assert_snapshot!(daemon.blixard("vm delete db --volumes").await, @"
-    default/db: would be stopped on a (generation 2 runs)
-    default/db: would be forgotten, with its roots (generations -)
-    default/db: its volumes would be removed, with all that its guest has left
+    default/db: would be stopped on a (running generation 2)
+    default/db: would be deleted (generations: -)
+    default/db: its volumes would be deleted, with all other files of the VM
       default/db:data: 4096 MiB on a
     --- stderr
-    error: not confirmed, so nothing has been changed
-    hint: the same with `--confirm` does it
+    error: not confirmed; nothing was changed
+    hint: run again with `--confirm`
     --- exit 6
     ");
     insta::assert_snapshot!(daemon.blixard("vm delete db --volumes -o json").await, @r#"
@@ -50,7 +50,9 @@ async fn deleting_vm_with_volumes_requires_confirm() {
         {
           "volume": "default/db:data",
           "node": "a",
+          "status": "unknown",
           "state": "unknown",
+          "instance": 0,
           "life": 0,
           "sizeMib": 4096,
           "image": "",
@@ -61,14 +63,13 @@ async fn deleting_vm_with_volumes_requires_confirm() {
       ]
     }
     --- stderr
-    error: not confirmed, so nothing has been changed
-    hint: the same with `--confirm` does it
+    {"error":{"causes":[],"exitCode":6,"hints":["run again with `--confirm`"],"kind":"rejected","message":"not confirmed; nothing was changed","position":null}}
     --- exit 6
     "#);
     insta::assert_snapshot!(daemon.blixard("vm delete db --volumes --confirm").await, @"
     default/db: deleted
     --- stderr
-    waiting up to 90 s for default/db
+    waiting up to 1m 30s for default/db to be deleted
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.calls(), @"
@@ -83,21 +84,33 @@ async fn deleting_vm_with_volumes_requires_confirm() {
 async fn deleting_or_abandoning_volume_requires_confirm() {
     let daemon = daemon();
     insta::assert_snapshot!(daemon.blixard("volume delete db:data").await, @"
-    default/db:data: would be removed from a, with all that is in its 4096 MiB
+    default/db:data: would be deleted from a, with all its data (4096 MiB)
     --- stderr
-    error: not confirmed, so nothing has been changed
-    hint: the same with `--confirm` does it
+    error: not confirmed; nothing was changed
+    hint: run again with `--confirm`
     --- exit 6
     ");
     insta::assert_snapshot!(daemon.blixard("volume forget db").await, @"
-    default/db:data: would be given up; it would take 4096 MiB of a until `blixard volume delete default/db:data --life 1`
+    default/db:data: would be abandoned; it would use 4096 MiB on a until you run `blixard volume delete default/db:data --instance 1 --confirm`
     --- stderr
-    error: not confirmed, so nothing has been changed
-    hint: the same with `--confirm` does it
+    error: not confirmed; nothing was changed
+    hint: run again with `--confirm`
     --- exit 6
     ");
     insta::assert_snapshot!(daemon.calls(), @r#"
     delete default/db:data wait 0 ms, dry run true, id of 16 bytes
     forget default/db "", dry run true, id of 16 bytes
     "#);
+}
+
+#[tokio::test]
+async fn vm_delete_names_kept_volumes() {
+    insta::assert_snapshot!(daemon().blixard("vm rm db").await, @"
+    default/db: deleted
+    --- stderr
+    waiting up to 1m 30s for default/db to be deleted
+    kept on a: any files in vms/default/db of the state directory
+    kept volume default/db:data; delete it with `blixard volume delete default/db:data --confirm`
+    --- exit 0
+    ");
 }

@@ -29,7 +29,7 @@ use blixard_proto::v1::{RebalanceRequest, RebalanceResponse, SetPreemptionReques
 use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
 use tempfile::TempDir;
 use tokio::net::UnixListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tonic::{Request, Response, Status, Streaming};
@@ -38,6 +38,9 @@ use tonic::{Request, Response, Status, Streaming};
 #[derive(Default)]
 pub(super) struct Script {
     pub(super) vms: Vec<Vm>,
+    /// Replaces `vms` with a sequence: each `List` or `Get` reads the next frame, and the last one repeats. A node's VM
+    /// count follows the frames, and a request that waits responds once the last frame has been read.
+    pub(super) frames: Vec<Vec<Vm>>,
     /// How often the cluster was recovered.
     pub(super) recoveries: u64,
     pub(super) volumes: Vec<Volume>,
@@ -61,7 +64,7 @@ pub(super) struct Script {
     pub(super) wanted: Vec<String>,
     /// The error that ends an upload after its first chunk.
     pub(super) refused: Option<Status>,
-    /// Whether the stream stays open after `events`.
+    /// Whether the stream stays open after `events` or `log`.
     pub(super) hang: bool,
 }
 
@@ -75,7 +78,8 @@ impl Daemon {
     pub(super) fn start(script: Script) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let calls = Arc::default();
-        let services = Services { script: Arc::new(script), calls: Arc::clone(&calls) };
+        let services =
+            Services { script: Arc::new(script), calls: Arc::clone(&calls), frame: watch::Sender::new(0) };
         let socket = UnixListener::bind(dir.path().join("socket")).unwrap();
         let router = tonic::transport::Server::builder()
             .add_service(VmServiceServer::new(services.clone()))
@@ -102,6 +106,8 @@ impl Daemon {
 #[derive(Clone)]
 struct Services {
     script: Arc<Script>,
+    /// How many frames have been read.
+    frame: watch::Sender<usize>,
     calls: Arc<Mutex<Vec<String>>>,
 }
 
@@ -110,8 +116,17 @@ impl Services {
         self.calls.lock().unwrap().push(call);
     }
 
+    fn vms(&self) -> &[Vm] {
+        let frames = &self.script.frames;
+        frames.get(*self.frame.borrow()).or(frames.last()).unwrap_or(&self.script.vms)
+    }
+
+    fn next_frame(&self) {
+        self.frame.send_modify(|frame| *frame += 1);
+    }
+
     fn vm(&self, name: &str) -> Result<Vm, Status> {
-        let vm = self.script.vms.iter().find(|vm| vm.vm == name);
+        let vm = self.vms().iter().find(|vm| vm.vm == name);
         let unknown = || {
             let status = Status::not_found(format!("VM {name} not found"));
             blixard_proto::hint::with_hint(status, "list the VMs with `blixard vm list`")
@@ -127,7 +142,8 @@ impl VmService for Services {
     async fn list(&self, request: Request<ListVmsRequest>) -> Result<Response<ListVmsResponse>, Status> {
         let tenant = request.into_inner().tenant;
         self.record(format!("list {tenant:?}"));
-        let mut vms = self.script.vms.clone();
+        let mut vms = self.vms().to_vec();
+        self.next_frame();
         vms.retain(|vm| tenant.is_empty() || vm.vm.starts_with(&format!("{tenant}/")));
         let incarnation = 1 + self.script.recoveries;
         Ok(Response::new(ListVmsResponse { vms, revision: 42, incarnation }))
@@ -136,7 +152,9 @@ impl VmService for Services {
     async fn get(&self, request: Request<GetVmRequest>) -> Result<Response<Vm>, Status> {
         let vm = request.into_inner().vm;
         self.record(format!("get {vm}"));
-        self.vm(&vm).map(Response::new)
+        let vm = self.vm(&vm);
+        self.next_frame();
+        vm.map(Response::new)
     }
 
     async fn explain(
@@ -152,6 +170,7 @@ impl VmService for Services {
         let desired = request.desired();
         let id = request.request_id.len();
         self.record(format!("set {} {desired:?} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
+        self.frame.subscribe().wait_for(|frame| *frame >= self.script.frames.len()).await.unwrap();
         match &self.script.changed {
             Some(answer) => answer.clone().map(Response::new),
             None => self.vm(&request.vm).map(Response::new),
@@ -184,6 +203,9 @@ impl VmService for Services {
         let request = request.into_inner();
         self.record(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
         let lines = stream::iter(self.script.log.clone());
+        if self.script.hang {
+            return Ok(Response::new(lines.chain(stream::pending()).boxed()));
+        }
         if !self.script.endless {
             return Ok(Response::new(lines.boxed()));
         }
@@ -236,7 +258,11 @@ impl ClusterService for Services {
     }
 
     async fn list_nodes(&self, _: Request<ListNodesRequest>) -> Result<Response<ListNodesResponse>, Status> {
-        Ok(Response::new(self.script.nodes.clone()))
+        let mut response = self.script.nodes.clone();
+        for node in response.nodes.iter_mut().filter(|_| !self.script.frames.is_empty()) {
+            node.vms = self.vms().iter().filter(|vm| vm.node == node.name).count() as u64;
+        }
+        Ok(Response::new(response))
     }
 
     async fn init(&self, _: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {

@@ -107,14 +107,11 @@ async fn deploy_prints_one_line_per_change() {
     evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
     evaluation warning: `x` is old
     use `y`
-    building 0/3
-    building 0/3 microvm-hello
-    building 0/3 microvm-web
-    building 1/3 microvm-web
-    building 3/3
-    vm default/hello: generation 1 (added)
-    vm shop/web: generation 7 (changed)
-    vm shop/idle: unchanged (generation 2)
+    building microvm-hello
+    building microvm-web
+    VM default/hello: generation 1 (added)
+    VM shop/web: generation 7 (changed)
+    VM shop/idle: unchanged (generation 2)
     default/hello: placing
     shop/web: placing: waits for room:
       no host has 8192 MiB
@@ -123,7 +120,7 @@ async fn deploy_prints_one_line_per_change() {
     default/hello: running on a, checking health
     default/hello: healthy on a
     shop/web: healthy on b
-    deployed 3 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    deployed 3 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     --- exit 0
     ");
 }
@@ -158,7 +155,7 @@ async fn dry_run_prints_plan_for_each_vm() {
     shop/web: changed, generation 7 -> 8, restarts on a
     shop/same: unchanged, generation 2, stays on b
     shop/idle: changed, generation 2 -> 3, stopped
-    shop/huge: added, generation 1, waits: no host will do: a: needs 8192 MiB of memory, 100 free
+    shop/huge: added, generation 1, waits: no eligible node: a: needs 8192 MiB of memory, 100 free
     --- stderr
     locking .
     --- exit 0
@@ -168,7 +165,7 @@ async fn dry_run_prints_plan_for_each_vm() {
 #[tokio::test]
 async fn build_logs_are_printed_on_request() {
     let ran = deploy(all_well(), &FakeNix::new(), "-L").await;
-    assert!(ran.err.contains("building 0/3\nmicrovm-run> patching\nbuilding 0/3 microvm-hello\n"), "{ran}");
+    assert!(ran.err.contains("microvm-run> patching\nbuilding microvm-hello\n"), "{ran}");
 }
 
 #[tokio::test]
@@ -249,9 +246,9 @@ async fn failed_vm_is_listed_with_reason() {
     let (_, end) = ran.err.split_once("shop/web: failed").unwrap();
     insta::assert_snapshot!(format!("shop/web: failed{end}--- exit {}", ran.code), @"
     shop/web: failed: no host has 8192 MiB
-    error: 1 of 3 vms has not come up
+    error: 1 of 3 VMs is not healthy
       shop/web: failed: no host has 8192 MiB
-    hint: `blixard vm show` and `blixard vm logs` tell more of each
+    hint: run `blixard vm show VM` and `blixard vm logs VM` for details
     --- exit 8
     ");
 }
@@ -283,9 +280,8 @@ async fn interrupted(events: Events, word: &'static str) -> String {
     let ring = Rc::new(Notify::new());
     let mut err = Bell { text: Vec::new(), word, ring: Rc::clone(&ring) };
     let interrupt = Box::pin(async move { ring.notified().await });
-    let nix = FakeNix::new();
-    let environment =
-        Environment { out: &mut Vec::new(), err: &mut err, terminal: None, nix: nix.nix(), interrupt };
+    let (nix, mut out) = (FakeNix::new(), Vec::new());
+    let environment = Environment { nix: nix.nix(), interrupt, ..super::environment(&mut out, &mut err) };
     let socket = daemon.socket();
     let words = ["blixard", "--socket", socket.to_str().unwrap(), "deploy"];
     let code = run(words.map(Into::into), environment).await;
@@ -296,14 +292,14 @@ async fn interrupted(events: Events, word: &'static str) -> String {
 
 #[tokio::test]
 async fn interruption_reports_whether_deployment_continues() {
-    insta::assert_snapshot!(interrupted(evaluated(), "building 3/3").await, @"
+    insta::assert_snapshot!(interrupted(evaluated(), "building microvm-web").await, @"
     interrupted
-    hint: the cluster had not said that it accepted the deployment; `blixard vm list` shows whether it has
+    hint: the cluster had not confirmed the deployment yet; check with `blixard vm list`
     --- exit 130
     ");
     insta::assert_snapshot!(interrupted(accepted(), "default/hello: healthy").await, @"
     interrupted
-    hint: the deployment goes on by itself; `blixard vm list` shows how far it is
+    hint: the deployment continues in the background; check it with `blixard vm list`
     --- exit 130
     ");
 }
@@ -333,11 +329,8 @@ async fn rejected_deployment_exits_with_6() {
     evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source
     evaluation warning: `x` is old
     use `y`
-    building 0/3
-    building 0/3 microvm-hello
-    building 0/3 microvm-web
-    building 1/3 microvm-web
-    building 3/3
+    building microvm-hello
+    building microvm-web
     error: vm shop/web is defined by github:owner/shop
     hint: `--take-over` takes it over
     --- exit 6
@@ -351,14 +344,42 @@ async fn lost_daemon_hint_depends_on_acceptance() {
     let (_, end) = ran.err.split_once("healthy on a\n").unwrap();
     insta::assert_snapshot!(format!("{end}--- exit {}", ran.code), @"
     error: this server has stopped
-    hint: `journalctl -u blixardd` may tell more
-    hint: the deployment goes on by itself; `blixard vm list` shows how far it is
+    hint: check the daemon's log: `journalctl -u blixardd`
+    hint: the deployment continues in the background; check it with `blixard vm list`
     --- exit 3
     ");
     let ran = deploy(evaluated(), &FakeNix::new(), "").await;
-    let (_, end) = ran.err.split_once("building 3/3\n").unwrap();
+    let (_, end) = ran.err.split_once("building microvm-web\n").unwrap();
     insta::assert_snapshot!(format!("{end}--- exit {}", ran.code), @"
-    error: the daemon went away before the deployment had ended
+    error: lost the connection to the daemon before the deployment finished
     --- exit 3
+    ");
+}
+
+#[tokio::test]
+async fn vm_without_host_is_pending_but_fails_in_json() {
+    let mut events = accepted();
+    events.push(stage("shop/web", Stage::Placing, "", "no eligible node"));
+    events.push(stage("shop/web", Stage::Failed, "", "no eligible node"));
+    events.push(event(Event::Finished(Finished { good: false })));
+    let ran = deploy(events.clone(), &FakeNix::new(), "-q").await;
+    insta::assert_snapshot!(ran, @"
+    --- stderr
+    error: 1 of 3 VMs is not healthy
+      shop/web: pending: no eligible node
+    hint: a pending VM starts as soon as a node is eligible; see `blixard vm explain VM`
+    --- exit 8
+    ");
+    assert_eq!(deploy(events, &FakeNix::new(), "--json").await.json()["vms"][1]["stage"], "failed");
+}
+
+#[tokio::test]
+async fn pruning_empty_flake_hints_at_vm_delete() {
+    let events = vec![Err(Status::invalid_argument("the flake's `microvms` is empty"))];
+    insta::assert_snapshot!(deploy(events, &FakeNix::new(), "--prune -q").await, @"
+    --- stderr
+    error: the flake's `microvms` is empty
+    hint: `--prune` never deletes all VMs of a flake; delete the last ones with `blixard vm delete`
+    --- exit 7
     ");
 }

@@ -20,7 +20,7 @@ async fn missing_socket_exits_with_3() {
     --- stderr
     error: cannot connect to blixardd at /run/blixard/blixardd.sock
     caused by: No such file or directory (os error 2)
-    hint: is blixardd running here? `systemctl status blixardd`
+    hint: check that the daemon is running: `systemctl status blixardd`
     --- exit 3
     ");
 }
@@ -34,7 +34,7 @@ async fn socket_without_listener_exits_with_3() {
     --- stderr
     error: cannot connect to blixardd at /run/blixard/blixardd.sock
     caused by: Connection refused (os error 111)
-    hint: is blixardd running here? `systemctl status blixardd`
+    hint: check that the daemon is running: `systemctl status blixardd`
     --- exit 3
     ");
 }

@@ -16,7 +16,7 @@ fn explained() -> ExplainVmResponse {
         has_closure: true,
     };
     let verdict = |node, name: &str, verdict| NodeVerdict { node, name: name.to_owned(), verdict };
-    let calls = Event {
+    let asked = Event {
         revision: 40,
         at_ms: 1_700_000_000_000,
         kind: "desired-set".to_owned(),
@@ -36,7 +36,7 @@ fn explained() -> ExplainVmResponse {
             verdict(3, "c", Some(Verdict::Refusal("is\nlost".to_owned()))),
             verdict(9, "of-the-future", None),
         ],
-        calls: Some(calls),
+        asked: Some(asked),
         ..ExplainVmResponse::default()
     }
 }
@@ -45,16 +45,16 @@ fn explained() -> ExplainVmResponse {
 async fn explain_lists_each_node_with_reasons() {
     let daemon = Daemon::start(Script { explained: explained(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm explain shop/web").await, @"
-    shop/web is pending and on no host.
-    Asked last: desired-set: running, by uid 1000 on b, at 2023-11-14T22:13:20Z (revision 40)
-    It waits: no host will do: c: is lost
-    Placed now, it would go to b.
+    shop/web is pending and not on any host.
+    Last change: desired-set: running, by uid 1000 on b, at 2023-11-14T22:13:20Z (revision 40)
+    Pending because: no eligible node: c is lost
+    Best node now: b
 
-    NODE            POINTS   FREE MEMORY   BECAUSE
-    b               15       512 MiB       has labels it prefers (+20), near vms it likes (+10), near vms it avoids (-20), was there last (+5), has its closure
-    d               -50      0 MiB         failed there (-50)
-    c               -        -             refused: is lost
-    of-the-future   -        -             unknown
+    NODE            SCORE   FREE MEMORY   REASON
+    b               15      512 MiB       preferred labels (+20), affinity (+10), anti-affinity (-20), ran there last (+5), has the closure
+    d               -50     0 MiB         failed there before (-50)
+    c               -       -             not eligible: is lost
+    of-the-future   -       -             unknown
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.calls(), @"explain shop/web");
@@ -63,13 +63,22 @@ async fn explain_lists_each_node_with_reasons() {
       "vm": "shop/web",
       "status": "pending",
       "node": null,
-      "waitingOn": "no host will do: c: is lost",
+      "waitingOn": "no eligible node: c is lost",
       "best": "b",
       "nodes": [
         {
           "node": "b",
           "nodeId": 2,
           "refusal": null,
+          "score": {
+            "points": 15,
+            "preference": 20,
+            "affinity": 10,
+            "antiAffinity": -20,
+            "history": 5,
+            "freeMemoryMib": 512,
+            "hasClosure": true
+          },
           "merit": {
             "points": 15,
             "preference": 20,
@@ -84,6 +93,15 @@ async fn explain_lists_each_node_with_reasons() {
           "node": "d",
           "nodeId": 4,
           "refusal": null,
+          "score": {
+            "points": -50,
+            "preference": 0,
+            "affinity": 0,
+            "antiAffinity": 0,
+            "history": -50,
+            "freeMemoryMib": 0,
+            "hasClosure": false
+          },
           "merit": {
             "points": -50,
             "preference": 0,
@@ -98,15 +116,29 @@ async fn explain_lists_each_node_with_reasons() {
           "node": "c",
           "nodeId": 3,
           "refusal": "is\nlost",
+          "score": null,
           "merit": null
         },
         {
           "node": "of-the-future",
           "nodeId": 9,
           "refusal": null,
+          "score": null,
           "merit": null
         }
       ],
+      "lastChange": {
+        "revision": 40,
+        "atMs": 1700000000000,
+        "event": "desired-set",
+        "vm": "shop/web",
+        "node": null,
+        "nodeId": null,
+        "epoch": null,
+        "generation": null,
+        "detail": "running",
+        "by": "uid 1000 on b"
+      },
       "asked": {
         "revision": 40,
         "atMs": 1700000000000,
@@ -131,14 +163,14 @@ async fn explain_names_host_of_running_vm() {
     let daemon = Daemon::start(Script { explained: there, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm explain shop/web").await, @"
     shop/web is healthy on b.
-    Asked last: desired-set: running, by uid 1000 on b, at 2023-11-14T22:13:20Z (revision 40)
-    Placed now, it would find no host.
+    Last change: desired-set: running, by uid 1000 on b, at 2023-11-14T22:13:20Z (revision 40)
+    Best node now: none is eligible
 
-    NODE            POINTS   FREE MEMORY   BECAUSE
-    b               15       512 MiB       has labels it prefers (+20), near vms it likes (+10), near vms it avoids (-20), was there last (+5), has its closure
-    d               -50      0 MiB         failed there (-50)
-    c               -        -             refused: is lost
-    of-the-future   -        -             unknown
+    NODE            SCORE   FREE MEMORY   REASON
+    b               15      512 MiB       preferred labels (+20), affinity (+10), anti-affinity (-20), ran there last (+5), has the closure
+    d               -50     0 MiB         failed there before (-50)
+    c               -       -             not eligible: is lost
+    of-the-future   -       -             unknown
     --- exit 0
     ");
 }

@@ -48,18 +48,19 @@ async fn vm_show_summarizes_spec() {
     let whole = blixard_proto::v1::Vm { spec: spec.to_owned(), ..vm("shop/web", VmStatus::Healthy) };
     let daemon = Daemon::start(Script { vms: vec![whole], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm show shop/web").await, @"
-    Name:        shop/web
-    Status:      healthy
-    Desired:     running
-    Node:        a
-    Generation:  2
-    Resources:   2 vCPUs, 1024 MiB of memory
-    Interfaces:  tap vm-web 02:00:00:00:00:02 on br0
-    Volumes:     data (local, 100 MiB)
-    Health:      up for 3 s, then tcp 10.0.0.2:22
-    Epoch:       3
-    Failures:    0
-    Source:      git+file:///home/me/infra
+    Name:         shop/web
+    Status:       healthy
+    Desired:      running
+    Node:         a
+    Generation:   2
+    Resources:    2 vCPUs, 1024 MiB of memory
+    Interfaces:   tap vm-web 02:00:00:00:00:02 on br0
+    Volumes:      data (local, 100 MiB)
+    Health check: must stay up for 3s, then tcp 10.0.0.2:22
+    Labels:       app=web
+    Epoch:        3
+    Failures:     0
+    Source:       git+file:///home/me/infra
     --- exit 0
     ");
 }

@@ -10,62 +10,73 @@ async fn output(words: &str) -> String {
 #[tokio::test]
 async fn help_lists_commands_and_exit_codes() {
     insta::assert_snapshot!(output("--help").await, @"
-    Deploys microVMs that are outputs of a Nix flake, and looks after them
+    Deploy and manage VMs that are defined in a Nix flake
 
     Usage: blixard [OPTIONS] <COMMAND>
 
     Commands:
-      deploy       Evaluate a flake, build its microVMs, and run them
-      vm           Look at microVMs; start, stop, restart and delete them
-      volume       List, import, delete or forget the disks that hosts keep for microVMs
-      node         List machines; cordon, drain and remove them
-      cluster      Make this machine a cluster that others can join, and look at its servers
-      rebalance    Move microVMs to where they are better placed now, as few as will do
-      events       Print what has happened, the oldest first
-      watch        Print what happens, as it happens, until interrupted
-      gc           Remove from the nodes' stores what no kept generation needs
+      deploy       Evaluate a flake, then build and run its VMs
+      vm           Inspect, start, stop, restart and delete VMs
+      ps           List VMs. Same as `vm list` [alias: ls]
+      logs         Print a guest's console. Same as `vm logs`
+      volume       List, import, delete and abandon volumes
+      node         Inspect, cordon, drain and remove nodes
+      cluster      Set up the cluster and inspect its servers
+      rebalance    Rebalance VMs across nodes with as few moves as possible
+      events       Show cluster events, oldest first
+      watch        Stream new cluster events until interrupted
+      gc           Run Nix garbage collection on the nodes
       status       Show a summary of the cluster
-      completions  Print the script that completes command lines of `blixard` in a shell
+      doctor       Check that this machine can run Blixard, and suggest a fix for each problem
+      version      Print the versions of this program and of the daemon
+      completions  Print a shell completion script
       help         Print this message or the help of the given subcommand(s)
 
     Options:
-          --socket <PATH>
-              The daemon's Unix socket
-              
-              [env: BLIXARD_SOCKET]
-              [default: /run/blixard/blixardd.sock]
-
-      -o, --output <FORMAT>
-              How results are written to standard output
-
-              Possible values:
-              - table: For people: aligned columns; may change between versions
-              - wide:  As `table`, with more columns where there are any, as for `node list`
-              - json:  For scripts: one JSON value with stable keys
-              
-              [default: table]
-
       -h, --help
               Print help (see a summary with '-h')
 
       -V, --version
               Print version
 
+    Global options:
+          --socket <PATH>
+              Path of the daemon's Unix socket
+
+              [env: BLIXARD_SOCKET]
+              [default: /run/blixard/blixardd.sock]
+
+      -o, --output <FORMAT>
+              Output format
+
+              Possible values:
+              - table: Aligned columns for people; may change between versions
+              - wide:  A table with more columns, never truncated
+              - json:  JSON with stable keys; streams print one object per line
+
+              [default: table]
+
+          --json
+              Same as `--output json`. Errors are then JSON too, on standard error
+
+      -q, --quiet
+              Print no progress. Lists print only names
+
     Exit codes:
-      0    done
-      1    a fault of blixard or of the daemon
-      2    the command line cannot be understood
-      3    the daemon cannot be reached, or cannot answer now
-      4    not permitted
-      5    no such vm, node or volume
-      6    refused by the cluster, or not confirmed
+      0    success
+      1    internal error in blixard or the daemon
+      2    invalid command line
+      3    the daemon is unreachable or temporarily unavailable
+      4    permission denied
+      5    VM, node or volume not found
+      6    rejected by the cluster, or not confirmed
       7    the flake could not be locked, evaluated or built
-      8    accepted, but not finished, or a vm is not healthy
+      8    accepted but not finished, a VM is not healthy, or a check failed
       130  interrupted
 
     Examples:
-      blixard deploy            deploy every microVM of the flake in this directory
-      blixard vm list           what runs where
+      blixard deploy            deploy all VMs of the flake in this directory
+      blixard vm list           show which VMs run on which nodes
       blixard vm logs -f hello  follow a guest's console
     --- exit 0
     ");
@@ -74,47 +85,35 @@ async fn help_lists_commands_and_exit_codes() {
 #[tokio::test]
 async fn commands_have_examples_in_help() {
     insta::assert_snapshot!(output("deploy --help").await, @"
-    Evaluate a flake, build its microVMs, and run them.
+    Evaluate a flake, then build and run its VMs.
 
-    Locks the flake as the calling user, hands it to the daemon, and follows the microVMs until each is healthy or has failed. Once the cluster has accepted the deployment it goes on by itself, also when this command is interrupted.
+    Locks the flake as the calling user, uploads it to the daemon, and waits until each VM is healthy or
+    has failed. Once the cluster has accepted the deployment, it continues even if this command is
+    interrupted.
 
-    Usage: blixard deploy [OPTIONS] [FLAKEREF]
+    Usage: blixard deploy [OPTIONS] [FLAKEREF]...
 
     Arguments:
-      [FLAKEREF]
-              A flake, as Nix writes it, and after `#` the one microVM that is wanted: `REF#NAME`, `REF#microvms.NAME`, or a guest of microvm.nix, `REF#nixosConfigurations.NAME`. Without `#`: all that the flake defines
-              
+      [FLAKEREF]...
+              Flake reference, optionally with a VM: `REF#NAME`, `REF#microvms.NAME` or, for a
+              microvm.nix guest, `REF#nixosConfigurations.NAME`. Without `#`, all VMs are deployed.
+              Several references must name the same flake
+
               [env: BLIXARD_FLAKE]
               [default: .]
 
     Options:
-          --socket <PATH>
-              The daemon's Unix socket
-              
-              [env: BLIXARD_SOCKET]
-              [default: /run/blixard/blixardd.sock]
-
           --take-over
-              Take over microVMs that another flake has defined
-
-      -o, --output <FORMAT>
-              How results are written to standard output
-
-              Possible values:
-              - table: For people: aligned columns; may change between versions
-              - wide:  As `table`, with more columns where there are any, as for `node list`
-              - json:  For scripts: one JSON value with stable keys
-              
-              [default: table]
+              Take over VMs that were deployed from another flake
 
           --prune
-              Stop and remove the microVMs of this flake that it does not define any more. Their volumes stay
+              Stop and delete VMs that were removed from this flake. Their volumes are kept
 
           --dry-run
-              Only show what would happen: evaluate, and build and change nothing
+              Evaluate and show the plan, without building or changing anything
 
       -L, --print-build-logs
-              Print what the builds print
+              Print build logs
 
           --override-input <INPUT> <FLAKEREF>
               Use FLAKEREF for the input INPUT, without changing flake.lock. May be repeated
@@ -125,19 +124,42 @@ async fn commands_have_examples_in_help() {
       -h, --help
               Print help (see a summary with '-h')
 
+    Global options:
+          --socket <PATH>
+              Path of the daemon's Unix socket
+
+              [env: BLIXARD_SOCKET]
+              [default: /run/blixard/blixardd.sock]
+
+      -o, --output <FORMAT>
+              Output format
+
+              Possible values:
+              - table: Aligned columns for people; may change between versions
+              - wide:  A table with more columns, never truncated
+              - json:  JSON with stable keys; streams print one object per line
+
+              [default: table]
+
+          --json
+              Same as `--output json`. Errors are then JSON too, on standard error
+
+      -q, --quiet
+              Print no progress. Lists print only names
+
     Examples:
-      blixard deploy                         every microVM of the flake in this directory
-      blixard deploy .#hello                 only the microVM `hello`
-      blixard deploy --dry-run               what that would do, without doing it
-      blixard deploy --prune                 also remove what the flake does not define any more
-      blixard deploy github:owner/infra -L   a flake elsewhere, with the logs of its builds
+      blixard deploy                        all VMs of the flake in this directory
+      blixard deploy .#web .#api            only the VMs `web` and `api`
+      blixard deploy --dry-run              preview the changes
+      blixard deploy --prune                also delete VMs removed from the flake
+      blixard deploy github:owner/infra -L  a remote flake, with build logs
     --- exit 0
     ");
     let vm = ["list", "show", "start", "stop", "restart", "history", "delete", "logs", "console"];
     let vm = vm.map(|verb| format!("vm {verb}"));
     for command in vm.into_iter().chain(["node list", "status"].map(str::to_owned)) {
         let help = output(&format!("{command} --help")).await;
-        assert!(help.contains(&format!("Example:\n  blixard {command}")), "{help}");
+        assert!(help.contains(&format!(":\n  blixard {command}")), "{help}");
         assert!(help.ends_with("--- exit 0"), "{help}");
     }
 }
@@ -154,7 +176,7 @@ async fn invalid_command_line_exits_with_2() {
     --- stderr
     error: unrecognized subcommand 'lst'
 
-      tip: some similar subcommands exist: 'stop', 'list'
+      tip: some similar subcommands exist: 'ls', 'list'
 
     Usage: blixard vm [OPTIONS] <COMMAND>
 
@@ -163,7 +185,7 @@ async fn invalid_command_line_exits_with_2() {
     ");
     insta::assert_snapshot!(output("deploy .#packages.x").await, @"
     --- stderr
-    error: invalid value '.#packages.x' for '[FLAKEREF]': `#packages.x` names no microVM: after `#` comes NAME, microvms.NAME or nixosConfigurations.NAME, or nothing for all of them
+    error: invalid value '.#packages.x' for '[FLAKEREF]...': `#packages.x` is not a VM: expected `#NAME`, `#microvms.NAME` or `#nixosConfigurations.NAME`
 
     For more information, try '--help'.
     --- exit 2

@@ -79,7 +79,7 @@ async fn missing_hash_is_queried_from_store() {
     insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @r#"
     --- stderr
     locking .
-    error: Nix gave a hash that is none
+    error: Nix returned an invalid hash for the flake
     caused by: "none" is not a SHA-256 hash: expected sha256-<base64>, or sha256: with base 32 or base 16
     --- exit 7
     "#);
@@ -97,7 +97,7 @@ async fn nix_errors_are_printed_with_hints() {
     error: `nix flake metadata --json --no-write-lock-file .` failed
       path '/root' does not contain a 'flake.nix', searching up
       could not find a flake.nix file
-    hint: is there a flake.nix? In a git repository it must be tracked: `git add flake.nix`
+    hint: check that flake.nix exists; in a git repository it must be tracked: `git add flake.nix`
     --- exit 7
     ");
     nix.fails("error: opening Git repository \"/x\": repository path '/x' is not owned by current user\n");
@@ -123,7 +123,7 @@ async fn nix_errors_are_printed_with_hints() {
     locking .
     error: cannot start `nix`
     caused by: No such file or directory (os error 2)
-    hint: Nix is needed where `blixard deploy` runs; is it in the PATH?
+    hint: `blixard deploy` needs Nix; install it or add it to PATH
     --- exit 7
     ");
 }
@@ -135,7 +135,7 @@ async fn unexpected_nix_output_is_error() {
     insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @"
     --- stderr
     locking .
-    error: `nix flake metadata --json` printed something unexpected
+    error: cannot parse the output of `nix flake metadata --json`
     caused by: missing field `locked` at line 1 column 41
     --- exit 7
     ");
@@ -143,7 +143,7 @@ async fn unexpected_nix_output_is_error() {
     insta::assert_snapshot!(deploy(all_well(), &nix, ".").await, @r#"
     --- stderr
     locking .
-    error: Nix put the flake where it cannot be
+    error: Nix returned an invalid store path for the flake
     caused by: "/tmp/x" is not a store path
     caused by: path is outside the configured store directory
     --- exit 7

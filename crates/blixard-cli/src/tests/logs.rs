@@ -1,13 +1,14 @@
 //! `blixard vm logs`.
 
+use blixard_proto::v1::{Vm, VmStatus};
 use std::io::{self, Write};
 
 use blixard_proto::v1::LogLine;
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};
-use crate::flake::Nix;
-use crate::run::{Environment, run};
+
+use crate::run::run;
 
 fn lines() -> Vec<Result<LogLine, Status>> {
     let line = |at_ms, text: &str| Ok(LogLine { at_ms, text: text.to_owned() });
@@ -17,7 +18,7 @@ fn lines() -> Vec<Result<LogLine, Status>> {
 #[tokio::test]
 async fn logs_pass_tail_and_follow_to_daemon() {
     let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
-    let ran = daemon.blixard("vm logs hello").await;
+    let ran = daemon.blixard("vm logs hello --raw").await;
     assert_eq!(ran.out, "[    0.000000] Linux\n\n\u{1b}[32mhello login: \n");
     assert_eq!((ran.code, ran.err.as_str()), (0, ""));
     daemon.blixard("vm logs -n 5 -f shop/web").await;
@@ -55,10 +56,10 @@ async fn lines_before_error_are_printed() {
     insta::assert_snapshot!(daemon.blixard("vm logs hello -n 1").await, @"
     [    0.000000] Linux
 
-    [32mhello login: 
+    hello login: 
     --- stderr
     error: the host has gone away
-    hint: `journalctl -u blixardd` may tell more
+    hint: check the daemon's log: `journalctl -u blixardd`
     --- exit 3
     ");
 }
@@ -85,13 +86,29 @@ async fn closed_pipe_ends_logs_successfully() {
     let daemon = Daemon::start(Script { log: lines(), endless: true, ..Script::default() });
     for format in ["table", "json"] {
         let (mut out, mut err) = (Head(40), Vec::new());
-        let interrupt = Box::pin(std::future::pending());
-        let environment =
-            Environment { out: &mut out, err: &mut err, terminal: None, nix: Nix::in_path(), interrupt };
+
+        let environment = super::environment(&mut out, &mut err);
         let socket = daemon.socket();
         let words =
             ["blixard", "--socket", socket.to_str().unwrap(), "-o", format, "vm", "logs", "-f", "hello"];
         let code = run(words.map(Into::into), environment).await;
         assert_eq!((code, String::from_utf8(err).unwrap().as_str()), (0, ""), "{format}");
     }
+}
+
+#[tokio::test]
+async fn piped_logs_have_no_escape_sequences() {
+    let log = vec![Ok(LogLine { at_ms: 0, text: "\u{1b}c\u{1b}[2J\u{1b}[32mSeaBIOS".to_owned() })];
+    let daemon = Daemon::start(Script { log, ..Script::default() });
+    assert_eq!(daemon.blixard("logs hello --tail 5").await.out, "SeaBIOS\n");
+    assert_eq!(daemon.calls(), "logs default/hello tail Some(5) follow false");
+}
+
+#[tokio::test]
+async fn following_ends_when_task_succeeds() {
+    let task = |status| Vm { spec: r#"{"kind":"task"}"#.to_owned(), ..super::vm::vm("default/job", status) };
+    let frames = vec![vec![task(VmStatus::Running)], vec![task(VmStatus::Succeeded)]];
+    let daemon = Daemon::start(Script { frames, hang: true, ..Script::default() });
+    assert_eq!(daemon.polling("vm logs -f job").await.code, 0);
+    assert_eq!(daemon.calls().matches("get default/job").count(), 2);
 }

@@ -1,12 +1,14 @@
 //! `blixard node …` and `blixard status`.
 
+use blixard_proto::v1::VmStatus;
 use blixard_proto::v1::{HostTerms, ListNodesResponse, Node, NodeFacts, NodeState, Role, StatusResponse};
 
-use blixard_proto::v1::{SetAdmissionResponse, StayingVm};
+use blixard_proto::v1::SetAdmissionResponse;
 
 use super::daemon::{Daemon, Script};
+use super::vm::vm;
 
-fn nodes() -> ListNodesResponse {
+pub(super) fn nodes() -> ListNodesResponse {
     let facts = NodeFacts {
         cpus: 16,
         memory_mib: 65_536,
@@ -82,9 +84,9 @@ async fn node_list_includes_nodes_without_facts() {
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node list -o wide").await, @"
-    NAME      STATE     ROLES                 VMS   VCPUS   MEMORY           DISK              ID   SYSTEM         KVM   HYPERVISORS   KERNEL   NIX      VERSION
-    a         ready     server,host,builder   3     4/16    2048/65536 MiB   1024/400000 MiB   1    x86_64-linux   yes   qemu,crosvm   6.12.4   2.26.3   0.1.0
-    witness   joining   server,unknown        0     0/-     0/- MiB          0/- MiB           2    -              -     -             -        -        -
+    NAME      STATE     ROLES                 VMS   VCPUS   MEMORY           DISK              ID   SYSTEM         KVM   HYPERVISORS   KERNEL   NIX      VERSION   LABELS
+    a         ready     server,host,builder   3     4/16    2048/65536 MiB   1024/400000 MiB   1    x86_64-linux   yes   qemu,crosvm   6.12.4   2.26.3   0.1.0     zone=a
+    witness   joining   server,unknown        0     0/-     0/- MiB          0/- MiB           2    -              -     -             -        -        -         -
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node list -o json").await, @r#"
@@ -116,6 +118,23 @@ async fn node_list_includes_nodes_without_facts() {
             "kernel": "6.12.4",
             "nixVersion": "2.26.3",
             "version": "0.1.0",
+            "policy": {
+              "labels": {
+                "zone": "a"
+              },
+              "cpuOvercommit": 16,
+              "tenants": [
+                "shop"
+              ],
+              "hypervisors": [],
+              "sharedDirectories": {
+                "/srv/media": false
+              },
+              "virtiofs": true,
+              "devices": [
+                "0000:01:00.0"
+              ]
+            },
             "terms": {
               "labels": {
                 "zone": "a"
@@ -133,7 +152,9 @@ async fn node_list_includes_nodes_without_facts() {
                 "0000:01:00.0"
               ]
             }
-          }
+          },
+          "address": null,
+          "raftRole": null
         },
         {
           "node": "witness",
@@ -147,7 +168,9 @@ async fn node_list_includes_nodes_without_facts() {
           "usedVcpus": 0,
           "usedMemoryMib": 0,
           "usedDiskMib": 0,
-          "facts": null
+          "facts": null,
+          "address": null,
+          "raftRole": null
         }
       ],
       "revision": 42,
@@ -159,19 +182,24 @@ async fn node_list_includes_nodes_without_facts() {
 }
 
 #[tokio::test]
-async fn status_shows_leader() {
-    let daemon = Daemon::start(Script { status: status(), ..Script::default() });
+async fn status_counts_nodes_and_vms_by_state() {
+    let vms =
+        [VmStatus::Healthy, VmStatus::Healthy, VmStatus::Succeeded, VmStatus::Failed, VmStatus::Healthy];
+    let vms = vms.map(|status| vm("default/hello", status)).into();
+    let daemon = Daemon::start(Script {
+        status: StatusResponse { nodes: 2, ..status() },
+        nodes: nodes(),
+        vms,
+        ..Script::default()
+    });
     insta::assert_snapshot!(daemon.blixard("status").await, @"
-    Cluster:     0123456789abcdef0123456789abcdef
-    Incarnation: 1
-    Answered by: a
-    Version:     0.1.0
-    Leader:      a
-    Voters:      a, witness
-    Term:        4
-    Log:         119 applied of 120, snapshot 100
-    Nodes:       3
-    Vms:         4 healthy of 5
+    Nodes:        2 (1 joining, 1 ready)
+    VMs:          5 (1 failed, 3 healthy, 1 succeeded)
+    Leader:       a
+    Voters:       a, witness
+    Cluster:      0123456789abcdef0123456789abcdef
+    Answered by:  a
+    Version:      0.1.0
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("status -o json").await, @r#"
@@ -196,9 +224,18 @@ async fn status_shows_leader() {
       "lastLogIndex": 120,
       "appliedIndex": 119,
       "snapshotIndex": 100,
-      "nodes": 3,
+      "nodes": 2,
       "vms": 5,
-      "vmsHealthy": 4
+      "vmsHealthy": 4,
+      "nodesByState": {
+        "joining": 1,
+        "ready": 1
+      },
+      "vmsByStatus": {
+        "failed": 1,
+        "healthy": 3,
+        "succeeded": 1
+      }
     }
     --- exit 0
     "#);
@@ -214,19 +251,19 @@ async fn status_works_without_leader_or_snapshot() {
         ..status()
     };
     let daemon = Daemon::start(Script { status, ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("status").await, @"
-    Cluster:     0123456789abcdef0123456789abcdef
-    Incarnation: 1
-    Answered by: a
-    Version:     0.1.0
-    Leader:      none
-    Voters:      a, witness
-    Term:        4
-    Log:         119 applied of 120
-    Nodes:       3
-    Vms:         4 healthy of 5
+    insta::assert_snapshot!(daemon.blixard("status -o wide").await, @"
+    Nodes:        3
+    VMs:          5
+    Leader:       none
+    Voters:       a, witness
+    Cluster:      0123456789abcdef0123456789abcdef
+    Answered by:  a
+    Version:      0.1.0
+    Incarnation:  1
+    Term:         4
+    Log:          119 applied of 120
     --- stderr
-    this is what a last knew: no leader answers
+    warning: showing the last state known to a: no leader answers
     --- exit 0
     ");
 }
@@ -241,20 +278,21 @@ async fn cordon_uncordon_and_drain_set_eligibility() {
     };
     let daemon = Daemon::start(Script { admitted, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node cordon b").await, @"
-    b: cordoned, 2 vms
+    b: cordoned, 2 VMs
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node uncordon b -o json").await, @r#"
     {
       "node": "b",
       "state": "cordoned",
+      "eligibility": "ineligible",
       "vms": 2,
       "staying": []
     }
     --- exit 0
     "#);
     insta::assert_snapshot!(daemon.blixard("node drain b --no-wait").await, @"
-    b: cordoned, 2 vms
+    b: cordoned, 2 VMs
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node drain b --max-parallel 0").await, @"
@@ -272,39 +310,21 @@ async fn cordon_uncordon_and_drain_set_eligibility() {
 }
 
 #[tokio::test]
-async fn unfinished_drain_lists_remaining_vms() {
-    let stays = StayingVm { vm: "shop/db".to_owned(), reason: "no other\nhost is eligible".to_owned() };
-    let state = NodeState::Draining.into();
-    let admitted = SetAdmissionResponse { node: "b".to_owned(), state, vms: 1, staying: vec![stays] };
-    let daemon = Daemon::start(Script { admitted, ..Script::default() });
-    insta::assert_snapshot!(daemon.blixard("node drain b --deadline 10m --max-parallel 3").await, @"
-    b: draining, 1 vm
-      shop/db stays: no other host will do
-    --- stderr
-    waiting up to 900 s for it to be empty
-    error: 1 vm is still on b
-    hint: the drain goes on; `blixard node uncordon b` ends it
-    --- exit 8
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"b Draining, 3 at a time, until Some(600000) ms, wait 900000 ms");
-}
-
-#[tokio::test]
 async fn node_lost_requires_confirm() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("node lost b").await, @"
-    b: 2 vms would be placed elsewhere, and run twice if it is not off
+    b: 2 VMs would be rescheduled, and would run twice if the node is still on
     --- stderr
-    error: not confirmed, so nothing has been changed
-    hint: the same with `--confirm` does it
+    error: not confirmed; nothing was changed
+    hint: run again with `--confirm`
     --- exit 6
     ");
     insta::assert_snapshot!(daemon.blixard("node lost b --confirm").await, @"
-    b: declared lost; 2 vms to be placed elsewhere
+    b: declared lost; 2 VMs will be rescheduled
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node lost b --confirm --force").await, @"
-    b: declared lost; 2 vms to be placed elsewhere
+    b: declared lost; 2 VMs will be rescheduled
       warning: its daemon answers
     --- exit 0
     ");
@@ -313,4 +333,47 @@ async fn node_lost_requires_confirm() {
     lost b
     lost b by force
     ");
+}
+
+#[tokio::test]
+async fn node_show_lists_details_and_placed_vms() {
+    let vms = vec![vm("shop/web", VmStatus::Healthy), vm("shop/old", VmStatus::Stopped)];
+    let daemon = Daemon::start(Script { nodes: nodes(), vms, ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("node show a").await, @"
+    Name:         a
+    ID:           1
+    State:        ready
+    Roles:        server, host, builder
+    Raft role:    -
+    Address:      -
+    Labels:       zone=a
+    vCPUs:        4/16
+    Memory:       2048/65536 MiB
+    Disk:         1024/400000 MiB
+    System:       x86_64-linux, kernel 6.12.4
+    KVM:          yes
+    Hypervisors:  qemu, crosvm
+    Nix:          2.26.3
+    Version:      0.1.0
+    Tenants:      shop
+
+    NAME       STATUS    NODE   GENERATION   VCPUS   MEMORY    REASON
+    shop/web   healthy   a      2            1       256 MiB
+    --- exit 0
+    ");
+    assert_eq!(daemon.blixard("node show 1 --json").await.json()["placedVms"][0]["vm"], "shop/web");
+    assert_eq!(daemon.blixard("node ls -q -l zone=a").await.out, "a\n");
+}
+
+#[tokio::test]
+async fn remove_dry_run_reports_blockers_and_changes_nothing() {
+    let daemon = Daemon::start(Script { nodes: nodes(), ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("node remove a --dry-run").await, @"
+    --- stderr
+    error: node a cannot be removed
+      it runs 3 VMs; move them with `blixard node drain a`
+    --- exit 6
+    ");
+    assert_eq!(daemon.blixard("node remove witness --dry-run").await.out, "witness: would be removed\n");
+    assert_eq!(daemon.calls(), "");
 }

@@ -45,9 +45,9 @@ async fn every_command_has_man_page() {
 async fn man_page_error_names_directory() {
     insta::assert_snapshot!(ran("man /proc/nowhere").await, @"
     --- stderr
-    error: cannot write the manual to /proc/nowhere
+    error: cannot write the man pages to /proc/nowhere
     caused by: No such file or directory (os error 2)
-    hint: is the folder yours to write to, and is there room?
+    hint: check that the directory is writable and the disk is not full
     --- exit 1
     ");
 }

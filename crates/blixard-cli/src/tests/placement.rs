@@ -26,9 +26,9 @@ fn moves(unfinished: u64) -> Script {
 async fn rebalance_dry_run_shows_moves_with_reasons() {
     let daemon = Daemon::start(moves(0));
     insta::assert_snapshot!(daemon.blixard("rebalance --dry-run").await, @"
-    VM         FROM   WOULD GO TO   BECAUSE
-    shop/web   a      b             its host does not meet
-    shop/db    a      b             its host is 90 % full
+    VM         FROM   WOULD MOVE TO   REASON
+    shop/web   a      b               constraint does not match
+    shop/db    a      b               its host is 90 % full
 
     NODE   MEMORY BEFORE   AFTER
     a      90 %            45 %
@@ -42,12 +42,14 @@ async fn rebalance_dry_run_shows_moves_with_reasons() {
           "vm": "shop/web",
           "from": "a",
           "to": "b",
-          "because": "its host does\nnot meet"
+          "reason": "constraint does\nnot match",
+          "because": "constraint does\nnot match"
         },
         {
           "vm": "shop/db",
           "from": "a",
           "to": "b",
+          "reason": "its host is 90 % full",
           "because": "its host is 90 % full"
         }
       ],
@@ -78,22 +80,22 @@ async fn rebalance_dry_run_shows_moves_with_reasons() {
 async fn unfinished_rebalance_exits_with_8() {
     let daemon = Daemon::start(moves(1));
     insta::assert_snapshot!(daemon.blixard("rebalance --max-parallel 2").await, @"
-    VM         FROM   TO   BECAUSE
-    shop/web   a      b    its host does not meet
+    VM         FROM   TO   REASON
+    shop/web   a      b    constraint does not match
     shop/db    a      b    its host is 90 % full
 
     NODE   MEMORY BEFORE   AFTER
     a      90 %            45 %
     b      0 %             45 %
     --- stderr
-    waiting up to 1800 s for all that moves to be healthy
-    error: 1 of 2 moves are not done
-    hint: it goes on once those are healthy; `blixard rebalance --stop` ends it
+    waiting up to 30m for the moved VMs to become healthy
+    error: 1 of 2 moves have not finished
+    hint: the rebalance continues when they are healthy; cancel it with `blixard rebalance --stop`
     --- exit 8
     ");
     insta::assert_snapshot!(daemon.blixard("rebalance --no-wait").await, @"
-    VM         FROM   TO   BECAUSE
-    shop/web   a      b    its host does not meet
+    VM         FROM   TO   REASON
+    shop/web   a      b    constraint does not match
     shop/db    a      b    its host is 90 % full
 
     NODE   MEMORY BEFORE   AFTER
@@ -102,7 +104,7 @@ async fn unfinished_rebalance_exits_with_8() {
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("rebalance --stop").await, @"
-    no more microVMs are moved
+    rebalance cancelled; moves in progress will finish
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.calls(), @"
@@ -117,7 +119,7 @@ async fn moves_in_progress_are_not_called_balanced() {
     let rebalanced = RebalanceResponse { under_way: 3, ..RebalanceResponse::default() };
     let daemon = Daemon::start(Script { rebalanced, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("rebalance --dry-run").await, @"
-    nothing else to move; earlier moves under way: 3
+    nothing else to move; earlier moves in progress: 3
     --- exit 0
     ");
 }
@@ -126,9 +128,9 @@ async fn moves_in_progress_are_not_called_balanced() {
 async fn balanced_cluster_is_reported() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("rebalance").await, @"
-    every microVM is where it is placed best
+    the cluster is balanced; nothing to move
     --- stderr
-    waiting up to 1800 s for all that moves to be healthy
+    waiting up to 30m for the moved VMs to become healthy
     --- exit 0
     ");
 }
@@ -137,11 +139,11 @@ async fn balanced_cluster_is_reported() {
 async fn preemption_is_switched_on_and_off() {
     let daemon = Daemon::start(Script::default());
     insta::assert_snapshot!(daemon.blixard("cluster preemption on").await, @"
-    microVMs make room for those of higher priority that say `placement.preempts`
+    preemption is on: VMs with `placement.preempts` may stop VMs of lower priority
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("cluster preemption off").await, @"
-    microVMs make room for no others
+    preemption is off
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.calls(), @"

@@ -7,19 +7,18 @@ use tonic::Status;
 use super::daemon::{Daemon, Script};
 use super::deploy::{Events, all_well, deploy, one_failed};
 use super::nix::FakeNix;
-use crate::run::{Environment, run};
+use crate::output::style::Terminal;
 
 /// Deploys on a terminal of 60 columns. In the result, `<` marks where a line was cleared.
 async fn on_terminal(events: Events) -> String {
     let daemon = Daemon::start(Script { events, ..Script::default() });
-    let (mut out, mut err) = (Vec::new(), Vec::new());
-    let interrupt = Box::pin(std::future::pending());
-    let terminal: Option<fn() -> usize> = Some(|| 60);
     let nix = FakeNix::new();
-    let environment = Environment { out: &mut out, err: &mut err, terminal, nix: nix.nix(), interrupt };
     let socket = daemon.socket();
-    run(["blixard", "--socket", socket.to_str().unwrap(), "deploy"].map(Into::into), environment).await;
-    String::from_utf8(err).unwrap().replace("\r\u{1b}[K", "<")
+    let ran = super::blixard_with(&socket, "deploy", |environment| {
+        environment.nix = nix.nix();
+        environment.err_terminal = Some(Terminal { columns: || 60, colour: false, can_redraw: true });
+    });
+    ran.await.err.replace("\r\u{1b}[K", "<")
 }
 
 #[tokio::test]
@@ -28,13 +27,13 @@ async fn transient_progress_uses_status_line() {
     locking .
     <evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<evaluation warning: `x` is old
     evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<use `y`
-    evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<building [--------------------] 0/3<building [--------------------] 0/3 microvm-hello<building [--------------------] 0/3 microvm-web<building [######--------------] 1/3 microvm-web<building [####################] 3/3<vm default/hello: generation 1 (added)
-    building [####################] 3/3<vm shop/web: generation 7 (changed)
-    building [####################] 3/3<vm shop/idle: unchanged (generation 2)
+    evaluating /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-sour<building [--------------------] 0/3<building [--------------------] 0/3 microvm-hello<building [--------------------] 0/3 microvm-web<building [######--------------] 1/3 microvm-web<building [####################] 3/3<VM default/hello: generation 1 (added)
+    building [####################] 3/3<VM shop/web: generation 7 (changed)
+    building [####################] 3/3<VM shop/idle: unchanged (generation 2)
     building [####################] 3/3<<rolling out [--------------------] 0/3 default/hello: placi<rolling out [--------------------] 0/3 shop/web: placing: w<shop/idle: stopped
     rolling out [--------------------] 0/3 shop/web: placing: w<rolling out [######--------------] 1/3<rolling out [######--------------] 1/3 default/hello: start<rolling out [######--------------] 1/3 default/hello: runni<default/hello: healthy on a
     rolling out [######--------------] 1/3 default/hello: runni<rolling out [#############-------] 2/3<shop/web: healthy on b
-    rolling out [#############-------] 2/3<rolling out [####################] 3/3<deployed 3 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    rolling out [#############-------] 2/3<rolling out [####################] 3/3<deployed 3 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     rolling out [####################] 3/3<
     ");
 }
@@ -45,9 +44,9 @@ async fn error_starts_on_cleared_line() {
     let (_, end) = text.split_once("shop/web: failed").unwrap();
     insta::assert_snapshot!(format!("shop/web: failed{end}"), @"
     shop/web: failed: no host has 8192 MiB
-    rolling out [#############-------] 2/3<rolling out [####################] 3/3<error: 1 of 3 vms has not come up
+    rolling out [#############-------] 2/3<rolling out [####################] 3/3<error: 1 of 3 VMs is not healthy
       shop/web: failed: no host has 8192 MiB
-    hint: `blixard vm show` and `blixard vm logs` tell more of each
+    hint: run `blixard vm show VM` and `blixard vm logs VM` for details
     ");
 }
 

@@ -22,20 +22,20 @@ async fn output(first: Event, unlisted: Event, words: &str) -> String {
 async fn deploy_lists_vms_removed_from_flake() {
     let accepted = || Event::Accepted(Accepted { deployment_id: "0f".repeat(16), vms: Vec::new() });
     insta::assert_snapshot!(output(accepted(), unlisted(false, ""), "").await, @"
-    vm default/old: not in the flake any more, stays as it is; `blixard deploy --prune` removes it
-    deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    VM default/old: removed from the flake, kept; use `blixard deploy --prune` to delete it
+    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     --- exit 0
     ");
     insta::assert_snapshot!(output(accepted(), unlisted(true, ""), "--prune").await, @"
-    vm default/old: not in the flake any more, is stopped and removed; its volumes stay
-    deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    VM default/old: removed from the flake, pruned; its volumes are kept
+    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     --- exit 0
     ");
     insta::assert_snapshot!(output(accepted(), unlisted(false, "its host\nmay write"), "--prune").await, @"
-    vm default/old: not in the flake any more, cannot be removed: its host may write
-    deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
-    error: 1 of the flake's former microVMs could not be removed
-      default/old: not in the flake any more, cannot be removed: its host may write
+    VM default/old: removed from the flake, cannot be pruned: its host may write
+    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    error: could not prune 1 VM
+      default/old: removed from the flake, cannot be pruned: its host may write
     --- exit 8
     ");
 }
@@ -44,7 +44,7 @@ async fn deploy_lists_vms_removed_from_flake() {
 async fn dry_run_lists_vms_removed_from_flake() {
     let planned = || Event::Planned(Planned { vms: Vec::new() });
     insta::assert_snapshot!(output(planned(), unlisted(false, ""), "--dry-run").await, @"
-    default/old: not in the flake any more, stays as it is; `blixard deploy --prune` removes it
+    default/old: removed from the flake, kept; use `blixard deploy --prune` to delete it
     --- exit 0
     ");
     insta::assert_snapshot!(output(planned(), unlisted(true, ""), "--dry-run --prune -o json").await, @r#"
@@ -67,8 +67,8 @@ async fn dry_run_lists_vms_removed_from_flake() {
 async fn prune_requires_whole_flake() {
     insta::assert_snapshot!(deploy(Vec::new(), &FakeNix::new(), ".#hello --prune").await, @"
     --- stderr
-    error: --prune needs the whole flake: what is missing in a part of it may be in the rest
-    hint: leave out `#` and the name
+    error: --prune requires the whole flake, but only some of its VMs were selected
+    hint: remove `#NAME` from the flake reference
     --- exit 6
     ");
 }
@@ -79,8 +79,8 @@ async fn kept_configuration_is_not_failure() {
     let detail = "still a configuration of the flake".to_owned();
     let vm = UnlistedVm { vm: "default/old".to_owned(), removed: false, detail, kept: true };
     insta::assert_snapshot!(output(accepted, Event::Unlisted(Unlisted { vms: vec![vm] }), "--prune").await, @"
-    vm default/old: not listed by the flake, stays as it is: still a configuration of the flake
-    deployed 0 vms (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
+    VM default/old: not pruned: still a configuration of the flake
+    deployed 0 VMs (0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f0f)
     --- exit 0
     ");
 }

@@ -106,8 +106,8 @@ async fn changed_local_input_is_not_sent() {
     locking .
     the builder cannot fetch the input `lib`; fetching it here
     error: the builder cannot fetch the input: HTTP error 401
-    caused by: Nix has put an input of the flake at /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source, not /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
-    hint: `nix flake update` locks its inputs anew
+    caused by: Nix stored an input of the flake at /nix/store/f6jk96ama4nm1qmqckjx98kq8k38j8ag-source instead of /nix/store/nrnq4cm2zdmg6wsvrfs2gkav182j9adi-source
+    hint: run `nix flake update` to lock the inputs again
     --- exit 7
     ");
     assert_eq!(calls.matches("upload of").count(), 1, "{calls}");
@@ -138,8 +138,8 @@ async fn builder_cannot_request_unoffered_path() {
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
-    error: the builder asks for /nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-private, which is no part of the flake
-    hint: nothing was sent; is the builder to be trusted?
+    error: the builder requested /nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfzm-private, which is not part of the flake
+    hint: nothing was uploaded; check that the builder is trustworthy
     --- exit 6
     ");
     assert!(!calls.contains("deploy") && !nix.calls().contains("dump-path"), "{calls} {}", nix.calls());
@@ -154,8 +154,8 @@ async fn flake_changed_after_locking_is_not_sent() {
     insta::assert_snapshot!(ran, @"
     --- stderr
     locking .
-    error: the flake has changed while it was read
-    hint: nothing was sent; deploy again
+    error: the flake changed while it was being read
+    hint: nothing was uploaded; deploy again
     --- exit 7
     ");
 }

@@ -1,7 +1,6 @@
-//! `blixard vm …`, except logs.
+//! `blixard vm list`, `show` and `history`.
 
 use blixard_proto::v1::{ClosureRef, Desired, Generation, Vm, VmStatus};
-use tonic::Status;
 
 use super::daemon::{Daemon, Script};
 
@@ -20,7 +19,7 @@ pub(super) fn vm(name: &str, status: VmStatus) -> Vm {
     }
 }
 
-fn generation(number: u64) -> Generation {
+pub(super) fn generation(number: u64) -> Generation {
     Generation {
         number,
         closure: Some(ClosureRef {
@@ -37,7 +36,7 @@ fn generation(number: u64) -> Generation {
     }
 }
 
-fn shop() -> Script {
+pub(super) fn shop() -> Script {
     let waiting = Vm {
         node: String::new(),
         running_generation: None,
@@ -78,7 +77,7 @@ async fn vm_list_filters_by_tenant() {
     ");
     insta::assert_snapshot!(daemon.blixard("vm list --tenant other").await, @"
     --- stderr
-    no vms
+    no VMs
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("vm list --tenant other -o json").await, @r#"
@@ -92,7 +91,7 @@ async fn vm_list_filters_by_tenant() {
     "#);
     insta::assert_snapshot!(daemon.blixard("vm list --tenant OTHER").await, @r#"
     --- stderr
-    error: invalid value 'NOBODY' for '--tenant <TENANT>': the tenant name "NOBODY" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    error: invalid value 'OTHER' for '--tenant <TENANT>': the tenant name "OTHER" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
 
     For more information, try '--help'.
     --- exit 2
@@ -119,8 +118,10 @@ async fn vm_list_json_has_all_fields() {
           "reason": null,
           "source": "git+file:///home/me/infra",
           "failures": 0,
+          "desiredStateRequests": 0,
           "wishes": 0,
           "closureOn": [],
+          "noStandbyReason": null,
           "closureAlone": null,
           "generations": [
             {
@@ -172,8 +173,10 @@ async fn vm_list_json_has_all_fields() {
           "reason": null,
           "source": "",
           "failures": 0,
+          "desiredStateRequests": 0,
           "wishes": 0,
           "closureOn": [],
+          "noStandbyReason": null,
           "closureAlone": null,
           "generations": [],
           "spec": null
@@ -193,18 +196,20 @@ async fn vm_show_lists_generations_newest_first() {
         Vm { generations: vec![generation(1), generation(2)], ..vm("default/hello", VmStatus::Healthy) };
     let daemon = Daemon::start(Script { vms: vec![hello], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm show hello").await, @"
-    Name:        default/hello
-    Status:      healthy
-    Desired:     running
-    Node:        a
-    Generation:  2
-    Resources:   1 vCPU, 256 MiB of memory
-    Interfaces:  -
-    Volumes:     -
-    Health:      -
-    Epoch:       3
-    Failures:    0
-    Source:      git+file:///home/me/infra
+    Name:         default/hello
+    Status:       healthy
+    Desired:      running
+    Node:         a
+    Generation:   2
+    Deployed:     2025-11-23T22:33:20Z (1h26m ago)
+    Resources:    1 vCPU, 256 MiB of memory
+    Interfaces:   -
+    Volumes:      -
+    Health check: -
+    Labels:       -
+    Epoch:        3
+    Failures:     0
+    Source:       git+file:///home/me/infra
 
     GENERATION   DEPLOYED               SIZE       PATHS   RUNNER
     2            2025-11-23T22:33:20Z   1078 MiB   1500    /nix/store/7rjj2w2qgyxk6kf8w4ccvg0dfhhrsfz2-microvm-run
@@ -218,27 +223,28 @@ async fn vm_name_defaults_to_default_tenant() {
     let daemon = Daemon::start(shop());
     assert_eq!(daemon.blixard("vm show hello").await.out, daemon.blixard("vm show default/hello").await.out);
     insta::assert_snapshot!(daemon.blixard("vm show shop/web").await, @"
-    Name:        shop/web
-    Status:      pending
-    Reason:      no host has room:
-                     a: 100 MiB free
-    Desired:     running
-    Node:        -
-    Generation:  2
-    Resources:   1 vCPU, 256 MiB of memory
-    Interfaces:  -
-    Volumes:     -
-    Health:      -
-    Epoch:       3
-    Failures:    0
-    Source:      git+file:///home/me/infra
+    Name:         shop/web
+    Status:       pending
+    Reason:       no host has room:
+                      a: 100 MiB free
+    Desired:      running
+    Node:         -
+    Generation:   2
+    Resources:    1 vCPU, 256 MiB of memory
+    Interfaces:   -
+    Volumes:      -
+    Health check: -
+    Labels:       -
+    Epoch:        3
+    Failures:     0
+    Source:       git+file:///home/me/infra
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("vm show web").await, @"
     --- stderr
-    error: no vm default/web
-    hint: `blixard vm list` shows the vms there are
-    hint: there is shop/web
+    error: VM default/web not found
+    hint: list the VMs with `blixard vm list`
+    hint: did you mean shop/web?
     --- exit 5
     ");
 }
@@ -248,218 +254,19 @@ async fn invalid_name_fails_before_any_call() {
     let daemon = Daemon::start(shop());
     insta::assert_snapshot!(daemon.blixard("vm show Hello").await, @r#"
     --- stderr
-    error: invalid value 'Hello' for '<VM>': the vm name "Hello" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
+    error: invalid value 'Hello' for '<VM>': the VM name "Hello" must be lower-case letters, digits and `-`, beginning and ending with a letter or digit
 
     For more information, try '--help'.
     --- exit 2
     "#);
     insta::assert_snapshot!(daemon.blixard("vm stop a/b/c").await, @r#"
     --- stderr
-    error: invalid value 'a/b/c' for '<VM>': "a/b/c" is not a vm: expected `name` or `tenant/name`
+    error: invalid value 'a/b/c' for '[VM]...': "a/b/c" is not a valid VM name: expected `name` or `tenant/name`
 
     For more information, try '--help'.
     --- exit 2
     "#);
     assert_eq!(daemon.calls(), "");
-}
-
-#[tokio::test]
-async fn start_waits_until_vm_is_healthy() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm start hello").await, @"
-    default/hello: healthy on a
-    --- stderr
-    waiting up to 120 s for default/hello
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"set default/hello Running wait 120000 ms, id of 16 bytes");
-}
-
-#[tokio::test]
-async fn failed_start_exits_with_8() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm start shop/web").await, @"
-    --- stderr
-    waiting up to 120 s for shop/web
-    error: vm shop/web is pending: no host has room:
-        a: 100 MiB free
-    hint: `blixard vm show shop/web` and `blixard vm logs shop/web` may tell more
-    --- exit 8
-    ");
-    let failed = Vm { reason: "exited with 1".to_owned(), ..vm("default/hello", VmStatus::Failed) };
-    let daemon = Daemon::start(Script { changed: Some(Ok(failed)), ..shop() });
-    let ran = daemon.blixard("vm start hello -o json").await;
-    assert!(ran.out.contains(r#""status": "failed""#), "{ran}");
-    assert_eq!(ran.code, 8, "{ran}");
-}
-
-#[tokio::test]
-async fn no_wait_accepts_any_status() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm start shop/web --no-wait").await, @"
-    shop/web: pending
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm stop hello --no-wait").await, @"
-    default/hello: healthy
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --no-wait").await, @"
-    default/hello: deleting
-    --- stderr
-    files of its guest, if there are any, stay on a in vms/default/hello of its state directory
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    set shop/web Running wait 0 ms, id of 16 bytes
-    set default/hello Stopped wait 0 ms, id of 16 bytes
-    delete default/hello wait 0 ms, id of 16 bytes
-    ");
-}
-
-#[tokio::test]
-async fn stop_waits_for_spec_stop_timeout() {
-    let stopped = Vm { desired: Desired::Stopped.into(), ..vm("default/hello", VmStatus::Stopped) };
-    let daemon = Daemon::start(Script { changed: Some(Ok(stopped)), ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm stop hello").await, @"
-    default/hello: stopped
-    --- stderr
-    waiting up to 90 s for default/hello
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    set default/hello Stopped wait 90000 ms, id of 16 bytes
-    ");
-}
-
-#[tokio::test]
-async fn unfinished_stop_exits_with_8() {
-    let stopping = vm("default/hello", VmStatus::Stopping);
-    let daemon = Daemon::start(Script { changed: Some(Ok(stopping)), ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm stop hello").await, @"
-    --- stderr
-    waiting up to 90 s for default/hello
-    error: vm default/hello is stopping
-    hint: `blixard vm show default/hello` and `blixard vm logs default/hello` may tell more
-    --- exit 8
-    ");
-}
-
-#[tokio::test]
-async fn delete_reports_whether_vm_is_gone() {
-    let daemon = Daemon::start(Script { gone: true, ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm delete hello").await, @"
-    default/hello: deleted
-    --- stderr
-    waiting up to 90 s for default/hello
-    files of its guest, if there are any, stay on a in vms/default/hello of its state directory
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete hello -o json").await, @r#"
-    {
-      "vm": "default/hello",
-      "gone": true,
-      "keptOn": "a"
-    }
-    --- stderr
-    waiting up to 90 s for default/hello
-    files of its guest, if there are any, stay on a in vms/default/hello of its state directory
-    --- exit 0
-    "#);
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    delete default/hello wait 90000 ms, id of 16 bytes
-    get default/hello
-    delete default/hello wait 90000 ms, id of 16 bytes
-    ");
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm delete hello").await, @"
-    --- stderr
-    waiting up to 90 s for default/hello
-    files of its guest, if there are any, stay on a in vms/default/hello of its state directory
-    error: vm default/hello is still being stopped
-    hint: it goes on by itself; `blixard vm list` shows when it is gone
-    --- exit 8
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete missing").await, @"
-    --- stderr
-    error: no vm default/nobody
-    hint: `blixard vm list` shows the vms there are
-    --- exit 5
-    ");
-}
-
-#[tokio::test]
-async fn volumes_flag_deletes_files() {
-    let daemon = Daemon::start(Script { gone: true, ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --volumes --dry-run").await.out, @"
-    default/hello: would be stopped on a (generation 2 runs)
-    default/hello: would be forgotten, with its roots (generations -)
-    default/hello: its volumes would be removed, with all that its guest has left
-    ");
-    let ran = daemon.blixard("vm delete hello --volumes --confirm --no-wait").await;
-    assert!(ran.code == 0 && ran.err.is_empty(), "{ran}");
-    assert!(daemon.calls().ends_with("delete default/hello with its files wait 0 ms, id of 16 bytes"));
-}
-
-#[tokio::test]
-async fn delete_dry_run_changes_nothing() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --dry-run").await, @"
-    default/hello: would be stopped on a (generation 2 runs)
-    default/hello: would be forgotten, with its roots (generations -)
-    default/hello: its volumes would stay
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm delete hello --dry-run -o json").await, @r#"
-    {
-      "vm": "default/hello",
-      "stopsOn": "a",
-      "generations": [],
-      "volumes": false,
-      "removedVolumes": []
-    }
-    --- exit 0
-    "#);
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    get default/hello
-    ");
-}
-
-#[tokio::test]
-async fn rejection_is_printed_with_its_hint() {
-    let refused = Status::failed_precondition("VM default/hello is being deleted");
-    let refused = blixard_proto::hint::with_hint(refused, "wait until `blixard vm list` no longer shows it");
-    let daemon = Daemon::start(Script { changed: Some(Err(refused)), ..shop() });
-    insta::assert_snapshot!(daemon.blixard("vm start hello").await, @"
-    --- stderr
-    waiting up to 120 s for default/hello
-    error: vm default/hello is being deleted
-    hint: wait until `blixard vm list` no longer shows it
-    --- exit 6
-    ");
-}
-
-#[tokio::test]
-async fn restart_waits_for_stop_and_start() {
-    let daemon = Daemon::start(shop());
-    insta::assert_snapshot!(daemon.blixard("vm restart hello").await, @"
-    default/hello: healthy on a
-    --- stderr
-    waiting up to 210 s for default/hello
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.blixard("vm restart hello --no-wait").await, @"
-    default/hello: healthy on a
-    --- exit 0
-    ");
-    insta::assert_snapshot!(daemon.calls(), @"
-    get default/hello
-    restart default/hello wait 210000 ms, id of 16 bytes
-    restart default/hello wait 0 ms, id of 16 bytes
-    ");
 }
 
 #[tokio::test]
@@ -479,10 +286,10 @@ async fn history_lists_newest_generation_first() {
     };
     let daemon = Daemon::start(Script { vms: vec![hello], ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm history hello").await, @"
-    GENERATION   STATE                  DEPLOYED               BY               DEPLOYMENT                         RUNNER
-    3            wanted                 1970-01-04T00:00:00Z   uid 3 on alpha   00000000000000000000000000000003   -
-    2            runs, to be replaced   1970-01-03T00:00:00Z   uid 2 on alpha   00000000000000000000000000000002   -
-    1            -                      1970-01-02T00:00:00Z   -                00000000000000000000000000000001   -
+    GENERATION   STATE               DEPLOYED               BY               DEPLOYMENT                         RUNNER
+    3            target              1970-01-04T00:00:00Z   uid 3 on alpha   00000000000000000000000000000003   -
+    2            running, outdated   1970-01-03T00:00:00Z   uid 2 on alpha   00000000000000000000000000000002   -
+    1            -                   1970-01-02T00:00:00Z   -                00000000000000000000000000000001   -
     --- exit 0
     ");
     let json = daemon.blixard("vm history hello -o json").await.out;

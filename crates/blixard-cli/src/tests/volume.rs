@@ -60,10 +60,10 @@ fn daemon(gone: bool) -> Daemon {
 async fn volume_list_shows_host_and_use() {
     let daemon = daemon(false);
     insta::assert_snapshot!(daemon.blixard("volume list").await, @"
-    VOLUME                NODE       SIZE       STATE              USE      IMAGE
-    default/old:scratch   b (lost)   1 MiB      deleting           unused   disks/x.img
-    shop/db:data          a          4096 MiB   made               in use   data.img
-    shop/db:data          b          60 MiB     given up, life 1   unused   data.img
+    VOLUME                NODE       SIZE       STATE                   USE      IMAGE
+    default/old:scratch   b (lost)   1 MiB      deleting                unused   disks/x.img
+    shop/db:data          a          4096 MiB   created                 in use   data.img
+    shop/db:data          b          60 MiB     abandoned, instance 1   unused   data.img
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("volume list --tenant shop -o json").await, @r#"
@@ -72,7 +72,9 @@ async fn volume_list_shows_host_and_use() {
         {
           "volume": "shop/db:data",
           "node": "a",
+          "status": "created",
           "state": "made",
+          "instance": 3,
           "life": 3,
           "sizeMib": 4096,
           "image": "data.img",
@@ -83,7 +85,9 @@ async fn volume_list_shows_host_and_use() {
         {
           "volume": "shop/db:data",
           "node": "b",
+          "status": "abandoned",
           "state": "given-up",
+          "instance": 1,
           "life": 1,
           "sizeMib": 60,
           "image": "data.img",
@@ -111,17 +115,21 @@ async fn volume_delete_waits_for_host() {
     let gone = daemon(true);
     insta::assert_snapshot!(gone.blixard("volume delete shop/db:data --confirm").await, @"
     shop/db:data: deleted
+    --- stderr
+    waiting up to 30s for the host to remove shop/db:data
     --- exit 0
     ");
     insta::assert_snapshot!(gone.blixard("volume delete shop/db:data --dry-run").await, @"
-    shop/db:data: would be removed from a, with all that is in its 4096 MiB
+    shop/db:data: would be deleted from a, with all its data (4096 MiB)
     --- exit 0
     ");
     insta::assert_snapshot!(gone.blixard("volume delete shop/db:data --confirm -o json").await, @r#"
     {
       "volume": "shop/db:data",
       "node": "a",
+      "status": "created",
       "state": "made",
+      "instance": 3,
       "life": 3,
       "sizeMib": 4096,
       "image": "data.img",
@@ -131,14 +139,16 @@ async fn volume_delete_waits_for_host() {
       "gone": true,
       "dryRun": false
     }
+    --- stderr
+    waiting up to 30s for the host to remove shop/db:data
     --- exit 0
     "#);
-    gone.blixard("volume delete shop/db:data --life 1 --confirm").await;
+    gone.blixard("volume delete shop/db:data --instance 1 -y").await;
     insta::assert_snapshot!(gone.calls(), @"
     delete shop/db:data wait 30000 ms, dry run false, id of 16 bytes
     delete shop/db:data wait 0 ms, dry run true, id of 16 bytes
     delete shop/db:data wait 30000 ms, dry run false, id of 16 bytes
-    delete shop/db:data of life 1 wait 30000 ms, dry run false, id of 16 bytes
+    delete shop/db:data instance 1 wait 30000 ms, dry run false, id of 16 bytes
     ");
     let stays = daemon(false);
     insta::assert_snapshot!(stays.blixard("volume delete shop/db:data --confirm --no-wait").await, @"
@@ -147,19 +157,22 @@ async fn volume_delete_waits_for_host() {
     ");
     insta::assert_snapshot!(stays.blixard("volume delete shop/db:data --confirm").await, @"
     --- stderr
-    error: volume shop/db:data is still to be removed by a
-    hint: it goes on by itself; `blixard volume list` shows when it is gone
+    waiting up to 30s for the host to remove shop/db:data
+    error: volume shop/db:data has not been removed yet by a
+    hint: the deletion continues in the background; check it with `blixard volume list`
     --- exit 8
     ");
     insta::assert_snapshot!(stays.blixard("volume delete old:scratch --confirm").await, @"
     --- stderr
-    error: volume default/old:scratch is still to be removed by b, which is lost
-    hint: it is removed when that host is back; `blixard volume forget default/old:scratch` does not wait for that
+    waiting up to 30s for the host to remove default/old:scratch
+    error: volume default/old:scratch has not been removed yet by b, which is lost
+    hint: the host removes it when it comes back; to continue without the host, run `blixard volume forget default/old:scratch`
     --- exit 8
     ");
     insta::assert_snapshot!(stays.blixard("volume delete missing:data --confirm").await, @"
     --- stderr
-    error: there is no volume default/nobody:data
+    waiting up to 30s for the host to remove default/missing:data
+    error: volume default/missing:data not found
     --- exit 5
     ");
     insta::assert_snapshot!(stays.blixard("volume delete shop/db").await, @r#"
@@ -175,13 +188,13 @@ async fn volume_delete_waits_for_host() {
 async fn forget_names_host_of_each_volume() {
     let daemon = daemon(false);
     insta::assert_snapshot!(daemon.blixard("volume forget shop/db --dry-run").await, @"
-    shop/db:data: would be given up; it would take 4096 MiB of a until `blixard volume delete shop/db:data --life 3`
-    shop/db:media: would be given up; what a has of it would stay there, unused
+    shop/db:data: would be abandoned; it would use 4096 MiB on a until you run `blixard volume delete shop/db:data --instance 3 --confirm`
+    shop/db:media: would be abandoned; its data on a would remain, unused
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("volume forget shop/db:data --confirm").await, @"
-    shop/db:data: given up; it takes 4096 MiB of a until `blixard volume delete shop/db:data --life 3`
-    shop/db:media: given up; what a has of it stays there, unused
+    shop/db:data: abandoned; it uses 4096 MiB on a until you run `blixard volume delete shop/db:data --instance 3 --confirm`
+    shop/db:media: abandoned; its data on a remains, unused
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("volume forget shop/db --confirm -o json").await, @r#"
@@ -191,12 +204,14 @@ async fn forget_names_host_of_each_volume() {
           "volume": "shop/db:data",
           "node": "a",
           "sizeMib": 4096,
+          "instance": 3,
           "life": 3
         },
         {
           "volume": "shop/db:media",
           "node": "a",
           "sizeMib": 0,
+          "instance": 0,
           "life": 0
         }
       ],

@@ -4,6 +4,7 @@
 use blixard_proto::v1::deploy_event::Planned;
 use blixard_proto::v1::{Fate, PlannedVm};
 use serde::Serialize;
+use std::io::Write as _;
 
 use super::Unlisted;
 use crate::command::Session;
@@ -38,7 +39,7 @@ struct Vm {
 }
 
 pub(super) fn write(
-    session: &mut Session<'_>,
+    session: &mut Session<'_, '_>,
     planned: Planned,
     unlisted: Vec<Unlisted>,
 ) -> Result<(), Failure> {

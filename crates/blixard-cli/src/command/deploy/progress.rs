@@ -2,7 +2,7 @@
 //!
 //! The daemon decides whether the deployment succeeded.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Event, Planned, StageReached};
 use blixard_proto::v1::{DeployedVm, Stage, VmChange};
@@ -17,6 +17,8 @@ pub(super) struct Progress {
     build_logs: bool,
     accepted: Option<Accepted>,
     reached: BTreeMap<String, StageReached>,
+    /// VMs for which the daemon stopped waiting while they had no host. It reports them as failed.
+    pending: BTreeSet<String>,
     planned: Option<Planned>,
     unlisted: Vec<Unlisted>,
     last_line: String,
@@ -30,7 +32,9 @@ pub(super) struct Progress {
 pub(super) struct Outcome {
     pub(super) deployment: json::Deployment,
     /// One line for each VM that is not healthy.
-    pub(super) bad: Vec<String>,
+    pub(super) unhealthy: Vec<String>,
+    /// How many of them are pending, not failed.
+    pub(super) pending: usize,
 }
 
 impl Progress {
@@ -40,6 +44,7 @@ impl Progress {
             build_logs,
             accepted: None,
             reached: BTreeMap::new(),
+            pending: BTreeSet::new(),
             planned: None,
             unlisted: Vec::new(),
             last_line: String::new(),
@@ -70,7 +75,7 @@ impl Progress {
                 self.transient(reporter, format!("fetching {}", count(fetching.inputs, "locked input")));
             }
             Event::Recalled(_) => {
-                self.transient(reporter, format!("using the cached evaluation of {}", self.source))
+                self.transient(reporter, format!("using the cached evaluation of {}", self.source));
             }
             Event::Building(building) => {
                 self.built = (building.done, building.expected);
@@ -78,6 +83,9 @@ impl Progress {
             }
             Event::BuildStarted(started) => {
                 self.current = one_line(derivation_name(&started.drv));
+                if !reporter.is_terminal() {
+                    reporter.line(format_args!("building {}", self.current));
+                }
                 self.building(reporter);
             }
             Event::BuildLog(log) if self.build_logs => build_log(reporter, &log),
@@ -122,19 +130,27 @@ impl Progress {
         }
     }
 
-    fn building(&mut self, reporter: &mut Reporter<'_>) {
+    fn building(&self, reporter: &mut Reporter<'_>) {
         let (done, expected) = self.built;
-        let bar = if reporter.is_terminal() { format!(" [{}]", bar(done, expected)) } else { String::new() };
+
         let current = match self.current.as_str() {
             // No build is running once all have finished.
             current if done < expected && !current.is_empty() => format!(" {current}"),
             _ => String::new(),
         };
-        self.transient(reporter, format!("building{bar} {done}/{expected}{current}"));
+        reporter.status_line(&format!("building [{}] {done}/{expected}{current}", bar(done, expected)));
     }
 
     fn stage(&mut self, reporter: &mut Reporter<'_>, reached: StageReached) {
-        let line = stage_line(&reached);
+        // When its wait for a host times out, the daemon repeats the reason of `Placing` as a failure.
+        let was_waiting =
+            |last: &StageReached| last.stage() == Stage::Placing && last.detail == reached.detail;
+        if reached.stage() == Stage::Failed && self.reached.get(&reached.vm).is_some_and(was_waiting) {
+            self.pending.insert(reached.vm.clone());
+        } else {
+            self.pending.remove(&reached.vm);
+        }
+        let line = stage_line(&reached, &self.pending);
         let is_final = is_final(&reached);
         self.reached.insert(reached.vm.clone(), reached);
         if !reporter.is_terminal() || is_final {
@@ -149,18 +165,22 @@ impl Progress {
     pub(super) fn end(mut self, good: bool) -> Outcome {
         let accepted = self.accepted.take().unwrap_or_default();
         let mut vms = Vec::with_capacity(accepted.vms.len());
-        let mut bad = Vec::new();
+        let mut unhealthy = Vec::new();
         for vm in accepted.vms {
             let reached = self.reached.remove(&vm.vm);
             let stage = reached.as_ref().map_or(Stage::Unspecified, StageReached::stage);
             if !is_good(stage) {
-                let line = reached.as_ref().map(stage_line);
-                bad.push(line.unwrap_or_else(|| format!("{}: no status was reported", vm.vm)));
+                let line = reached.as_ref().map(|reached| stage_line(reached, &self.pending));
+                unhealthy.push(line.unwrap_or_else(|| format!("{}: no status was reported", vm.vm)));
             }
             vms.push(deployed(vm, reached));
         }
         let (deployment, unlisted) = (accepted.deployment_id, self.unlisted);
-        Outcome { deployment: json::Deployment { deployment, good, vms, unlisted }, bad }
+        Outcome {
+            deployment: json::Deployment { deployment, good, vms, unlisted },
+            unhealthy,
+            pending: self.pending.len(),
+        }
     }
 }
 
@@ -193,9 +213,10 @@ fn accepted_line(DeployedVm { vm, generation, change: made }: &DeployedVm) -> St
     }
 }
 
-fn stage_line(reached: &StageReached) -> String {
+fn stage_line(reached: &StageReached, pending: &BTreeSet<String>) -> String {
     let on = if reached.node.is_empty() { String::new() } else { format!(" on {}", reached.node) };
     let what = match reached.stage() {
+        Stage::Failed if pending.contains(&reached.vm) => "pending".to_owned(),
         Stage::Checking => format!("running{on}, checking health"),
         _ => format!("{}{on}", stage(reached.stage)),
     };

@@ -25,7 +25,7 @@ impl From<UnlistedVm> for Unlisted {
 impl Unlisted {
     pub(super) fn line(&self) -> String {
         if let (Some(why), true) = (&self.detail, self.kept) {
-            return format!("{}: not listed in the flake, kept: {}", self.vm, one_line(why));
+            return format!("{}: not pruned: {}", self.vm, one_line(why));
         }
         let action = match (&self.detail, self.removed) {
             (Some(why), _) => format!("cannot be pruned: {}", one_line(why)),

@@ -29,7 +29,10 @@ pub(super) struct Held {
 }
 
 /// Sends the parts of a flake that the builder lacks and can never fetch: its source, its lock file and its local inputs.
-pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake) -> Result<Held, Failure> {
+pub(super) async fn upload_flake(
+    session: &mut Session<'_, '_>,
+    flake: &LockedFlake,
+) -> Result<Held, Failure> {
     let own = OfferedSource { path: flake.source.path.clone(), nar_hash: flake.source.nar_hash.clone() };
     let lock = flake.lock.iter().map(|lock| offered(&lock.path, &lock.nar_hash));
     let inputs = flake.inputs.iter().filter(|input| input.is_local);
@@ -54,7 +57,7 @@ pub(super) async fn upload_flake(session: &mut Session<'_>, flake: &LockedFlake)
 
 /// Sends one input, which must be in the caller's store.
 pub(super) async fn upload_input(
-    session: &mut Session<'_>,
+    session: &mut Session<'_, '_>,
     flake: &LockedFlake,
     input: &Input,
 ) -> Result<Held, Failure> {
@@ -74,7 +77,7 @@ struct Call {
 }
 
 impl Call {
-    async fn begin(session: &mut Session<'_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
+    async fn begin(session: &mut Session<'_, '_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
         let (parts, queue) = mpsc::channel(CHUNKS_QUEUED);
         let offered: BTreeSet<String> = sources.iter().map(|source| source.path.clone()).collect();
         // The queue is empty and its receiver is still here, so this cannot fail.

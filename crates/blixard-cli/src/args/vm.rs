@@ -1,0 +1,167 @@
+//! Arguments of `blixard vm`.
+
+use blixard_types::{TenantName, VmId};
+use clap::{Args, Subcommand};
+
+use super::StaleArg;
+use super::selector::{Selector, SelectorArg};
+use crate::output::VM_STATUSES;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum VmCommand {
+    /// List VMs.
+    #[command(
+        visible_alias = "ls",
+        after_help = "Examples:\n  blixard vm list --tenant shop --status failed\n  blixard vm list -l app=db --watch"
+    )]
+    List(ListArgs),
+    /// Show the details of a VM. `-o json` includes its full spec.
+    #[command(visible_aliases = ["status", "info"], alias = "inspect", after_help = "Example:\n  blixard vm show hello -o json")]
+    Show {
+        #[command(flatten)]
+        vm: VmArg,
+        #[command(flatten)]
+        stale: StaleArg,
+    },
+    /// Explain a VM's placement: each host's score, or why it is not eligible.
+    ///
+    /// The eligible host with the highest score wins. A tie goes to the host with the most free memory, or with the
+    /// least if the spec uses `binpack`.
+    #[command(after_help = "Example:\n  blixard vm explain shop/web")]
+    Explain {
+        #[command(flatten)]
+        vm: VmArg,
+        #[command(flatten)]
+        stale: StaleArg,
+    },
+    /// Start VMs and wait until they are healthy.
+    #[command(after_help = "Example:\n  blixard vm start shop/web")]
+    Start(ChangeArgs),
+    /// Stop VMs. They stay stopped when their flake is deployed again.
+    #[command(after_help = "Examples:\n  blixard vm stop web api --no-wait\n  blixard vm stop -l app=db")]
+    Stop(ChangeArgs),
+    /// Shut VMs down gracefully, start them again, and wait until they are healthy.
+    #[command(after_help = "Example:\n  blixard vm restart shop/web")]
+    Restart(ChangeArgs),
+    /// List a VM's generations, newest first. Up to ten are kept.
+    #[command(after_help = "Example:\n  blixard vm history hello")]
+    History {
+        #[command(flatten)]
+        vm: VmArg,
+    },
+    /// Stop and delete VMs. Their volumes and files are kept unless `--volumes` is given.
+    #[command(
+        visible_alias = "rm",
+        alias = "remove",
+        after_help = "Example:\n  blixard vm delete hello --volumes --confirm"
+    )]
+    Delete(DeleteArgs),
+    /// Print a guest's console.
+    #[command(after_help = "Example:\n  blixard vm logs -n 50 -f hello")]
+    Logs(LogsArgs),
+    /// Follow a guest's console (read-only) until interrupted.
+    #[command(after_help = "Example:\n  blixard vm console hello")]
+    Console {
+        #[command(flatten)]
+        vm: VmArg,
+    },
+}
+
+impl VmCommand {
+    /// The VM that the command names, if it names exactly one.
+    pub(crate) fn vm(&self) -> Option<&VmId> {
+        match self {
+            Self::List(_) => None,
+            Self::Show { vm, .. }
+            | Self::Explain { vm, .. }
+            | Self::History { vm }
+            | Self::Console { vm } => Some(&vm.vm),
+            Self::Start(args) | Self::Stop(args) | Self::Restart(args) => args.single(),
+            Self::Delete(args) => args.change.single(),
+            Self::Logs(args) => Some(&args.vm.vm),
+        }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Only list VMs of this tenant.
+    #[arg(long, value_name = "TENANT")]
+    pub(crate) tenant: Option<TenantName>,
+    /// Only list VMs that are on this node or last ran there.
+    #[arg(long, value_name = "NODE")]
+    pub(crate) node: Option<String>,
+    /// Only list VMs with this status.
+    #[arg(long, value_name = "STATUS", value_parser = VM_STATUSES)]
+    pub(crate) status: Option<String>,
+    #[command(flatten)]
+    pub(crate) labels: SelectorArg,
+    /// Keep running, and print each VM again when it changes.
+    #[arg(short, long)]
+    pub(crate) watch: bool,
+    #[command(flatten)]
+    pub(crate) stale: StaleArg,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct VmArg {
+    /// VM name: `tenant/name`, or `name` in the tenant `default`.
+    #[arg(value_name = "VM")]
+    pub(crate) vm: VmId,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ChangeArgs {
+    /// VM names: `tenant/name`, or `name` in the tenant `default`.
+    #[arg(value_name = "VM", required_unless_present = "selector", conflicts_with = "selector")]
+    pub(crate) vms: Vec<VmId>,
+    /// Select VMs by labels instead of names: `KEY=VALUE`, `KEY!=VALUE`, `KEY` or `!KEY`, joined by commas.
+    #[arg(short = 'l', long, value_name = "SELECTOR", value_delimiter = ',')]
+    pub(crate) selector: Vec<Selector>,
+    /// Apply the selector only to this tenant's VMs, instead of all tenants.
+    #[arg(long, value_name = "TENANT", conflicts_with = "vms")]
+    pub(crate) tenant: Option<TenantName>,
+    /// Return immediately.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+impl ChangeArgs {
+    /// The VM, if exactly one is named. Its JSON result is then an object instead of a list.
+    pub(crate) fn single(&self) -> Option<&VmId> {
+        self.vms.first().filter(|_| self.vms.len() == 1)
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeleteArgs {
+    #[command(flatten)]
+    pub(crate) change: ChangeArgs,
+    /// Also delete the VM's volumes and all other files in its state directory. Requires `--confirm`.
+    #[arg(long)]
+    pub(crate) volumes: bool,
+    /// Show what would be deleted, without deleting it.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Confirm `--volumes` or `--selector`, which otherwise only show what would be deleted.
+    #[arg(short = 'y', long, visible_alias = "yes")]
+    pub(crate) confirm: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogsArgs {
+    #[command(flatten)]
+    pub(crate) vm: VmArg,
+    /// Follow new output until interrupted or a task ends, even if the VM moves to another host.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Start with the last N lines.
+    #[arg(short = 'n', long, visible_alias = "tail", value_name = "N")]
+    pub(crate) lines: Option<u32>,
+    /// Prefix each line with its timestamp.
+    #[arg(short, long)]
+    pub(crate) timestamps: bool,
+    /// Do not remove the guest's escape sequences. Unsafe on a terminal if the guest is not trusted.
+    #[arg(long)]
+    pub(crate) raw: bool,
+}

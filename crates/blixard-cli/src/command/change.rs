@@ -1,0 +1,125 @@
+//! `blixard vm start`, `stop` and `restart`.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use blixard_proto::v1::{self, Desired, RestartVmRequest, SetDesiredRequest};
+use tonic::Status;
+
+use super::targets::{self, Target};
+use super::{Session, millis, request_id, waiting_call};
+use crate::args::vm::ChangeArgs;
+use crate::error::{ErrorKind, Failure};
+use crate::output::json::Vm;
+use crate::output::{Format, indent_below, one_line, spec};
+
+/// How long a start may take. Scheduling, fetching and booting a small guest takes seconds.
+const START_WAIT: Duration = Duration::from_mins(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Action {
+    Start,
+    Stop,
+    Restart,
+}
+
+impl Action {
+    fn wait(self, target: &Target) -> Duration {
+        match self {
+            Self::Start => START_WAIT,
+            Self::Stop => target.stop_wait(),
+            Self::Restart => target.stop_wait().saturating_add(START_WAIT),
+        }
+    }
+
+    const fn verb(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Stop => "stop",
+            Self::Restart => "restart",
+        }
+    }
+
+    fn is_done(self, vm: &Vm) -> bool {
+        match self {
+            Self::Stop => vm.status == "stopped",
+            // A task has no health check.
+            _ if spec::is_task(&vm.spec) => matches!(vm.status, "running" | "succeeded"),
+            _ => vm.status == "healthy",
+        }
+    }
+}
+
+pub(super) async fn run(
+    session: &mut Session<'_, '_>,
+    args: &ChangeArgs,
+    action: Action,
+) -> Result<(), Failure> {
+    let targets = targets::resolve(session, args, action != Action::Start && !args.no_wait).await?;
+    let wait = |target: &Target| if args.no_wait { Duration::ZERO } else { action.wait(target) };
+    let calls = targets.iter().map(|target| request(session, action, target, wait(target)));
+    let calls = calls.collect::<Result<_, _>>()?;
+    targets::announce(session, &targets, wait, action.verb());
+    let (mut vms, mut failures) = (Vec::new(), Vec::new());
+    for result in targets::call_all(session, &targets, calls).await? {
+        match result {
+            Ok(vm) => {
+                if !vm.kill_reason.is_empty() {
+                    session.reporter.warning(format_args!("{} was {}", vm.vm, one_line(&vm.kill_reason)));
+                }
+                vms.push(Vm::from(vm));
+            }
+            Err(status) => failures.push(status.into()),
+        }
+    }
+    let is_done = |vm: &&Vm| args.no_wait || action.is_done(vm);
+    failures.extend(vms.iter().filter(|vm| !is_done(vm)).map(|vm| unfinished(vm, action)));
+    let written = match session.format {
+        Format::Json => targets::write_json(session.out, args, &vms),
+        Format::Table => vms.iter().filter(is_done).try_for_each(|vm| {
+            let node = vm.node.as_ref().filter(|_| action != Action::Stop);
+            let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
+            let status = session.out.status(vm.status);
+            Ok(writeln!(session.out, "{}: {status}{on}", vm.vm)?)
+        }),
+    };
+    // A failed change takes precedence over an error in writing the output.
+    Failure::all(failures).and(written)
+}
+
+fn request(
+    session: &Session<'_, '_>,
+    action: Action,
+    target: &Target,
+    wait: Duration,
+) -> Result<impl Future<Output = Result<v1::Vm, Status>> + use<>, Failure> {
+    let mut client = session.vms();
+    let (request_id, vm, wait_ms) = (request_id()?.to_vec().into(), target.id.to_string(), millis(wait));
+    Ok(async move {
+        let response = if action == Action::Restart {
+            client.restart(waiting_call(RestartVmRequest { request_id, vm, wait_ms }, wait)).await
+        } else {
+            let desired = if action == Action::Start { Desired::Running } else { Desired::Stopped }.into();
+            client
+                .set_desired(waiting_call(SetDesiredRequest { request_id, vm, desired, wait_ms }, wait))
+                .await
+        };
+        response.map(tonic::Response::into_inner)
+    })
+}
+
+fn unfinished(vm: &Vm, action: Action) -> Failure {
+    let name = &vm.vm;
+    let reason =
+        vm.reason.as_ref().map(|reason| format!(": {}", indent_below(reason, 2))).unwrap_or_default();
+    let message = match vm.status {
+        "failed" => format!("VM {name} failed to {}{reason}", action.verb()),
+        status => format!("VM {name} is {status}{reason}"),
+    };
+    let hint = if vm.status == "pending" {
+        format!("it starts as soon as a node is eligible; see `blixard vm explain {name}`")
+    } else {
+        format!("run `blixard vm show {name}` or `blixard vm logs {name}` for details")
+    };
+    Failure::new(ErrorKind::Unfinished, message).hint(hint)
+}

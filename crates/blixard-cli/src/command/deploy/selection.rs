@@ -1,0 +1,47 @@
+//! Merges the flake references of a command line into one deployment.
+
+use crate::error::{ErrorKind, Failure};
+use crate::flake::{FlakeReference, Selection};
+
+/// One flake and its selected VMs. If both lists are empty, the whole flake is deployed.
+#[derive(Debug, Default)]
+pub(super) struct Selected {
+    pub(super) flake: String,
+    pub(super) attributes: Vec<String>,
+    pub(super) configurations: Vec<String>,
+}
+
+impl Selected {
+    pub(super) fn merge(references: &[FlakeReference]) -> Result<Self, Failure> {
+        let flake = references.first().map_or(".", |first| &first.flake);
+        let mut selected = Self { flake: flake.to_owned(), ..Self::default() };
+        for reference in references {
+            if reference.flake != flake {
+                return Err(usage(format!(
+                    "cannot deploy two flakes at once: {flake} and {}",
+                    reference.flake
+                )));
+            }
+            let (names, name) = match &reference.selection {
+                Selection::All if references.len() == 1 => continue,
+                Selection::All => {
+                    return Err(usage(format!("cannot combine all of {flake} with other references")));
+                }
+                Selection::One(name) => (&mut selected.attributes, name.to_string()),
+                Selection::Configuration(name) => (&mut selected.configurations, name.to_string()),
+            };
+            if !names.contains(&name) {
+                names.push(name);
+            }
+        }
+        // A `DeployRequest` holds only one of the two lists.
+        if !selected.attributes.is_empty() && !selected.configurations.is_empty() {
+            return Err(usage("cannot combine `#NAME` with `#nixosConfigurations.NAME`".to_owned()));
+        }
+        Ok(selected)
+    }
+}
+
+fn usage(message: String) -> Failure {
+    Failure::new(ErrorKind::Usage, message).hint("run `blixard deploy` once for each")
+}

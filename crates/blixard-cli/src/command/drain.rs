@@ -1,0 +1,200 @@
+//! `blixard node drain`. The leader carries out the drain; this command starts it and reports its progress.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::time::Duration;
+
+use blixard_proto::v1::node_verdict::Verdict;
+use blixard_proto::v1::{Admission, ExplainVmRequest, NodeState, SetAdmissionRequest, SetAdmissionResponse};
+
+use super::{Session, call, millis, node, vm};
+use crate::args::node::DrainArgs;
+use crate::error::{ErrorKind, Failure};
+use crate::output::json::{self, Vm};
+use crate::output::node::PlannedMove;
+use crate::output::units::duration;
+use crate::output::{Format, cell, count, spec};
+
+/// How long the command waits without a deadline.
+const WAIT: Duration = Duration::from_mins(30);
+/// Additional wait after the deadline, for the guests to shut down.
+const AFTER_DEADLINE: Duration = Duration::from_mins(5);
+/// Consecutive polls in which no VM can move before the command stops. A host may be ineligible only briefly.
+const BLOCKED_POLLS: u32 = 5;
+
+/// Why the command stopped waiting.
+#[derive(Clone, Copy)]
+enum End {
+    Empty,
+    /// None of the remaining VMs can move, and there is no deadline.
+    Blocked,
+    TimedOut,
+    /// The node is no longer draining, and has this state instead.
+    Cancelled(&'static str),
+}
+
+pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Result<(), Failure> {
+    let request = SetAdmissionRequest {
+        max_parallel: args.max_parallel,
+        deadline_in_ms: args.deadline.map(millis),
+        ..node::request(args.node.node, Admission::Draining)?
+    };
+    let started = session.cluster().set_admission(call(request.clone())).await?.into_inner();
+    if args.no_wait || started.vms == 0 {
+        return node::write_eligibility(session, &started.into());
+    }
+    let name = started.node.clone();
+    let wait = args.deadline.map_or(WAIT, |deadline| deadline.saturating_add(AFTER_DEADLINE));
+    session.reporter.line(format_args!(
+        "waiting up to {} for {} to leave {name}",
+        duration(wait),
+        count(started.vms, "VM")
+    ));
+    for staying in &started.staying {
+        session.reporter.line(format_args!("{} stays for now: {}", staying.vm, cell(&staying.reason)));
+    }
+    let mut progress = Progress {
+        node: &name,
+        has_deadline: args.deadline.is_some(),
+        lines: BTreeMap::new(),
+        blocked_polls: 0,
+    };
+    let end = tokio::time::timeout(wait, progress.follow(session)).await.unwrap_or(Ok(End::TimedOut))?;
+    let result = match end {
+        End::Empty => SetAdmissionResponse { vms: 0, staying: Vec::new(), ..started },
+        End::Cancelled(state) => {
+            return Err(Failure::new(
+                ErrorKind::Unfinished,
+                format!("the drain was cancelled: {name} is now {state}"),
+            ));
+        }
+        // The request has the same ID, so it changes nothing and only returns the current reasons.
+        End::Blocked | End::TimedOut => session.cluster().set_admission(call(request)).await?.into_inner(),
+    };
+    let (left, is_draining) = (result.vms, result.state() == NodeState::Draining);
+    node::write_eligibility(session, &result.into())?;
+    if left == 0 {
+        return Ok(());
+    }
+    let left = count(left, "VM");
+    let failure = match end {
+        End::Blocked => Failure::new(ErrorKind::Unfinished, format!("{left} cannot move away from {name}"))
+            .hint(format!("to stop such VMs anyway, run `blixard node drain {name} --deadline 1m`")),
+        _ => Failure::new(ErrorKind::Unfinished, format!("timed out with {left} still on {name}")),
+    };
+    let background =
+        format!("the drain continues in the background; cancel it with `blixard node uncordon {name}`");
+    Err(if is_draining { failure.hint(background) } else { failure })
+}
+
+struct Progress<'a> {
+    node: &'a str,
+    has_deadline: bool,
+    /// The last status line of each VM that was on the node.
+    lines: BTreeMap<String, String>,
+    blocked_polls: u32,
+}
+
+impl Progress<'_> {
+    async fn follow(&mut self, session: &mut Session<'_, '_>) -> Result<End, Failure> {
+        loop {
+            match self.poll(session).await {
+                Ok(Some(end)) => return Ok(end),
+                Ok(None) => {}
+                // Reads fail during an election, but the drain continues.
+                Err(failure) if failure.is_temporary() => self.blocked_polls = 0,
+                Err(failure) => return Err(failure),
+            }
+            tokio::time::sleep(session.poll_interval).await;
+        }
+    }
+
+    async fn poll(&mut self, session: &mut Session<'_, '_>) -> Result<Option<End>, Failure> {
+        let node = node::find(session, self.node, false).await?;
+        let vms = vm::read_all(session, None, false).await?.vms;
+        for vm in &vms {
+            self.report(session, vm);
+        }
+        if node.vms == 0 {
+            return Ok(Some(End::Empty));
+        }
+        if matches!(node.state, "ready" | "cordoned") {
+            return Ok(Some(End::Cancelled(node.state)));
+        }
+        let is_blocked = !self.has_deadline && self.is_blocked(session, &vms).await?;
+        self.blocked_polls = if is_blocked { self.blocked_polls + 1 } else { 0 };
+        Ok((self.blocked_polls >= BLOCKED_POLLS).then_some(End::Blocked))
+    }
+
+    /// Prints the changes of a VM that is on the node, or was during this drain.
+    fn report(&mut self, session: &mut Session<'_, '_>, vm: &Vm) {
+        if !vm.occupies(self.node) && !self.lines.contains_key(&vm.vm) {
+            return;
+        }
+        let line = vm.progress();
+        if self.lines.insert(vm.vm.clone(), line.clone()).map_or(vm.status == "stopping", |last| last != line)
+        {
+            session.reporter.line(line);
+        }
+    }
+
+    async fn is_blocked(&self, session: &Session<'_, '_>, vms: &[Vm]) -> Result<bool, Failure> {
+        let mut is_any_left = false;
+        for vm in vms.iter().filter(|vm| vm.occupies(self.node)) {
+            // A task leaves when it finishes.
+            let is_leaving = matches!(vm.status, "stopping" | "deleting") || spec::is_task(&vm.spec);
+            if is_leaving || plan(session, vm, self.node).await?.to.is_some() {
+                return Ok(false);
+            }
+            is_any_left = true;
+        }
+        Ok(is_any_left)
+    }
+}
+
+/// Asks the scheduler for the best host other than `node`.
+async fn plan(session: &Session<'_, '_>, vm: &Vm, node: &str) -> Result<PlannedMove, Failure> {
+    let stays = |reason| PlannedMove { vm: vm.vm.clone(), to: None, reason: Some(reason) };
+    if spec::is_task(&vm.spec) {
+        return Ok(stays("a task runs until it finishes or the deadline expires".to_owned()));
+    }
+    let request = ExplainVmRequest { vm: vm.vm.clone(), stale: false };
+    let verdicts = session.vms().explain(call(request)).await?.into_inner().verdicts;
+    let mut refusals = Vec::new();
+    // Eligible nodes come first, by descending score.
+    for other in verdicts.into_iter().filter(|other| other.name != node) {
+        match other.verdict {
+            Some(Verdict::Refusal(refusal)) => refusals.push(format!("{}: {refusal}", other.name)),
+            _ => return Ok(PlannedMove { vm: vm.vm.clone(), to: Some(other.name), reason: None }),
+        }
+    }
+    Ok(stays(if refusals.is_empty() { "there is no other node".to_owned() } else { refusals.join("; ") }))
+}
+
+/// `node drain --dry-run`.
+pub(super) async fn preview(session: &mut Session<'_, '_>, name: &str) -> Result<(), Failure> {
+    let name = node::find(session, name, false).await?.node;
+    let mut moves = Vec::new();
+    for vm in vm::read_all(session, None, false).await?.vms.iter().filter(|vm| vm.occupies(&name)) {
+        moves.push(plan(session, vm, &name).await?);
+    }
+    if moves.iter().filter(|planned| planned.to.is_some()).count() > 1 {
+        session
+            .reporter
+            .line("note: each VM is planned on its own, so they may not all fit on the same host");
+    }
+    if session.format == Format::Json {
+        return json::write(
+            session.out,
+            &serde_json::json!({ "node": name, "dryRun": true, "moves": moves }),
+        );
+    }
+    writeln!(session.out, "{name}: would be drained, {}", count(moves.len(), "VM"))?;
+    for PlannedMove { vm, to, reason } in moves {
+        match to {
+            Some(to) => writeln!(session.out, "  {vm} would move to {to}")?,
+            None => writeln!(session.out, "  {vm} would stay: {}", cell(&reason.unwrap_or_default()))?,
+        }
+    }
+    Ok(())
+}

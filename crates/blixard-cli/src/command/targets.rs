@@ -1,0 +1,138 @@
+//! Runs one call for each VM of `vm start`, `stop`, `restart` or `delete`, and reports progress while they wait.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use blixard_types::VmId;
+use serde::Serialize;
+use tokio::task::JoinSet;
+use tonic::Status;
+
+use super::{Session, vm};
+use crate::args::selector::Selector;
+use crate::args::vm::ChangeArgs;
+use crate::error::{ErrorKind, Failure};
+use crate::output::json::{self, Vm};
+use crate::output::units::duration;
+use crate::output::{Out, count, spec};
+
+/// How long a stop may take, in addition to the VM's own stop timeout.
+const STOP_WAIT: Duration = Duration::from_mins(1);
+/// Calls in flight at a time. Each holds an HTTP/2 stream while it waits.
+const PARALLEL_MAX: usize = 32;
+
+pub(super) struct Target {
+    pub(super) id: VmId,
+    /// The spec's `stopTimeoutMs`; zero if the VM was not looked up.
+    stop_timeout: Duration,
+}
+
+impl Target {
+    fn of(vm: &Vm) -> Result<Self, Failure> {
+        let id = vm.vm.parse::<VmId>().map_err(|error| Failure::new(ErrorKind::Internal, error))?;
+        Ok(Self { id, stop_timeout: spec::stop_timeout(&vm.spec) })
+    }
+
+    pub(super) fn stop_wait(&self) -> Duration {
+        STOP_WAIT.saturating_add(self.stop_timeout)
+    }
+}
+
+/// Finds the VMs of a command. Several names are all looked up first, so that a typo in one of them changes nothing.
+pub(super) async fn resolve(
+    session: &Session<'_, '_>,
+    args: &ChangeArgs,
+    waits_for_stop: bool,
+) -> Result<Vec<Target>, Failure> {
+    if let Some(id) = args.single().filter(|_| !waits_for_stop) {
+        return Ok(vec![Target { id: id.clone(), stop_timeout: Duration::ZERO }]);
+    }
+    let mut targets: Vec<Target> = Vec::new();
+    for id in &args.vms {
+        if targets.iter().all(|target| target.id != *id) {
+            targets.push(Target::of(&vm::get(session, id, false).await?.into())?);
+        }
+    }
+    if args.vms.is_empty() {
+        let all = vm::read_all(session, args.tenant.as_ref(), false).await?.vms;
+        let selected = all.iter().filter(|vm| Selector::all_match(&args.selector, &spec::labels(&vm.spec)));
+        targets = selected.map(Target::of).collect::<Result<_, _>>()?;
+    }
+    if targets.is_empty() {
+        let failure = Failure::new(ErrorKind::NotFound, "no VM matches the selector");
+        return Err(failure.hint("show the labels with `blixard vm list -o wide`"));
+    }
+    Ok(targets)
+}
+
+/// Prints what the command waits for. `goal` is a verb, such as "stop".
+pub(super) fn announce(
+    session: &mut Session<'_, '_>,
+    targets: &[Target],
+    wait: impl Fn(&Target) -> Duration,
+    goal: &str,
+) {
+    let Some(longest) = targets.iter().map(wait).max().filter(|wait| !wait.is_zero()) else { return };
+    let subject = match targets {
+        [target] => target.id.to_string(),
+        _ => count(targets.len(), "VM"),
+    };
+    session.reporter.line(format_args!("waiting up to {} for {subject} to {goal}", duration(longest)));
+}
+
+/// Runs `calls`, one for each target, and returns their results in the same order.
+pub(super) async fn call_all<T: Send + 'static>(
+    session: &mut Session<'_, '_>,
+    targets: &[Target],
+    calls: Vec<impl Future<Output = Result<T, Status>> + Send + 'static>,
+) -> Result<Vec<Result<T, Status>>, Failure> {
+    let mut queued = targets.iter().zip(calls).enumerate();
+    let mut running = JoinSet::new();
+    // For each call in flight, its VM and the last progress line.
+    let mut waiting = BTreeMap::new();
+    let mut results = BTreeMap::new();
+    loop {
+        for (index, (target, call)) in queued.by_ref().take(PARALLEL_MAX - running.len()) {
+            waiting.insert(index, (&target.id, String::new()));
+            running.spawn(async move { (index, call.await) });
+        }
+        let joined = tokio::select! {
+            biased;
+            joined = running.join_next() => joined,
+            () = report_progress(session, &mut waiting) => continue,
+        };
+        let Some(joined) = joined else { return Ok(results.into_values().collect()) };
+        let (index, result) = joined.map_err(|panic| Failure::new(ErrorKind::Internal, panic))?;
+        waiting.remove(&index);
+        results.insert(index, result);
+    }
+}
+
+async fn report_progress(session: &mut Session<'_, '_>, waiting: &mut BTreeMap<usize, (&VmId, String)>) {
+    tokio::time::sleep(session.poll_interval).await;
+    for (id, last_line) in waiting.values_mut() {
+        // Progress is optional. If there is a real problem, the waiting call reports it.
+        let Ok(vm) = vm::get(session, id, true).await else { continue };
+        let line = Vm::from(vm).progress();
+        if line != *last_line {
+            session.reporter.line(&line);
+            *last_line = line;
+        }
+    }
+}
+
+/// Writes the result itself for one named VM, and `{"vms": […]}` for several names or a selector.
+pub(super) fn write_json<T: Serialize>(
+    out: &mut Out<'_>,
+    args: &ChangeArgs,
+    vms: &[T],
+) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct List<'a, T> {
+        vms: &'a [T],
+    }
+    match args.single() {
+        Some(_) => vms.iter().try_for_each(|vm| json::write(out, vm)),
+        None => json::write(out, &List { vms }),
+    }
+}

@@ -1,0 +1,53 @@
+//! Checks of the local daemon and its peers.
+
+use blixard_proto::v1::StatusResponse;
+
+use super::{Check, Status};
+use crate::error::{ErrorKind, Failure};
+use crate::output::count;
+
+pub(crate) fn check(status: Result<&StatusResponse, &Failure>, own_version: &str) -> [Check; 2] {
+    match status {
+        Ok(status) => [daemon(status, own_version), peers(status)],
+        Err(failure) => {
+            let detail =
+                std::iter::once(failure.message()).chain(failure.causes()).collect::<Vec<_>>().join(": ");
+            let fix = if failure.kind == ErrorKind::Permission {
+                "run as root or as a member of the group `blixard`"
+            } else {
+                "run `systemctl start blixardd`; if that fails, see `journalctl -u blixardd`"
+            };
+            let skipped = Check { status: Status::Skipped, ..Check::ok("peers", "requires the daemon") };
+            [Check::failed("daemon", &detail, fix), skipped]
+        }
+    }
+}
+
+fn daemon(status: &StatusResponse, own_version: &str) -> Check {
+    let detail = format!("blixardd {} on {}", status.version, status.node_name);
+    if status.version == own_version {
+        return Check::ok("daemon", &detail);
+    }
+    let fix = "install the same version of both, and run `systemctl restart blixardd`";
+    Check::warning("daemon", &format!("{detail}, but blixard is {own_version}"), fix)
+}
+
+fn peers(status: &StatusResponse) -> Check {
+    let unreachable = status.members.iter().filter(|member| !member.unreachable.is_empty());
+    let unreachable: Vec<String> = unreachable
+        .map(|member| format!("{} at {} is unreachable: {}", member.name, member.address, member.unreachable))
+        .collect();
+    let fix =
+        "check that blixardd runs on each server, and that the firewall allows the port of `cluster.listen`";
+    if !status.stale.is_empty() {
+        let problems: Vec<String> = std::iter::once(status.stale.clone()).chain(unreachable).collect();
+        Check::failed("peers", &problems.join("; "), fix)
+    } else if unreachable.is_empty() {
+        Check::ok(
+            "peers",
+            &format!("{} reachable, leader {}", count(status.members.len(), "server"), status.leader_name),
+        )
+    } else {
+        Check::failed("peers", &unreachable.join("; "), fix)
+    }
+}

@@ -1,0 +1,50 @@
+//! Collects the facts that `blixard doctor` checks. It only reads, and needs no privileges.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use super::{Disk, Machine};
+
+/// A broken machine is the usual reason to run `doctor`, so a program may hang.
+const TIMEOUT: Duration = Duration::from_secs(5);
+const NIX_DAEMON_SOCKET: &str = "/nix/var/nix/daemon-socket/socket";
+
+pub(crate) async fn machine(state_dir: PathBuf) -> Machine {
+    let (nix_version, systemd_version, synchronized) = tokio::join!(
+        output("nix", &["--version"]),
+        output("systemctl", &["--version"]),
+        output("timedatectl", &["show", "--property=NTPSynchronized", "--value"]),
+    );
+    Machine {
+        kvm: File::options().read(true).write(true).open("/dev/kvm").map(drop).map_err(|error| error.kind()),
+        nix_version,
+        // Debian hides the socket from users outside the group `nix-users`.
+        has_nix_daemon_socket: fs::exists(NIX_DAEMON_SOCKET)
+            .unwrap_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied),
+        // The test of sd_booted(3).
+        systemd_version: Path::new("/run/systemd/system")
+            .is_dir()
+            .then(|| systemd_version.unwrap_or_default()),
+        cgroup_controllers: fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").ok(),
+        disks: [state_dir, "/nix/store".into()].map(disk).into(),
+        clock_synchronized: synchronized.map(|value| value.trim() == "yes"),
+    }
+}
+
+/// Before installation the directory does not exist, so its nearest ancestor is measured.
+fn disk(path: PathBuf) -> Disk {
+    let usage = path.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
+    Disk { free_bytes: usage.map(|usage| usage.f_bavail.saturating_mul(usage.f_frsize)), path }
+}
+
+/// The standard output of a program that succeeds in time.
+#[expect(clippy::disallowed_methods, reason = "this module is the adapter for these programs")]
+async fn output(program: &str, args: &[&str]) -> Option<String> {
+    let mut command = tokio::process::Command::new(program);
+    let running = command.args(args).stdin(Stdio::null()).kill_on_drop(true).output();
+    let output = tokio::time::timeout(TIMEOUT, running).await.ok()?.ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}

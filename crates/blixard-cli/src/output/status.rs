@@ -1,0 +1,123 @@
+//! Text output of `status`, `node list` and `node show`.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+
+use super::json::{Node, NodeDetails, Status};
+use super::table::Table;
+use super::{Out, label_list, list, one_line, or_nothing, text};
+
+/// `status`. The Raft figures are shown only with `-o wide`.
+pub(crate) fn status(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
+    out.field("Nodes", counts(out, status.nodes, &status.nodes_by_state))?;
+    out.field("VMs", counts(out, status.vms, &status.vms_by_status))?;
+    out.field("Leader", status.leader.as_deref().unwrap_or("none"))?;
+    out.field("Voters", status.voters.join(", "))?;
+    out.field("Cluster", &status.cluster_id)?;
+    out.field("Answered by", &status.node)?;
+    out.field("Version", one_line(&status.version))?;
+    if out.wide {
+        out.field("Incarnation", status.incarnation)?;
+        out.field("Term", status.term)?;
+        let snapshot = status.snapshot_index.map(|index| format!(", snapshot {index}")).unwrap_or_default();
+        out.field("Log", format!("{} applied of {}{snapshot}", status.applied_index, status.last_log_index))?;
+    }
+    Ok(())
+}
+
+/// Formats a total with its parts: `3 (1 failed, 2 healthy)`.
+fn counts(out: &Out<'_>, total: u64, parts: &BTreeMap<&str, u64>) -> String {
+    let parts: Vec<String> =
+        parts.iter().map(|(name, count)| format!("{count} {}", out.status(name))).collect();
+    if parts.is_empty() { total.to_string() } else { format!("{total} ({})", parts.join(", ")) }
+}
+
+/// `node list`.
+pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
+    let mut table = Table::new([
+        "NAME",
+        "STATE",
+        "ROLES",
+        "VMS",
+        "VCPUS",
+        "MEMORY",
+        "DISK",
+        "ID",
+        "SYSTEM",
+        "KVM",
+        "HYPERVISORS",
+        "KERNEL",
+        "NIX",
+        "VERSION",
+        "LABELS",
+    ]);
+    for node in nodes {
+        let facts = node.facts.as_ref();
+        let [vcpus, memory, disk] = usage(node);
+        table.row([
+            node.node.clone(),
+            node.state.to_owned(),
+            node.roles.join(","),
+            node.vms.to_string(),
+            vcpus,
+            memory,
+            disk,
+            node.node_id.to_string(),
+            or_nothing(facts.map(|facts| one_line(&facts.system))),
+            or_nothing(facts.map(|facts| yes_no(facts.kvm))),
+            or_nothing(facts.map(|facts| list(&facts.hypervisors, ","))),
+            or_nothing(facts.map(|facts| one_line(&facts.kernel))),
+            or_nothing(facts.and_then(|facts| facts.nix_version.as_deref()).map(one_line)),
+            or_nothing(facts.map(|facts| one_line(&facts.version))),
+            label_list(&node.labels()),
+        ]);
+    }
+    if !out.wide {
+        table.hide(&["ID", "SYSTEM", "KVM", "HYPERVISORS", "KERNEL", "NIX", "VERSION", "LABELS"]);
+    }
+    table.write(out)
+}
+
+/// Used and total vCPUs, memory and disk space.
+fn usage(node: &Node) -> [String; 3] {
+    let facts = node.facts.as_ref();
+    [
+        format!("{}/{}", node.used_vcpus, or_nothing(facts.map(|facts| facts.cpus))),
+        format!("{}/{} MiB", node.used_memory_mib, or_nothing(facts.map(|facts| facts.memory_mib))),
+        format!("{}/{} MiB", node.used_disk_mib, or_nothing(facts.and_then(|facts| facts.disk_mib))),
+    ]
+}
+
+const fn yes_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
+}
+
+/// `node show`.
+pub(crate) fn node(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
+    let node = &details.node;
+    out.field("Name", &node.node)?;
+    out.field("ID", node.node_id)?;
+    out.field("State", out.status(node.state))?;
+    out.field("Roles", node.roles.join(", "))?;
+    out.field("Raft role", or_nothing(node.raft_role))?;
+    out.field("Address", or_nothing(node.address.as_deref().map(one_line)))?;
+    out.field("Labels", label_list(&node.labels()))?;
+    for (name, used) in ["vCPUs", "Memory", "Disk"].into_iter().zip(usage(node)) {
+        out.field(name, used)?;
+    }
+    if let Some(facts) = &node.facts {
+        out.field("System", one_line(&format!("{}, kernel {}", facts.system, facts.kernel)))?;
+        out.field("KVM", yes_no(facts.kvm))?;
+        out.field("Hypervisors", list(&facts.hypervisors, ", "))?;
+        out.field("Nix", or_nothing(facts.nix_version.as_deref().map(one_line)))?;
+        out.field("Version", one_line(&facts.version))?;
+        if let Some(policy) = facts.policy.as_ref().filter(|policy| !policy.tenants.is_empty()) {
+            out.field("Tenants", list(&policy.tenants, ", "))?;
+        }
+    }
+    if details.placed_vms.is_empty() {
+        return Ok(());
+    }
+    writeln!(out)?;
+    text::vm_table(out, &details.placed_vms).write(out)
+}

@@ -1,0 +1,109 @@
+//! `blixard node drain`.
+
+use blixard_proto::v1::node_verdict::{Merit, Verdict};
+use blixard_proto::v1::{
+    ExplainVmResponse, NodeState, NodeVerdict, SetAdmissionResponse, StayingVm, Vm, VmStatus,
+};
+
+use super::daemon::{Daemon, Script};
+use super::node::nodes;
+use super::vm::vm;
+
+/// Node `a` with one VM in the first frame, and the scheduler's verdict for node `b`.
+fn script(frames: Vec<Vec<Vm>>, verdict: Verdict) -> Script {
+    let mut nodes = nodes();
+    nodes.nodes[0].state = NodeState::Draining.into();
+    let staying = match &verdict {
+        Verdict::Refusal(reason) => vec![StayingVm { vm: "shop/db".to_owned(), reason: reason.clone() }],
+        Verdict::Merit(_) => Vec::new(),
+    };
+    let admitted =
+        SetAdmissionResponse { node: "a".to_owned(), state: NodeState::Draining.into(), vms: 1, staying };
+    let verdicts = vec![NodeVerdict { node: 2, name: "b".to_owned(), verdict: Some(verdict) }];
+    let explained = ExplainVmResponse { verdicts, ..ExplainVmResponse::default() };
+    Script { frames, nodes, admitted, explained, ..Script::default() }
+}
+
+fn db(node: &str, status: VmStatus) -> Vec<Vm> {
+    vec![Vm { node: node.to_owned(), ..vm("shop/db", status) }]
+}
+
+fn movable() -> Script {
+    let frames = vec![db("a", VmStatus::Healthy), db("a", VmStatus::Stopping), db("b", VmStatus::Starting)];
+    script(frames, Verdict::Merit(Merit::default()))
+}
+
+fn pinned(frames: Vec<Vec<Vm>>) -> Script {
+    script(frames, Verdict::Refusal("its volume is on a".to_owned()))
+}
+
+#[tokio::test]
+async fn drain_prints_each_move() {
+    insta::assert_snapshot!(Daemon::start(movable()).polling("node drain a").await, @"
+    a: draining, 0 VMs
+    --- stderr
+    waiting up to 30m for 1 VM to leave a
+    shop/db: stopping on a
+    shop/db: starting on b
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn drain_stops_when_only_unmovable_vms_remain() {
+    let daemon = Daemon::start(pinned(vec![db("a", VmStatus::Healthy)]));
+    insta::assert_snapshot!(daemon.polling("node drain a").await, @"
+    a: draining, 1 VM
+      shop/db stays: its volume is on a
+    --- stderr
+    waiting up to 30m for 1 VM to leave a
+    shop/db stays for now: its volume is on a
+    error: 1 VM cannot move away from a
+    hint: to stop such VMs anyway, run `blixard node drain a --deadline 1m`
+    hint: the drain continues in the background; cancel it with `blixard node uncordon a`
+    --- exit 8
+    ");
+}
+
+#[tokio::test]
+async fn drain_with_deadline_waits_for_unmovable_vms() {
+    let mut frames = vec![db("a", VmStatus::Healthy); 10];
+    frames.push(db("", VmStatus::Pending));
+    let daemon = Daemon::start(pinned(frames));
+    assert_eq!(daemon.polling("node drain a --deadline 10m --max-parallel 3").await.code, 0);
+    assert!(daemon.calls().starts_with("a Draining, 3 at a time, until Some(600000) ms"));
+}
+
+#[tokio::test]
+async fn cancelled_drain_is_not_restarted() {
+    let daemon = Daemon::start(Script { nodes: nodes(), ..movable() });
+    let ran = daemon.polling("node drain a").await;
+    assert!(ran.code == 8 && ran.err.ends_with("the drain was cancelled: a is now ready\n"), "{ran}");
+    assert_eq!(daemon.calls().matches("Draining").count(), 1);
+}
+
+#[tokio::test]
+async fn dry_run_shows_moves_and_changes_nothing() {
+    let daemon = Daemon::start(movable());
+    insta::assert_snapshot!(daemon.blixard("node drain a --dry-run").await, @"
+    a: would be drained, 1 VM
+      shop/db would move to b
+    --- exit 0
+    ");
+    assert!(!daemon.calls().contains("Draining"));
+    let daemon = Daemon::start(pinned(vec![db("a", VmStatus::Healthy)]));
+    insta::assert_snapshot!(daemon.blixard("node drain a --dry-run --json").await, @r#"
+    {
+      "dryRun": true,
+      "moves": [
+        {
+          "reason": "b: its volume is on a",
+          "to": null,
+          "vm": "shop/db"
+        }
+      ],
+      "node": "a"
+    }
+    --- exit 0
+    "#);
+}

@@ -1,0 +1,79 @@
+//! Parses the command line, and adjusts clap's help and error output.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue};
+use clap::{CommandFactory as _, FromArgMatches as _};
+
+use crate::args::Cli;
+use crate::error::{ErrorKind, Failure};
+use crate::output::style::Terminal;
+use crate::output::{excerpt, sanitize, truncate};
+
+/// Help is wrapped at this width, or at the terminal's if that is less.
+const HELP_WIDTH: usize = 100;
+/// Most characters of an invalid argument that an error quotes.
+const QUOTE_MAX: usize = 60;
+/// Longest line of a usage error. A value parser's message may quote the argument again.
+const LINE_MAX: usize = 400;
+
+pub(crate) fn parse(args: &[OsString], terminal: Option<Terminal>) -> Result<Cli, clap::Error> {
+    let width = terminal.map_or(HELP_WIDTH, |terminal| (terminal.columns)().min(HELP_WIDTH));
+    let matches = Cli::command().term_width(width).try_get_matches_from(args).map_err(tidy)?;
+    Cli::from_arg_matches(&matches)
+}
+
+/// Whether a command line that failed to parse asks for JSON.
+pub(crate) fn requests_json(args: &[OsString]) -> bool {
+    let words: Vec<&str> =
+        args.iter().filter_map(|arg| arg.to_str()).take_while(|arg| *arg != "--").collect();
+    words.iter().any(|word| matches!(*word, "--json" | "-ojson" | "-o=json" | "--output=json"))
+        || words.windows(2).any(|pair| matches!(pair, ["-o" | "--output", "json"]))
+}
+
+/// Converts a usage error for JSON output.
+pub(crate) fn failure(error: &clap::Error) -> Failure {
+    let text = render(error, false);
+    let message = text.split("\n\n").next().unwrap_or_default().trim_start_matches("error: ");
+    Failure::new(ErrorKind::Usage, message.to_owned()).hint("run the command with `--help`")
+}
+
+pub(crate) fn render(error: &clap::Error, colour: bool) -> String {
+    let text = error.render().ansi().to_string();
+    let line = |line: &str| {
+        let short = if error.use_stderr() { excerpt(line, LINE_MAX) } else { line.to_owned() };
+        sanitize::line(&short, colour) + "\n"
+    };
+    text.lines().map(line).collect()
+}
+
+/// Shortens quoted arguments, and removes suggestions that are not corrections of a typo.
+fn tidy(mut error: clap::Error) -> clap::Error {
+    for (invalid, suggested) in [
+        (ContextKind::InvalidSubcommand, ContextKind::SuggestedSubcommand),
+        (ContextKind::InvalidArg, ContextKind::SuggestedArg),
+        (ContextKind::InvalidValue, ContextKind::SuggestedValue),
+    ] {
+        let Some(ContextValue::String(typed)) = error.get(invalid).cloned() else { continue };
+        let mut names = match error.remove(suggested) {
+            Some(ContextValue::String(name)) => vec![name],
+            Some(ContextValue::Strings(names)) => names,
+            _ => Vec::new(),
+        };
+        names.retain(|name| is_typo_of(&typed, name));
+        if !names.is_empty() {
+            error.insert(suggested, ContextValue::Strings(names));
+        }
+        error.insert(invalid, ContextValue::String(truncate(&typed, QUOTE_MAX).replace('\n', "\\n")));
+    }
+    // clap suggests passing an unknown flag as a value, but no VM, node or flake has a name that starts with `-`.
+    error.remove(ContextKind::Suggested);
+    error
+}
+
+/// clap suggests any name that shares a few letters, such as `--prune` for `--impure`.
+fn is_typo_of(typed: &str, name: &str) -> bool {
+    let (typed, name) = (typed.trim_start_matches('-'), name.trim_start_matches('-'));
+    let allowed_edits = if name.len() < 8 { 1 } else { 2 };
+    (typed.len() > 2 && name.starts_with(typed)) || strsim::damerau_levenshtein(typed, name) <= allowed_edits
+}
