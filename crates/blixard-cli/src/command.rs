@@ -11,6 +11,7 @@ mod events;
 mod explain;
 mod gc;
 mod import;
+mod join;
 mod logs;
 mod node;
 mod packaging;
@@ -18,6 +19,7 @@ mod placement;
 mod progress;
 mod status;
 mod targets;
+mod token;
 mod vm;
 mod volume;
 
@@ -91,6 +93,10 @@ pub(crate) async fn run(cli: Cli, environment: &mut Environment<'_>) -> Result<(
                 Command::Deploy(args) => {
                     deploy::run(session, args, &environment.nix, environment.interrupt.as_mut()).await
                 }
+                Command::Cluster(ClusterCommand::Join { token, no_wait }) => {
+                    let token = join::read_token(token, &mut environment.input)?;
+                    join::run(session, &cli.socket, token, no_wait).await
+                }
                 command => dispatch(session, command).await,
             }
         }
@@ -146,8 +152,12 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
     match command {
         ClusterCommand::Init => cluster::init(session).await,
         ClusterCommand::Token(TokenCommand::Create { ttl, roles }) => {
-            cluster::create_token(session, ttl, &roles).await
+            token::create(session, ttl, &roles).await
         }
+        ClusterCommand::Token(TokenCommand::List) => token::list(session).await,
+        ClusterCommand::Token(TokenCommand::Revoke { token }) => token::revoke(session, &token).await,
+        // Handled by `run`.
+        ClusterCommand::Join { .. } => Ok(()),
         ClusterCommand::Status { digest } => cluster::status(session, digest).await,
         ClusterCommand::Preemption { to } => placement::preemption(session, to).await,
     }
@@ -161,7 +171,9 @@ async fn vm_command(session: &mut Session<'_, '_>, command: VmCommand) -> Result
         VmCommand::Show { vm, stale } => vm::show(session, &vm.vm, stale.stale).await,
         VmCommand::Explain { vm, stale } => explain::run(session, &vm.vm, stale.stale).await,
         VmCommand::Start(args) => change::run(session, &args, Action::Start).await,
-        VmCommand::Stop(args) => change::run(session, &args, Action::Stop).await,
+        VmCommand::Stop { change, force } => {
+            change::run(session, &change, if force { Action::Kill } else { Action::Stop }).await
+        }
         VmCommand::Restart(args) => change::run(session, &args, Action::Restart).await,
         VmCommand::History { vm } => vm::history(session, &vm.vm).await,
         VmCommand::Delete(args) => delete::run(session, &args).await,

@@ -44,6 +44,7 @@ fn main() -> ExitCode {
         }
     });
     let environment = Environment {
+        input: Box::new(io::stdin()),
         out: &mut out,
         err: &mut err,
         out_terminal: terminal(&io::stdout(), || columns(io::stdout())),

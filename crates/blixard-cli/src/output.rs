@@ -13,6 +13,7 @@ pub(crate) mod status;
 pub(crate) mod style;
 pub(crate) mod table;
 pub(crate) mod text;
+pub(crate) mod token;
 pub(crate) mod units;
 pub(crate) mod volume;
 

@@ -3,7 +3,7 @@
 //! Everything from the surrounding process is passed in, so that tests run exactly what `main` runs.
 
 use std::ffi::OsString;
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
@@ -22,6 +22,7 @@ pub(crate) type Probe = fn(PathBuf) -> Pin<Box<dyn Future<Output = Machine>>>;
 
 /// The process around a command.
 pub(crate) struct Environment<'a> {
+    pub(crate) input: Box<dyn Read>,
     /// For results.
     pub(crate) out: &'a mut dyn Write,
     /// For progress, warnings and errors.

@@ -13,6 +13,7 @@ mod explain;
 mod filters;
 mod gc;
 mod help;
+mod join;
 mod lock;
 mod logs;
 pub(crate) mod nix;
@@ -61,6 +62,7 @@ const NOW_MS: u64 = 1_763_942_400_000;
 /// An environment without terminals, in which waiting commands never poll.
 fn environment<'a>(out: &'a mut dyn Write, err: &'a mut dyn Write) -> Environment<'a> {
     Environment {
+        input: Box::new(std::io::empty()),
         out,
         err,
         out_terminal: None,

@@ -14,6 +14,21 @@ pub(crate) enum ClusterCommand {
     /// idempotent.
     #[command(after_help = "Example:\n  blixard cluster init")]
     Init,
+    /// Join this machine to an existing cluster.
+    ///
+    /// Run this as root on a machine whose daemon has no VMs or volumes. The daemon restarts as a member of the token's
+    /// cluster. If the join is rejected, the daemon keeps running as before.
+    #[command(
+        after_help = "Examples:\n  blixard cluster join blixard1.…\n  blixard cluster join - < token.txt"
+    )]
+    Join {
+        /// A token from `cluster token create`, or `-` to read it from standard input.
+        #[arg(value_name = "TOKEN")]
+        token: String,
+        /// Return as soon as the cluster has admitted the node.
+        #[arg(long)]
+        no_wait: bool,
+    },
     /// Manage join tokens.
     #[command(subcommand)]
     Token(TokenCommand),
@@ -41,7 +56,7 @@ pub(crate) enum TokenCommand {
     /// Create and print a single-use join token.
     ///
     /// The token contains the servers' addresses and the fingerprint of the cluster's certificate authority. On the new
-    /// machine, run `blixardd --join TOKEN`, or save the token in the file that `cluster.join_file` names.
+    /// machine, run `blixard cluster join TOKEN`, or save the token in the file that `cluster.join_file` names.
     #[command(after_help = "Example:\n  blixard cluster token create --ttl 10m --role server")]
     Create {
         /// Time until the token expires, such as 10m, 1h30m or 7d.
@@ -50,6 +65,16 @@ pub(crate) enum TokenCommand {
         /// Role that the new node may take. May be repeated. By default, all roles are allowed.
         #[arg(long = "role", value_name = "ROLE", value_enum)]
         roles: Vec<RoleArg>,
+    },
+    /// List join tokens. Their secrets are not stored, and cannot be shown.
+    #[command(visible_alias = "ls", after_help = "Example:\n  blixard cluster token list")]
+    List,
+    /// Revoke a join token. A node that has already joined with it stays a member.
+    #[command(visible_alias = "rm", after_help = "Example:\n  blixard cluster token revoke 3f9a0c1b22de")]
+    Revoke {
+        /// The token's ID from `cluster token list`, or the token itself.
+        #[arg(value_name = "TOKEN")]
+        token: String,
     },
 }
 

@@ -4,6 +4,7 @@ use blixard_types::{TenantName, VmId};
 use clap::{Args, Subcommand};
 
 use super::StaleArg;
+use super::events::{Since, since};
 use super::selector::{Selector, SelectorArg};
 use crate::output::VM_STATUSES;
 
@@ -39,7 +40,13 @@ pub(crate) enum VmCommand {
     Start(ChangeArgs),
     /// Stop VMs. They stay stopped when their flake is deployed again.
     #[command(after_help = "Examples:\n  blixard vm stop web api --no-wait\n  blixard vm stop -l app=db")]
-    Stop(ChangeArgs),
+    Stop {
+        #[command(flatten)]
+        change: ChangeArgs,
+        /// Kill the guests instead of shutting them down. Data that they have not written to disk is lost.
+        #[arg(long)]
+        force: bool,
+    },
     /// Shut VMs down gracefully, start them again, and wait until they are healthy.
     #[command(after_help = "Example:\n  blixard vm restart shop/web")]
     Restart(ChangeArgs),
@@ -76,7 +83,7 @@ impl VmCommand {
             | Self::Explain { vm, .. }
             | Self::History { vm }
             | Self::Console { vm } => Some(&vm.vm),
-            Self::Start(args) | Self::Stop(args) | Self::Restart(args) => args.single(),
+            Self::Start(args) | Self::Stop { change: args, .. } | Self::Restart(args) => args.single(),
             Self::Delete(args) => args.change.single(),
             Self::Logs(args) => Some(&args.vm.vm),
         }
@@ -158,6 +165,9 @@ pub(crate) struct LogsArgs {
     /// Start with the last N lines.
     #[arg(short = 'n', long, visible_alias = "tail", value_name = "N")]
     pub(crate) lines: Option<u32>,
+    /// Only print lines newer than a duration (10m) or a UTC time (2026-01-31T12:00:00Z).
+    #[arg(long, value_name = "TIME", value_parser = since)]
+    pub(crate) since: Option<Since>,
     /// Prefix each line with its timestamp.
     #[arg(short, long)]
     pub(crate) timestamps: bool,

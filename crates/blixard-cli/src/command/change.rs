@@ -20,6 +20,8 @@ const START_WAIT: Duration = Duration::from_mins(2);
 pub(super) enum Action {
     Start,
     Stop,
+    /// `vm stop --force`.
+    Kill,
     Restart,
 }
 
@@ -27,7 +29,7 @@ impl Action {
     fn wait(self, target: &Target) -> Duration {
         match self {
             Self::Start => START_WAIT,
-            Self::Stop => target.stop_wait(),
+            Self::Stop | Self::Kill => target.stop_wait(),
             Self::Restart => target.stop_wait().saturating_add(START_WAIT),
         }
     }
@@ -35,14 +37,18 @@ impl Action {
     const fn verb(self) -> &'static str {
         match self {
             Self::Start => "start",
-            Self::Stop => "stop",
+            Self::Stop | Self::Kill => "stop",
             Self::Restart => "restart",
         }
     }
 
+    const fn stops(self) -> bool {
+        matches!(self, Self::Stop | Self::Kill)
+    }
+
     fn is_done(self, vm: &Vm) -> bool {
         match self {
-            Self::Stop => vm.status == "stopped",
+            Self::Stop | Self::Kill => vm.status == "stopped",
             // A task has no health check.
             _ if spec::is_task(&vm.spec) => matches!(vm.status, "running" | "succeeded"),
             _ => vm.status == "healthy",
@@ -64,7 +70,7 @@ pub(super) async fn run(
     for result in targets::call_all(session, &targets, calls).await? {
         match result {
             Ok(vm) => {
-                if !vm.kill_reason.is_empty() {
+                if !vm.kill_reason.is_empty() && action != Action::Kill {
                     session.reporter.warning(format_args!("{} was {}", vm.vm, one_line(&vm.kill_reason)));
                 }
                 vms.push(Vm::from(vm));
@@ -77,7 +83,7 @@ pub(super) async fn run(
     let written = match session.format {
         Format::Json => targets::write_json(session.out, args, &vms),
         Format::Table => vms.iter().filter(is_done).try_for_each(|vm| {
-            let node = vm.node.as_ref().filter(|_| action != Action::Stop);
+            let node = vm.node.as_ref().filter(|_| !action.stops());
             let on = node.map(|node| format!(" on {node}")).unwrap_or_default();
             let status = session.out.status(vm.status);
             Ok(writeln!(session.out, "{}: {status}{on}", vm.vm)?)
@@ -100,9 +106,9 @@ fn request(
             client.restart(waiting_call(RestartVmRequest { request_id, vm, wait_ms }, wait)).await
         } else {
             let desired = if action == Action::Start { Desired::Running } else { Desired::Stopped }.into();
-            client
-                .set_desired(waiting_call(SetDesiredRequest { request_id, vm, desired, wait_ms }, wait))
-                .await
+            let request =
+                SetDesiredRequest { request_id, vm, desired, wait_ms, force: action == Action::Kill };
+            client.set_desired(waiting_call(request, wait)).await
         };
         response.map(tonic::Response::into_inner)
     })

@@ -2,6 +2,7 @@
 
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
+use blixard_proto::v1::local_service_client::LocalServiceClient;
 use blixard_proto::v1::placement_service_client::PlacementServiceClient;
 use blixard_proto::v1::store_service_client::StoreServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
@@ -25,6 +26,10 @@ impl Session<'_, '_> {
 
     pub(super) fn imports(&self) -> VolumeImportServiceClient<Channel> {
         VolumeImportServiceClient::new(self.channel.clone())
+    }
+
+    pub(super) fn local(&self) -> LocalServiceClient<Channel> {
+        LocalServiceClient::new(self.channel.clone())
     }
 
     pub(super) fn placement(&self) -> PlacementServiceClient<Channel> {

@@ -1,16 +1,15 @@
 //! `blixard cluster …` and `blixard node remove`.
 
-use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::{CreateTokenRequest, InitRequest, RemoveNodeRequest, Role, StatusRequest};
+use blixard_proto::v1::{InitRequest, RemoveNodeRequest, StatusRequest};
 
 use super::status::note_stale;
 use super::{Session, call, millis, request_id, waiting_call};
-use crate::args::cluster::RoleArg;
+
 use crate::args::node::RemoveArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::output::cluster::{self, Cluster, Removal, Token};
+use crate::output::cluster::{self, Cluster, Removal};
 use crate::output::units::duration;
 use crate::output::{Format, json};
 
@@ -23,29 +22,6 @@ pub(super) async fn init(session: &mut Session<'_, '_>) -> Result<(), Failure> {
     match session.format {
         Format::Json => json::write(session.out, &initialized),
         Format::Table => Ok(cluster::initialized(session.out, &initialized)?),
-    }
-}
-
-pub(super) async fn create_token(
-    session: &mut Session<'_, '_>,
-    ttl: Duration,
-    roles: &[RoleArg],
-) -> Result<(), Failure> {
-    let role = |role: &RoleArg| match role {
-        RoleArg::Server => Role::Server.into(),
-        RoleArg::Host => Role::Host.into(),
-        RoleArg::Builder => Role::Builder.into(),
-    };
-    let request = CreateTokenRequest {
-        request_id: request_id()?.to_vec().into(),
-        roles: roles.iter().map(role).collect(),
-        ttl_ms: millis(ttl),
-    };
-    let token = Token::from(session.cluster().create_token(call(request)).await?.into_inner());
-    match session.format {
-        Format::Json => json::write(session.out, &token),
-        // Print only the token, so that it can be redirected to a file.
-        Format::Table => Ok(writeln!(session.out, "{}", token.token)?),
     }
 }
 

@@ -126,30 +126,6 @@ fn print(session: &mut Session<'_, '_>, events: &mut Vec<EventLine>) -> Result<(
     Ok(())
 }
 
-/// Derives the preemption setting from the stored events.
-pub(super) async fn preemption(session: &Session<'_, '_>) -> Result<bool, Failure> {
-    // Preemption is off in a new cluster.
-    let (mut after, mut setting) = (Some(BEGINNING), Some(false));
-    while after.is_some() {
-        let mut responses = session.cluster().watch(request(after.take(), false)).await?.into_inner();
-        while let Some(response) = responses.message().await? {
-            match response.answer {
-                Some(Answer::Event(event)) if event.kind == "preemption-set" => {
-                    setting = Some(event.detail == "on");
-                }
-                Some(Answer::Compacted(Compacted { oldest })) if setting.take().is_some() => {
-                    after = Some(After { incarnation: response.incarnation, revision: oldest });
-                }
-                _ => {}
-            }
-        }
-    }
-    setting.ok_or_else(|| {
-        Failure::new(ErrorKind::Refused, "the preemption setting is older than the stored events")
-            .hint("set it again with `blixard cluster preemption on` or `off`")
-    })
-}
-
 fn check_compacted(after: Option<After>, oldest: Option<After>) -> Result<(), Failure> {
     let Some(oldest) = oldest else { return Ok(()) };
     let reason = match after {

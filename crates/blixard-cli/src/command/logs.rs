@@ -26,7 +26,8 @@ enum Ending {
 }
 
 pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
-    let request = LogsRequest { vm: args.vm.vm.to_string(), tail: args.lines, follow: args.follow };
+    let since_ms = args.since.map(|since| since.at_ms((session.out.now_ms)()));
+    let request = LogsRequest { vm: args.vm.vm.to_string(), tail: args.lines, follow: args.follow, since_ms };
     let mut lines = session.vms().logs(request).await?.into_inner();
     let mut ending = if args.follow { Ending::NotYet } else { Ending::Never };
     loop {
@@ -34,7 +35,10 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
             biased;
             line = lines.message() => {
                 let Some(line) = line? else { return Ok(()) };
-                write(session, args, &line)?;
+                // An older host ignores `since_ms`.
+                if line.at_ms >= since_ms.unwrap_or_default() {
+                    write(session, args, &line)?;
+                }
                 if args.follow {
                     session.out.flush()?;
                 }
@@ -52,14 +56,18 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
 async fn check_ending(session: &Session<'_, '_>, id: &VmId) -> Ending {
     match vm::get(session, id, false).await.map(Vm::from) {
         Ok(vm) if !spec::is_task(&vm.spec) => Ending::Never,
-        Ok(vm) if vm.status == "succeeded" => Ending::Finished,
+        Ok(vm) if vm.finished => Ending::Finished,
         _ => Ending::NotYet,
     }
 }
 
 pub(super) async fn console(session: &mut Session<'_, '_>, vm: VmArg) -> Result<(), Failure> {
     session.reporter.line(format_args!("console of {} (read-only); press Ctrl-C to exit", vm.vm));
-    run(session, &LogsArgs { vm, follow: true, lines: Some(SCREEN), timestamps: false, raw: false }).await
+    run(
+        session,
+        &LogsArgs { vm, follow: true, lines: Some(SCREEN), since: None, timestamps: false, raw: false },
+    )
+    .await
 }
 
 fn write(session: &mut Session<'_, '_>, args: &LogsArgs, line: &LogLine) -> Result<(), Failure> {

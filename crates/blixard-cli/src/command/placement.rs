@@ -3,9 +3,10 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::{RebalanceRequest, SetPreemptionRequest};
+use blixard_proto::v1::{RebalanceRequest, SetPreemptionRequest, StatusRequest};
 
-use super::{Session, call, events, millis, request_id, waiting_call};
+use super::status::note_stale;
+use super::{Session, call, millis, request_id, waiting_call};
 use crate::args::cluster::{RebalanceArgs, Switch};
 use crate::error::{ErrorKind, Failure};
 use crate::output::placement::{self, Preemption, Rebalance};
@@ -55,7 +56,14 @@ pub(super) async fn preemption(session: &mut Session<'_, '_>, to: Option<Switch>
                 SetPreemptionRequest { request_id: request_id()?.to_vec().into(), on: to == Switch::On };
             session.placement().set_preemption(call(request)).await?.into_inner().on
         }
-        None => events::preemption(session).await?,
+        None => {
+            let status = session.cluster().status(call(StatusRequest::default())).await?.into_inner();
+            note_stale(session, &status.node_name, json::some(status.stale).as_deref());
+            status.preemption.ok_or_else(|| {
+                Failure::new(ErrorKind::Refused, "this server does not report the preemption setting")
+                    .hint("upgrade blixardd")
+            })?
+        }
     };
     let result = Preemption { on };
     match session.format {

@@ -39,7 +39,11 @@ fn peers(status: &StatusResponse) -> Check {
         .collect();
     let fix =
         "check that blixardd runs on each server, and that the firewall allows the port of `cluster.listen`";
-    if !status.stale.is_empty() {
+    if status.removed {
+        let fix =
+            "use a member of the cluster; to reuse this machine, reset its daemon's state and join again";
+        Check::failed("peers", "this node has been removed from the cluster", fix)
+    } else if !status.stale.is_empty() {
         let problems: Vec<String> = std::iter::once(status.stale.clone()).chain(unreachable).collect();
         Check::failed("peers", &problems.join("; "), fix)
     } else if unreachable.is_empty() {

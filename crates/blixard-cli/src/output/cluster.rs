@@ -1,4 +1,4 @@
-//! Text and JSON output for the cluster, its servers, tokens and events.
+//! Text and JSON output for the cluster, its servers and events.
 #![expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 
 use std::io::{self, Write as _};
@@ -11,7 +11,7 @@ use super::Out;
 use super::json::some;
 use super::table::Table;
 use super::units::utc;
-use super::{one_line, or_nothing, role};
+use super::{one_line, or_nothing};
 
 /// `cluster init`.
 #[derive(Debug, Serialize)]
@@ -21,15 +21,6 @@ pub(crate) struct Initialized {
     pub(crate) authority: String,
     /// The address at which other nodes reach this one.
     pub(crate) address: String,
-}
-
-/// `cluster token create`.
-#[derive(Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(crate) struct Token {
-    pub(crate) token: String,
-    pub(crate) roles: Vec<&'static str>,
-    pub(crate) expires_at_ms: u64,
 }
 
 /// `node remove`.
@@ -119,13 +110,6 @@ fn hex(bytes: &[u8]) -> Option<String> {
 impl From<v1::InitResponse> for Initialized {
     fn from(answer: v1::InitResponse) -> Self {
         Self { authority: HEXLOWER.encode(&answer.authority), address: answer.address }
-    }
-}
-
-impl From<v1::CreateTokenResponse> for Token {
-    fn from(answer: v1::CreateTokenResponse) -> Self {
-        let roles = answer.roles.into_iter().map(role).collect();
-        Self { token: answer.token, roles, expires_at_ms: answer.expires_at_ms }
     }
 }
 

@@ -75,6 +75,12 @@ pub(crate) struct Vm {
     pub(crate) reason: Option<String>,
     /// ID of the flake that defines the VM.
     pub(crate) source: String,
+    /// When the running generation started, in milliseconds since the Unix epoch; null if unknown.
+    pub(crate) started_at_ms: Option<u64>,
+    /// Whether the VM has succeeded or failed, and will not be retried.
+    pub(crate) finished: bool,
+    /// Exit status of the last run; null if it is unknown, or if a signal ended the run.
+    pub(crate) exit_status: Option<i32>,
     /// Consecutive failed starts.
     pub(crate) failures: u32,
     /// Number of start and stop requests.
@@ -243,6 +249,8 @@ pub(crate) struct Node {
     pub(crate) address: Option<String>,
     /// `leader`, `voter` or `learner`; null if the node is not a Raft member.
     pub(crate) raft_role: Option<&'static str>,
+    /// Time of the last heartbeat, in milliseconds since the Unix epoch. Only hosts send heartbeats.
+    pub(crate) last_seen_ms: Option<u64>,
 }
 
 impl Node {
@@ -273,6 +281,8 @@ pub(crate) struct Status {
     pub(crate) node_id: u64,
     /// Why this may be out of date; null if a quorum confirmed it.
     pub(crate) stale: Option<String>,
+    /// Whether the node that responded has been removed from the cluster.
+    pub(crate) removed: bool,
     /// Version of the daemon.
     pub(crate) version: String,
     pub(crate) term: u64,
@@ -338,6 +348,10 @@ impl From<v1::Vm> for Vm {
             running_generation: vm.running_generation,
             reason: some(vm.reason),
             source: vm.source,
+            started_at_ms: (vm.started_at_ms > 0).then_some(vm.started_at_ms),
+            // An older daemon does not set `finished`.
+            finished: vm.finished || vm.status == i32::from(v1::VmStatus::Succeeded),
+            exit_status: vm.exit_status,
             failures: vm.failures,
             desired_state_requests: vm.wishes,
             wishes: vm.wishes,
@@ -393,6 +407,7 @@ impl From<v1::Node> for Node {
             facts: node.facts.map(NodeFacts::from),
             address: some(node.address),
             raft_role,
+            last_seen_ms: node.last_seen_ms,
         }
     }
 }
@@ -405,6 +420,7 @@ impl From<v1::StatusResponse> for Status {
             node: status.node_name,
             node_id: status.node,
             stale: some(status.stale),
+            removed: status.removed,
             version: status.version,
             term: status.term,
             leader: some(status.leader_name),

@@ -49,6 +49,7 @@ pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
         "KERNEL",
         "NIX",
         "VERSION",
+        "SEEN",
         "LABELS",
     ]);
     for node in nodes {
@@ -69,11 +70,15 @@ pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
             or_nothing(facts.map(|facts| one_line(&facts.kernel))),
             or_nothing(facts.and_then(|facts| facts.nix_version.as_deref()).map(one_line)),
             or_nothing(facts.map(|facts| one_line(&facts.version))),
+            or_nothing(node.last_seen_ms.map(|at_ms| out.age(at_ms))),
             label_list(&node.labels()),
         ]);
     }
     if !out.wide {
         table.hide(&["ID", "SYSTEM", "KVM", "HYPERVISORS", "KERNEL", "NIX", "VERSION", "LABELS"]);
+        if out.terminal.is_none() {
+            table.hide(&["SEEN"]);
+        }
     }
     table.write(out)
 }
@@ -98,6 +103,7 @@ pub(crate) fn node(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     out.field("Name", &node.node)?;
     out.field("ID", node.node_id)?;
     out.field("State", out.status(node.state))?;
+    out.field("Last seen", or_nothing(node.last_seen_ms.map(|at_ms| out.time_ago(at_ms))))?;
     out.field("Roles", node.roles.join(", "))?;
     out.field("Raft role", or_nothing(node.raft_role))?;
     out.field("Address", or_nothing(node.address.as_deref().map(one_line)))?;

@@ -65,6 +65,11 @@ impl Out<'_> {
         writeln!(self, "{:<FIELD_WIDTH$}{value}", format!("{name}:"))
     }
 
+    /// A time with its age: `2026-01-31T12:00:00Z (3h12m ago)`.
+    pub(crate) fn time_ago(&self, at_ms: u64) -> String {
+        format!("{} ({} ago)", super::utc(at_ms), self.age(at_ms))
+    }
+
     /// Time since `at_ms`, such as `3h12m`.
     pub(crate) fn age(&self, at_ms: u64) -> String {
         super::units::age((self.now_ms)().saturating_sub(at_ms))

@@ -10,9 +10,19 @@ use super::volume::Volume;
 use super::{NOTHING, Out, cell, count, indent_below, label_list, one_line, or_nothing, spec};
 
 /// `vm list`. Scripts read the piped table by position, so its columns are fixed.
-pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<9> {
-    let mut table =
-        Table::new(["NAME", "STATUS", "NODE", "GENERATION", "VCPUS", "MEMORY", "AGE", "LABELS", "REASON"]);
+pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<10> {
+    let mut table = Table::new([
+        "NAME",
+        "STATUS",
+        "NODE",
+        "GENERATION",
+        "VCPUS",
+        "MEMORY",
+        "UPTIME",
+        "AGE",
+        "LABELS",
+        "REASON",
+    ]);
     for vm in vms {
         table.row([
             vm.vm.clone(),
@@ -21,13 +31,14 @@ pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<9> {
             generation(vm),
             or_nothing(spec::vcpus(&vm.spec)),
             or_nothing(spec::memory(&vm.spec)),
+            or_nothing(vm.started_at_ms.map(|at_ms| out.age(at_ms))),
             or_nothing(deployed_at(vm).map(|at_ms| out.age(at_ms))),
             label_list(&spec::labels(&vm.spec)),
             vm.reason.as_deref().map(cell).unwrap_or_default(),
         ]);
     }
     if !out.wide {
-        table.hide(if out.terminal.is_some() { &["LABELS"] } else { &["AGE", "LABELS"] });
+        table.hide(if out.terminal.is_some() { &["AGE", "LABELS"] } else { &["UPTIME", "AGE", "LABELS"] });
     }
     table
 }
@@ -52,11 +63,17 @@ pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     if let Some(reason) = &vm.reason {
         out.field("Reason", indent_below(reason, FIELD_WIDTH + 2))?;
     }
+    if let Some(status) = vm.exit_status {
+        out.field("Exit status", status)?;
+    }
+    if let Some(at_ms) = vm.started_at_ms {
+        out.field("Started", out.time_ago(at_ms))?;
+    }
     out.field("Desired", vm.desired)?;
     out.field("Node", or_nothing(vm.node.as_ref()))?;
     out.field("Generation", generation(vm))?;
     if let Some(at_ms) = deployed_at(vm) {
-        out.field("Deployed", format!("{} ({} ago)", utc(at_ms), out.age(at_ms)))?;
+        out.field("Deployed", out.time_ago(at_ms))?;
     }
     if let Some(closure) = closure(vm) {
         out.field("Copies", indent_below(&closure, FIELD_WIDTH + 2))?;

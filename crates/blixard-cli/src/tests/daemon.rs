@@ -1,5 +1,7 @@
 //! A fake daemon that responds from a script and records its calls.
 
+use blixard_proto::v1;
+use blixard_proto::v1::local_service_server::{LocalService, LocalServiceServer};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -48,6 +50,7 @@ pub(super) struct Script {
     /// The response to start, stop and restart.
     pub(super) changed: Option<Result<Vm, Status>>,
     pub(super) gone: bool,
+    pub(super) tokens: Vec<v1::TokenInfo>,
     pub(super) log: Vec<Result<LogLine, Status>>,
     /// Whether log lines continue indefinitely after `log`.
     pub(super) endless: bool,
@@ -87,6 +90,7 @@ impl Daemon {
             .add_service(PlacementServiceServer::new(services.clone()))
             .add_service(ClusterServiceServer::new(services.clone()))
             .add_service(StoreServiceServer::new(services.clone()))
+            .add_service(LocalServiceServer::new(services.clone()))
             .add_service(DeployServiceServer::new(services));
         let mut server = JoinSet::new();
         server.spawn(router.serve_with_incoming(UnixListenerStream::new(socket)));
@@ -168,6 +172,9 @@ impl VmService for Services {
     async fn set_desired(&self, request: Request<SetDesiredRequest>) -> Result<Response<Vm>, Status> {
         let request = request.into_inner();
         let desired = request.desired();
+        if request.force {
+            self.record("force".to_owned());
+        }
         let id = request.request_id.len();
         self.record(format!("set {} {desired:?} wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
         self.frame.subscribe().wait_for(|frame| *frame >= self.script.frames.len()).await.unwrap();
@@ -201,6 +208,9 @@ impl VmService for Services {
 
     async fn logs(&self, request: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
         let request = request.into_inner();
+        if let Some(since_ms) = request.since_ms {
+            self.record(format!("since {since_ms}"));
+        }
         self.record(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
         let lines = stream::iter(self.script.log.clone());
         if self.script.hang {
@@ -276,7 +286,28 @@ impl ClusterService for Services {
     ) -> Result<Response<CreateTokenResponse>, Status> {
         let CreateTokenRequest { request_id, roles, ttl_ms } = request.into_inner();
         self.record(format!("token {roles:?} for {ttl_ms} ms, id of {} bytes", request_id.len()));
-        Ok(Response::new(CreateTokenResponse { token: "blixard1.x".to_owned(), roles, expires_at_ms: 1000 }))
+        Ok(Response::new(CreateTokenResponse {
+            token: "blixard1.x".to_owned(),
+            roles,
+            expires_at_ms: 1000,
+            id: "0123456789ab".to_owned(),
+        }))
+    }
+
+    async fn list_tokens(
+        &self,
+        _: Request<v1::ListTokensRequest>,
+    ) -> Result<Response<v1::ListTokensResponse>, Status> {
+        Ok(Response::new(v1::ListTokensResponse { tokens: self.script.tokens.clone() }))
+    }
+
+    async fn revoke_token(
+        &self,
+        request: Request<v1::RevokeTokenRequest>,
+    ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
+        let token = self.script.tokens.iter().find(|token| token.id == request.get_ref().token);
+        let token = token.cloned().ok_or_else(|| Status::not_found("token not found"))?;
+        Ok(Response::new(v1::RevokeTokenResponse { token: Some(token) }))
     }
 
     async fn remove_node(
@@ -316,6 +347,21 @@ impl ClusterService for Services {
         let WatchRequest { after_revision, known_only, incarnation } = request.into_inner();
         self.record(format!("watch after {after_revision:?} of {incarnation} known only {known_only}"));
         Ok(Response::new(stream::iter(self.script.watched.clone()).map(Ok).boxed()))
+    }
+}
+
+#[tonic::async_trait]
+impl LocalService for Services {
+    async fn join_cluster(
+        &self,
+        request: Request<v1::JoinClusterRequest>,
+    ) -> Result<Response<v1::JoinClusterResponse>, Status> {
+        self.record(format!("join {:?}", request.get_ref().token));
+        Ok(Response::new(v1::JoinClusterResponse {
+            cluster_id: "c1".to_owned(),
+            node: 2,
+            node_name: "b".to_owned(),
+        }))
     }
 }
 

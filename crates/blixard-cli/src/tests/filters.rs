@@ -74,3 +74,25 @@ async fn timestamps_flag_prefixes_log_lines() {
     --- exit 0
     ");
 }
+
+#[tokio::test]
+async fn uptime_and_exit_status_are_shown() {
+    let up =
+        blixard_proto::v1::Vm { started_at_ms: super::NOW_MS - 90_000, ..vm("shop/web", VmStatus::Healthy) };
+    let ended = blixard_proto::v1::Vm { exit_status: Some(7), ..vm("shop/job", VmStatus::Failed) };
+    let daemon = Daemon::start(Script { vms: vec![up, ended], ..Script::default() });
+    insta::assert_snapshot!(daemon.blixard("vm list -o wide").await, @"
+    NAME       STATUS    NODE   GENERATION   VCPUS   MEMORY    UPTIME   AGE   LABELS   REASON
+    shop/web   healthy   a      2            1       256 MiB   1m       -     -
+    shop/job   failed    a      2            1       256 MiB   -        -     -
+    --- exit 0
+    ");
+    assert!(
+        daemon
+            .blixard("vm show shop/web")
+            .await
+            .out
+            .contains("Started:      2025-11-23T23:58:30Z (1m ago)\n")
+    );
+    assert!(daemon.blixard("vm show shop/job").await.out.contains("Exit status:  7\n"));
+}

@@ -105,10 +105,19 @@ async fn piped_logs_have_no_escape_sequences() {
 }
 
 #[tokio::test]
-async fn following_ends_when_task_succeeds() {
+async fn following_ends_when_task_has_no_retries_left() {
     let task = |status| Vm { spec: r#"{"kind":"task"}"#.to_owned(), ..super::vm::vm("default/job", status) };
-    let frames = vec![vec![task(VmStatus::Running)], vec![task(VmStatus::Succeeded)]];
+    let frames = vec![vec![task(VmStatus::Failed)], vec![Vm { finished: true, ..task(VmStatus::Failed) }]];
     let daemon = Daemon::start(Script { frames, hang: true, ..Script::default() });
     assert_eq!(daemon.polling("vm logs -f job").await.code, 0);
     assert_eq!(daemon.calls().matches("get default/job").count(), 2);
+}
+
+#[tokio::test]
+async fn since_is_sent_and_applied_locally() {
+    let line = |age_ms, text: &str| Ok(LogLine { at_ms: super::NOW_MS - age_ms, text: text.to_owned() });
+    let daemon =
+        Daemon::start(Script { log: vec![line(60_001, "old"), line(60_000, "new")], ..Script::default() });
+    assert_eq!(daemon.blixard("vm logs hello --since 1m").await.out, "new\n");
+    assert!(daemon.calls().starts_with(&format!("since {}\n", super::NOW_MS - 60_000)));
 }

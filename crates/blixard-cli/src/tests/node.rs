@@ -39,6 +39,7 @@ pub(super) fn nodes() -> ListNodesResponse {
         vms: 3,
         used_memory_mib: 2048,
         used_vcpus: 4,
+        last_seen_ms: Some(super::NOW_MS - 2000),
         used_disk_mib: 1024,
         ..Node::default()
     };
@@ -84,9 +85,9 @@ async fn node_list_includes_nodes_without_facts() {
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node list -o wide").await, @"
-    NAME      STATE     ROLES                 VMS   VCPUS   MEMORY           DISK              ID   SYSTEM         KVM   HYPERVISORS   KERNEL   NIX      VERSION   LABELS
-    a         ready     server,host,builder   3     4/16    2048/65536 MiB   1024/400000 MiB   1    x86_64-linux   yes   qemu,crosvm   6.12.4   2.26.3   0.1.0     zone=a
-    witness   joining   server,unknown        0     0/-     0/- MiB          0/- MiB           2    -              -     -             -        -        -         -
+    NAME      STATE     ROLES                 VMS   VCPUS   MEMORY           DISK              ID   SYSTEM         KVM   HYPERVISORS   KERNEL   NIX      VERSION   SEEN   LABELS
+    a         ready     server,host,builder   3     4/16    2048/65536 MiB   1024/400000 MiB   1    x86_64-linux   yes   qemu,crosvm   6.12.4   2.26.3   0.1.0     2s     zone=a
+    witness   joining   server,unknown        0     0/-     0/- MiB          0/- MiB           2    -              -     -             -        -        -         -      -
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.blixard("node list -o json").await, @r#"
@@ -154,7 +155,8 @@ async fn node_list_includes_nodes_without_facts() {
             }
           },
           "address": null,
-          "raftRole": null
+          "raftRole": null,
+          "lastSeenMs": 1763942398000
         },
         {
           "node": "witness",
@@ -170,7 +172,8 @@ async fn node_list_includes_nodes_without_facts() {
           "usedDiskMib": 0,
           "facts": null,
           "address": null,
-          "raftRole": null
+          "raftRole": null,
+          "lastSeenMs": null
         }
       ],
       "revision": 42,
@@ -209,6 +212,7 @@ async fn status_counts_nodes_and_vms_by_state() {
       "node": "a",
       "nodeId": 1,
       "stale": null,
+      "removed": false,
       "version": "0.1.0",
       "term": 4,
       "leader": "a",
@@ -343,6 +347,7 @@ async fn node_show_lists_details_and_placed_vms() {
     Name:         a
     ID:           1
     State:        ready
+    Last seen:    2025-11-23T23:59:58Z (2s ago)
     Roles:        server, host, builder
     Raft role:    -
     Address:      -

@@ -151,3 +151,13 @@ async fn preemption_is_switched_on_and_off() {
     preemption false
     ");
 }
+
+#[tokio::test]
+async fn preemption_without_argument_shows_setting() {
+    let mut script = Script::default();
+    script.status.preemption = Some(true);
+    let daemon = Daemon::start(script);
+    assert_eq!(daemon.blixard("cluster preemption --json").await.json()["on"], true);
+    assert_eq!(daemon.calls(), "");
+    assert_eq!(Daemon::start(Script::default()).blixard("cluster preemption").await.code, 6);
+}

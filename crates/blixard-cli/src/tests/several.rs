@@ -25,9 +25,9 @@ fn daemon() -> Daemon {
 #[tokio::test]
 async fn wide_list_shows_age_and_labels_of_selected_vms() {
     insta::assert_snapshot!(daemon().blixard("vm list -o wide -l app=db,tier").await, @"
-    NAME         STATUS    NODE   GENERATION   VCPUS   MEMORY   AGE     LABELS          REASON
-    default/db   healthy   a      2            -       -        1h26m   app=db,tier=1
-    shop/db      failed    a      2            -       -        1h26m   app=db,tier=1
+    NAME         STATUS    NODE   GENERATION   VCPUS   MEMORY   UPTIME   AGE     LABELS          REASON
+    default/db   healthy   a      2            -       -        -        1h26m   app=db,tier=1
+    shop/db      failed    a      2            -       -        -        1h26m   app=db,tier=1
     --- exit 0
     ");
 }

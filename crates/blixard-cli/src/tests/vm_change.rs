@@ -215,3 +215,12 @@ async fn waiting_start_prints_why_vm_is_pending() {
     assert!(ran.err.starts_with(expected) && ran.err.matches("pending").count() == 1, "{ran}");
     assert_eq!(ran.out, "default/big: healthy on a\n");
 }
+
+#[tokio::test]
+async fn only_forced_stop_sends_force() {
+    let daemon = Daemon::start(shop());
+    daemon.blixard("vm stop hello --no-wait").await;
+    assert!(!daemon.calls().contains("force"));
+    daemon.blixard("vm stop hello --no-wait --force").await;
+    assert!(daemon.calls().contains("force\nset default/hello Stopped"));
+}

@@ -1,0 +1,76 @@
+//! `blixard cluster join`: hands a token to the local daemon, and waits until it has restarted as a member.
+
+use std::io::{Read, Write as _};
+use std::path::Path;
+use std::time::Duration;
+
+use blixard_proto::v1::{JoinClusterRequest, StatusRequest};
+
+use super::{Session, status, waiting_call};
+use crate::error::{ErrorKind, Failure};
+use crate::output::units::duration;
+use crate::output::{Format, json};
+
+const TOKEN_BYTES_MAX: u64 = 1 << 20;
+/// The daemon tries each server in the token for up to 20 s.
+const ADMISSION_WAIT: Duration = Duration::from_mins(3);
+/// For the daemon to restart and catch up with the Raft log.
+const RESTART_WAIT: Duration = Duration::from_mins(2);
+
+/// Returns the argument, or standard input if it is `-`. That keeps the secret out of the process list.
+pub(super) fn read_token(argument: String, input: &mut dyn Read) -> Result<String, Failure> {
+    if argument != "-" {
+        return Ok(argument);
+    }
+    let invalid = |problem: &str| {
+        Failure::new(ErrorKind::Usage, format!("cannot read the token from standard input: {problem}"))
+            .hint("pass the output of `blixard cluster token create`")
+    };
+    let mut bytes = Vec::new();
+    input.take(TOKEN_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|error| invalid(&error.to_string()))?;
+    if bytes.len() as u64 > TOKEN_BYTES_MAX {
+        return Err(invalid("it is larger than 1 MiB"));
+    }
+    let text = String::from_utf8(bytes).map_err(|_| invalid("it is not UTF-8"))?;
+    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+}
+
+pub(super) async fn run(
+    session: &mut Session<'_, '_>,
+    socket: &Path,
+    token: String,
+    no_wait: bool,
+) -> Result<(), Failure> {
+    session.reporter.line("waiting for the cluster to admit this node");
+    let request = waiting_call(JoinClusterRequest { token }, ADMISSION_WAIT);
+    let joined = session.local().join_cluster(request).await?.into_inner();
+    let (name, cluster) = (&joined.node_name, &joined.cluster_id);
+    if !no_wait {
+        session
+            .reporter
+            .line(format_args!("waiting up to {} for blixardd to restart as {name}", duration(RESTART_WAIT)));
+        let restarted = await_membership(socket, cluster, session.poll_interval);
+        tokio::time::timeout(RESTART_WAIT, restarted).await.map_err(|_| {
+            Failure::new(
+                ErrorKind::Unfinished,
+                format!("{name} was admitted, but its daemon is not a member yet"),
+            )
+            .hint("check `journalctl -u blixardd`, and that the servers can reach this node's address")
+        })?;
+    }
+    match session.format {
+        Format::Json => json::write(
+            session.out,
+            &serde_json::json!({ "clusterId": cluster, "node": name, "nodeId": joined.node }),
+        ),
+        Format::Table => Ok(writeln!(session.out, "{name}: joined cluster {cluster}")?),
+    }
+}
+
+/// Reconnects until the daemon reports the new cluster. Errors are expected while it restarts.
+async fn await_membership(socket: &Path, cluster_id: &str, poll_interval: Duration) {
+    let request = || StatusRequest { stale: true, ..StatusRequest::default() };
+    while !status::try_read(socket, request()).await.is_ok_and(|status| status.cluster_id == cluster_id) {
+        tokio::time::sleep(poll_interval).await;
+    }
+}

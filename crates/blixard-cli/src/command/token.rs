@@ -1,0 +1,65 @@
+//! `blixard cluster token`.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use blixard_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, Role};
+
+use super::{Session, call, millis, request_id, write_names};
+use crate::args::cluster::RoleArg;
+use crate::error::Failure;
+use crate::output::token::{self, Token, TokenInfo, Tokens};
+use crate::output::{Format, json};
+
+pub(super) async fn create(
+    session: &mut Session<'_, '_>,
+    ttl: Duration,
+    roles: &[RoleArg],
+) -> Result<(), Failure> {
+    let role = |role: &RoleArg| match role {
+        RoleArg::Server => Role::Server.into(),
+        RoleArg::Host => Role::Host.into(),
+        RoleArg::Builder => Role::Builder.into(),
+    };
+    let request = CreateTokenRequest {
+        request_id: request_id()?.to_vec().into(),
+        roles: roles.iter().map(role).collect(),
+        ttl_ms: millis(ttl),
+    };
+    let token = Token::from(session.cluster().create_token(call(request)).await?.into_inner());
+    match session.format {
+        Format::Json => json::write(session.out, &token),
+        // Print only the token, so that it can be redirected to a file.
+        Format::Table => Ok(writeln!(session.out, "{}", token.token)?),
+    }
+}
+
+pub(super) async fn list(session: &mut Session<'_, '_>) -> Result<(), Failure> {
+    let response = session.cluster().list_tokens(call(ListTokensRequest {})).await?.into_inner();
+    let list = Tokens { tokens: response.tokens.into_iter().map(TokenInfo::from).collect() };
+    match session.format {
+        Format::Json => json::write(session.out, &list),
+        Format::Table if session.quiet => write_names(session.out, list.tokens.iter().map(|token| &token.id)),
+        Format::Table if list.tokens.is_empty() => {
+            session.reporter.line("no join tokens");
+            Ok(())
+        }
+        Format::Table => Ok(token::table(session.out, &list.tokens)?),
+    }
+}
+
+pub(super) async fn revoke(session: &mut Session<'_, '_>, token: &str) -> Result<(), Failure> {
+    let request =
+        RevokeTokenRequest { request_id: request_id()?.to_vec().into(), token: token.trim().to_owned() };
+    let response = session.cluster().revoke_token(call(request)).await?.into_inner();
+    let revoked = TokenInfo { status: "revoked", ..response.token.unwrap_or_default().into() };
+    if let Some(node) = &revoked.used_by {
+        session
+            .reporter
+            .warning(format_args!("{node} has already joined with this token; see `blixard node remove`"));
+    }
+    match session.format {
+        Format::Json => json::write(session.out, &revoked),
+        Format::Table => Ok(writeln!(session.out, "{}: revoked", revoked.id)?),
+    }
+}

@@ -1,0 +1,76 @@
+//! `blixard cluster join`, `cluster token list` and `cluster token revoke`.
+
+use std::io::{self, Read};
+
+use blixard_proto::v1::{Role, TokenInfo};
+
+use super::daemon::{Daemon, Script};
+use super::{Run, blixard_with};
+
+fn daemon() -> Daemon {
+    let token = |id: &str, expired, used_by: &str| TokenInfo {
+        id: id.to_owned(),
+        roles: vec![Role::Host.into()],
+        expires_at_ms: 1_700_000_000_000,
+        expired,
+        used_by: used_by.to_owned(),
+    };
+    let tokens = vec![token("aaaa", true, ""), token("bbbb", true, "b"), token("cccc", false, "")];
+    let mut script = Script { tokens, ..Script::default() };
+    script.status.cluster_id = "c1".to_owned();
+    Daemon::start(script)
+}
+
+async fn join_with_input(daemon: &Daemon, input: impl Read + 'static) -> Run {
+    blixard_with(&daemon.socket(), "cluster join -", |environment| environment.input = Box::new(input)).await
+}
+
+#[tokio::test]
+async fn join_waits_until_daemon_is_member() {
+    insta::assert_snapshot!(daemon().blixard("cluster join blixard1.x").await, @"
+    b: joined cluster c1
+    --- stderr
+    waiting for the cluster to admit this node
+    waiting up to 2m for blixardd to restart as b
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn token_from_standard_input_is_trimmed() {
+    let daemon = daemon();
+    assert_eq!(join_with_input(&daemon, "\u{feff}blixard1.x\r\n".as_bytes()).await.code, 0);
+    assert_eq!(daemon.calls(), r#"join "blixard1.x""#);
+}
+
+#[tokio::test]
+async fn endless_token_input_is_rejected() {
+    insta::assert_snapshot!(join_with_input(&daemon(), io::repeat(b'x')).await, @"
+    --- stderr
+    error: cannot read the token from standard input: it is larger than 1 MiB
+    hint: pass the output of `blixard cluster token create`
+    --- exit 2
+    ");
+}
+
+#[tokio::test]
+async fn token_list_shows_status_of_each_token() {
+    insta::assert_snapshot!(daemon().blixard("cluster token list").await, @"
+    ID     STATUS    ROLES   EXPIRES                USED BY
+    aaaa   expired   host    2023-11-14T22:13:20Z   -
+    bbbb   used      host    2023-11-14T22:13:20Z   b
+    cccc   unused    host    2023-11-14T22:13:20Z   -
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn revoking_used_token_warns() {
+    insta::assert_snapshot!(daemon().blixard("cluster token revoke bbbb").await, @"
+    bbbb: revoked
+    --- stderr
+    warning: b has already joined with this token; see `blixard node remove`
+    --- exit 0
+    ");
+    assert_eq!(daemon().blixard("cluster token revoke dddd").await.code, 5);
+}
