@@ -102,7 +102,7 @@ fn checkpoint_of_unsupported_version_is_rejected() {
         String::from_utf8(checkpoint.clone()).unwrap().replacen("\"rules\"", "\"new\":1,\"rules\"", 1);
     for checkpoint in [checkpoint.as_slice(), strange.as_bytes()] {
         let refused = supporting(1, 1).restore(checkpoint).unwrap_err();
-        assert!(refused.reason.starts_with("the cluster goes by rules 2"), "{refused}");
+        assert!(refused.reason.starts_with("the cluster uses state machine version 2"), "{refused}");
     }
     let forgotten = supporting(3, 3).restore(&checkpoint).unwrap_err();
     assert!(forgotten.reason.contains("has forgotten"), "{forgotten}");
