@@ -61,7 +61,7 @@ pub(crate) struct Check {
     pub(crate) name: &'static str,
     pub(crate) status: Status,
     pub(crate) detail: String,
-    /// Set for every warning and failure.
+    /// Present if the status is a warning or a failure.
     pub(crate) fix: Option<String>,
 }
 

@@ -50,20 +50,17 @@ pub(super) async fn rebalance(session: &mut Session<'_, '_>, args: &RebalanceArg
 
 /// Sets preemption, or shows the setting if `to` is `None`.
 pub(super) async fn preemption(session: &mut Session<'_, '_>, to: Option<Switch>) -> Result<(), Failure> {
-    let on = match to {
-        Some(to) => {
-            let request =
-                SetPreemptionRequest { request_id: request_id()?.to_vec().into(), on: to == Switch::On };
-            session.placement().set_preemption(call(request)).await?.into_inner().on
-        }
-        None => {
-            let status = session.cluster().status(call(StatusRequest::default())).await?.into_inner();
-            note_stale(session, &status.node_name, json::some(status.stale).as_deref());
-            status.preemption.ok_or_else(|| {
-                Failure::new(ErrorKind::Refused, "this server does not report the preemption setting")
-                    .hint("upgrade blixardd")
-            })?
-        }
+    let on = if let Some(to) = to {
+        let request =
+            SetPreemptionRequest { request_id: request_id()?.to_vec().into(), on: to == Switch::On };
+        session.placement().set_preemption(call(request)).await?.into_inner().on
+    } else {
+        let status = session.cluster().status(call(StatusRequest::default())).await?.into_inner();
+        note_stale(session, &status.node_name, json::some(status.stale).as_deref());
+        status.preemption.ok_or_else(|| {
+            Failure::new(ErrorKind::Refused, "this server does not report the preemption setting")
+                .hint("upgrade blixardd")
+        })?
     };
     let result = Preemption { on };
     match session.format {

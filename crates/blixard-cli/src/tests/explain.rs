@@ -58,6 +58,11 @@ async fn explain_lists_each_node_with_reasons() {
     --- exit 0
     ");
     insta::assert_snapshot!(daemon.calls(), @"explain shop/web");
+}
+
+#[tokio::test]
+async fn explain_json_has_old_and_new_keys() {
+    let daemon = Daemon::start(Script { explained: explained(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm explain shop/web -o json").await, @r#"
     {
       "vm": "shop/web",

@@ -3,8 +3,10 @@
 use super::blixard;
 use crate::flake::Nix;
 
+/// The output without trailing spaces, which clap leaves on the blank lines of its help.
 async fn output(words: &str) -> String {
-    blixard("/nonexistent/socket".as_ref(), &Nix::in_path(), words).await.to_string()
+    let text = blixard("/nonexistent/socket".as_ref(), &Nix::in_path(), words).await.to_string();
+    text.lines().map(str::trim_end).collect::<Vec<_>>().join("\n")
 }
 
 #[tokio::test]

@@ -90,6 +90,11 @@ async fn node_list_includes_nodes_without_facts() {
     witness   joining   server,unknown        0     0/-     0/- MiB          0/- MiB           2    -              -     -             -        -        -         -      -
     --- exit 0
     ");
+}
+
+#[tokio::test]
+async fn node_list_json_has_all_fields() {
+    let daemon = Daemon::start(Script { nodes: nodes(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("node list -o json").await, @r#"
     {
       "nodes": [
