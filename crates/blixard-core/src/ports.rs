@@ -4,6 +4,7 @@
 //! `blixardd` wires them together. Implementations make no decisions.
 
 pub mod accounts;
+pub mod backoff;
 pub mod clock;
 pub mod closure;
 pub mod consensus;

@@ -135,7 +135,7 @@ fn failed(error: &PeerError) -> RPCError<TypeConfig> {
 
 impl NetBackoff<TypeConfig> for PeerClient {
     fn backoff(&self) -> Option<Backoff> {
-        let delays = std::iter::successors(Some(BACKOFF_MIN), |delay| Some((*delay * 2).min(BACKOFF_MAX)));
+        let delays = blixard_core::ports::backoff::Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         Some(Backoff::new(delays))
     }
 }

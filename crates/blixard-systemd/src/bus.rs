@@ -22,6 +22,7 @@ mod signal;
 
 use std::time::Duration;
 
+use blixard_core::ports::backoff::Backoff;
 use blixard_core::ports::units::{UnitChange, UnitError};
 use blixard_types::unit::RunUnitName;
 use futures_util::StreamExt;
@@ -44,8 +45,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 /// would succeed immediately.
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
 
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A handle to the system bus, which may currently be disconnected.
 #[derive(Debug)]
@@ -189,15 +190,14 @@ impl Reconnector {
 }
 
 async fn reopened() -> Opened {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(backoff.next_delay()).await;
         match tokio::time::timeout(OPEN_LIMIT, Opened::open()).await {
             Ok(Ok(opened)) => return opened,
             Ok(Err(error)) => tracing::debug!(?error, "cannot connect to systemd yet"),
             Err(_) => tracing::debug!("cannot connect to systemd yet: timed out"),
         }
-        pause = (pause * 2).min(LONGEST_PAUSE);
     }
 }
 

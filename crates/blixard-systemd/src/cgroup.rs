@@ -6,11 +6,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use blixard_core::ports::backoff::Backoff;
+
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// SIGKILL takes milliseconds, and a guest's memory is freed at about 5 GiB/s.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Negligible, because a graceful stop takes at least a second.
 const LEFT_PAUSE: Duration = Duration::from_millis(25);
@@ -25,10 +27,9 @@ pub(crate) fn directory(control_group: &str) -> PathBuf {
 
 /// Waits until a cgroup and its descendants are empty. The caller applies a timeout.
 pub(crate) async fn emptied(directory: &Path) {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     while is_populated(directory).await {
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
+use blixard_core::ports::backoff::Backoff;
 use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_types::lease_watchdog::{LeaseName, Until, WATCHDOG_SOCKET, WATCHDOG_STATUS, WatchdogStatus};
 use blixard_types::unit::LEASE_UNIT;
@@ -104,7 +105,7 @@ fn send_deadline(socket: &Path, until: Until) -> Result<Delivery, WatchdogError>
 /// Waits until the status file confirms the deadline.
 async fn confirmed(status: &Path, until: Until, limit: Duration) -> Result<LeaseName, WatchdogError> {
     let look = async {
-        let mut pause = POLL_MIN;
+        let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
         loop {
             let text = tokio::fs::read_to_string(status).await.unwrap_or_default();
             // An unparsable file means that no lease watchdog is running yet.
@@ -113,8 +114,7 @@ async fn confirmed(status: &Path, until: Until, limit: Duration) -> Result<Lease
             {
                 return LeaseName(lease);
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(POLL_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     };
     tokio::time::timeout(limit, look).await.map_err(|_| WatchdogError::Unheard { until })

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
+use blixard_core::ports::backoff::Backoff;
 use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_types::spec::FileSystem;
 use rustix::fd::OwnedFd;
@@ -16,8 +17,8 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// How long to wait for a killed `mkfs`. If it is stuck in the kernel, it is left behind.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
 
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-const LONGEST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Creates file systems.
 #[derive(Debug, Clone)]
@@ -73,7 +74,8 @@ impl Formatter {
 
 /// Blocks until the child exits. Returns `None` on timeout.
 fn ended(child: &mut Child, within: Duration) -> std::io::Result<Option<ExitStatus>> {
-    let (mut waited, mut pause) = (Duration::ZERO, FIRST_PAUSE);
+    let mut waited = Duration::ZERO;
+    let mut backoff = Backoff::new(MIN_RETRY_DELAY, MAX_RETRY_DELAY);
     loop {
         if let Some(status) = child.try_wait()? {
             return Ok(Some(status));
@@ -81,9 +83,9 @@ fn ended(child: &mut Child, within: Duration) -> std::io::Result<Option<ExitStat
         if waited >= within {
             return Ok(None);
         }
+        let pause = backoff.next_delay();
         std::thread::sleep(pause);
         waited += pause;
-        pause = (pause * 2).min(LONGEST_PAUSE);
     }
 }
 
