@@ -1,4 +1,4 @@
-# `nix flake check`: what can be known without running, and a NixOS VM test for each folder of `nixos/`.
+# `nix flake check`: what can be known without running, and a NixOS VM test for each directory in `nixos/`.
 {
   pkgs,
   self,
@@ -8,7 +8,7 @@ let
   inherit (pkgs) lib;
   inherit (self.inputs) nixpkgs microvm;
 
-  folders = lib.attrNames (lib.filterAttrs (_: type: type == "directory") (builtins.readDir ./nixos));
+  directories = lib.attrNames (lib.filterAttrs (_: type: type == "directory") (builtins.readDir ./nixos));
   vmTest =
     name:
     pkgs.testers.runNixOSTest {
@@ -95,4 +95,4 @@ in
   '';
 }
 // lib.mapAttrs' template self.templates
-// lib.genAttrs' folders (name: lib.nameValuePair "vm-${name}" (vmTest name))
+// lib.genAttrs' directories (name: lib.nameValuePair "vm-${name}" (vmTest name))

@@ -1,7 +1,7 @@
 {
   description = "What Blixard's modules give, as plain data: compared with the snapshots, and refused where it should be";
 
-  # The test kit puts these beside this folder.
+  # Scenarios put these next to this directory.
   inputs = {
     nixpkgs.url = "path:/root/beside/nixpkgs";
     microvm.url = "path:/root/beside/microvm.nix";

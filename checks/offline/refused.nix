@@ -203,7 +203,7 @@ in
       }
     ];
   } "blixard.vm.health.checks: a task cannot have health checks";
-  task-that-nobody-hears = ofGuest {
+  task-without-result = ofGuest {
     task = true;
     hypervisor = "firecracker";
   } "blixard.vm.task: firecracker on x86_64-linux cannot report the result of a guest";

@@ -34,7 +34,7 @@ let
           system = "${pkgs.stdenv.hostPlatform.system}";
           modules = [ microvm.nixosModules.microvm (${builtins.readFile ../../emulated.nix}) ${guest} ];
         };
-        nixosConfigurations.broken = throw "a machine was evaluated that nobody asked for";
+        nixosConfigurations.broken = throw "an unselected configuration was evaluated";
       };
     }
   '';

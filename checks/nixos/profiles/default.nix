@@ -7,7 +7,7 @@
   ...
 }:
 let
-  # Elsewhere nobody is told how a task ends, and it is refused.
+  # Other systems cannot report the result of a task, and refuse it.
   withTasks = lib.optionalAttrs pkgs.stdenv.hostPlatform.isx86_64;
   settings = {
     minimal = "{ imports = [ blixard.vmProfiles.minimal ]; }";

@@ -16,7 +16,7 @@ let
       blixard.vm.health = health;
     };
   };
-  # Nobody answers there.
+  # Nothing listens on this address.
   checks = [
     {
       kind = "tcp";

@@ -7,6 +7,7 @@ mod layers;
 mod manifest;
 mod proofs;
 mod source;
+mod words;
 
 use std::fmt;
 use std::fs;
@@ -57,6 +58,7 @@ fn check(texts: &[Text]) -> anyhow::Result<Vec<Finding>> {
     findings.extend(layers::check(&manifests));
     findings.extend(texts.iter().filter_map(changelog::check));
     findings.extend(texts.iter().flat_map(proofs::check));
+    findings.extend(texts.iter().flat_map(words::check));
     findings.sort_by(|left, right| left.file.cmp(&right.file));
     Ok(findings)
 }
@@ -84,8 +86,7 @@ fn collect(root: &Path, path: &Path, texts: &mut Vec<Text>) -> anyhow::Result<()
         return list(path)?.iter().try_for_each(|entry| collect(root, entry, texts));
     }
     let extension = path.extension().and_then(|extension| extension.to_str());
-    let others = ["Cargo.toml", "CHANGELOG.md", "SPECIFICATION.md"];
-    if matches!(extension, Some("rs" | "nix")) || others.contains(&name) {
+    if matches!(extension, Some("rs" | "nix" | "md" | "proto" | "toml")) {
         let content = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         let path = path.strip_prefix(root).unwrap_or(path).display().to_string();
         texts.push(Text { path, content });

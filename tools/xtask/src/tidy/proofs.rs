@@ -1,10 +1,10 @@
-//! Checks that the test commands in the specification are valid.
+//! Checks that the test commands in the docs are valid.
 
 use super::{Finding, Text};
 
-/// Checks the commands in `docs/SPECIFICATION.md`.
+/// Checks the commands in a page under `docs/`.
 pub(super) fn check(text: &Text) -> Vec<Finding> {
-    if text.path != "docs/SPECIFICATION.md" {
+    if !text.path.starts_with("docs/") {
         return Vec::new();
     }
     let commands = text.content.lines().flat_map(|line| line.split('`').skip(1).step_by(2));
@@ -42,7 +42,7 @@ mod tests {
     fn multiple_filters_require_nextest() {
         let broken = |proof: &str| {
             let content = format!("| a promise | `first`, `{proof}` |\n");
-            !check(&Text { path: "docs/SPECIFICATION.md".to_owned(), content }).is_empty()
+            !check(&Text { path: "docs/reference/guarantees.md".to_owned(), content }).is_empty()
         };
         assert!(broken("cargo test -p a one two"));
         for proof in

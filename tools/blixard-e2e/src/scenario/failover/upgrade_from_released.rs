@@ -21,7 +21,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 
 const OLD_CLI: &str = "/usr/local/bin/blixard-released";
 /// The guest with volumes.
-const VOLUME_GUEST: &str = "keeper";
+const VOLUME_GUEST: &str = "ledger";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;

@@ -17,8 +17,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
     run,
 };
 
-const VM: &str = "keeper";
-const HOME: &str = "/var/lib/blixard/vms/default/keeper";
+const VM: &str = "ledger";
+const HOME: &str = "/var/lib/blixard/vms/default/ledger";
 
 /// The disk contents that the guest found at boot.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,7 +80,7 @@ fn found(queried: &Host) -> anyhow::Result<Found> {
             Some((marker.to_owned(), sectors.split_once(' ')?.0.parse().ok()?))
         };
         // The guest prints this last.
-        let listens = console.rsplit(&run).next().is_some_and(|rest| rest.contains("blixard-guest keeper "));
+        let listens = console.rsplit(&run).next().is_some_and(|rest| rest.contains("blixard-guest ledger "));
         Ok(match printed("vda").zip(printed("vdc")) {
             Some(((data, sectors), (scratch, _))) if listens => Seen::Done(Found { data, sectors, scratch }),
             _ => Seen::Instead(format!("{run} in {console}")),
@@ -102,7 +102,7 @@ fn flake_with(queried: &Host, data_mib: u64) -> anyhow::Result<String> {
 fn made(host: &Host, queried: &Host) -> anyhow::Result<Found> {
     let name = host.name();
     let expected =
-        [format!("default/keeper:data {name} made 8"), format!("default/keeper:files {name} made 16")];
+        [format!("default/ledger:data {name} made 8"), format!("default/ledger:files {name} made 16")];
     ensure!(volumes(queried)? == expected, "{:?}", volumes(queried)?);
     let sizes = host.run_ok(&[
         "stat",
@@ -157,7 +157,7 @@ fn await_waiting(trio: &Trio, (host, queried): (&Host, &Host)) -> anyhow::Result
         Ok(if waits { Seen::Done(()) } else { Seen::Instead(shown.to_string()) })
     })?;
     let explained = queried.run_ok(&["blixard", "vm", "explain", VM])?;
-    ensure!(explained.contains("`blixard volume forget default/keeper:data` and"), "{explained}");
+    ensure!(explained.contains("`blixard volume forget default/ledger:data` and"), "{explained}");
     ensure!(explained.contains("does not have volume data"), "{explained}");
     ensure!(trio.run_of(VM).is_err(), "the VM is running: {:?}", trio.watch.spans());
     Ok(())
@@ -183,10 +183,10 @@ fn runs_elsewhere_when_abandoned(
     before: &Found,
 ) -> anyhow::Result<()> {
     let refused = queried.run(&["blixard", "volume", "forget", VM, "--confirm"])?.refused()?;
-    ensure!(refused.contains("is in use: VM default/keeper is placed on a host"), "{refused}");
+    ensure!(refused.contains("is in use: VM default/ledger is placed on a host"), "{refused}");
     await_waiting(trio, (host, queried))?;
     let would = queried.run_ok(&["blixard", "volume", "forget", VM, "--dry-run"])?;
-    ensure!(would.contains("default/keeper:data: would be abandoned"), "{would}");
+    ensure!(would.contains("default/ledger:data: would be abandoned"), "{would}");
     let unconfirmed = queried.run(&["blixard", "volume", "forget", VM])?.refused()?;
     ensure!(unconfirmed.contains("nothing was changed"), "{unconfirmed}");
     queried.run_ok(&["blixard", "volume", "forget", VM, "--confirm"])?;
@@ -198,8 +198,8 @@ fn runs_elsewhere_when_abandoned(
         volumes(queried)?.into_iter().partition(|volume| is_abandoned(volume));
     let name = host.name();
     let expected = [
-        format!("default/keeper:data {name} given-up 12"),
-        format!("default/keeper:files {name} given-up 16"),
+        format!("default/ledger:data {name} given-up 12"),
+        format!("default/ledger:files {name} given-up 16"),
     ];
     ensure!(left == expected, "{left:?}");
     ensure!(there.iter().all(|volume| volume.contains(&moved.host)) && there.len() == 2, "{there:?}");
@@ -215,12 +215,12 @@ fn deleted_only_on_request(
     before: &Found,
 ) -> anyhow::Result<()> {
     let second = trio.host(&trio.run_of(VM)?.host)?.clone();
-    let refused = queried.run(&["blixard", "volume", "delete", "keeper:data", "--confirm"])?.refused()?;
+    let refused = queried.run(&["blixard", "volume", "delete", "ledger:data", "--confirm"])?.refused()?;
     ensure!(refused.contains("is in use"), "{refused}");
     queried.run_ok(&["blixard", "vm", "stop", VM])?;
-    let would = queried.run_ok(&["blixard", "volume", "delete", "keeper:data", "--dry-run"])?;
+    let would = queried.run_ok(&["blixard", "volume", "delete", "ledger:data", "--dry-run"])?;
     ensure!(would.contains(&format!("would be deleted from {}", second.name())), "{would}");
-    for volume in ["keeper:data", "keeper:files"] {
+    for volume in ["ledger:data", "ledger:files"] {
         queried.run_ok(&["blixard", "volume", "delete", volume, "--confirm"])?;
     }
     ensure!(volumes(queried)?.iter().all(|volume| is_abandoned(volume)), "{:?}", volumes(queried)?);
@@ -235,7 +235,7 @@ fn deleted_only_on_request(
     ensure!(new.data != before.data, "an abandoned image was reused: {new:?}");
     let aside = host.shell(&format!("head -c 64 {HOME}/data.life-1 | tr -d '\\0'"))?;
     ensure!(aside == before.data, "the abandoned image was not kept: {aside}");
-    queried.run_ok(&["blixard", "volume", "delete", "keeper:files", "--instance", "1", "--confirm"])?;
+    queried.run_ok(&["blixard", "volume", "delete", "ledger:files", "--instance", "1", "--confirm"])?;
     let kept = host.shell(&format!("cd {HOME} && ls -d *.life-*"))?;
     ensure!(kept == "data.life-1\n", "{kept}");
     queried.run_ok(&["blixard", "vm", "delete", VM, "--volumes", "--confirm"])?;
