@@ -66,7 +66,7 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
             match proposer.propose(proposer.fresh_request(), command).await {
                 Ok(_) => tracing::info!(vm = %placement.vm, %node, %epoch, "placed VM"),
                 Err(failure) => {
-                    tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM")
+                    tracing::info!(vm = %placement.vm, %node, %epoch, %failure, "cannot place VM");
                 }
             }
         }

@@ -90,10 +90,10 @@ async fn stop_all() -> Result<(), DrainError> {
             match systemd.shutdown_without_unit(&ask).await {
                 Ok(Asked::Ended) => tracing::info!(unit = run, "guest shut down"),
                 Ok(Asked::Runs { reason }) => {
-                    tracing::warn!(unit = run, reason, "guest did not shut down and will be killed")
+                    tracing::warn!(unit = run, reason, "guest did not shut down and will be killed");
                 }
                 Err(error) => {
-                    tracing::warn!(unit = run, error = chain(&error), "cannot request guest shutdown")
+                    tracing::warn!(unit = run, error = chain(&error), "cannot request guest shutdown");
                 }
             }
         }

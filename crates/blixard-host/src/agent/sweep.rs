@@ -62,7 +62,7 @@ impl Sweep {
             match self.running.join_next().await {
                 Some(Ok(Ok(found))) => return found,
                 Some(Ok(Err(error))) => {
-                    tracing::warn!(error = chain(&error), "cannot list the GC roots of VMs")
+                    tracing::warn!(error = chain(&error), "cannot list the GC roots of VMs");
                 }
                 Some(Err(error)) => tracing::error!(%error, "the sweep task panicked"),
                 None => {}

@@ -35,12 +35,12 @@ mod tests {
     #[test]
     fn refusal_names_servers_that_need_upgrade() {
         let mut state = ClusterState::default();
-        state.machine_version = StateMachineVersion(1);
         for (id, role, version) in [(1, Role::Server, 2), (2, Role::Server, 1), (3, Role::Host, 0)] {
             let mut node = Node::new(format!("n{id}").parse().unwrap(), [role].into(), Fence::Open);
             node.machine_version = StateMachineVersion(version);
             state.nodes.insert(NodeId(id), node);
         }
+        state.machine_version = StateMachineVersion(1);
         let refused = require(&state, StateMachineVersion::V2, "this").unwrap_err();
         assert_eq!(hint_of(&refused).unwrap(), "upgrade blixardd on n2");
         state.machine_version = StateMachineVersion::V2;

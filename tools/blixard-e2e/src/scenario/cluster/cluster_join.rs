@@ -17,7 +17,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let hosts = context.test_cluster(2)?.hosts().to_vec();
     let [first, second] = hosts.as_slice() else { anyhow::bail!("expected two hosts") };
     for host in &hosts {
-        host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::Whole))?;
+        host.install_blixard_with(&binaries, &bootstrap_config(host, Kind::AllRoles))?;
     }
     first.run_ok(&["blixard", "cluster", "init"])?;
 
