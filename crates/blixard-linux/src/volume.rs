@@ -191,7 +191,7 @@ impl Work {
             match entry.kind {
                 Kind::Ephemeral => self.vm_dir.remove(&entry.image)?,
                 Kind::Local if blocks => {
-                    self.vm_dir.set_aside(&entry.image, &aside(&name, entry.instance))?
+                    self.vm_dir.set_aside(&entry.image, &aside(&name, entry.instance))?;
                 }
                 Kind::Local => continue,
             }

@@ -310,10 +310,10 @@ impl Workload {
             }
             UserRequest::Token => return self.make_token(request_id).await,
             UserRequest::Drain(node) => {
-                drop(cluster.set_admission(eligibility(node, Admission::Draining, 2)).await?)
+                drop(cluster.set_admission(eligibility(node, Admission::Draining, 2)).await?);
             }
             UserRequest::Open(node) => {
-                drop(cluster.set_admission(eligibility(node, Admission::Open, 0)).await?)
+                drop(cluster.set_admission(eligibility(node, Admission::Open, 0)).await?);
             }
         }
         Ok(())

@@ -1,154 +1,150 @@
 //! Runs the networks contract with the real `ip` in a separate network namespace.
 
-#[cfg(test)]
-mod real_ip {
-    use std::os::unix::fs::PermissionsExt as _;
-    use std::path::{Path, PathBuf};
-    use std::process::{Child, Command, Stdio};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 
-    use blixard_fakes::networks::contract::{self, Fixture};
-    use blixard_linux::tap::IpNetworks;
+use blixard_fakes::networks::contract::{self, Fixture};
+use blixard_linux::tap::IpNetworks;
 
-    /// A network namespace, kept alive by a process.
-    struct Namespace {
-        holder: Child,
-        ip: PathBuf,
+/// A network namespace, kept alive by a process.
+struct Namespace {
+    holder: Child,
+    ip: PathBuf,
+}
+
+impl Drop for Namespace {
+    fn drop(&mut self) {
+        let _ = self.holder.kill();
+        let _ = self.holder.wait();
     }
+}
 
-    impl Drop for Namespace {
-        fn drop(&mut self) {
-            let _ = self.holder.kill();
-            let _ = self.holder.wait();
-        }
-    }
-
-    #[allow(clippy::disallowed_methods, reason = "sets up the environment for the adapter")]
-    impl Namespace {
-        /// Prints the reason and returns `None` if the namespace cannot be created.
-        fn new(dir: &Path) -> Option<Self> {
-            let skip = |why: &str| {
-                eprintln!("skipped: {why}");
-                None
-            };
-            if !rustix::process::geteuid().is_root() || !Path::new("/dev/net/tun").exists() {
-                return skip("taps need root and /dev/net/tun");
-            }
-            // The process prints a line once it is in the namespace.
-            let mut unshare = Command::new("unshare");
-            unshare.args(["--net", "sh", "-c", "echo; exec sleep 600"]).stdout(Stdio::piped());
-            let Ok(mut holder) = unshare.spawn() else { return skip("unshare is not installed") };
-            let mut line = String::new();
-            let bytes_read = holder.stdout.take().map(|out| {
-                std::io::BufRead::read_line(&mut std::io::BufReader::new(out), &mut line).unwrap_or_default()
-            });
-            if bytes_read != Some(1) {
-                return skip("cannot create a network namespace");
-            }
-            let ip = dir.join("ip");
-            let script = format!("#!/bin/sh\nexec nsenter --target {} --net ip \"$@\"\n", holder.id());
-            std::fs::write(&ip, script).unwrap();
-            std::fs::set_permissions(&ip, std::fs::Permissions::from_mode(0o755)).unwrap();
-            Some(Self { holder, ip })
-        }
-
-        fn ip(&self, words: &str) -> String {
-            let output = Command::new(&self.ip).args(words.split(' ')).output().unwrap();
-            assert!(output.status.success(), "ip {words}: {output:?}");
-            String::from_utf8(output.stdout).unwrap()
-        }
-    }
-
-    #[tokio::test]
-    async fn ip_networks_pass_contract() {
-        let dir = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(dir.path()) else { return };
-        namespace.ip("link add br-test type bridge");
-        namespace.ip("tuntap add dev other mode tap");
-        // Left by a daemon that died between creating and marking a tap.
-        namespace.ip("tuntap add dev blixard-new mode tap");
-        let networks = IpNetworks::new(&namespace.ip);
-        let fixture = Fixture { bridge: "br-test".to_owned(), foreign: "other".to_owned() };
-        contract::keeps(&networks, &fixture).await.unwrap();
-        let left = namespace.ip("-oneline link show");
-        assert_eq!(left.lines().count(), 3, "lo, br-test and other: {left}");
-    }
-
-    #[tokio::test]
-    #[allow(clippy::disallowed_methods, reason = "runs the command in place of the tap unit")]
-    async fn removal_command_spares_foreign_interface() {
-        use blixard_core::ports::networks::{Networks as _, Tap};
-        let dir = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(dir.path()) else { return };
-        let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None };
-        let networks = IpNetworks::new(&namespace.ip);
-        let removal = networks.removal(&tap);
-        let (program, arguments) = removal.split_first().unwrap();
-        let removes = || Command::new(program).args(arguments).output().unwrap().status.success();
-        networks.prepare("web".parse().unwrap(), vec![tap]).await.unwrap();
-        assert!(removes() && networks.vms().await.unwrap().is_empty());
-        namespace.ip("tuntap add dev vm-web mode tap");
-        assert!(!removes());
-        namespace.ip("link show dev vm-web");
-    }
-
-    #[tokio::test]
-    async fn tap_has_settings_that_runner_expects() {
-        use blixard_core::ports::networks::{Networks as _, Tap};
-        use blixard_types::spec::Account;
-        let dir = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(dir.path()) else { return };
-        namespace.ip("link add br-test type bridge");
-        let account = Account { user: "nobody".to_owned(), group: "nogroup".to_owned() };
-        let tap = Tap {
-            id: "vm-multi".to_owned(),
-            account: Some(account),
-            multi_queue: true,
-            bridge: Some("br-test".to_owned()),
+#[allow(clippy::disallowed_methods, reason = "sets up the environment for the adapter")]
+impl Namespace {
+    /// Prints the reason and returns `None` if the namespace cannot be created.
+    fn new(dir: &Path) -> Option<Self> {
+        let skip = |why: &str| {
+            eprintln!("skipped: {why}");
+            None
         };
-        IpNetworks::new(&namespace.ip).prepare("web".parse().unwrap(), vec![tap]).await.unwrap();
-        let shown = namespace.ip("-details link show dev vm-multi");
-        for words in
-            ["master br-test", "multi_queue", "vnet_hdr", "user nobody", "alias blixard:default/web", "UP"]
-        {
-            assert!(shown.contains(words), "no {words}: {shown}");
+        if !rustix::process::geteuid().is_root() || !Path::new("/dev/net/tun").exists() {
+            return skip("taps need root and /dev/net/tun");
         }
-        let own = blixard_types::spec::OwnNumber::after(6);
-        let tap =
-            Tap { id: "vm-own".to_owned(), account: Some(own.account()), multi_queue: false, bridge: None };
-        IpNetworks::new(&namespace.ip).prepare("db".parse().unwrap(), vec![tap]).await.unwrap();
-        let shown = namespace.ip("-details link show dev vm-own");
-        assert!(shown.contains(&format!("user {}", own.uid())), "the UID should need no lookup: {shown}");
+        // The process prints a line once it is in the namespace.
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "sh", "-c", "echo; exec sleep 600"]).stdout(Stdio::piped());
+        let Ok(mut holder) = unshare.spawn() else { return skip("unshare is not installed") };
+        let mut line = String::new();
+        let bytes_read = holder.stdout.take().map(|out| {
+            std::io::BufRead::read_line(&mut std::io::BufReader::new(out), &mut line).unwrap_or_default()
+        });
+        if bytes_read != Some(1) {
+            return skip("cannot create a network namespace");
+        }
+        let ip = dir.join("ip");
+        let script = format!("#!/bin/sh\nexec nsenter --target {} --net ip \"$@\"\n", holder.id());
+        std::fs::write(&ip, script).unwrap();
+        std::fs::set_permissions(&ip, std::fs::Permissions::from_mode(0o755)).unwrap();
+        Some(Self { holder, ip })
     }
 
-    #[tokio::test]
-    async fn remove_finds_interfaces_missing_from_cache() {
-        use blixard_core::ports::networks::Networks as _;
-        let dir = tempfile::tempdir().unwrap();
-        let Some(namespace) = Namespace::new(dir.path()) else { return };
-        let vm: blixard_types::VmId = "web".parse().unwrap();
-        let networks = IpNetworks::new(&namespace.ip);
-        assert!(networks.vms().await.unwrap().is_empty());
-        namespace.ip("tuntap add dev stray mode tap");
-        namespace.ip("link set dev stray alias blixard:default/web");
-        networks.prepare(vm.clone(), Vec::new()).await.unwrap();
-        assert!(
-            namespace.ip("-oneline link show").contains("stray"),
-            "a start without taps should not list interfaces"
-        );
-        networks.remove(vm).await.unwrap();
-        assert!(!namespace.ip("-oneline link show").contains("stray"));
+    fn ip(&self, words: &str) -> String {
+        let output = Command::new(&self.ip).args(words.split(' ')).output().unwrap();
+        assert!(output.status.success(), "ip {words}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
+}
 
-    #[tokio::test]
-    async fn missing_ip_only_affects_taps() {
-        use blixard_core::ports::networks::{Networks as _, Tap};
-        let networks = IpNetworks::new("/nowhere/ip");
-        let vm: blixard_types::VmId = "web".parse().unwrap();
-        networks.prepare(vm.clone(), Vec::new()).await.unwrap();
-        networks.remove(vm.clone()).await.unwrap();
-        assert!(networks.vms().await.unwrap().is_empty());
-        let tap = Tap { id: "vm-a".to_owned(), account: None, multi_queue: false, bridge: None };
-        let error = networks.prepare(vm, vec![tap]).await.unwrap_err().to_string();
-        assert!(error.starts_with("cannot create the interface vm-a: cannot start /nowhere/ip: "), "{error}");
+#[tokio::test]
+async fn ip_networks_pass_contract() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    namespace.ip("link add br-test type bridge");
+    namespace.ip("tuntap add dev other mode tap");
+    // Left by a daemon that died between creating and marking a tap.
+    namespace.ip("tuntap add dev blixard-new mode tap");
+    let networks = IpNetworks::new(&namespace.ip);
+    let fixture = Fixture { bridge: "br-test".to_owned(), foreign: "other".to_owned() };
+    contract::keeps(&networks, &fixture).await.unwrap();
+    let left = namespace.ip("-oneline link show");
+    assert_eq!(left.lines().count(), 3, "lo, br-test and other: {left}");
+}
+
+#[tokio::test]
+#[allow(clippy::disallowed_methods, reason = "runs the command in place of the tap unit")]
+async fn removal_command_spares_foreign_interface() {
+    use blixard_core::ports::networks::{Networks as _, Tap};
+    let dir = tempfile::tempdir().unwrap();
+    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    let tap = Tap { id: "vm-web".to_owned(), account: None, multi_queue: false, bridge: None };
+    let networks = IpNetworks::new(&namespace.ip);
+    let removal = networks.removal(&tap);
+    let (program, arguments) = removal.split_first().unwrap();
+    let removes = || Command::new(program).args(arguments).output().unwrap().status.success();
+    networks.prepare("web".parse().unwrap(), vec![tap]).await.unwrap();
+    assert!(removes() && networks.vms().await.unwrap().is_empty());
+    namespace.ip("tuntap add dev vm-web mode tap");
+    assert!(!removes());
+    namespace.ip("link show dev vm-web");
+}
+
+#[tokio::test]
+async fn tap_has_settings_that_runner_expects() {
+    use blixard_core::ports::networks::{Networks as _, Tap};
+    use blixard_types::spec::Account;
+    let dir = tempfile::tempdir().unwrap();
+    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    namespace.ip("link add br-test type bridge");
+    let account = Account { user: "nobody".to_owned(), group: "nogroup".to_owned() };
+    let tap = Tap {
+        id: "vm-multi".to_owned(),
+        account: Some(account),
+        multi_queue: true,
+        bridge: Some("br-test".to_owned()),
+    };
+    IpNetworks::new(&namespace.ip).prepare("web".parse().unwrap(), vec![tap]).await.unwrap();
+    let shown = namespace.ip("-details link show dev vm-multi");
+    for words in
+        ["master br-test", "multi_queue", "vnet_hdr", "user nobody", "alias blixard:default/web", "UP"]
+    {
+        assert!(shown.contains(words), "no {words}: {shown}");
     }
+    let own = blixard_types::spec::OwnNumber::after(6);
+    let tap = Tap { id: "vm-own".to_owned(), account: Some(own.account()), multi_queue: false, bridge: None };
+    IpNetworks::new(&namespace.ip).prepare("db".parse().unwrap(), vec![tap]).await.unwrap();
+    let shown = namespace.ip("-details link show dev vm-own");
+    assert!(shown.contains(&format!("user {}", own.uid())), "the UID should need no lookup: {shown}");
+}
+
+#[tokio::test]
+async fn remove_finds_interfaces_missing_from_cache() {
+    use blixard_core::ports::networks::Networks as _;
+    let dir = tempfile::tempdir().unwrap();
+    let Some(namespace) = Namespace::new(dir.path()) else { return };
+    let vm: blixard_types::VmId = "web".parse().unwrap();
+    let networks = IpNetworks::new(&namespace.ip);
+    assert!(networks.vms().await.unwrap().is_empty());
+    namespace.ip("tuntap add dev stray mode tap");
+    namespace.ip("link set dev stray alias blixard:default/web");
+    networks.prepare(vm.clone(), Vec::new()).await.unwrap();
+    assert!(
+        namespace.ip("-oneline link show").contains("stray"),
+        "a start without taps should not list interfaces"
+    );
+    networks.remove(vm).await.unwrap();
+    assert!(!namespace.ip("-oneline link show").contains("stray"));
+}
+
+#[tokio::test]
+async fn missing_ip_only_affects_taps() {
+    use blixard_core::ports::networks::{Networks as _, Tap};
+    let networks = IpNetworks::new("/nowhere/ip");
+    let vm: blixard_types::VmId = "web".parse().unwrap();
+    networks.prepare(vm.clone(), Vec::new()).await.unwrap();
+    networks.remove(vm.clone()).await.unwrap();
+    assert!(networks.vms().await.unwrap().is_empty());
+    let tap = Tap { id: "vm-a".to_owned(), account: None, multi_queue: false, bridge: None };
+    let error = networks.prepare(vm, vec![tap]).await.unwrap_err().to_string();
+    assert!(error.starts_with("cannot create the interface vm-a: cannot start /nowhere/ip: "), "{error}");
 }

@@ -2,11 +2,11 @@
 
 use blixard_sim::FaultProfile;
 
-use super::kept;
+use super::run_clean;
 
 #[test]
 fn forwarded_calls_are_linearizable_and_applied_once() {
-    let reports = kept(&FaultProfile::servers(), 3..=4);
+    let reports = run_clean(&FaultProfile::servers(), 3..=4);
     let acknowledged: usize = reports.iter().map(|report| report.acknowledged).sum();
     assert!(acknowledged > 50, "too few writes: {acknowledged}");
 }

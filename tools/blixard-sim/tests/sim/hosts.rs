@@ -2,11 +2,11 @@
 
 use blixard_sim::FaultProfile;
 
-use super::kept;
+use super::run_clean;
 
 #[test]
 fn vms_never_run_twice_and_recover_after_healing() {
-    let reports = kept(&FaultProfile::cluster(), 2..=3);
+    let reports = run_clean(&FaultProfile::cluster(), 2..=3);
     let executions: u64 = reports.iter().map(|report| report.executions).sum();
     assert!(executions > 20, "too few VM starts: {executions}");
     let lost: usize = reports.iter().map(|report| report.hosts_lost).sum();
@@ -15,5 +15,5 @@ fn vms_never_run_twice_and_recover_after_healing() {
 
 #[test]
 fn server_is_replaced_while_vms_move_under_faults() {
-    kept(&FaultProfile::renewal(), 1..=1);
+    run_clean(&FaultProfile::renewal(), 1..=1);
 }

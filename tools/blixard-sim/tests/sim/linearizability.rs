@@ -2,9 +2,9 @@
 
 use blixard_sim::FaultProfile;
 
-use super::kept;
+use super::run_clean;
 
 #[test]
 fn operations_stay_linearizable_under_crashes_and_partitions() {
-    kept(&FaultProfile::crashes(), 1..=2);
+    run_clean(&FaultProfile::crashes(), 1..=2);
 }

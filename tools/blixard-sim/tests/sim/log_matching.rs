@@ -3,11 +3,11 @@
 
 use blixard_sim::FaultProfile;
 
-use super::kept;
+use super::run_clean;
 
 #[test]
 fn simultaneous_crash_preserves_logs_and_state() {
-    let reports = kept(&FaultProfile::all_killed(), 1..=2);
+    let reports = run_clean(&FaultProfile::all_killed(), 1..=2);
     let crashes: u64 = reports.iter().map(|report| report.crashes).sum();
     assert!(crashes > 10, "too few crashes: {crashes}");
 }

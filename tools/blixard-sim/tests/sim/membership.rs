@@ -2,9 +2,9 @@
 
 use blixard_sim::FaultProfile;
 
-use super::kept;
+use super::run_clean;
 
 #[test]
 fn membership_changes_are_safe_across_leader_changes() {
-    kept(&FaultProfile::members(), 1..=1);
+    run_clean(&FaultProfile::members(), 1..=1);
 }

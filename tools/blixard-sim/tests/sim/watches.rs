@@ -2,11 +2,11 @@
 
 use blixard_sim::FaultProfile;
 
-use super::kept;
+use super::run_clean;
 
 #[test]
 fn resumed_watchers_miss_and_repeat_no_events() {
-    let reports = kept(&FaultProfile::servers(), 1..=2);
+    let reports = run_clean(&FaultProfile::servers(), 1..=2);
     let resumed: u64 = reports.iter().map(|report| report.resumed).sum();
     assert!(resumed > 10, "too few resumed watches: {resumed}");
 }
