@@ -82,7 +82,7 @@ fn noise(host: &Host) -> anyhow::Result<()> {
         match round % 3 {
             0 => {}
             1 => {
-                bytes.extend_from_slice(HTTP2_PREFACE.get(..round % HTTP2_PREFACE.len()).unwrap_or_default())
+                bytes.extend_from_slice(HTTP2_PREFACE.get(..round % HTTP2_PREFACE.len()).unwrap_or_default());
             }
             _ => bytes.extend_from_slice(HTTP2_PREFACE),
         }

@@ -53,7 +53,10 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let before = placed(queried, "default/steady")?;
 
     let printed = queried.run(&["blixard", "deploy", "/root/crash#crasher"])?.refused()?;
-    ensure!(printed.contains("exited with status") && printed.contains("panic: no disk at epoch 1"), "{printed}");
+    ensure!(
+        printed.contains("exited with status") && printed.contains("panic: no disk at epoch 1"),
+        "{printed}"
+    );
     let crasher = Guest { host: queried, name: "crasher" };
     shows_retry_and_console_tail(crasher)?;
     let last_epoch = await_final_failure(crasher)?;
