@@ -339,9 +339,9 @@ fn errors_quote_only_short_excerpts() {
 
 #[test]
 fn durations_and_sizes_accept_units() {
-    let text = "host.disk_mib = '2GiB'\nbuilder.timeout_s = '1h30m'\ntransfer.silence_ms = '20.5s'\n\
+    let text = "host.disk_mib = '2GiB'\nbuilder.timeout_s = '1h30m'\nfencing.tick_ms = '0.25s'\n\
                 transfer.fetch_bytes_per_s = '50MB'\nnode.labels.delay_ms = '1s'";
-    let plain = "host.disk_mib = 2048\nbuilder.timeout_s = 5400\ntransfer.silence_ms = 20500\n\
+    let plain = "host.disk_mib = 2048\nbuilder.timeout_s = 5400\nfencing.tick_ms = 250\n\
                  transfer.fetch_bytes_per_s = 50000000\nnode.labels.delay_ms = '1s'";
     assert_eq!(parse(text).unwrap(), parse(plain).unwrap());
     for invalid in ["100G", "'2048'", "'1h'", "'-1GiB'"] {

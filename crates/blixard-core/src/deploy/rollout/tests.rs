@@ -46,7 +46,8 @@ fn unplaced_vm_passes_through_every_stage() {
     check(&[], &said(running(2, HealthStatus::Pending)), &Stage::Checking(node), false, false);
     check(&[], &said(running(2, HealthStatus::Healthy)), &Stage::Healthy(node), true, true);
     check(&[], &said(running(2, unhealthy())), &Stage::Failed("no answer".into()), true, false);
-    check(&[], &said(failed(2, "boom")), &Stage::Failed("boom".into()), true, false);
+    let retried = Stage::Failed("boom (attempt 1 of 5, next in 10s)".into());
+    check(&[], &said(failed(2, "boom")), &retried, true, false);
     check(&[], &said(VmReport::Stopped), &Stage::Placing(None), false, false);
 }
 

@@ -319,17 +319,20 @@ fn version_1_log_matches_golden_digests() {
     ");
 }
 
-/// The log of version 1, upgraded early, and then the new behaviour. The last digest covers the whole log.
+/// The log of version 1, upgraded early and with the new commands. The last digest covers the whole log.
 #[test]
 fn version_2_log_matches_golden_digests() {
     let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V2 };
     let token = Sha256Hash::of(b"token");
-    let new = vec![
-        Command::Membership(MembershipCommand::RevokeToken { token }),
-        Command::KillVm { vm: "other".parse().unwrap() },
-    ];
-    let log = [members(), vec![announce(1), announce(2)], instances(), troubles(), new].concat();
+    let upgrade =
+        vec![announce(1), announce(2), Command::Membership(MembershipCommand::RevokeToken { token })];
+    let kill = vec![Command::KillVm { vm: "other".parse().unwrap() }];
+    let log = [members(), upgrade, instances(), troubles(), kill].concat();
     let digests = made_of(log);
     let last: Vec<_> = digests.lines().rev().take(3).collect();
-    insta::assert_snapshot!(last.join("\n"), @"");
+    insta::assert_snapshot!(last.join("\n"), @"
+    79 jPTd26kiyV1G Changed
+    78 yK+T/KuHJ2i3 Changed
+    77 tak2TK0WL1c5 Changed
+    ");
 }

@@ -105,6 +105,6 @@ fn checkpoint_of_unsupported_version_is_rejected() {
         assert!(refused.reason.starts_with("the cluster uses state machine version 2"), "{refused}");
     }
     let forgotten = supporting(3, 3).restore(&checkpoint).unwrap_err();
-    assert!(forgotten.reason.contains("has forgotten"), "{forgotten}");
+    assert!(forgotten.reason.contains("needs at least 3"), "{forgotten}");
     supporting(2, 3).restore(&checkpoint).unwrap();
 }
