@@ -39,7 +39,7 @@ pub fn prepare(host: &Host, nixpkgs_lib: &Path, microvm_nix: &Path) -> anyhow::R
 }
 
 /// The parts of this repository that belong to the flake.
-const OURS: [&str; 17] = [
+const OURS: [&str; 18] = [
     ".cargo",
     "Cargo.lock",
     "Cargo.toml",
@@ -56,6 +56,7 @@ const OURS: [&str; 17] = [
     "nix",
     "proto",
     "templates",
+    "tools",
     "vm-profiles",
 ];
 

@@ -72,7 +72,10 @@ async fn next(
             (Ok((stream, _)), _) if is_own(&stream) => return Connection::new(stream, None),
             (Ok((stream, _)), Ok(permit)) => return Connection::new(stream, Some(permit)),
             (Ok(_), Err(_)) => {
-                tracing::warn!(CONNECTIONS_MAX, "too many connections on the API socket; closing the new one");
+                tracing::warn!(
+                    CONNECTIONS_MAX,
+                    "too many connections on the API socket; closing the new one"
+                );
             }
             (Err(error), _) => {
                 tracing::warn!(%error, "cannot accept a connection; retrying");

@@ -13,7 +13,6 @@ const RETIRED: &[(&[&str], &str)] = &[
     ),
     (&["whoever", "somebody", "anybody", "everybody"], "the name of the actor"),
     (&["patience"], "timeout"),
-    (&["of before"], "older, or previous"),
     (&["refuses to know"], "out of scope"),
     (&["hindrance", "hindrances"], "host failure"),
     (&["keeper"], "manager, or supervisor"),

@@ -18,7 +18,7 @@ const fn expected(code: i32, mentions: &'static [&'static str], hint: &'static s
 }
 
 const NAMES_RULE: &[&str] = &["must be lower-case letters, digits and `-`"];
-const NO_FLAKE_HINT: &str = "contains a flake.nix";
+const NO_FLAKE_HINT: &str = "check that flake.nix exists";
 
 const CASES: &[(&[&str], Expected<'static>)] = &[
     (&["deploy", "/root/nowhere"], expected(FLAKE, &["/root/nowhere"], NO_FLAKE_HINT)),

@@ -62,8 +62,8 @@ fn vm_exceeding_capacity(host: &Host) -> anyhow::Result<()> {
     let flake = flake(host, "huge", "16000000", "")?;
     let expected = Expected {
         code: 8,
-        mentions: &["1 of 1 VM is not healthy", "\n  default/huge: failed: "],
-        hint: "`blixard vm show VM`",
+        mentions: &["1 of 1 VM is not healthy", "\n  default/huge: pending: "],
+        hint: "`blixard vm explain VM`",
     };
     let result = refused(host, &["deploy", &flake], &expected);
     // The VM was accepted and is pending.

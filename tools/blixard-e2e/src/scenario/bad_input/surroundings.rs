@@ -18,7 +18,7 @@ const CONFIGS: &[(&str, &[&str])] = &[
     ("[node]\nroles = [\"host\", \"builder\"]\n", &["node.roles", "requires the `server` role"]),
     ("[storage]\ndata_dir = \"here\"\n", &["storage.data_dir", "is not an absolute path"]),
     ("[storage]\ndata_dir = 1\n", &["storage.data_dir", "invalid type: integer `1`"]),
-    ("[host]\nruntime_dir = \"/tmp\"\n", &["host.runtime_dir", "is not below /run"]),
+    ("[host]\nruntime_dir = \"/tmp\"\n", &["host.runtime_dir", "must be below /run"]),
     ("[node\n", &["line 1"]),
 ];
 

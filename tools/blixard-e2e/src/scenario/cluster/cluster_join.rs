@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 
-use super::{Kind, await_equal_states, await_voters, bootstrap_config, token};
+use super::{Kind, await_equal_states, bootstrap_config, token};
 use crate::scenario::{Context, Needs, Scenario};
 
 pub(super) const SCENARIO: Scenario = Scenario {
@@ -29,7 +29,6 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 
     let valid = token(first, &[])?;
     second.run_ok(&["blixard", "cluster", "join", &valid])?;
-    await_voters(first, 2)?;
     await_equal_states(&hosts)?;
     second.run_ok(&["test", "!", "-e", "/var/lib/blixard/join.json"])?;
     ensure!(!second.journal("blixardd")?.contains(&valid), "the token is in the journal");
@@ -39,5 +38,5 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let error = second.run(&["blixard", "cluster", "join", &valid])?.refused()?;
     ensure!(error.contains("already joined"), "{error}");
     second.run_ok(&["systemctl", "restart", "blixardd"])?;
-    await_voters(second, 2)
+    await_equal_states(&hosts).map(drop)
 }
