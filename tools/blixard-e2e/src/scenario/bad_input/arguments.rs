@@ -21,8 +21,8 @@ const NAMES_RULE: &[&str] = &["must be lower-case letters, digits and `-`"];
 const NO_FLAKE_HINT: &str = "check that flake.nix exists";
 
 const CASES: &[(&[&str], Expected<'static>)] = &[
-    (&["deploy", "/root/nowhere"], expected(FLAKE, &["/root/nowhere"], NO_FLAKE_HINT)),
-    (&["deploy", "/root"], expected(FLAKE, &["flake.nix"], NO_FLAKE_HINT)),
+    (&["deploy", "/root/nowhere"], expected(FLAKE, &["/root/nowhere"], "contains a flake.nix")),
+    (&["deploy", "/root"], expected(FLAKE, &["flake.nix"], "contains a flake.nix")),
     (
         &["deploy", "/root/fixtures/sleepers#missing"],
         expected(FLAKE, &["no output `microvms.missing`"], "nix flake show"),
