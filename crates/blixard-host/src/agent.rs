@@ -163,8 +163,8 @@ impl Agent {
 
     async fn run(mut self, mut events: mpsc::Receiver<LinkEvent>) -> Result<(), AgentError> {
         let mut changes = self.host.units.changes().fuse();
-        // Whether there is new input for a plan. A unit change alone is not: nothing is known until the unit is
-        // observed, and many VMs cause many changes.
+        // Whether the agent must reconcile its VMs again. A signal from systemd alone is no reason: it has no data until
+        // the agent has queried the unit, and many VMs cause many signals.
         let mut due = true;
         loop {
             self.observe();

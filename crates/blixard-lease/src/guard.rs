@@ -23,7 +23,7 @@ pub(crate) enum GuardError {
     /// The watchdog's status file is unreadable.
     #[error("no lease is held: cannot read {}: {cause}", .status.display())]
     NoStatus { status: PathBuf, cause: io::Error },
-    #[error("no lease is held: invalid watchdog status {text:?}")]
+    #[error("this host holds no lease: the lease watchdog's status file is invalid: {text:?}")]
     BadStatus { text: String },
     #[error("lease {wanted:?} has expired; the current lease is {held:?}")]
     Superseded { wanted: String, held: String },
@@ -136,7 +136,10 @@ mod tests {
             r#"lease "7-1" has expired; the current lease is "8-2""#
         );
         assert_eq!(outcome("7-1 until 1", "7-1"), r#"lease "7-1" has expired"#);
-        assert_eq!(outcome("", ""), r#"no lease is held: invalid watchdog status """#);
+        assert_eq!(
+            outcome("", ""),
+            r#"this host holds no lease: the lease watchdog's status file is invalid: """#
+        );
     }
 
     #[test]

@@ -1,9 +1,8 @@
 //! The upload call, which sends sources to the builder and keeps them there until the call ends.
 //!
-//! ```text
-//! offer ─▶ add GC roots ─▶ wanted: the missing paths ─▶ for each: chunks, end ─▶ taken ─▶ held ─▶ call ends
-//! ```
-//! This module enforces that order. The upload spool verifies and imports each source.
+//! The client offers its store paths. The server adds GC roots for them, and requests those that the store lacks. The
+//! client sends each in chunks, which the [`UploadSpool`](blixard_core::ports::sources::UploadSpool) verifies and imports.
+//! The server confirms each path, and then that all are present. This module rejects messages in any other order.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

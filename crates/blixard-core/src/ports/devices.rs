@@ -29,7 +29,7 @@ pub enum DeviceError {
         device: String,
         /// The other device in the group.
         other: String,
-        /// The driver of `other`.
+        /// The host driver that is bound to the other device of the IOMMU group.
         driver: String,
     },
     /// vfio-pci is not loaded, or did not bind to the device.

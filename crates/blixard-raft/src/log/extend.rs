@@ -8,7 +8,7 @@ use crate::types::{Entry, LogId, Vote};
 /// Why a log cannot be extended.
 #[derive(Debug, thiserror::Error)]
 pub enum ExtendError {
-    #[error("cannot encode an entry")]
+    #[error("cannot encode a Raft log entry")]
     Record(#[from] BadRecord),
     #[error("the log engine failed")]
     Engine(#[from] EngineError),

@@ -19,7 +19,8 @@ use crate::Server;
 /// The VMs that a flake currently defines.
 pub(super) struct Listed {
     pub(super) vms: BTreeSet<VmId>,
-    /// The names of its `nixosConfigurations`, if known. Some may be guests that are not listed in `microvms`.
+    /// The names in the flake's `nixosConfigurations`, if known. A VM that was deployed from there by name is still defined,
+    /// although the flake does not list it for deployment.
     pub(super) configurations: Option<Vec<String>>,
 }
 
