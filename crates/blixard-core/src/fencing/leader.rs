@@ -149,7 +149,7 @@ impl LeaderLeases {
     }
 
     /// Checks the timeouts and returns the commands to propose. A host for which `NodeLost` is returned gets no grants
-    /// until [`Self::abandoned`] is called.
+    /// until [`Self::declared_lost`] is called.
     pub fn tick(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let late = now.since(self.ticked) > state.fencing.timings.lease_ms / 2;
         self.ticked = now;
