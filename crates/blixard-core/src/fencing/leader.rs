@@ -149,7 +149,7 @@ impl LeaderLeases {
     }
 
     /// Checks the timeouts and returns the commands to propose. A host for which `NodeLost` is returned gets no grants
-    /// until [`Self::declared_lost`] is called.
+    /// until [`Self::node_lost_resolved`] is called.
     pub fn tick(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let late = now.since(self.ticked) > state.fencing.timings.lease_ms / 2;
         self.ticked = now;
@@ -176,7 +176,7 @@ impl LeaderLeases {
     }
 
     /// Records that the `NodeLost` proposal for this node was applied or rejected.
-    pub fn declared_lost(&mut self, node: NodeId) {
+    pub fn node_lost_resolved(&mut self, node: NodeId) {
         self.declaring_lost.remove(&node);
     }
 

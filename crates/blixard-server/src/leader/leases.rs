@@ -168,7 +168,7 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
                 if let (Some((node, stamp)), Some(leases)) = (lost, &mut manager.leases)
                     && stamp == leases.stamp()
                 {
-                    leases.declared_lost(node);
+                    leases.node_lost_resolved(node);
                 }
             }
         }

@@ -104,7 +104,7 @@ fn no_grants_while_node_lost_is_pending() {
     let ask =
         |leases: &mut LeaderLeases| leases.grant(&cluster.state, &heartbeat(1), BootMillis(8000), stamp(1));
     assert_eq!(ask(&mut leases), Err(GrantDenied::DeclaringLost { node: NodeId(1) }));
-    leases.declared_lost(NodeId(1));
+    leases.node_lost_resolved(NodeId(1));
     assert_eq!(ask(&mut leases), Ok(Some(6000)));
 }
 

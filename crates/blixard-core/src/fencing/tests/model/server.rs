@@ -195,7 +195,7 @@ impl Model {
             if let Some(leading) = &mut daemon.leading
                 && let Command::Fence(FenceCommand::NodeLost { node, .. }) = envelope.command
             {
-                leading.leases.declared_lost(node);
+                leading.leases.node_lost_resolved(node);
             }
             placed |= outcome.is_ok() && matches!(envelope.command, Command::Place { .. });
             if outcome.is_ok() && daemon.leading.is_some() {
@@ -306,7 +306,7 @@ impl Model {
                 if let (Some(Flaw::GrantWhileDeclaringLost), FenceCommand::NodeLost { node, .. }) =
                     (self.flaw, &duty)
                 {
-                    leading.leases.declared_lost(*node);
+                    leading.leases.node_lost_resolved(*node);
                 }
                 commands.push(Command::Fence(duty));
             }
