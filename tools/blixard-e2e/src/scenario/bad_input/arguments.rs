@@ -22,7 +22,7 @@ const NO_FLAKE_HINT: &str = "check that flake.nix exists";
 
 const CASES: &[(&[&str], Expected<'static>)] = &[
     (&["deploy", "/root/nowhere"], expected(FLAKE, &["/root/nowhere"], "contains a flake.nix")),
-    (&["deploy", "/root"], expected(FLAKE, &["flake.nix"], "contains a flake.nix")),
+    (&["deploy", "/root"], expected(FLAKE, &["flake.nix"], NO_FLAKE_HINT)),
     (
         &["deploy", "/root/fixtures/sleepers#missing"],
         expected(FLAKE, &["no output `microvms.missing`"], "nix flake show"),
