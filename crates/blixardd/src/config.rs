@@ -331,6 +331,9 @@ impl Config {
         if self.host.cpu_overcommit == 0 {
             return Some(("host.cpu_overcommit", "must be at least 1".to_owned()));
         }
+        if let Err(error) = self.log.filter.parse::<tracing_subscriber::EnvFilter>() {
+            return Some(("log.filter", error.to_string()));
+        }
         None
     }
 }

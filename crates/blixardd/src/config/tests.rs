@@ -121,6 +121,7 @@ fn errors_name_file_key_and_reason() {
         "[cache]\nlisten = \"5000\"",
         "[cache]\nkey_name = \"a:b\"",
         "[cache]\ntoken_file = \"token\"",
+        "[log]\nfilter = \"a=b=c\"",
         "[node\nname",
     ] {
         table += &format!("{text}\n    => {}\n", parse(text).unwrap_err());
@@ -285,6 +286,9 @@ fn errors_name_file_key_and_reason() {
     [cache]
     token_file = "token"
         => blixardd.toml: cache.token_file: token is not an absolute path
+    [log]
+    filter = "a=b=c"
+        => blixardd.toml: log.filter: error parsing level filter: expected one of "off", "error", "warn", "info", "debug", "trace", or a number 0-5
     [node
     name
         => blixardd.toml: TOML parse error at line 1, column 6

@@ -19,6 +19,7 @@ const CONFIGS: &[(&str, &[&str])] = &[
     ("[storage]\ndata_dir = \"here\"\n", &["storage.data_dir", "is not an absolute path"]),
     ("[storage]\ndata_dir = 1\n", &["storage.data_dir", "invalid type: integer `1`"]),
     ("[host]\nruntime_dir = \"/tmp\"\n", &["host.runtime_dir", "must be below /run"]),
+    ("[log]\nfilter = \"loudly=everything=1\"\n", &["log.filter"]),
     ("[node\n", &["line 1"]),
 ];
 
