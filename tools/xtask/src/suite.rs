@@ -51,14 +51,12 @@ const LONG: &[&str] = &[
     "removed_node_certificate",
     "server_disk_full",
     "services_gone",
-    "shares",
     "store_full",
     "task",
     "transfer_limits",
     "upgrade_from_released",
     "volume_sticks",
     "wrong_token",
-    "cluster_join",
 ];
 
 /// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
