@@ -11,8 +11,9 @@ const RETIRED: &[(&[&str], &str)] = &[
         &["give up", "gives up", "gave up", "given up", "giving up"],
         "cancel, time out, abandon (a volume) or declare lost (a host)",
     ),
-    (&["whoever", "somebody", "anybody", "everybody"], "the name of the actor"),
+    (&["whoever", "somebody", "nobody", "anybody", "everybody"], "the name of the actor"),
     (&["patience"], "timeout"),
+    (&["of before"], "older, or previous"),
     (&["refuses to know"], "out of scope"),
     (&["hindrance", "hindrances"], "host failure"),
     (&["keeper"], "manager, or supervisor"),
@@ -48,6 +49,8 @@ pub(super) fn check(text: &Text) -> Vec<Finding> {
 /// The lower-case words of a line outside code spans, with one space around each.
 fn words(line: &str) -> String {
     let prose = line.split('`').step_by(2).collect::<Vec<_>>().join(" . ").to_lowercase();
+    // `nobody` is also a Unix user, and a phrase does not continue into the arguments of a call.
+    let prose = prose.replace("user nobody", "user").replace("=nobody", "").replace('(', " . ");
     // Hyphens and underscores join the parts of stored names, such as `given-up`.
     let words = prose.split(|char: char| !(char.is_alphanumeric() || "-_.".contains(char)));
     let words = words.flat_map(|word| word.split_inclusive('.')).filter(|word| !word.is_empty());
@@ -66,16 +69,27 @@ mod tests {
     #[test]
     fn retired_word_is_reported_with_its_replacement() {
         assert_eq!(reasons("\n/// Folder of the log."), ["line 2: \"folder\" is retired; use directory"]);
-        for line in ["// It waits for ever.", "let path = folder.join(name);", "bail!(\"it was given up\")"] {
+        for line in [
+            "// It waits for ever.",
+            "// Nobody reads it.",
+            "// Logs of before.",
+            "let path = folder.join(name);",
+            "bail!(\"it was given up\")",
+        ] {
             assert_eq!(reasons(line).len(), 1, "{line}");
         }
     }
 
     #[test]
     fn stored_names_and_longer_words_pass() {
-        for line in
-            ["rename = \"hindrances\"", "state == \"given-up\"", "// Not `anew`.", "// Once for every VM."]
-        {
+        for line in [
+            "rename = \"hindrances\"",
+            "state == \"given-up\"",
+            "// Not `anew`.",
+            "--reuid=nobody",
+            "assigned.of(&before)",
+            "// Once for every VM.",
+        ] {
             assert!(reasons(line).is_empty(), "{line}");
         }
     }
