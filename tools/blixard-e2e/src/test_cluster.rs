@@ -138,7 +138,7 @@ impl TestCluster {
     }
 
     /// Reconnects a host after [`TestCluster::cut`].
-    pub fn mend(&self, host: &Host) -> anyhow::Result<()> {
+    pub fn reconnect(&self, host: &Host) -> anyhow::Result<()> {
         self.on_the_bridge(&["ip", "link", "set", &host.wire(), "up"]).map(drop)
     }
 

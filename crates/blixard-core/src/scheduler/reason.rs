@@ -47,7 +47,7 @@ pub enum WaitingOn {
     Preempted {
         /// The VM that preempted it.
         by: VmId,
-        /// What it waits for now.
+        /// The reason why the VM is still pending.
         then: Box<WaitingOn>,
     },
     /// It failed recently.

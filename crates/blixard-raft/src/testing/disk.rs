@@ -87,7 +87,7 @@ impl Disk {
     }
 
     /// Makes syncs succeed again.
-    pub(crate) fn mend(&self) {
+    pub(crate) fn repair(&self) {
         self.lock().broken = false;
     }
 

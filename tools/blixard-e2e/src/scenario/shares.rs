@@ -160,7 +160,7 @@ fn ends_with_the_lease(
         Ok(if written.is_empty() { Seen::Instead(written) } else { Seen::Done(()) })
     })?;
     ensure!(files_pid(other)?.is_some(), "virtiofsd is not running on {}", other.name());
-    context.last_cluster()?.mend(host)?;
+    context.last_cluster()?.reconnect(host)?;
     let guest = Guest { host: server, ..guest };
     guest.await_status("healthy")?;
     // Wait for the boot, or the guest would miss the shutdown request that follows.

@@ -34,7 +34,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     reached()?;
     test_cluster.cut(second)?;
     first.run(&ping)?.refused()?;
-    test_cluster.mend(second)?;
+    test_cluster.reconnect(second)?;
     reached()?;
 
     crash_keeps_only_disk(first, second)?;

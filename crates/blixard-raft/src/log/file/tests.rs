@@ -206,7 +206,7 @@ fn entries_recovered_after_failed_sync_are_durable() {
     disk.break_down();
     log.commit(&[put(1, 700)]).unwrap_err();
     drop(log);
-    disk.mend();
+    disk.repair();
 
     assert_eq!(indexes(&open(&disk).unwrap()), [0, 1]);
     assert_eq!(indexes(&open(&disk.after_a_crash(Keep::Nothing)).unwrap()), [0, 1]);

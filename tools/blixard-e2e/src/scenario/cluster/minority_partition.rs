@@ -41,7 +41,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         Ok(if lost == [cut.name()] { Seen::Done(()) } else { Seen::Instead(format!("{lost:?}")) })
     })?;
 
-    test_cluster.mend(cut)?;
+    test_cluster.reconnect(cut)?;
     await_voters(cut, hosts.len())?;
     let shown = cut.run_ok(&["blixard", "vm", "show", "-o", "json", "sleeper-1"])?;
     ensure!(shown.contains("\"desired\": \"stopped\""), "the server has not caught up: {shown}");

@@ -32,7 +32,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     figure(SCENARIO.name, "gap between the runs", old, after.from);
     await_healthy(trio.host(&after.host)?, &before.vm)?;
 
-    context.last_cluster()?.mend(host)?;
+    context.last_cluster()?.reconnect(host)?;
     await_back(trio.other_than(host)?)?;
     await_healthy(host, &before.vm)?;
     let here = trio.watch.spans().into_iter().filter(ended).count();
