@@ -45,6 +45,9 @@ enum Command {
         /// Also run the long scenarios: fault injection, upgrade and packaging
         #[arg(long)]
         all: bool,
+        /// Number of scenarios to run in parallel [default: one per core with --all, otherwise one more; at most 4]
+        #[arg(long, value_name = "N")]
+        jobs: Option<usize>,
     },
     /// Run end-to-end scenarios on test hosts (as root)
     E2e {
@@ -94,7 +97,7 @@ fn main() -> ExitCode {
         Command::Verify => verify::verify(),
         Command::Fix => verify::fix(),
         Command::Tidy => verify::tidy(),
-        Command::Test { all } => suite::test(all),
+        Command::Test { all, jobs } => suite::test(all, jobs),
         Command::E2e { list: true, .. } => Ok(suite::list()),
         Command::E2e { scenarios, ready: true, .. } => suite::e2e_here(&scenarios),
         Command::E2e { scenarios, jobs, .. } => suite::e2e(&scenarios, jobs),

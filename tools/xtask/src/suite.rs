@@ -60,7 +60,7 @@ const LONG: &[&str] = &[
 ];
 
 /// Runs the tests of every crate, then the scenarios of the main paths, or all scenarios.
-pub(crate) fn test(all: bool) -> anyhow::Result<ExitCode> {
+pub(crate) fn test(all: bool, jobs: Option<usize>) -> anyhow::Result<ExitCode> {
     let workspace = Workspace::here()?;
     let tests = if has_nextest() {
         let run = step::cargo(&workspace, &["nextest", "run", "--workspace", "--no-fail-fast"], &[]);
@@ -73,7 +73,7 @@ pub(crate) fn test(all: bool) -> anyhow::Result<ExitCode> {
     // The main scenarios leave the cores idle for part of their time. The long ones run several daemons each, and
     // miss their deadlines on a crowded machine.
     let lanes = if all { lanes() } else { (lanes() + 1).min(MAX_LANES) };
-    let scenarios = run_scenarios(&workspace, &selection(all), lanes);
+    let scenarios = run_scenarios(&workspace, &selection(all), jobs.unwrap_or(lanes));
     match (tests, scenarios) {
         (Ok(()), scenarios) => scenarios,
         (Err(tests), Ok(_)) => Err(tests),
