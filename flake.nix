@@ -31,7 +31,7 @@
         pkgs: _: rec {
           default = blixard;
           blixard = pkgs.callPackage ./nix/package.nix { source = self; };
-          # The same derivation. `lib.addMetaAttrs` would make another, and compile everything again.
+          # Reuses the same derivation. `lib.addMetaAttrs` would create another, and compile everything again.
           blixardd = lib.recursiveUpdate blixard { meta.mainProgram = "blixardd"; };
           docs = pkgs.callPackage ./nix/docs.nix { inherit self; };
         }
@@ -39,7 +39,7 @@
 
       nixosModules = {
         default = self.nixosModules.blixard;
-        # For a node.
+        # The module for a cluster node.
         blixard =
           { pkgs, ... }:
           {
@@ -50,7 +50,7 @@
               pkgs.blixard or self.packages.${pkgs.stdenv.hostPlatform.system}.blixard
             );
           };
-        # For a guest.
+        # The module for a guest.
         guest.imports = [
           microvm.nixosModules.microvm
           ./modules/guest
@@ -64,7 +64,7 @@
         "builder"
       ] (name: ./vm-profiles + "/${name}.nix");
 
-      # What `nix run .#deploy` deploys.
+      # The VMs that `nix run .#deploy` deploys.
       microvms = self.lib.mkMicrovms { } { hello = self.vmProfiles.minimal; };
       apps = lib.recursiveUpdate (self.lib.deployApps self) (
         forEach (pkgs: _: { demo = import ./nix/demo.nix { inherit pkgs self; }; })

@@ -1,24 +1,24 @@
-# A guest of the VM tests: there is no KVM within KVM that one could count on, so it is emulated.
+# Settings for the guests of the NixOS tests. They are emulated, because nested KVM is not always available.
 #
-# It is evaluated twice, outside of the machine, so that what it needs is in its store, and in it, where nixpkgs
-# is a path and so has another version than where it was locked. What tells the version would make two derivations
-# of it, and the second cannot be built without a network.
+# A guest is evaluated twice: outside the test machine, to put its dependencies into the machine's store, and inside it.
+# Inside, nixpkgs is a path input and has a different version string. Anything that includes the version would produce a
+# second derivation, which cannot be built without a network.
 { lib, pkgs, ... }:
 {
   microvm = {
     cpu = "max";
-    # Elsewhere than on x86_64 the default of microvm.nix has all that is needed.
+    # On other architectures, the default machine type of microvm.nix is sufficient.
     qemu.machine = lib.mkIf pkgs.stdenv.hostPlatform.isx86_64 "q35";
     qemu.machineOpts = lib.optionalAttrs pkgs.stdenv.hostPlatform.isx86_64 {
-      # microvm.nix brings one; with two, what is asked of the guest reaches the other.
+      # microvm.nix adds its own keyboard controller. With two, the shutdown keys go to the wrong one.
       i8042 = "off";
     };
-    # Without a limit QEMU keeps up to 1 GiB of translated code, and the machine of the test is small.
+    # Without a limit QEMU keeps up to 1 GiB of translated code, and the test machine has little memory.
     qemu.extraArgs = [
       "-accel"
       "tcg,tb-size=64"
     ];
-    # The one that the tests' machines themselves run in.
+    # Reuse the QEMU that runs the test machines.
     qemu.package = pkgs.qemu_test;
   };
   system.nixos.versionSuffix = lib.mkForce "";

@@ -1,4 +1,4 @@
-# A user's flake for the VM tests. They have no network, so its inputs are paths of the store.
+# A user's flake for the NixOS tests. They have no network, so its inputs are store paths.
 {
   pkgs,
   self,
@@ -49,7 +49,7 @@
       } modules
     );
 
-  # What evaluating such a flake reads.
+  # The sources that are needed to evaluate the flake.
   sources = [
     nixpkgs
     microvm

@@ -1,4 +1,4 @@
-# A guest of the VM tests to Blixard: emulated, and so slow.
+# Blixard settings for the guests of the NixOS tests, which are emulated and therefore slow.
 {
   blixard.vm.kvm = "unused";
   blixard.vm.health.deadlineMs = 600000;

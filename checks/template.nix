@@ -1,4 +1,4 @@
-# The outputs of a template, with the inputs of this flake, and with a machine where its user puts the one that there is.
+# Evaluates a template's outputs with this flake's inputs, and with a test machine in place of the user's own.
 {
   blixard,
   nixpkgs,
@@ -18,11 +18,11 @@ let
     }
   );
 
-  # What stands for the files of the user's machines, and refuses to be one.
+  # The placeholders for the user's machine configurations, which fail an assertion.
   placeholders = lib.filter (file: baseNameOf file == "configuration.nix") (
     lib.filesystem.listFilesRecursive path
   );
-  # As an installer leaves it.
+  # The minimal configuration that the NixOS installer generates.
   installed = {
     disabledModules = placeholders;
     fileSystems."/" = {

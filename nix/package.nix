@@ -4,7 +4,7 @@
   rustPlatform,
   installShellFiles,
   source,
-  # For `nix flake check`. A first switch does not wait for the tests, or fail with one of them.
+  # Enabled by `nix flake check`. Off by default, so that an installation does not wait for the tests or fail with them.
   withTests ? false,
 }:
 let
@@ -34,7 +34,7 @@ rustPlatform.buildRustPackage {
   cargoLock.lockFile = ../Cargo.lock;
 
   doCheck = withTests;
-  # In the release profile each test program would be optimized as a whole.
+  # The release profile would run link-time optimization for each test program.
   cargoCheckType = "debug";
 
   # Build only the programs that ship.

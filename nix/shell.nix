@@ -1,4 +1,4 @@
-# What a developer needs on NixOS. Test hosts need a Debian machine besides: CONTRIBUTING.md.
+# The development shell for NixOS. Test hosts also need a Debian machine; see CONTRIBUTING.md.
 { pkgs }:
 pkgs.mkShell {
   packages = [

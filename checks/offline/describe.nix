@@ -1,10 +1,10 @@
-# Options as data: type, limits, default, in the words of JSON schema, so that a program can compare them with one.
+# Describes each option's type, limits and default in JSON Schema terms, so that it can be compared with a schema.
 { lib }:
 let
   describe =
     type:
     let
-      # Of what it takes at least no word tells, but the type can be asked.
+      # An integer type does not expose its minimum, so probe its `check` function.
       integer = {
         type = "integer";
       }

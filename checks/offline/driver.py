@@ -1,10 +1,10 @@
-"""As much of the driver of NixOS tests as `checks/nixos` needs, over machines that are entered by a command.
+"""The subset of the NixOS test driver that `checks/nixos` needs, for machines that are entered with a command.
 
     driver.py TEST NAME=MACHINE...
 
-Each MACHINE is JSON: `enter`, the words that run what follows them on it, and `end`, the file that ends it when 1 is written
-there. TEST is executed as NixOS' driver would: the machines are there by their names, `succeed` takes standard output, a
-`subtest` is named before it runs.
+Each MACHINE is a JSON object. `enter` is the command prefix that runs a command on the machine. Writing 1 to the file
+`end` kills the machine. TEST runs as under the NixOS driver: each machine is a variable with its name, `succeed` returns
+standard output, and a `subtest` prints its name before it runs.
 """
 
 import contextlib

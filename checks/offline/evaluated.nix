@@ -1,4 +1,4 @@
-# What must evaluate, as the names of derivations: every template, and every profile for every hypervisor.
+# The derivation names of everything that must evaluate: every template, and every profile for every hypervisor.
 inputs:
 let
   inherit (import ./machines.nix inputs) lib guest;
@@ -17,7 +17,7 @@ let
       app = outputs.apps.x86_64-linux.deploy.program;
     };
 
-  # As the real nixpkgs would have it, which the stand-in makes smaller.
+  # Restores the defaults that apply with real nixpkgs, which the stand-in turns off.
   real = {
     microvm.optimize.enable = true;
     microvm.storeOnDisk = true;
@@ -46,14 +46,14 @@ let
       (toString machine.config.boot.initrd.systemd.enable)
     ];
 
-  # What a page tells people to write has to be what is evaluated here.
+  # Asserts that a manual page contains the text that is evaluated here.
   says =
     page: words:
     let
       text = builtins.readFile (blixard + "/${page}");
       said = builtins.replaceStrings [ words ] [ "" ] text != text;
     in
-    lib.assertMsg said "${page} does not say: ${words}";
+    lib.assertMsg said "${page} does not contain: ${words}";
   pkgs = nixpkgs.legacyPackages.x86_64-linux;
   beta = (outputsOf "fleet").nixosConfigurations.beta.config.services.blixard;
 in
@@ -72,10 +72,10 @@ in
   templates = lib.mapAttrs (name: _: template name) blixard.templates;
   profiles = lib.mapAttrs (
     name: settings:
-    # Others do not tell how a task ends.
+    # Only QEMU reports a task's exit status.
     lib.genAttrs (if name == "worker" then [ "qemu" ] else hypervisors) (profile name settings)
   ) profiles;
-  # As a machine's own list and a module that it shares with others may do.
+  # A machine may import the module both directly and through a shared module.
   imported-twice =
     (lib.nixosSystem {
       modules = [

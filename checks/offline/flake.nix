@@ -1,7 +1,7 @@
 {
-  description = "What Blixard's modules give, as plain data: compared with the snapshots, and refused where it should be";
+  description = "Offline checks of Blixard's modules: snapshots of their output, and settings that they must reject";
 
-  # Scenarios put these next to this directory.
+  # Scenarios copy these inputs next to this directory.
   inputs = {
     nixpkgs.url = "path:/root/beside/nixpkgs";
     microvm.url = "path:/root/beside/microvm.nix";
@@ -17,15 +17,15 @@
     snapshots = import ./snapshots.nix inputs;
     # Each becomes a file of docs/manual/.
     pages = import ./pages.nix inputs;
-    # Each has a `value`, whose evaluation must fail, and the words that it `says`.
+    # Each has a `value` whose evaluation must fail with the message in `says`.
     refused = import ./refused.nix inputs;
-    # Each has a `value` that evaluates, and whose build must fail with what it `says`.
+    # Each has a `value` that evaluates, and whose build must fail with the message in `says`.
     unbuildable = import ./unbuildable.nix inputs;
     # Each must build.
     built = import ./built.nix inputs;
     # The tests of expected.nix that fail.
     failures = import ./expected.nix inputs;
-    # What must simply evaluate.
+    # Each must evaluate without an error.
     evaluated = import ./evaluated.nix inputs;
   };
 }

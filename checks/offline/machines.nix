@@ -1,4 +1,4 @@
-# Small words for the cases: a node, and a guest.
+# Helpers that build a node or a guest for the test cases.
 { nixpkgs, blixard, ... }:
 let
   inherit (nixpkgs) lib;

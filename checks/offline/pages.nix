@@ -1,4 +1,4 @@
-# The pages of the guide that are made of the modules' options.
+# The manual pages that are generated from the modules' options.
 inputs:
 let
   inherit (import ./machines.nix inputs) lib node guest;

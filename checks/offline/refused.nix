@@ -1,11 +1,11 @@
-# Wrong settings: each `value` must fail with what it `says`.
+# Invalid settings: each `value` must fail with the message in `says`.
 inputs:
 let
   inherit (import ./machines.nix inputs) lib node guest;
   inherit (inputs) blixard;
   inherit (import (blixard.templates.default.path + "/flake.nix")) outputs;
 
-  # A real system reads all of these; the stand-in has to be told.
+  # A real system evaluates all of these. With the stand-in, they must be forced.
   whole =
     { config, ... }:
     builtins.toJSON [
@@ -42,7 +42,7 @@ let
   };
 in
 {
-  # A node.
+  # Invalid node settings.
   role = ofNode { roles = [ "cook" ]; } "services.blixard.roles";
   no-roles = ofNode { roles = [ ]; } "services.blixard.roles";
   type-of-a-setting = ofNode {
@@ -170,7 +170,7 @@ in
     nix.daemonUser = "nix-daemon";
   } "nix.daemonUser: Blixard writes to the store as root";
 
-  # The stand-in for nixpkgs.
+  # Errors that the nixpkgs stand-in must detect.
   misspelt-nixos-option = withModule {
     networking.firewall.allowedTcpPorts = [ 80 ];
   } "The option `networking.firewall.allowedTcpPorts' does not exist";
@@ -185,7 +185,7 @@ in
     virtualisation.memorySize = 1024;
   } "The option `virtualisation.memorySize' does not exist";
 
-  # A guest.
+  # Invalid guest settings.
   no-memory = of (guest [ ]) "blixard.vm.memory";
   memory-of-text = ofGuest { memory = "512"; } "blixard.vm.memory";
   too-many-vcpus = ofGuest { vcpus = 2000; } "blixard.vm.resources.vcpus";
@@ -298,7 +298,7 @@ in
   ]) "blixard.profiles.builder.authorizedKeys";
   worker-without-work = of (guest [ blixard.vmProfiles.worker ]) "blixard.profiles.worker.script";
 
-  # A flake.
+  # Invalid flakes.
   template-without-a-machine = {
     value =
       (outputs {

@@ -1,4 +1,4 @@
-# What a guest of Blixard needs less, and does besides, where the stand-in for nixpkgs is its NixOS.
+# Adapts a Blixard guest to the nixpkgs stand-in: fewer resources, and busybox scripts in place of its services.
 { config, lib, ... }:
 let
   mount = mountPoint: ''
@@ -11,7 +11,7 @@ let
   '';
 in
 {
-  # A busybox needs little, whatever the profile says of what it stands for.
+  # busybox needs far less memory than the services that the profile is sized for.
   blixard.vm.memory = 192;
   blixard.vm.vcpus = 1;
   microvm.shares = [
@@ -24,7 +24,7 @@ in
   standin.init = ''
     ${lib.concatMapStrings ({ mountPoint, ... }: mount mountPoint) config.blixard.vm.volumes}
     ${lib.optionalString (config.systemd.services ? blixard-worker) ''
-      # As the profile `worker` ends it on QEMU's machine `microvm`.
+      # Ends the guest as the profile `worker` does on QEMU's machine `microvm`.
       if (${config.blixard.profiles.worker.script}); then poweroff -f; else echo b > /proc/sysrq-trigger; fi
     ''}
   '';

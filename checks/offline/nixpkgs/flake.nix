@@ -1,7 +1,8 @@
 {
   description = "Stands in for nixpkgs where that cannot be fetched";
 
-  # The test kit puts beside this file: `lib/` of nixpkgs, and in `boot/` a kernel with a few of its modules.
+  # The scenario copies two directories next to this file: `lib/` of nixpkgs, and `boot/` with a kernel and a few
+  # modules.
   outputs =
     { self }:
     let

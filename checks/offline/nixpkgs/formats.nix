@@ -1,4 +1,4 @@
-# Stands in for `pkgs.formats`: TOML written by Nix itself, where nixpkgs has a program for it.
+# Stands in for `pkgs.formats`. It generates TOML in Nix, whereas nixpkgs runs a program.
 { lib, pkgs }:
 let
   isTable = value: builtins.isAttrs value && !lib.isDerivation value;
@@ -48,7 +48,7 @@ in
 {
   toml = _: {
     type = lib.types.attrsOf value;
-    # The text too, because nothing is built while something is evaluated.
+    # Also exposes the text, because the checks cannot build anything during evaluation.
     generate =
       name: settings: pkgs.writeText name (table [ ] settings) // { text = table [ ] settings; };
   };

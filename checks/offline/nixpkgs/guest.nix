@@ -1,4 +1,4 @@
-# Stands in for what makes a NixOS bootable: the machine's kernel, and an initrd that runs `standin.init`.
+# Stands in for the NixOS boot modules: the host's kernel, and an initrd that runs `standin.init`.
 {
   config,
   lib,
@@ -14,7 +14,7 @@ let
     mount -t sysfs sys /sys
     mount -t devtmpfs dev /dev
     for module in failover net_failover virtio_net virtio_blk; do insmod /modules/$module.ko; done
-    # What is asked of the guest is asked of its init, as with systemd.
+    # Send Ctrl-Alt-Del to init, as systemd does.
     echo 0 > /proc/sys/kernel/ctrl-alt-del
     trap 'echo "blixard-guest ${config.networking.hostName} down"; sleep 1; poweroff -f' INT
     ${config.standin.init}
@@ -38,7 +38,7 @@ let
     (cd root && find . | sort | cpio --quiet -o -H newc -R 0:0) | gzip -1n > $out/initrd
   '';
 
-  # What NixOS itself asks of a machine that is to boot from its own disks.
+  # The assertions that NixOS makes about a machine that boots from its own disks.
   ofMachines = [
     {
       assertion = config.fileSystems ? "/";
@@ -80,25 +80,25 @@ let
   virtualisation = removeAttrs config.virtualisation [ "additionalPaths" ];
   services = removeAttrs config.services [ "blixard" ];
 
-  # What a node has below /etc is part of its system. That of a guest is not used here.
+  # A node's system includes its files in /etc. Those of a guest are not used here.
   etc = lib.optionals (!(options ? microvm)) (lib.catAttrs "source" (lib.attrValues config.environment.etc));
 in
 {
   options.standin.init = lib.mkOption {
     type = lib.types.lines;
     default = "";
-    description = "What the guest does, in the shell of busybox; then it stays up.";
+    description = "A busybox shell script that the guest runs at boot. The guest keeps running afterwards.";
   };
 
   config = {
-    # A guest of microvm.nix is emulated, and has no disks that it would take nixpkgs to make.
+    # A microvm.nix guest is emulated, and has no disks that need nixpkgs to build.
     ${if options ? microvm then "microvm" else null} = {
       cpu = lib.mkOverride 900 "max";
       qemu.machine = lib.mkOverride 900 "pc";
       qemu.machineOpts = lib.mkOverride 900 {
         accel = "tcg";
         hpet = "on";
-        # microvm.nix brings one; with two, what is asked of the guest reaches the other.
+        # microvm.nix adds its own keyboard controller. With two, the shutdown keys go to the wrong one.
         i8042 = "off";
       };
       optimize.enable = lib.mkOverride 900 false;
@@ -112,7 +112,7 @@ in
     };
     system.build = {
       initialRamdisk = initrd;
-      # As NixOS does it: what is asserted wrongly fails when the system is asked for.
+      # As in NixOS, a failed assertion throws when the system derivation is evaluated.
       toplevel =
         if failed != [ ] then
           throw "\nFailed assertions:\n${lib.concatMapStrings (message: "- ${message}\n") failed}"

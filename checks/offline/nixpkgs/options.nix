@@ -237,7 +237,7 @@ in
         sliceConfig = freeform;
       };
       sockets = named unit;
-      # By file, path and type of entry.
+      # Keyed by file, path and entry type.
       tmpfiles.settings = withDefault (types.attrsOf (
         types.attrsOf (named {
           group = string;

@@ -1,4 +1,5 @@
-# A small `pkgs` over the programs of a Debian machine: as much of nixpkgs' interface as is used here.
+# A minimal `pkgs` backed by the programs of a Debian machine. It implements only the parts of nixpkgs that are used
+# here.
 { lib, system }:
 let
   path = "/usr/sbin:/usr/bin:/sbin:/bin";
@@ -18,7 +19,7 @@ let
       // environment
     );
 
-  # A package of links to programs of the machine.
+  # A package of symlinks to the machine's programs.
   linked =
     pname: programs:
     let
@@ -214,7 +215,7 @@ lib.fix (
           lib.concatMapStrings ({ name, ... }: "## ${name}\n") (lib.optionAttrSetToDocList options)
         );
       };
-    # What was built of the workspace before, and lies on this machine.
+    # Uses the workspace binaries that were already built on this machine.
     rustPlatform.buildRustPackage =
       {
         pname,
@@ -241,7 +242,7 @@ lib.fix (
           change: pkgs.rustPlatform.buildRustPackage (arguments // lib.toFunction change arguments);
         lock = builtins.seq (builtins.fromTOML (builtins.readFile cargoLock.lockFile)) null;
       };
-    # Machines are made and not run.
+    # Builds the test's machines without running them.
     testers.runNixOSTest =
       module:
       let
@@ -267,7 +268,7 @@ lib.fix (
               ./nixos/modules/virtualisation/qemu-vm.nix
               {
                 networking.hostName = lib.mkDefault name;
-                # A machine of a test boots as the driver wants it.
+                # The test driver boots the machines, so they need no real root file system.
                 fileSystems."/" = { };
                 boot.loader.grub.enable = false;
               }
@@ -275,7 +276,7 @@ lib.fix (
           };
         machine = name: node: (system name node).config.system.build.toplevel;
         machines = lib.attrValues (lib.mapAttrs machine evaluated.config.nodes);
-        # What a machine has below /etc.
+        # A machine's files in /etc.
         etc =
           name: node:
           let
@@ -324,7 +325,7 @@ lib.fix (
         passthru.driverInteractive = driver;
         passthru.system = lib.mapAttrs currentSystem evaluated.config.nodes;
         passthru.etc = lib.mapAttrs etc evaluated.config.nodes;
-        # What is in its store from the start, but for sources.
+        # The store paths that each machine starts with, except for sources.
         passthru.store = lib.mapAttrs (
           name: node:
           runCommand "store-${name}" {

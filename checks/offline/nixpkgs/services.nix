@@ -1,4 +1,4 @@
-# Does with busybox what NixOS would do in a guest with the options that profiles and tests set: addresses and services.
+# Uses busybox to apply the addresses and services that profiles and tests configure, as NixOS would in a guest.
 { config, lib, ... }:
 let
   wired = config.systemd.network.networks."20-wired" or { };
