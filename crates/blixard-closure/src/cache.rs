@@ -61,7 +61,7 @@ pub struct CacheOptions {
     pub token: Option<String>,
 }
 
-/// A binary cache of this node's store.
+/// An HTTP binary cache that serves this node's Nix store.
 #[derive(Clone)]
 pub struct Cache(Arc<Inner>);
 
@@ -87,7 +87,7 @@ impl Cache {
         narinfo::public_key(&self.0.options.key_name, self.0.signer.as_ref())
     }
 
-    /// Serves requests until the future is dropped.
+    /// Serves binary cache requests until the future is dropped.
     pub async fn serve(self, listener: TcpListener) {
         let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         let mut connections = JoinSet::new();

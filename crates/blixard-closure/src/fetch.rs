@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, HeldClosure};
 use blixard_core::ports::{BoxFuture, Clock};
-use blixard_core::store::transfer::{Pace, PeerFault};
+use blixard_core::store::transfer::{PeerFault, RateLimiter};
 use blixard_types::{ClosureRef, NodeId};
 use tonic::transport::Channel;
 
@@ -47,7 +47,7 @@ pub struct Fetcher {
     importer: ImporterCommand,
     clock: Arc<dyn Clock>,
     limits: FetchLimits,
-    pace: Option<Arc<Mutex<Pace>>>,
+    pace: Option<Arc<Mutex<RateLimiter>>>,
     /// Serializes imports, because two of them would both create the paths that they share.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -60,7 +60,7 @@ impl Fetcher {
         clock: Arc<dyn Clock>,
         limits: FetchLimits,
     ) -> Self {
-        let pace = limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(Pace::new(rate))));
+        let pace = limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate))));
         Self { peers, importer, clock, limits, pace, turn: Arc::default() }
     }
 }

@@ -7,7 +7,7 @@
 //! ```
 //! The importer runs as root, without a network, in its own mount namespace. It does not trust the daemon: it checks
 //! the records against the closure digest, and verifies every name and hash. It parses only the format of [`frame`]. A
-//! lane is the number of one peer stream on the pipe.
+//! frame carries a stream ID, which identifies the peer stream that it belongs to.
 
 pub(crate) mod client;
 pub(crate) mod frame;
@@ -28,14 +28,14 @@ pub(crate) enum Answer {
         store: Space,
         paths: Vec<u32>,
     },
-    /// A path was unpacked and matches its record.
+    /// A store path was unpacked, and has the expected hash and size.
     Landed {
-        lane: u8,
+        stream_id: u8,
         path: u32,
     },
-    /// The data does not match the path's record.
+    /// The received data is not the expected content of the store path.
     Refused {
-        lane: u8,
+        stream_id: u8,
         path: u32,
         reason: String,
     },
@@ -53,8 +53,10 @@ impl fmt::Display for Answer {
                 write!(out, "missing {whole} {free}")?;
                 paths.iter().try_for_each(|path| write!(out, " {path}"))
             }
-            Self::Landed { lane, path } => write!(out, "landed {lane} {path}"),
-            Self::Refused { lane, path, reason } => write!(out, "refused {lane} {path} {}", line(reason)),
+            Self::Landed { stream_id, path } => write!(out, "landed {stream_id} {path}"),
+            Self::Refused { stream_id, path, reason } => {
+                write!(out, "refused {stream_id} {path} {}", line(reason))
+            }
             Self::Registered => out.write_str("registered"),
             Self::Failed { reason } => write!(out, "failed {}", line(reason)),
         }
@@ -78,13 +80,13 @@ impl Answer {
                 Some(Self::Missing { store: Space { whole, free }, paths })
             }
             "landed" => {
-                let (lane, path) = rest.split_once(' ')?;
-                Some(Self::Landed { lane: lane.parse().ok()?, path: path.parse().ok()? })
+                let (stream_id, path) = rest.split_once(' ')?;
+                Some(Self::Landed { stream_id: stream_id.parse().ok()?, path: path.parse().ok()? })
             }
             "refused" => {
                 let mut parts = rest.splitn(3, ' ');
-                let (lane, path) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-                Some(Self::Refused { lane, path, reason: parts.next()?.to_owned() })
+                let (stream_id, path) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+                Some(Self::Refused { stream_id, path, reason: parts.next()?.to_owned() })
             }
             "registered" if rest.is_empty() => Some(Self::Registered),
             "failed" => Some(Self::Failed { reason: rest.to_owned() }),
@@ -102,13 +104,13 @@ pub(crate) enum Order<'a> {
     Record(&'a [u8]),
     /// All records were sent. Requests the list of missing paths.
     Check,
-    /// Starts the path with this manifest index on the lane.
+    /// Starts the path with this manifest index on the stream.
     Begin(u32),
     /// A piece of the current path's NAR.
     Piece(Piece<'a>),
-    /// Completes the current path.
+    /// Completes the store path that is being imported.
     End,
-    /// Discards the current path.
+    /// Discards the store path that is being imported.
     Abort,
     /// Registers the paths. All of them must have been imported.
     Register,

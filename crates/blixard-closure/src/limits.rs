@@ -19,7 +19,7 @@ pub(crate) const ANSWER_MAX: Duration = Duration::from_mins(5);
 /// Limits for fetching closures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FetchLimits {
-    /// Total rate from all peers. Unlimited if `None`.
+    /// Maximum total download rate from all peers. Unlimited if `None`.
     pub bytes_per_s: Option<u64>,
     /// Number of peers that one closure is fetched from concurrently.
     pub peers: usize,

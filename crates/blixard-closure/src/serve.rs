@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use blixard_core::ports::Clock;
 use blixard_core::ports::nix::NixStore;
-use blixard_core::store::transfer::{Pace, may_serve};
+use blixard_core::store::transfer::{RateLimiter, may_serve};
 use blixard_proto::v1::closure_service_server::{ClosureService, ClosureServiceServer};
 use blixard_proto::v1::{FetchRequest, ManifestPart, ManifestRequest, NarPart, fetch_request};
 use blixard_proto::{closure_from, manifest_parts};
@@ -48,7 +48,7 @@ pub struct ClosureServer {
     uploads: Arc<Semaphore>,
     /// Upload slots per node. Bounded by the size of the cluster.
     of_nodes: Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>,
-    pace: Option<Arc<Mutex<Pace>>>,
+    pace: Option<Arc<Mutex<RateLimiter>>>,
 }
 
 impl ClosureServer {
@@ -62,7 +62,7 @@ impl ClosureServer {
             limits,
             of_nodes: Arc::default(),
             uploads: Arc::new(Semaphore::new(limits.uploads.max(1))),
-            pace: limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(Pace::new(rate)))),
+            pace: limits.bytes_per_s.map(|rate| Arc::new(Mutex::new(RateLimiter::new(rate)))),
         }
     }
 
@@ -127,7 +127,7 @@ impl ClosureServer {
     }
 }
 
-/// A held upload slot.
+/// Permission for one concurrent closure upload, released on drop.
 struct UploadSlot {
     _own: Option<OwnedSemaphorePermit>,
     _all: OwnedSemaphorePermit,

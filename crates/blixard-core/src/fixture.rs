@@ -20,7 +20,7 @@ use crate::state_machine::version::SUPPORTED_VERSIONS;
 
 /// The default platform of hosts and VMs.
 pub(crate) const SYSTEM: &str = "x86_64-linux";
-/// The default source of VMs.
+/// The flake that test VMs come from by default.
 pub(crate) const SOURCE: &str = "git+https://example.org/machines";
 
 pub(crate) fn vm(text: &str) -> VmId {
@@ -96,7 +96,7 @@ pub(crate) fn place(name: &str, node: u64, epoch: u64) -> Command {
     Command::Place { vm: vm(name), node: NodeId(node), epoch: Epoch(epoch) }
 }
 
-/// A report of the first daemon of a node.
+/// Builds the command with which a node's first daemon reports a VM's status.
 pub(crate) fn report(node: u64, name: &str, epoch: u64, report: VmReport) -> Command {
     report_of(node, daemon(node, 1), name, epoch, report)
 }
@@ -163,7 +163,7 @@ pub(crate) fn volume(name: &str, size_mib: u64, kind: VolumeKind) -> Volume {
     Volume { name: name.to_owned(), image, size_mib, kind, fs_type: None, label: None }
 }
 
-/// A share that the guest may write to.
+/// A host directory that is shared with the guest, with write access.
 pub(crate) fn share(source: &str, protocol: ShareProtocol) -> Share {
     let socket = (protocol == ShareProtocol::Virtiofs).then(|| "share.sock".to_owned());
     Share { tag: "share".to_owned(), source: source.to_owned(), protocol, read_only: false, socket }
@@ -190,7 +190,7 @@ pub(crate) fn lost(node: u64) -> Command {
     Command::Fence(FenceCommand::NodeLost { node: NodeId(node), stamp: AUTHORITY })
 }
 
-/// A lost host is back.
+/// Builds the command that marks a lost host as reachable again.
 pub(crate) fn back(node: u64) -> Command {
     Command::Fence(FenceCommand::NodeBack { node: NodeId(node), stamp: AUTHORITY })
 }
@@ -218,7 +218,7 @@ pub(crate) struct Cluster {
     pub(crate) index: u64,
     /// The time stamped on the next commands.
     pub(crate) at: UnixMillis,
-    /// The principal of the next commands.
+    /// The caller that the next test commands are attributed to.
     pub(crate) by: Option<Principal>,
 }
 

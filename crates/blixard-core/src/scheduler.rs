@@ -37,7 +37,7 @@ pub use score::Points;
 
 /// Delay before a failed service is placed again. It doubles with each consecutive failure. Tasks set their own.
 pub const BACKOFF_FIRST_MS: u64 = 10_000;
-/// Maximum backoff.
+/// Maximum delay before a failed VM is placed again.
 pub const BACKOFF_MAX_MS: u64 = 300_000;
 /// Maximum difference between the clocks of successive leaders, unless one of them is wrong.
 const CLOCKS_DIFFER_MS: u64 = 10_000;
@@ -47,11 +47,11 @@ pub const FAILURES_MAX: u32 = 5;
 /// The placements to make now, and why the other VMs are pending.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SchedulePlan {
-    /// Placements to propose, in this order.
+    /// The VM placements to propose to the Raft log, in this order.
     pub placements: Vec<PlacementDecision>,
     /// The VMs that should run but are not placed by this plan.
     pub waiting: BTreeMap<VmId, WaitingOn>,
-    /// When to plan again even if nothing changes.
+    /// When to compute the next plan, even if nothing changes until then.
     pub again_at: Option<UnixMillis>,
 }
 
@@ -60,7 +60,7 @@ pub struct SchedulePlan {
 pub struct PlacementDecision {
     pub vm: VmId,
     pub node: NodeId,
-    /// The new epoch.
+    /// The placement's epoch: a number that grows each time the VM is placed on a host.
     pub epoch: Epoch,
 }
 
@@ -70,12 +70,12 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> SchedulePlan {
     Planner::of(state).plan(state, now)
 }
 
-/// Checks that a host's state allows new placements.
+/// Checks that a host's state allows placing new VMs on it.
 pub(crate) fn admits(node: &Node) -> Result<(), RefusalReason> {
     filter::admits(node)
 }
 
-/// Whether a cordoned host accepts this VM back.
+/// Whether this VM may return to a cordoned host, which otherwise accepts no VMs.
 pub(crate) fn takes_back(id: NodeId, node: &Node, vm: &Vm) -> bool {
     filter::takes_back(id, node, vm)
 }
@@ -96,7 +96,7 @@ pub(crate) fn suits(node: &Node, system: &str, spec: &Spec) -> Result<(), Refusa
 pub(crate) struct RetryPolicy {
     /// Number of consecutive failures after which the VM waits for an operator.
     pub(crate) attempts: u32,
-    /// The first delay, which doubles with each failure.
+    /// The delay before the first retry of a failed VM. It doubles with each failure.
     first_ms: u64,
 }
 

@@ -19,12 +19,12 @@ pub(crate) enum NoAccount {
          blixardd.toml"
     )]
     NotAllowed { user: String, group: String },
-    /// A dedicated account cannot be created.
+    /// The VM's dedicated Unix account cannot be created.
     #[error(transparent)]
     Own(#[from] AccountError),
 }
 
-/// Returns the run intent with its account filled in.
+/// Returns the VM's run instructions with the Unix account that it runs as filled in.
 pub(crate) async fn given(host: &Host, vm: &VmId, run: &RunIntent) -> Result<RunIntent, NoAccount> {
     if let Some(named) = &run.spec.account {
         check(named, &host.named_accounts)?;

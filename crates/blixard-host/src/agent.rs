@@ -44,7 +44,7 @@ use observe::Observation;
 use sleep_inhibitor::Wake;
 use sweep::Sweep;
 
-/// Maximum interval between two plans.
+/// Maximum interval between two reconciliations of the host's VMs.
 const PLAN_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Events buffered from the server stream, which waits when the buffer is full.
@@ -97,7 +97,7 @@ struct Agent {
     /// When the start of each running VM began.
     started_at: BTreeMap<VmId, UnixMillis>,
     server: Option<mpsc::Sender<HostMessage>>,
-    /// Notifies the server stream to reconnect.
+    /// Notifies the task that holds the stream to the leader that it must reconnect.
     lost: Arc<Notify>,
     lease: Lease,
     /// When the next heartbeat is due.
@@ -108,9 +108,9 @@ struct Agent {
     /// VMs whose last report was rejected. They wait for the next grant.
     refused: BTreeSet<VmId>,
     work: JoinSet<Done>,
-    /// Running fetches, for cancellation.
+    /// The closure fetches in progress for each VM, so that they can be cancelled.
     fetches: BTreeMap<VmId, AbortHandle>,
-    /// Running preparations, for cancellation.
+    /// The closure prefetches in progress for each VM, so that they can be cancelled.
     preparations: BTreeMap<VmId, AbortHandle>,
     /// Signals to each running start whether it is still wanted.
     starts: BTreeMap<VmId, watch::Sender<Wanted>>,
@@ -123,7 +123,7 @@ struct Agent {
     down: bool,
 }
 
-/// Reports that await a response.
+/// VM status reports that the leader has not answered yet.
 #[derive(Default)]
 struct Reports {
     sequence: u64,
@@ -213,7 +213,7 @@ impl Agent {
         Ok(())
     }
 
-    /// Handles all finished actions.
+    /// Handles the results of all finished VM actions.
     fn on_worked(&mut self, done: Result<Done, JoinError>) {
         let mut next = Some(done);
         while let Some(done) = next {
@@ -369,7 +369,7 @@ impl Agent {
         self.memories.entry(vm.clone()).or_default().work = work;
     }
 
-    /// Handles a cancelled fetch or preparation.
+    /// Handles the cancellation of a VM's closure fetch or prefetch.
     fn on_cancelled(&mut self, task: tokio::task::Id) {
         let preparation = self.preparations.iter().find(|(_, one)| one.id() == task);
         if let Some(vm) = preparation.map(|(vm, _)| vm.clone()) {

@@ -9,17 +9,17 @@ use tokio::sync::watch;
 /// stop.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Whether a start is still wanted.
+/// Whether a VM start that is in progress should continue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wanted {
     Yes,
     NoMore,
 }
 
-/// The outcome of a start.
+/// The outcome of starting a VM's systemd unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StartOutcome {
-    /// The unit is running.
+    /// The VM's systemd unit was started.
     Yes,
     /// The start was cancelled, and may have left something behind.
     Cancelled,

@@ -12,7 +12,7 @@ use crate::files::Files;
 /// This name cannot collide with a tombstone, which is named after a unit.
 const FILE: &str = "clocks";
 
-/// Simultaneous readings of both clocks.
+/// Simultaneous readings of the boot clock and the raw monotonic clock.
 pub(crate) type Reading = (BootMillis, RawMillis);
 
 /// Loads the previous daemon's reading. An unreadable file counts as no reading, as after a boot.

@@ -40,7 +40,7 @@ pub(crate) async fn end(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()>
         .await
 }
 
-/// Whether this epoch of the VM has ended.
+/// Whether the VM's placement with this epoch number has ended on this host.
 pub(crate) async fn is_over(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<bool> {
     let mark = files.layout.epoch_mark(vm);
     files.blocking(move || Ok(read(&mark)?.is_some_and(|over| epoch <= over))).await

@@ -27,7 +27,7 @@ use crate::{Host, account, console_tail, epoch_tombstone, state_dir};
 /// Delay after a failed action, before the VM is planned again.
 const ACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The outcome of an action.
+/// The outcome of an action that the host agent performed for a VM.
 #[derive(Debug)]
 pub(crate) enum Done {
     /// The unit is running, or is about to be killed because its lease expired.
@@ -93,7 +93,7 @@ pub(crate) enum Done {
     },
 }
 
-/// The parameters of a start.
+/// The parameters for starting a VM.
 pub(crate) struct StartOrder {
     pub(crate) epoch: Epoch,
     pub(crate) run: RunIntent,
@@ -181,7 +181,7 @@ async fn end(host: &Host, vm: &VmId) -> Result<(), String> {
     host.networks.remove(vm.clone()).await.map_err(|error| chain(&error))
 }
 
-/// Why a start failed.
+/// Why a VM failed to start.
 struct Failure {
     /// Whether the host or the VM is at fault.
     exit: Exit,
@@ -190,11 +190,11 @@ struct Failure {
     made: Vec<VolumeName>,
 }
 
-/// The volumes that this placement reserved.
+/// The volumes that are new in this placement of the VM.
 struct NewDisks {
-    /// Created by this start.
+    /// The volumes that this start of the VM created.
     made: Vec<VolumeName>,
-    /// Created by an earlier start whose outcome is unknown.
+    /// The volumes created by an earlier start of the VM whose outcome is unknown.
     found: Vec<VolumeName>,
 }
 
@@ -251,7 +251,7 @@ impl Failure {
     }
 }
 
-/// The outcome of a start that did not fail.
+/// The outcome of a VM start that did not fail.
 enum Attempt {
     Started,
     Lacking,
@@ -463,7 +463,7 @@ pub(crate) async fn clean(host: Host, vm: VmId, leftovers: Leftovers) -> Done {
 pub(crate) struct Leftovers {
     /// Generations whose GC roots are no longer needed.
     pub(crate) generations: BTreeSet<GenerationNumber>,
-    /// Whether to clean up the state directory too.
+    /// Whether to clean up the VM's state directory too.
     pub(crate) state_dir: bool,
 }
 

@@ -60,7 +60,7 @@ async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(),
     }
 }
 
-/// Logs progress in steps of 10%.
+/// Logs the progress of a closure fetch in steps of 10%.
 fn progress(vm: &VmId) -> FetchProgress {
     let (vm, logged) = (vm.clone(), AtomicU64::new(0));
     Arc::new(move |progress| {

@@ -7,13 +7,13 @@ use blixard_core::host::unit::HostLayout;
 /// Where blocking file I/O runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Offload {
-    /// On tokio's blocking threads.
+    /// File I/O runs on tokio's blocking threads.
     Threads,
-    /// In the calling task, which keeps simulations deterministic.
+    /// File I/O runs in the calling task, which keeps simulations deterministic.
     Inline,
 }
 
-/// The files of one host.
+/// File system access for the host agent.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Files<'a> {
     pub(crate) layout: &'a HostLayout,

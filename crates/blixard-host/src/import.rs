@@ -21,7 +21,7 @@ pub fn service(host: Option<Host>) -> VolumeImportServiceServer<ImportApi> {
     VolumeImportServiceServer::new(ImportApi { host })
 }
 
-/// Serves imports.
+/// The gRPC service that imports disk images as volumes.
 #[derive(Clone)]
 pub struct ImportApi {
     host: Option<Host>,

@@ -49,7 +49,7 @@ pub use files::Offload;
 /// The dependencies of a host agent.
 #[derive(Clone)]
 pub struct Host {
-    /// The host's identity and facts.
+    /// The host's identity, hardware and policy, which it sends to the leader when it connects.
     pub hello: Hello,
     /// The node name.
     pub name: String,
@@ -60,7 +60,7 @@ pub struct Host {
     pub watchdog: Arc<dyn LeaseWatchdog>,
     pub sleep_inhibitor: Arc<dyn SleepInhibitor>,
     pub accounts: Arc<dyn Accounts>,
-    /// The accounts that specs may name here.
+    /// The Unix accounts that a VM's spec may choose to run as on this host.
     pub named_accounts: Vec<Account>,
     pub networks: Arc<dyn Networks>,
     pub devices: Arc<dyn Devices>,

@@ -13,7 +13,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Enough bytes for the HTTP status line.
 const STATUS_LINE_MAX: usize = 256;
 
-/// Runs TCP and HTTP checks.
+/// Runs the TCP and HTTP health checks of VMs.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NetworkProbe;
 

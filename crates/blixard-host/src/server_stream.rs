@@ -38,7 +38,7 @@ const REVOKED: &str = "CertificateRevoked";
 /// Timeout for opening a stream, because the server may have lost power.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Events from the stream to the agent.
+/// Events that the stream to the leader delivers to the host agent.
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
     /// A stream is open and the hello is sent. The sender writes to the stream.
@@ -46,22 +46,22 @@ pub(crate) enum LinkEvent {
     Message(server_message::Message),
     /// The stream was lost. Unanswered messages may not have arrived.
     Down,
-    /// Another daemon holds this node's session.
+    /// Another daemon has registered with the cluster as this node.
     Replaced,
 }
 
-/// Why a stream ended or failed to open.
+/// Why the host's stream to the leader ended or failed to open.
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
-    /// The open stream was lost, or the agent stopped.
+    /// The open stream to the leader broke, or the host agent stopped.
     Lost,
     /// The leader changed.
     Moved,
-    /// The stream could not be opened.
+    /// The stream to the leader could not be opened.
     NeverUp(String),
     /// The servers rejected this node's certificate.
     Refused,
-    /// Another daemon holds this node's session.
+    /// Another daemon has registered with the cluster as this node.
     Replaced,
 }
 
@@ -97,7 +97,7 @@ pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: A
     }
 }
 
-/// Opens one stream and runs it until it ends.
+/// Opens one stream to the leader and runs it until it ends.
 async fn attend(
     servers: &dyn ServerAccess,
     gauge: Option<&dyn DiskGauge>,
@@ -164,7 +164,7 @@ async fn open(servers: &dyn ServerAccess, hello: Hello) -> Result<Opened, String
         .unwrap_or_else(|_| Err("the connection timed out".to_owned()))
 }
 
-/// Opens a stream with a hello.
+/// Opens a stream to the leader and sends the first message, which identifies this host.
 async fn greet(client: HostServiceClient<Channel>, hello: Hello) -> Result<Opened, String> {
     let mut client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
     let (sender, receiver) = mpsc::channel(MESSAGES_QUEUED);

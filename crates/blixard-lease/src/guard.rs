@@ -17,7 +17,7 @@ use blixard_types::lease_watchdog::{EPOCHS_LEASED, LeaseName, StartUnder, Watchd
 
 use crate::watchdog::now_ms;
 
-/// Why the program was not executed.
+/// Why `blixard-lease run` did not execute a VM's program.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GuardError {
     /// The watchdog's status file is unreadable.
@@ -29,17 +29,17 @@ pub(crate) enum GuardError {
     Superseded { wanted: String, held: String },
     #[error("lease {lease:?} has expired")]
     Expired { lease: String },
-    #[error("epoch {epoch} has ended (the highest ended epoch is {over})")]
+    #[error("the VM may not start: epoch {epoch} has ended (the highest ended epoch is {over})")]
     EpochEnded {
         epoch: u64,
-        /// The highest epoch that has ended.
+        /// The VM's highest epoch (placement number) that has ended on this host.
         over: u64,
     },
-    /// The tombstone or the lease marker is unreadable.
+    /// A file that decides whether the VM may start is unreadable: its epoch tombstone or the lease marker.
     #[error("cannot read {} to check whether the VM may start: {cause}", .mark.display())]
     Unreadable { mark: PathBuf, cause: io::Error },
-    /// The host has joined a cluster that uses leases.
-    #[error("this start was planned without a lease, but the host has acquired one since")]
+    /// The VM was to start without a lease, but the host has since joined a cluster that uses leases.
+    #[error("this VM start was planned without a lease, but the host has acquired one since")]
     NotAlone,
     /// An argument contains a NUL byte.
     #[error(transparent)]
@@ -51,7 +51,7 @@ pub(crate) enum GuardError {
 /// The conditions of a start, from the unit's command line.
 pub(crate) struct Start<'a> {
     pub(crate) under: StartUnder,
-    /// The VM's epoch tombstone.
+    /// The file that records the VM's highest ended epoch (placement number).
     pub(crate) mark: &'a Path,
     pub(crate) epoch: u64,
 }
@@ -67,7 +67,7 @@ pub(crate) fn check(status: &Path, lease: &LeaseName) -> Result<(), GuardError> 
     if held.until.holds_at(now_ms()) { Ok(()) } else { Err(GuardError::Expired { lease: held.lease }) }
 }
 
-/// Checks the tombstone and the lease.
+/// Checks that the VM's placement has not ended, and that the host's lease allows the start.
 fn may_start(status: &Path, start: &Start<'_>) -> Result<(), GuardError> {
     if let Some(over) = newest_ended(start.mark)?.filter(|&over| start.epoch <= over) {
         return Err(GuardError::EpochEnded { epoch: start.epoch, over });
@@ -100,7 +100,7 @@ fn alone(leased: &Path) -> Result<(), GuardError> {
     }
 }
 
-/// Executes the program if the start is still allowed.
+/// Executes the VM's program if the VM may still start.
 pub(crate) fn run(
     status: &Path,
     start: &Start<'_>,

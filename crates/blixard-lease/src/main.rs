@@ -31,9 +31,9 @@ use blixard_types::lease_watchdog::{
     ENV_LEASE, FENCED_CGROUP, LeaseName, Until, WATCHDOG_SOCKET, WATCHDOG_STATUS,
 };
 
-/// `EX_TEMPFAIL` from sysexits.h.
+/// Exit status when the VM may not start: `EX_TEMPFAIL` from sysexits.h.
 const NOT_HELD: u8 = 75;
-/// `EX_USAGE` from sysexits.h.
+/// Exit status for invalid arguments: `EX_USAGE` from sysexits.h.
 const USAGE: u8 = 64;
 
 const HELP: &str = "blixard-lease hold | fence | run UNDER MARK EPOCH PROGRAM [ARGUMENT…] | serve VIRTIOFSD read|write SOCKET DIRECTORY … | check | tell until MS|for MS|endless";

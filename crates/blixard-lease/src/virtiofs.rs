@@ -22,7 +22,7 @@ use crate::notify;
 #[cfg(target_arch = "x86_64")]
 use crate::setgid::run as run_sandboxed;
 
-/// Why serving failed to start or stopped.
+/// Why sharing directories over virtiofs failed to start or stopped.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ServeError {
     /// The arguments are malformed.
@@ -58,7 +58,7 @@ fn run_directly(command: &mut Command, socket: OwnedFd) -> io::Result<ExitStatus
 #[cfg(not(target_arch = "x86_64"))]
 use run_directly as run_sandboxed;
 
-/// Serves the shares until an error occurs.
+/// Shares the directories with the guest over virtiofs, until an error occurs.
 pub(crate) fn serve(program: &str, words: &[&str]) -> Result<Infallible, ServeError> {
     let (shares, []) = words.as_chunks() else { return Err(ServeError::Usage) };
     let served = shares.iter().map(open).collect::<Result<Vec<_>, _>>()?;

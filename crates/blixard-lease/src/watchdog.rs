@@ -36,10 +36,10 @@ const SELF_KILL_DELAY_MS: u64 = if cfg!(test) { 600_000 } else { 50 };
 /// Interval of keep-alive messages to systemd, well below the unit's `WatchdogSec=`.
 const KEEPALIVE_INTERVAL: Timespec = Timespec { tv_sec: 2, tv_nsec: 0 };
 
-/// Maximum size of a deadline message.
+/// Maximum size of a message that sets the lease deadline.
 const ORDER_MAX_BYTES: usize = 64;
 
-/// The lease expired and all fenced VMs were killed.
+/// The host's lease expired, and all VMs that depend on it were killed.
 #[derive(Debug)]
 pub(crate) struct Lapsed;
 
@@ -55,9 +55,9 @@ pub(crate) struct Paths<'a> {
 /// Why the watchdog failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HoldError {
-    #[error("{}: {cause}", .path.display())]
+    #[error("the lease watchdog cannot use {}: {cause}", .path.display())]
     File { path: PathBuf, cause: io::Error },
-    #[error("timer operation failed: {0}")]
+    #[error("the lease watchdog's timer failed: {0}")]
     Timer(io::Error),
     #[error(transparent)]
     Fence(#[from] fence::FenceError),
@@ -75,7 +75,7 @@ pub(crate) fn tell(socket: &Path, order: Until) -> io::Result<()> {
     UnixDatagram::unbound()?.send_to(order.to_string().as_bytes(), socket).map(drop)
 }
 
-/// Enforces the lease until it expires.
+/// Waits until the host's lease expires, accepting new deadlines meanwhile, and then kills the VMs.
 pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
     // Without locked memory, swapping can delay the kill, but the watchdog is still useful.
     if let Err(error) = mlockall(MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE) {
@@ -147,7 +147,7 @@ impl<'a> Watchdog<'a> {
         })
     }
 
-    /// Applies a deadline, unless it has already passed.
+    /// Applies a new lease deadline, unless it has already passed.
     fn take(&mut self, order: Until) -> Result<(), HoldError> {
         if !order.holds_at(now_ms()) {
             return Ok(());
@@ -173,7 +173,7 @@ impl<'a> Watchdog<'a> {
         Ok(())
     }
 
-    /// Sets both timers. A time of zero disarms them.
+    /// Sets both lease expiry timers. A time of zero disarms them.
     fn arm(&mut self, until: Until) -> Result<(), HoldError> {
         let (alarm, kill) = match until {
             Until::At(deadline) => (deadline, deadline.saturating_add(SELF_KILL_DELAY_MS)),

@@ -31,11 +31,11 @@ const HARMLESS: [&str; 2] = ["pci-stub", "pcieport"];
 /// The kernel interfaces for PCI devices, replaceable in tests.
 #[derive(Debug)]
 pub struct Tree {
-    /// `/sys`.
+    /// The root of sysfs, normally `/sys`.
     pub sys: PathBuf,
-    /// `/dev`.
+    /// The directory of device nodes, normally `/dev`.
     pub dev: PathBuf,
-    /// A directory under `/run` for marks.
+    /// A directory under `/run` that records which VM has claimed each IOMMU group.
     pub marks: PathBuf,
     /// Writes to a sysfs file. The kernel acts before the write returns.
     pub write: fn(&Path, &str) -> io::Result<()>,
@@ -48,12 +48,12 @@ impl Default for Tree {
     }
 }
 
-/// Never creates the file.
+/// Writes to an existing sysfs file. Never creates the file.
 fn write(file: &Path, text: &str) -> io::Result<()> {
     File::options().write(true).open(file)?.write_all(text.as_bytes())
 }
 
-/// Implements `Devices` with vfio-pci.
+/// Passes PCI devices through to VMs with the vfio-pci driver.
 #[derive(Debug, Clone, Default)]
 pub struct VfioDevices(Arc<Tree>);
 
@@ -190,7 +190,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Atomically claims a group for the VM.
+    /// Atomically claims an IOMMU group for the VM.
     fn mark(&self, vm: &VmId, group: &str, device: &str) -> Result<(), DeviceError> {
         let mark = self.marks.join(group);
         fs::create_dir_all(&self.marks).map_err(refused("create", &self.marks))?;
@@ -204,7 +204,7 @@ impl Tree {
         (self.write)(file, text).map_err(refused("write to", file))
     }
 
-    /// Returns the VM that has claimed a group.
+    /// Returns the VM that has claimed an IOMMU group.
     fn owner_of(&self, group: &str) -> Option<VmId> {
         fs::read_link(self.marks.join(group)).ok()?.to_str()?.parse().ok()
     }

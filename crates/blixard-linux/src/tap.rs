@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use command::Ip;
 use link::Link;
 
-/// Temporary name of a tap until it is marked.
+/// Temporary name of a new tap interface, until its alias identifies its VM.
 const UNMARKED: &str = "blixard-new";
 
 /// Implements `Networks` with `ip`. Clones share a lock, which serializes changes.

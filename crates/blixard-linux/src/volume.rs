@@ -39,12 +39,12 @@ use register::{Entry, Kind, Register};
 pub struct DiskVolumes {
     state_dir: PathBuf,
     formatter: Formatter,
-    /// Locks of the VMs with running or queued operations.
+    /// One lock for each VM that has running or queued volume operations.
     locks: Arc<std::sync::Mutex<BTreeMap<VmId, Arc<Mutex<()>>>>>,
 }
 
 impl DiskVolumes {
-    /// Does no I/O. Directories are created on demand.
+    /// Creates the volume adapter without any I/O. Directories are created on demand.
     #[must_use]
     pub fn new(state_dir: impl Into<PathBuf>) -> Self {
         Self { state_dir: state_dir.into(), formatter: Formatter::default(), locks: Arc::default() }
@@ -234,7 +234,7 @@ impl Work {
         }
     }
 
-    /// Returns whether the image was created.
+    /// Prepares one volume for a VM start. Returns whether its disk image was newly created.
     fn prepare_one(&mut self, wanted: &VolumeImage) -> Result<bool, VolumeError> {
         let made = match &wanted.origin {
             ImageOrigin::Shared { path } => {

@@ -51,7 +51,7 @@ impl Caches {
         Some(Self { substitute: substitute.value, substituters: substituters.value })
     }
 
-    /// Arguments for a sandboxed Nix client.
+    /// The arguments that pass these binary cache settings to a sandboxed Nix client.
     pub(crate) fn arguments(&self) -> [&'static str; 3] {
         ["--option", "substitute", if self.substitute { "true" } else { "false" }]
     }

@@ -34,7 +34,7 @@ const DEFAULT_UPLOADS: &str = "/var/lib/blixard/uploads";
 pub struct NixCliOptions {
     /// Path of `nix`. Looked up in `PATH` if it has no slash.
     pub nix: PathBuf,
-    /// Path of `nix-store`, resolved in the same way.
+    /// Path of the `nix-store` program, resolved like that of `nix`.
     pub nix_store: PathBuf,
     /// Directory for GC roots. Must be below Nix's `gcroots`.
     pub roots: PathBuf,
@@ -59,11 +59,11 @@ pub struct SourceLimits {
 /// Limits for one evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EvaluationLimits {
-    /// Timeout, in seconds.
+    /// Timeout of one flake evaluation, in seconds.
     pub time_s: u64,
-    /// Memory, in bytes.
+    /// Memory limit of one flake evaluation, in bytes.
     pub memory_max: u64,
-    /// Maximum bytes of the result, and of the messages.
+    /// Maximum size in bytes of an evaluation's result, and of its messages.
     pub output_max: u64,
     pub allow_import_from_derivation: bool,
     pub allow_network: bool,

@@ -12,7 +12,7 @@ use blixard_types::{PathRecord, Sha256Hash, StorePath};
 const HASH_DIGITS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("record {record}: {problem}")]
+#[error("invalid output of `nix-store --dump-db`, record {record}: {problem}")]
 pub(crate) struct DumpError {
     record: usize,
     problem: Problem,
@@ -20,11 +20,11 @@ pub(crate) struct DumpError {
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 enum Problem {
-    #[error("truncated before the {0}")]
+    #[error("the record is truncated before the {0}")]
     Ends(&'static str),
     #[error("{found:?} is not a {wanted}")]
     Wrong { wanted: &'static str, found: String },
-    #[error("{0} is listed twice among the references")]
+    #[error("{0} is listed twice among the references of a store path")]
     Twice(StorePath),
 }
 

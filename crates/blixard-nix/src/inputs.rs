@@ -21,7 +21,7 @@ use crate::command::{NixCommand, SandboxProfile};
 use crate::internal_json::Interpreter;
 use crate::query::StoreQueries;
 
-/// Lock files have a few hundred bytes per input.
+/// Maximum size of a `flake.lock`. It needs only a few hundred bytes per input.
 const LOCK_MAX: u64 = 16 << 20;
 
 /// `evaluate/outputs.nix` reports a missing input by failing to download a file below this directory, which does not exist.
@@ -30,10 +30,10 @@ pub(crate) const MISSING_INPUT_URL: &str = "/blixard-missing-input/";
 /// Keys of a lock entry that describe the tree without being needed to fetch it. The NAR hash alone verifies the result.
 const DESCRIPTIVE_KEYS: [&str; 5] = ["dir", "lastModified", "revCount", "dirtyRev", "dirtyShortRev"];
 
-/// A lock file entry with its own store path.
+/// A flake input from `flake.lock` that has its own store path.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct LockedInput {
-    /// The key of the entry.
+    /// The input's key in `flake.lock`.
     name: String,
     pub(crate) path: StorePath,
     /// The argument for `builtins.fetchTree`.
@@ -85,7 +85,7 @@ pub(crate) fn of(source: &LockedSource) -> Vec<LockedInput> {
     lock.as_ref().map(locked_inputs).unwrap_or_default()
 }
 
-/// One input for each store path.
+/// Lists the inputs in a `flake.lock`, one for each store path.
 fn locked_inputs(lock: &Value) -> Vec<LockedInput> {
     let nodes = lock.get("nodes").and_then(Value::as_object).into_iter().flatten();
     let mut paths = BTreeSet::new();

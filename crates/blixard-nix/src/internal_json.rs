@@ -29,9 +29,9 @@ const RESULT_BUILD_LOG_LINE: u64 = 101;
 const RESULT_PROGRESS: u64 = 105;
 /// `resPostBuildLogLine`: a line of the post-build hook's output.
 const RESULT_POST_BUILD_LOG_LINE: u64 = 107;
-/// `lvlError`.
+/// Nix's log level for errors (`lvlError`).
 const LEVEL_ERROR: u64 = 0;
-/// `lvlWarn`.
+/// Nix's log level for warnings (`lvlWarn`).
 const LEVEL_WARN: u64 = 1;
 
 /// Maximum errors kept per command. With `--keep-going`, each failed build adds one.
@@ -44,7 +44,7 @@ const ACTIVITIES_MAX: usize = 10_000;
 /// An error that Nix reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// The message, without colours and trace.
+    /// Nix's error message, without terminal colour codes and stack trace.
     pub(crate) message: String,
     /// The whole error with its stack frames, without colours.
     pub(crate) trace: String,
@@ -54,7 +54,7 @@ pub(crate) struct Fault {
     pub(crate) positions: Vec<SourcePosition>,
 }
 
-/// Interprets the output of one command, line by line.
+/// Interprets the JSON log of one Nix command, line by line.
 #[derive(Debug, Default)]
 pub(crate) struct Interpreter {
     activities: BTreeMap<u64, Activity>,
@@ -83,7 +83,7 @@ impl Interpreter {
         }
     }
 
-    /// Returns the errors in the order reported.
+    /// Returns the errors in the order that Nix reported them.
     pub(crate) fn faults(&self) -> &[Fault] {
         &self.faults
     }

@@ -72,7 +72,7 @@ impl<'a> StoreQueries<'a> {
         dump_db::parse(&succeed(&command).await?).map_err(|cause| command.unexpected(cause.to_string()))
     }
 
-    /// Returns the dead paths, including unregistered leftovers.
+    /// Returns the store paths that no GC root reaches, including unregistered leftovers.
     pub(crate) async fn dead(self) -> Result<Vec<StorePath>, NixCommandError> {
         let command = self.command("--gc --print-dead").by_daemon().args(["--gc", "--print-dead"]);
         Ok(succeed(&command).await?.lines().filter_map(|line| line.parse().ok()).collect())

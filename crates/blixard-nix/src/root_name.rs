@@ -4,10 +4,10 @@ use std::io;
 
 use blixard_core::ports::nix::RootName;
 
-/// `NAME_MAX` on Linux.
+/// Maximum length of one component of a GC root's name: `NAME_MAX` on Linux.
 const COMPONENT_MAX: usize = 255;
 
-/// Maximum number of components in a root name.
+/// Maximum number of path components in a GC root's name.
 pub(crate) const DEPTH_MAX: usize = 8;
 
 /// A root name, split into its directories and its file name.

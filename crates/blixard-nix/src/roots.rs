@@ -23,7 +23,7 @@ pub(crate) struct RootsDir {
     changing: Arc<Mutex<()>>,
 }
 
-/// The result of resolving a root's parent directory.
+/// The result of resolving the parent directory of a GC root.
 enum Reached {
     Dir(PathBuf),
     Absent,
@@ -56,12 +56,12 @@ impl RootsDir {
         self.change("add", name, move |dir, root| share(dir, root, &path, &holder)).await
     }
 
-    /// Removes the symlink and any directories that become empty.
+    /// Removes a GC root's symlink, and any directories that become empty.
     pub(crate) async fn remove(&self, name: RootName) -> Result<(), RootError> {
         self.change("remove", name, remove).await
     }
 
-    /// All links, sorted by name.
+    /// Lists all GC root symlinks, sorted by name.
     pub(crate) async fn list(&self) -> Result<Vec<(RootName, StorePath)>, RootError> {
         let dir = self.dir.clone();
         let listed = blocking(move || {

@@ -23,11 +23,11 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// The kind of traffic on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChannelKind {
-    /// Appended entries: bulk data, in order.
+    /// Raft log entries that are being replicated: bulk data, in order.
     Append,
     /// Heartbeats and votes: small and latency-sensitive.
     Calls,
-    /// Snapshots: the largest transfers.
+    /// Raft snapshots, which are the largest transfers.
     Snapshots,
     /// Forwarded user requests, and all other non-Raft traffic.
     Requests,
@@ -35,7 +35,7 @@ pub enum ChannelKind {
 
 type Links = BTreeMap<(NodeId, ChannelKind), Arc<State>>;
 
-/// The channels of one node. Clones share them.
+/// This node's gRPC channels to its peers. Clones share the channels.
 #[derive(Debug, Clone)]
 pub struct Channels {
     dialer: Arc<dyn Dialer>,
@@ -51,7 +51,7 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Backoff {
-    /// Number of consecutive failures.
+    /// Number of consecutive failures to reach the peer.
     failures: u32,
     until: Option<Instant>,
     reason: String,
@@ -116,7 +116,7 @@ impl Link {
         self.peer
     }
 
-    /// Records a response, which ends the backoff.
+    /// Records that the peer responded, which ends the reconnection backoff.
     pub fn worked(&self) {
         let mut backoff = lock(&self.state.backoff);
         if backoff.failures > 0 {
@@ -125,7 +125,7 @@ impl Link {
         }
     }
 
-    /// Records a failure, which starts or extends the backoff.
+    /// Records a failure to reach the peer, which starts or extends the reconnection backoff.
     pub fn failed(&self, reason: &str) {
         let mut backoff = lock(&self.state.backoff);
         if backoff.failures == 0 {

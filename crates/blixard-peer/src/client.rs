@@ -110,7 +110,7 @@ fn is_refusal(code: Code) -> bool {
     }
 }
 
-/// The status and its causes in one line.
+/// Formats a gRPC status and its causes as one line.
 fn reason(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut next = status.source();

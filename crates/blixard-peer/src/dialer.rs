@@ -14,13 +14,13 @@ pub(crate) const KEEPALIVE: Duration = Duration::from_secs(1);
 /// sender does not wait for a round trip between them.
 pub(crate) const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 
-/// Creates channels to peers.
+/// Creates gRPC channels to other nodes.
 pub trait Dialer: fmt::Debug + Send + Sync + 'static {
     /// Returns a lazy channel that connects on first use, reconnects automatically, and accepts only the named node.
     fn channel(&self, peer: &PeerAddress) -> Result<Channel, DialError>;
 }
 
-/// Why a channel cannot be created.
+/// Why a gRPC channel to another node cannot be created.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DialError {
     #[error("invalid address {address:?}: expected host:port")]

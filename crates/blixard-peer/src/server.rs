@@ -25,7 +25,7 @@ impl std::fmt::Debug for PeerService {
     }
 }
 
-/// Creates the gRPC service.
+/// Creates the gRPC service that receives Raft messages.
 pub fn service(endpoint: SharedPeerEndpoint) -> RaftServiceServer<PeerService> {
     RaftServiceServer::new(PeerService { endpoint })
         .max_decoding_message_size(MAX_MESSAGE_BYTES)

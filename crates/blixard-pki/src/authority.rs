@@ -19,7 +19,7 @@ use time::{Duration, OffsetDateTime};
 use crate::credentials::SigningRequest;
 use crate::name::{cluster_domain, node_dns_name};
 
-/// Longer than the lifetime of the hardware.
+/// Validity of the CA certificate, chosen to exceed the lifetime of the hardware.
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
 /// Long enough for a node that is powered off for months.
 const NODE_LIFETIME: Duration = Duration::days(365);
@@ -53,7 +53,7 @@ impl Root {
         &self.0
     }
 
-    /// The certificate (DER).
+    /// The CA certificate in DER encoding.
     #[must_use]
     pub fn der(&self) -> &[u8] {
         &self.0
@@ -98,7 +98,7 @@ pub enum AuthorityError {
 /// Why a certificate was not issued.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    /// The request is malformed or its signature is invalid.
+    /// The certificate signing request is malformed, or its signature is invalid.
     #[error("the certificate signing request is invalid")]
     Request(#[source] rcgen::Error),
     #[error("cannot sign the certificate")]

@@ -21,13 +21,13 @@ pub struct SigningRequest(pub Vec<u8>);
 /// Why a key or a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CredentialsError {
-    #[error("cannot generate or parse the key")]
+    #[error("cannot generate or parse the node's TLS key")]
     Key(#[source] rcgen::Error),
     #[error("cannot create the certificate signing request")]
     Request(#[source] rcgen::Error),
     #[error("the node certificate is invalid")]
     Certificate(#[source] PeerCertificateError),
-    #[error("the certificate does not match the key")]
+    #[error("the node certificate does not match the key")]
     Mismatch(#[source] rustls::Error),
 }
 

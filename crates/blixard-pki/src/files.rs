@@ -33,10 +33,10 @@ pub struct KeyFiles(PathBuf);
 /// Why a key or certificate cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// An I/O error.
-    #[error("cannot {step} {}", .path.display())]
+    /// Reading, writing or removing a key or certificate file failed.
+    #[error("cannot {step} the key or certificate file {}", .path.display())]
     Step {
-        /// The operation that failed.
+        /// The file operation that failed, as a verb phrase for the error message.
         step: &'static str,
         path: PathBuf,
         #[source]
@@ -45,14 +45,14 @@ pub enum FileError {
     #[error("{} contains no certificate", .0.display())]
     NoCertificate(PathBuf),
     /// This node's key or certificate is invalid.
-    #[error("cannot use {}", .path.display())]
+    #[error("cannot use the node's key or certificate in {}", .path.display())]
     Credentials {
         path: PathBuf,
         #[source]
         cause: CredentialsError,
     },
     /// The CA key or certificate is invalid.
-    #[error("cannot use {}", .path.display())]
+    #[error("cannot use the CA key or certificate in {}", .path.display())]
     Authority {
         path: PathBuf,
         #[source]

@@ -24,7 +24,7 @@ pub struct PeerIdentity {
 /// Why a certificate is not a node certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerCertificateError {
-    #[error("not an X.509 certificate")]
+    #[error("the peer's certificate is not an X.509 certificate")]
     Syntax,
     #[error("the certificate does not name exactly one node")]
     Name,

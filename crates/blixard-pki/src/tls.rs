@@ -26,7 +26,7 @@ use crate::credentials::Credentials;
 use crate::name::node_dns_name;
 use crate::peer::PeerIdentity;
 
-/// The ALPN protocol.
+/// The protocol that TLS connections negotiate with ALPN: HTTP/2.
 const PROTOCOL: &[u8] = b"h2";
 
 /// Authorises a node that presented a valid certificate. Called at every handshake.
@@ -42,14 +42,14 @@ pub trait PeerGate: fmt::Debug + Send + Sync + 'static {
     fn counts(&self, peer: &PeerIdentity) -> bool;
 }
 
-/// Why a valid certificate is rejected.
+/// Why a peer is rejected although the cluster's CA signed its certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefusal {
     #[error("the certificate belongs to another cluster ({0})")]
     OtherCluster(ClusterId),
     #[error("node {0} was removed from the cluster")]
     Removed(NodeId),
-    /// The node has newer certificates.
+    /// The peer's certificate was replaced by newer ones.
     #[error("the certificate of node {0} was replaced")]
     Replaced(NodeId),
 }
@@ -67,16 +67,16 @@ pub enum TlsSetupError {
     Settings(#[source] rustls::Error),
 }
 
-/// Why a handshake failed.
+/// Why a TLS handshake with another node failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     /// A TLS or network error.
     #[error("the TLS handshake failed")]
     Failed(#[source] std::io::Error),
-    /// Cannot happen after successful verification.
+    /// The peer's certificate names no node. This cannot happen after successful verification.
     #[error("the certificate names no node")]
     Certificate(#[source] crate::peer::PeerCertificateError),
-    /// Cannot happen, because node names are valid DNS names.
+    /// The node's name is not a valid DNS name. This cannot happen, because Blixard generates the name.
     #[error("node {0} has no valid DNS name")]
     Name(NodeId),
 }
@@ -115,7 +115,7 @@ impl MutualTls {
         Ok(Self { shown, server: acceptor(server), client: connector(client), cluster })
     }
 
-    /// Uses this certificate for all later handshakes.
+    /// Uses this certificate for all later TLS handshakes.
     pub fn replace(&self, credentials: &Credentials) {
         let fresh = Arc::clone(&credentials.certified);
         *self.shown.0.write().unwrap_or_else(PoisonError::into_inner) = fresh;

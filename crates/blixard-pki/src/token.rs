@@ -11,7 +11,7 @@ use blixard_types::{NodeAddress, Sha256Hash};
 use data_encoding::BASE64URL_NOPAD;
 
 const PREFIX: &str = "blixard1";
-/// The domain separator for hashes of secrets.
+/// Prefix hashed with every join token secret, to separate it from other hashes.
 const HASH_DOMAIN: &[u8] = b"blixard-join-token-v1\0";
 
 /// A token's secret: 256 random bits. The cluster stores only its hash.
@@ -32,14 +32,14 @@ impl fmt::Debug for TokenSecret {
     }
 }
 
-/// A join token.
+/// The token with which a machine finds, authenticates and joins a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// Proves that the machine may join.
+    /// The secret that proves that the machine may join the cluster.
     pub secret: TokenSecret,
     /// The SHA-256 hash of the CA certificate.
     pub fingerprint: Sha256Hash,
-    /// The servers to try, in order.
+    /// The addresses of the servers that a joining machine tries, in order.
     pub addresses: Vec<NodeAddress>,
 }
 
@@ -53,7 +53,7 @@ pub enum JoinTokenError {
     Prefix,
     #[error("the join token is incomplete: expected {PREFIX}.SECRET.FINGERPRINT.ADDRESS")]
     Incomplete,
-    /// A part is not 32 bytes of base64url.
+    /// A part of the join token is not 32 bytes of base64url.
     #[error("the {part} in the join token is damaged")]
     Damaged { part: &'static str },
     #[error("the join token contains an invalid address")]

@@ -22,11 +22,11 @@ use blixard_types::{VolumeId, VolumeName};
 use crate::v1;
 pub(crate) use facts::{facts_from, facts_to};
 
-/// A message with a missing or invalid field.
+/// A protobuf message has a missing or invalid field.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {problem}")]
 pub struct ConvertError {
-    /// The name of the field.
+    /// The name of the invalid protobuf field.
     pub field: &'static str,
     /// What is wrong with the field.
     pub problem: String,

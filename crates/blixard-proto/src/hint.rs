@@ -6,7 +6,7 @@ use tonic::metadata::MetadataValue;
 /// The metadata key. It ends in `-bin` because a hint may contain non-ASCII text.
 const KEY: &str = "blixard-hint-bin";
 
-/// Adds a hint to a status.
+/// Attaches a hint for the user to a gRPC error status.
 #[must_use]
 pub fn with_hint(mut status: Status, hint: &str) -> Status {
     status.metadata_mut().insert_bin(KEY, MetadataValue::from_bytes(hint.as_bytes()));

@@ -4,7 +4,7 @@ use blixard_core::state_machine::principal::Principal;
 use blixard_types::NodeId;
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 
-/// The metadata key.
+/// The gRPC metadata key that identifies the original caller of a forwarded request.
 pub const PRINCIPAL: &str = "blixard-principal";
 
 /// Returns the metadata value `node/uid` for a user. Other principals are not forwarded and yield `None`.

@@ -8,13 +8,13 @@ use tonic::Status;
 use crate::hint::{hint_of, with_hint};
 use crate::position::{position_of, with_position};
 
-/// Size of a message after percent-encoding, in bytes.
+/// Maximum size of a gRPC status message after percent-encoding, in bytes.
 const MESSAGE_MAX: usize = 10 << 10;
 /// Size of one line of a message that is too long as a whole, after percent-encoding.
 const LINE_MAX: usize = 1 << 10;
 /// Size of a hint, and of the file name of a position.
 const METADATA_MAX: usize = 1 << 10;
-/// Space for the note that replaces omitted text.
+/// Bytes reserved in a shortened status message for the note that text was omitted.
 const NOTE_MAX: usize = 64;
 
 /// Returns a shorter status with the same code, or `None` if the status fits.

@@ -13,11 +13,11 @@ pub(crate) struct Alive {
     _sender: mpsc::Sender<Infallible>,
 }
 
-/// Waits for all guards to be dropped.
+/// Waits until every `Alive` guard, and thus every task that holds one, is dropped.
 #[derive(Debug)]
 pub(crate) struct Gone(mpsc::Receiver<Infallible>);
 
-/// Creates the first guard and the waiter.
+/// Creates an `Alive` guard, and a waiter that completes when all clones of it are dropped.
 pub(crate) fn watch() -> (Alive, Gone) {
     // Nothing is ever sent.
     let (sender, receiver) = mpsc::channel(1);
@@ -25,7 +25,7 @@ pub(crate) fn watch() -> (Alive, Gone) {
 }
 
 impl Gone {
-    /// Returns once all guards are dropped.
+    /// Returns once every `Alive` guard is dropped.
     pub(crate) async fn wait(mut self) {
         while self.0.recv().await.is_some() {}
     }

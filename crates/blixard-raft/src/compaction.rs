@@ -17,7 +17,7 @@ use crate::types::{LogId, TypeConfig};
 /// Enough for one checkpoint and the purge after the previous one.
 const QUEUE_CAPACITY: usize = 4;
 
-/// A compaction request.
+/// A request to compact the Raft log.
 #[derive(Debug)]
 pub(crate) enum Due {
     Checkpoint,
@@ -36,7 +36,7 @@ pub(crate) struct Compaction {
     purge: Purge,
 }
 
-/// Requests the purge that follows a checkpoint.
+/// Requests the removal of old Raft log entries after a checkpoint is written.
 #[derive(Debug, Clone)]
 pub(crate) struct Purge {
     engine: Arc<dyn LogEngine>,
@@ -46,7 +46,7 @@ pub(crate) struct Purge {
 }
 
 impl Compaction {
-    /// Also returns the receiver of the requests.
+    /// Creates the log compaction state, and the receiver of its compaction requests.
     pub(crate) fn new(options: &RaftOptions, engine: Arc<dyn LogEngine>) -> (Self, mpsc::Receiver<Due>) {
         let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let (keep_entries, keep_bytes) = (options.keep_entries, options.keep_bytes);

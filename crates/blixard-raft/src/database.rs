@@ -17,11 +17,11 @@ const CACHE_BYTES: usize = 4 << 20;
 pub enum DatabaseError {
     #[error(transparent)]
     Disk(#[from] io::Error),
-    /// The file is corrupt.
+    /// The database file is corrupt.
     #[error("the database is damaged: {0}")]
     Damaged(String),
-    /// A newer release wrote it.
-    #[error("it has format version {found}, this program reads {supported}")]
+    /// A newer release of Blixard wrote the database file.
+    #[error("the database has format version {found}, this program reads {supported}")]
     Newer { found: u8, supported: u8 },
     /// The format is too old, or an earlier operation failed.
     #[error("{0}")]

@@ -15,7 +15,7 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// The file's size in bytes.
     fn size(&self) -> io::Result<u64>;
 
-    /// Fills `out`.
+    /// Fills `out` with the file's bytes at the given offset.
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()>;
 
     /// Writes all of `bytes`, which must fit within the file's size.
@@ -24,21 +24,21 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
     /// Truncates the file or extends it with zeros.
     fn set_size(&self, size: u64) -> io::Result<()>;
 
-    /// Makes the contents and the size durable.
+    /// Flushes the file's contents and size to disk.
     fn sync(&self) -> io::Result<()>;
 }
 
-/// Why the file cannot be opened.
+/// Why the Raft log file cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiskError {
     /// Another process, or another node in this process, has the file open.
-    #[error("the file is in use")]
+    #[error("the Raft log file is in use")]
     InUse,
-    #[error("cannot open the file")]
+    #[error("cannot open the Raft log file")]
     Open(#[source] io::Error),
 }
 
-/// A file of the operating system.
+/// A `DiskFile` on the real file system, as opposed to a simulated disk.
 #[derive(Debug)]
 pub(crate) struct RealFile(pub(crate) File);
 

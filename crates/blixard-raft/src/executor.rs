@@ -10,7 +10,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Where a node's tasks run.
+/// Which async runtime a Raft node's tasks run on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Place {
     /// On the caller's runtime and clock, as a simulation requires.
@@ -20,7 +20,7 @@ pub enum Place {
     OwnThread,
 }
 
-/// The runtime of one node.
+/// The async runtime of one Raft node.
 #[derive(Debug)]
 pub(crate) struct RaftRuntime(Option<OwnThread>);
 
@@ -50,7 +50,7 @@ impl RaftRuntime {
         }
     }
 
-    /// Stops the thread and drops its remaining tasks.
+    /// Stops the Raft node's thread and drops its remaining tasks.
     pub(crate) async fn end(self) {
         let Some(OwnThread { stop, thread, .. }) = self.0 else { return };
         drop(stop);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::disk::{DiskFile, RealFile};
 
-/// A file system.
+/// The file system operations that checkpoints need, replaceable in tests.
 pub trait Files: Debug + Send + Sync + 'static {
     /// Creates a directory and its missing parents.
     fn make_directory(&self, path: &Path) -> io::Result<()>;
@@ -48,7 +48,7 @@ pub trait Files: Debug + Send + Sync + 'static {
 
 /// A file that is being written.
 pub trait NewFile: Write + Send + Sync {
-    /// Makes the contents durable.
+    /// Flushes the file's contents to disk.
     fn sync(&mut self) -> io::Result<()>;
 }
 

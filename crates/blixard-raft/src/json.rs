@@ -14,7 +14,7 @@ use crate::types::{LogId, Membership, Peer, SnapshotMeta, StoredMembership, log_
 struct MembershipJson {
     /// One set of voters, or two during a membership change.
     configs: Vec<BTreeSet<u64>>,
-    /// Voters and learners.
+    /// All members of the Raft group, voters and learners, by node ID.
     nodes: BTreeMap<u64, Peer>,
 }
 

@@ -40,23 +40,23 @@ const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
 
-/// Creates clients for peers.
+/// Creates the clients with which Raft sends messages to other servers.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerNetwork {
     pub(crate) transport: SharedPeerTransport,
     pub(crate) me: u64,
-    /// As in [`RaftOptions`](crate::RaftOptions).
+    /// Timeout for a peer's response. See [`RaftOptions`](crate::RaftOptions).
     pub(crate) answer_limit: Duration,
 }
 
-/// The traffic that a client carries.
+/// The kind of Raft traffic that a peer client carries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Heartbeat,
     Replication,
 }
 
-/// A client for one peer.
+/// Sends Raft messages to one other server.
 #[derive(Debug)]
 pub(crate) struct PeerClient {
     transport: SharedPeerTransport,
@@ -309,7 +309,7 @@ impl NetSnapshot<TypeConfig> for PeerClient {
     }
 }
 
-/// Delays a rejection, and with it the next attempt.
+/// Waits before returning a peer's rejection, so that Raft does not retry immediately.
 async fn delay_if_refused(answer: Result<Bytes, PeerError>) -> Result<Bytes, PeerError> {
     if matches!(answer, Err(PeerError::Refused { .. })) {
         tokio::time::sleep(SNAPSHOT_RETRY_DELAY).await;

@@ -86,7 +86,7 @@ impl Teardown {
     }
 }
 
-/// The node stopped, on request or after a failure.
+/// The Raft node stopped, on request or after a failure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the Raft node stopped: {reason}")]
 pub struct NodeStopped {

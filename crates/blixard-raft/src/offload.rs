@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use tokio::task::{JoinError, spawn_blocking};
 
-/// Where blocking work runs.
+/// Where the Raft node's blocking disk I/O runs.
 #[derive(Debug, Clone, Default)]
 pub enum Offload {
-    /// On separate threads.
+    /// Blocking work runs on separate threads.
     #[default]
     Threads,
-    /// In the calling task, after a simulated delay.
+    /// Blocking work runs in the calling task, after a simulated delay.
     Inline(Arc<dyn Pace>),
 }
 
 /// The durations of blocking work in a simulation.
 pub trait Pace: Debug + Send + Sync + 'static {
-    /// The duration of the next operation.
+    /// The simulated duration of the next blocking operation.
     fn next(&self) -> Duration;
 }
 

@@ -37,7 +37,7 @@ pub struct RaftOptions {
     pub data_dir: PathBuf,
     /// The file system for checkpoints.
     pub files: SharedFiles,
-    /// Where blocking work runs.
+    /// Where the Raft node's blocking disk I/O runs.
     pub offload: Offload,
     /// The size of the write-ahead ring of a new log, in sectors of 512 bytes.
     pub wal_sectors: u32,
@@ -47,13 +47,13 @@ pub struct RaftOptions {
     pub checkpoint_bytes: u64,
     /// Number of entries kept before a checkpoint, so that a slightly lagging follower does not need a snapshot.
     pub keep_entries: u64,
-    /// Maximum total size of those entries.
+    /// Maximum total size of the Raft log entries that are kept after a checkpoint.
     pub keep_bytes: u64,
     pub elections: ElectionTiming,
     /// How long a peer may leave appended entries unacknowledged. A peer with a hung disk still answers heartbeats, and
     /// until this timeout the log keeps every entry that it lacks.
     pub answer_limit: Duration,
-    /// Where the node's tasks run.
+    /// Which async runtime the Raft node's tasks run on.
     pub place: Place,
     /// Deliberately unsafe. Only simulations set it, to show that they detect the resulting divergence.
     #[doc(hidden)]
@@ -61,7 +61,7 @@ pub struct RaftOptions {
 }
 
 impl RaftOptions {
-    /// The default options, without a transport.
+    /// The default Raft options, without a transport to other nodes.
     pub fn new(node: NodeId, data_dir: impl Into<PathBuf>) -> Self {
         Self {
             node,

@@ -29,21 +29,21 @@ const LOG_ID: u8 = 4;
 const NODE: u8 = 5;
 const LAST_KIND: u8 = NODE;
 
-/// Why a record cannot be decoded.
+/// Why a stored record of the Raft log cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum BadRecord {
-    /// The record is truncated.
-    #[error("the record has only {length} bytes")]
+    /// The Raft log record is truncated.
+    #[error("the Raft log record has only {length} bytes")]
     Short { length: usize },
-    /// The format version is not supported.
-    #[error("the record has format version {found}, this program reads {VERSION}")]
+    /// The format version of the Raft log record is not supported.
+    #[error("the Raft log record has format version {found}, this program reads {VERSION}")]
     Version { found: u8 },
     /// The record is corrupt or stored under the wrong key.
-    #[error("the record does not match its checksum")]
+    #[error("the Raft log record does not match its checksum")]
     Checksum,
-    #[error("the record has unexpected kind {found}")]
+    #[error("the Raft log record has unexpected kind {found}")]
     Kind { found: u8 },
-    #[error("cannot decode the record's membership")]
+    #[error("cannot decode the membership in a Raft log record")]
     Membership(#[source] serde_json::Error),
 }
 
@@ -60,7 +60,7 @@ impl BadRecord {
     }
 }
 
-/// Encodes an entry. The checksum covers its index.
+/// Encodes a Raft log entry for storage. The checksum covers its index.
 pub(crate) fn encode_entry(entry: &Entry) -> Result<Vec<u8>, BadRecord> {
     let term = entry.log_id.leader_id.term;
     let place = entry.log_id.index.to_be_bytes();
@@ -89,14 +89,14 @@ pub(crate) fn decode_entry(index: u64, record: &[u8]) -> Result<Entry, BadRecord
     Ok(Entry { log_id: log_id(term, index), payload })
 }
 
-/// Encodes a vote for `slot`.
+/// Encodes a Raft vote as the metadata record `slot`.
 pub(crate) fn encode_vote(slot: &str, vote: &Vote) -> Vec<u8> {
     let term = vote.leader_id.term().to_be_bytes();
     let node = vote.leader_id.node_id().to_be_bytes();
     seal(slot.as_bytes(), VOTE, &[&term, &node, &[u8::from(vote.committed)]])
 }
 
-/// Decodes the vote stored in `slot`.
+/// Decodes the Raft vote in the metadata record `slot`.
 pub(crate) fn decode_vote(slot: &str, record: &[u8]) -> Result<Vote, BadRecord> {
     let body = expect_kind(slot, VOTE, record)?;
     let (term, rest) = split_u64(body)?;
@@ -105,13 +105,13 @@ pub(crate) fn decode_vote(slot: &str, record: &[u8]) -> Result<Vote, BadRecord> 
     Ok(if committed { Vote::new_committed(term, node) } else { Vote::new(term, node) })
 }
 
-/// Encodes a log ID for `slot`.
+/// Encodes a Raft log ID as the metadata record `slot`.
 pub(crate) fn encode_log_id(slot: &str, id: &LogId) -> Vec<u8> {
     let term = id.leader_id.deref().to_be_bytes();
     seal(slot.as_bytes(), LOG_ID, &[&term, &id.index.to_be_bytes()])
 }
 
-/// Decodes the log ID stored in `slot`.
+/// Decodes the Raft log ID in the metadata record `slot`.
 pub(crate) fn decode_log_id(slot: &str, record: &[u8]) -> Result<LogId, BadRecord> {
     let (term, rest) = split_u64(expect_kind(slot, LOG_ID, record)?)?;
     let (index, _) = split_u64(rest)?;

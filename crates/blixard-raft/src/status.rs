@@ -15,7 +15,7 @@ use crate::types::{StoredMembership, TypeConfig, node_id, position};
 
 pub(crate) type Metrics = RaftMetrics<TypeConfig>;
 
-/// The sources of a node's status.
+/// The data that a node's Raft status is computed from.
 #[derive(Clone)]
 pub(crate) struct StatusSource {
     pub(crate) metrics: WatchReceiverOf<TypeConfig, Metrics>,
@@ -26,12 +26,12 @@ pub(crate) struct StatusSource {
     pub(crate) members: Arc<Mutex<Known>>,
 }
 
-/// A membership and the member list derived from it.
+/// The last seen Raft membership, cached with the member list derived from it.
 #[derive(Debug, Default)]
 pub(crate) struct Known(Option<(Arc<StoredMembership>, Arc<[Member]>)>);
 
 impl StatusSource {
-    /// The current status.
+    /// The node's current Raft status.
     pub(crate) fn now(&self) -> RaftStatus {
         self.raft_status(&self.metrics.borrow_watched())
     }
@@ -50,7 +50,7 @@ impl StatusSource {
         Box::pin(steps)
     }
 
-    /// Waits for a status that differs from `before`.
+    /// Waits until the node's Raft status differs from `before`.
     async fn next(&mut self, before: Option<&RaftStatus>) -> Option<RaftStatus> {
         loop {
             let metrics = self.metrics.borrow_and_update().clone();

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 
 use blixard_types::chain;
 
-/// A node's first fatal error. Clones share it.
+/// The first fatal error of a Raft node. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StopCause(Arc<OnceLock<String>>);
 
@@ -20,7 +20,7 @@ impl StopCause {
         }
     }
 
-    /// Records the error and converts it for openraft.
+    /// Records a fatal error of the Raft node, and converts it for openraft.
     pub(crate) fn fail(&self, error: &(dyn std::error::Error + 'static)) -> io::Error {
         self.set(error);
         io::Error::other(chain(error))
@@ -30,7 +30,7 @@ impl StopCause {
         self.0.get().map(String::as_str)
     }
 
-    /// The recorded error, or else `fallback`.
+    /// The Raft node's recorded fatal error, or else `fallback`.
     pub(crate) fn or(&self, fallback: &dyn std::fmt::Display) -> String {
         self.get().map_or_else(|| fallback.to_string(), str::to_owned)
     }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 
-/// The channel's type marker.
+/// The marker type that selects this watch channel implementation for openraft.
 #[derive(Debug)]
 pub(crate) struct Watched;
 
@@ -21,11 +21,11 @@ struct Shared<T> {
 
 #[derive(Default)]
 struct WaitState {
-    /// Number of values sent.
+    /// Number of values sent on the watch channel so far.
     version: u64,
     senders: usize,
     receivers: usize,
-    /// The waiters, in order.
+    /// The tasks waiting for the channel's next value, in order of arrival.
     waiting: Vec<Waker>,
 }
 
@@ -48,7 +48,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// A read guard for the value.
+/// A read guard for the current value of a watch channel.
 pub(crate) struct ValueRef<'a, T>(RwLockReadGuard<'a, T>);
 
 impl<T> Deref for ValueRef<'_, T> {

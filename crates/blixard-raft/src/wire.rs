@@ -30,25 +30,25 @@ const MEMBERSHIP: u8 = 2;
 
 /// Approximate size of an append message without its entries.
 const APPEND_HEAD_BYTES: usize = 96;
-/// Size of an entry without its payload.
+/// Encoded size of a Raft log entry without its payload, in bytes.
 const ENTRY_HEAD_BYTES: usize = 13;
 
-/// Why a message cannot be encoded or decoded.
+/// Why a Raft message cannot be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BadMessage {
-    #[error("the message has version {found}, this program reads {VERSION}")]
+    #[error("the Raft message has version {found}, this program reads {VERSION}")]
     Version { found: u8 },
-    #[error("the message is truncated")]
+    #[error("the Raft message is truncated")]
     Short,
-    #[error("the message has {left} trailing bytes")]
+    #[error("the Raft message has {left} trailing bytes")]
     Trailing { left: usize },
-    /// A tag byte has an unknown value.
-    #[error("{what} has unknown kind {found}")]
+    /// A tag byte in the Raft message has an unknown value.
+    #[error("{what} has unknown kind {found} in a Raft message")]
     Kind { what: &'static str, found: u8 },
-    /// The entries do not follow the previous log ID.
-    #[error("the first entry is {first}, which does not follow {}", before.map_or("nothing".to_owned(), |index| index.to_string()))]
+    /// The log entries in an append request do not directly follow its previous log ID.
+    #[error("the first entry of the append request is {first}, which does not follow {}", before.map_or("nothing".to_owned(), |index| index.to_string()))]
     Follows { first: u64, before: Option<u64> },
-    #[error("invalid membership: {0}")]
+    #[error("invalid membership in a Raft message: {0}")]
     Membership(serde_json::Error),
 }
 
@@ -64,24 +64,24 @@ impl From<BadMessage> for PeerRefusal {
     }
 }
 
-/// A value with a wire encoding.
+/// A Raft message that can be encoded for the network.
 pub(crate) trait Message: Sized {
     fn put(&self, out: &mut Vec<u8>) -> Result<(), BadMessage>;
     fn get(bytes: &mut Bytes) -> Result<Self, BadMessage>;
-    /// The approximate encoded size.
+    /// The approximate size of the encoded message, in bytes.
     fn size_hint(&self) -> usize {
         64
     }
 }
 
-/// The sender and recipient of a request.
+/// The sending and the receiving node of a Raft request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Route {
     pub(crate) from: u64,
     pub(crate) to: u64,
 }
 
-/// Encodes a request.
+/// Encodes a Raft request for the network.
 pub(crate) fn request(route: Route, message: &impl Message) -> Result<Bytes, BadMessage> {
     let mut out = Vec::with_capacity(17 + message.size_hint());
     out.put_u8(VERSION);
@@ -110,7 +110,7 @@ fn read_route(this: u64, bytes: &mut Bytes) -> Result<Route, PeerRefusal> {
     }
 }
 
-/// Encodes a response.
+/// Encodes a Raft response for the network.
 pub(crate) fn answer(message: &impl Message) -> Result<Bytes, BadMessage> {
     let mut out = Vec::with_capacity(1 + message.size_hint());
     out.put_u8(VERSION);
@@ -118,7 +118,7 @@ pub(crate) fn answer(message: &impl Message) -> Result<Bytes, BadMessage> {
     Ok(out.into())
 }
 
-/// Decodes a response.
+/// Decodes a Raft response from the network.
 pub(crate) fn read_answer<M: Message>(mut bytes: Bytes) -> Result<M, BadMessage> {
     version(&mut bytes)?;
     let message = M::get(&mut bytes)?;

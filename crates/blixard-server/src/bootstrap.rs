@@ -47,7 +47,7 @@ pub(crate) struct Introduction {
     pub(crate) node: NodeId,
     pub(crate) name: NodeName,
     pub(crate) roles: Roles,
-    /// `None` if no other node needs the address.
+    /// The address at which other nodes reach this one, or `None` if none needs it.
     pub(crate) address: Option<NodeAddress>,
 }
 
@@ -106,7 +106,7 @@ async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
     Ok(())
 }
 
-/// Delay before retrying a failed announcement.
+/// Delay before this node retries announcing itself to the cluster.
 const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Delay before checking again whether a name has become free.
 const NAME_RETRY_DELAY: Duration = Duration::from_secs(30);

@@ -39,16 +39,16 @@ pub trait PeerChannels: Send + Sync + 'static {
 /// means that this server is partitioned or too many servers are down.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Short compared with an election.
+/// Delay before retrying to forward a request to the leader. It is short compared with an election.
 const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// A log that forwards to the leader.
+/// A handle to the replicated log that forwards requests to the leader.
 pub struct Forwarding {
     log: SharedConsensus,
     peers: Arc<dyn PeerChannels>,
 }
 
-/// The result of one attempt.
+/// The result of one attempt to forward a request to the leader.
 enum Attempt<T, E> {
     Done(Result<T, E>),
     Retry,

@@ -53,7 +53,7 @@ impl Keyring {
         self.authority.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Subscribes to this node's credentials.
+    /// Subscribes to changes of this node's TLS key and certificate.
     #[must_use]
     pub fn credentials(&self) -> watch::Receiver<Option<Arc<Credentials>>> {
         self.credentials.subscribe()

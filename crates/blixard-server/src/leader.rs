@@ -15,7 +15,7 @@ use blixard_core::scheduler::Planner;
 use blixard_core::scheduler::drain;
 use blixard_core::scheduler::preempt::{self, Eviction};
 use blixard_core::scheduler::rebalance::execute;
-use blixard_core::scheduler::rebalance::execute::Next;
+use blixard_core::scheduler::rebalance::execute::RebalanceStep;
 use blixard_core::state_machine::command::{Command, PlacementCommand};
 use futures_util::future::join_all;
 use futures_util::{FutureExt, StreamExt};
@@ -26,7 +26,7 @@ use crate::Server;
 /// short, because it blocks log entries and grants.
 const PLACEMENTS_PER_ROUND: usize = 64;
 
-/// Runs until the Raft node stops.
+/// Runs the tasks of the cluster's leader, until the Raft node stops.
 pub async fn run(server: Server) {
     let mut raft_statuses = server.consensus.raft_statuses();
     let mut changes = server.replica.changes();
@@ -99,17 +99,17 @@ async fn drain(server: &Server) -> Option<UnixMillis> {
 /// Proposes the next moves of a rebalance, or its end.
 async fn rebalance(server: &Server) {
     match server.replica.read(execute::next) {
-        Next::Wait => {}
-        Next::Copies(copies) => {
+        RebalanceStep::Wait => {}
+        RebalanceStep::Copies(copies) => {
             join_all(copies.into_iter().map(|copy| standbys::propose(server, copy))).await;
         }
-        Next::Moves(moves) => {
+        RebalanceStep::Moves(moves) => {
             for (vm, epoch) in moves {
                 let command = Command::MoveVm { vm: vm.clone(), epoch };
                 propose(server, command, &format!("moving {vm} to rebalance the cluster")).await;
             }
         }
-        Next::End => {
+        RebalanceStep::End => {
             let command = Command::Placement(PlacementCommand::EndRebalance);
             propose(server, command, "rebalance finished").await;
         }

@@ -49,9 +49,9 @@ pub struct Server {
     pub replica: Arc<Replica>,
     /// The log, with writes and reads forwarded to the leader.
     pub consensus: SharedConsensus,
-    /// The local log, without forwarding.
+    /// This server's Raft log, which does not forward requests to the leader.
     pub log: SharedConsensus,
-    /// Raft membership.
+    /// Reads and changes the members of the Raft group.
     pub membership: Arc<dyn Membership>,
     pub peers: Arc<dyn PeerChannels>,
     pub leases: LeaseManagerHandle,
@@ -62,7 +62,7 @@ pub struct Server {
     pub disk: Arc<dyn Disk>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,
-    /// `None` on a node without the `builder` role.
+    /// The components that evaluate and build flakes, or `None` on a node without the `builder` role.
     pub builder: Option<Builder>,
 }
 
@@ -75,7 +75,7 @@ pub trait Disk: Send + Sync + 'static {
 /// The components of a node with the `builder` role.
 #[derive(Clone)]
 pub struct Builder {
-    /// Receives uploads.
+    /// Receives the flake sources that clients upload.
     pub spool: Arc<dyn UploadSpool>,
     pub evaluator: Arc<dyn FlakeEvaluator>,
     pub store: Arc<dyn NixStore>,
@@ -84,7 +84,7 @@ pub struct Builder {
 }
 
 impl Server {
-    /// Returns a proposer that forwards to the leader.
+    /// Returns a handle that proposes commands to the Raft log, forwarding them to the leader.
     #[must_use]
     pub fn proposer(&self) -> Proposer {
         let (clock, entropy) = (Arc::clone(&self.clock), Arc::clone(&self.entropy));

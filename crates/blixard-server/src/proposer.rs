@@ -25,7 +25,7 @@ pub enum ProposeFailure {
     /// The state machine rejected the command.
     #[error(transparent)]
     Rejected(#[from] Rejection),
-    /// The log did not confirm the command.
+    /// The Raft log did not confirm that the command was committed.
     #[error(transparent)]
     Log(#[from] ProposeError),
     #[error(transparent)]
@@ -56,7 +56,7 @@ impl ProposeFailure {
     }
 }
 
-/// Delay before retrying after `TooManyCalls`.
+/// Delay before retrying a command that was rejected because of too many recent requests.
 const CAPACITY_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Proposer {
@@ -64,7 +64,7 @@ impl Proposer {
         Self { consensus, clock, entropy, by: None }
     }
 
-    /// Sets the principal recorded with each command.
+    /// Sets the caller that each proposed command is attributed to.
     #[must_use]
     pub(crate) fn by(self, by: Option<Principal>) -> Self {
         Self { by, ..self }

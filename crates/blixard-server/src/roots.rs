@@ -32,7 +32,7 @@ struct InFlight {
     work: Mutex<Work>,
     /// Notified when a deployment or upload ends, successfully or not.
     ended: Notify,
-    /// Tasks that outlive their callers.
+    /// Background tasks that continue after the API call that started them ends.
     tasks: Mutex<JoinSet<()>>,
 }
 

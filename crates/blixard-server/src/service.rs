@@ -43,7 +43,7 @@ pub use peer::{CallingNode, PeerCertificate};
 pub(crate) use peer::{certify, no_key};
 pub use store::{HostStoreApi, host_store_service};
 
-/// A response stream.
+/// The stream of responses of a streaming gRPC method.
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The services of one server. `host` and `join` are not [`Bounded`]: their errors contain only validated names.
@@ -51,13 +51,13 @@ type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 pub struct Services {
     pub cluster: Bounded<ClusterServiceServer<cluster::ClusterApi>>,
     pub deploy: Bounded<DeployServiceServer<deploy::DeployApi>>,
-    /// Called by host agents.
+    /// The gRPC service that host agents call.
     pub host: HostServiceServer<host::HostApi>,
-    /// Called by machines that join the cluster.
+    /// The gRPC service that machines call to join the cluster.
     pub join: JoinServiceServer<join::JoinApi>,
-    /// Called by other nodes.
+    /// The gRPC service that other nodes call.
     pub peer: Bounded<PeerServiceServer<peer::PeerApi>>,
-    /// The placement of running VMs.
+    /// The gRPC service for the placement of running VMs.
     pub placement: Bounded<PlacementServiceServer<placement::PlacementApi>>,
     pub vm: Bounded<VmServiceServer<vm::VmApi>>,
     pub volume: Bounded<VolumeServiceServer<volume::VolumeApi>>,

@@ -108,7 +108,7 @@ async fn take(
     Ok(())
 }
 
-/// The next chunk, or `None` after the last.
+/// The next chunk of the uploaded source, or `None` after the last.
 async fn piece(
     path: &StorePath,
     parts: &mut Parts<impl Stream<Item = Result<UploadRequest, Status>> + Unpin>,
@@ -121,10 +121,10 @@ async fn piece(
     }
 }
 
-/// The caller's messages.
+/// The messages of a client's upload stream.
 struct Parts<S> {
     stream: S,
-    /// Timeout for the next message.
+    /// Timeout for the next message of the upload.
     next_timeout: Duration,
 }
 

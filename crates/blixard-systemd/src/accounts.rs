@@ -40,7 +40,7 @@ pub struct UserRecords {
 }
 
 impl UserRecords {
-    /// Does no I/O.
+    /// Creates the adapter for VM accounts, without any I/O.
     #[must_use]
     pub fn new(vms_dir: impl Into<PathBuf>) -> Self {
         let (vms_dir, records) = (vms_dir.into(), OwnNumber::RECORDS.into());

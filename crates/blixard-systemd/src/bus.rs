@@ -53,7 +53,7 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 pub(crate) struct Bus {
     link: watch::Receiver<Option<Link>>,
     changes: broadcast::Sender<UnitChange>,
-    /// Aborted on drop.
+    /// The background task that keeps D-Bus connected. It is aborted on drop.
     _task: JoinSet<()>,
 }
 
@@ -69,7 +69,7 @@ impl Bus {
         Ok(Self { link, changes, _task: task })
     }
 
-    /// Returns the current connection.
+    /// Returns the current D-Bus connection to systemd.
     pub(crate) fn link(&self) -> Result<Link, UnitError> {
         self.link
             .borrow()
@@ -96,7 +96,7 @@ impl Bus {
 struct Opened {
     link: Link,
     messages: MessageStream,
-    /// The unique name of systemd's connection.
+    /// The unique D-Bus name of systemd's connection.
     systemd: Option<String>,
 }
 
@@ -124,7 +124,7 @@ async fn reading<T>(messages: &mut MessageStream, call: impl Future<Output = T>)
     }
 }
 
-/// The background task.
+/// The background task that reads D-Bus signals and reconnects when the connection is lost.
 struct Reconnector {
     publish: watch::Sender<Option<Link>>,
     changes: broadcast::Sender<UnitChange>,
@@ -141,7 +141,7 @@ impl Reconnector {
         }
     }
 
-    /// Reads messages until the connection is lost.
+    /// Reads D-Bus messages until the connection is lost.
     async fn serve(&self, mut opened: Opened) {
         let mut subscriptions = JoinSet::new();
         loop {

@@ -20,7 +20,7 @@ const LEFT_PAUSE: Duration = Duration::from_millis(25);
 /// `ENODEV`: the cgroup went away while its file was open.
 const NO_DEVICE: i32 = 19;
 
-/// Returns the directory for a `ControlGroup` property.
+/// Returns the cgroup directory for a unit's `ControlGroup` property.
 pub(crate) fn directory(control_group: &str) -> PathBuf {
     Path::new(ROOT).join(control_group.trim_start_matches('/'))
 }

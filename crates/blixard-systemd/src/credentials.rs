@@ -17,7 +17,7 @@ const SIZE_MAX: u64 = 1 << 20;
 /// The default flag of `BindReadOnlyPaths=`, without `norbind`.
 const MS_REC: u64 = 16384;
 
-/// A credential whose file exists.
+/// A systemd credential for a VM whose file exists on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Found {
     name: String,
@@ -25,7 +25,7 @@ pub(crate) struct Found {
     form: Form,
 }
 
-/// Whether the file is encrypted.
+/// Whether a credential file is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Plain,

@@ -5,7 +5,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
-use blixard_core::ports::units::{Asked, GracefulStop, UnitError};
+use blixard_core::ports::units::{GracefulStop, ShutdownOutcome, UnitError};
 use tokio::process::Command;
 use tokio::time::timeout;
 
@@ -18,22 +18,24 @@ use crate::settings::PATH;
 const ACTION: &str = "request a shutdown of";
 
 /// Runs the VM's shutdown program as a child process and waits for the hypervisor to exit.
-pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, UnitError> {
+pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
     let during = |error: CallError| error.during(ACTION, ask.run.as_str());
     let unit = link.unit(ask.run.as_str()).await.map_err(during)?;
     let unit = unit.filter(|unit| unit.main_pid() == Some(ask.main_pid));
-    let Some(group) = unit.and_then(|unit| unit.control_group()) else { return Ok(Asked::Ended) };
+    let Some(group) = unit.and_then(|unit| unit.control_group()) else { return Ok(ShutdownOutcome::Ended) };
     let group = cgroup::directory(&group);
     let owner = ask.account.as_ref().map(ids).transpose()?;
     // Killed on drop, when the guest has exited or the timeout has expired.
     let _child = match command(ask, owner).spawn() {
         Ok(child) => child,
-        Err(error) => return Ok(Asked::Runs { reason: format!("{}: {error}", ask.program) }),
+        Err(error) => return Ok(ShutdownOutcome::Runs { reason: format!("{}: {error}", ask.program) }),
     };
     let limit = Duration::from_millis(ask.timeout_ms);
     Ok(match timeout(limit, cgroup::left(&group, ask.main_pid)).await {
-        Ok(()) => Asked::Ended,
-        Err(_) => Asked::Runs { reason: format!("the guest did not shut down within {} ms", ask.timeout_ms) },
+        Ok(()) => ShutdownOutcome::Ended,
+        Err(_) => ShutdownOutcome::Runs {
+            reason: format!("the guest did not shut down within {} ms", ask.timeout_ms),
+        },
     })
 }
 

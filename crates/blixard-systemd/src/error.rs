@@ -22,9 +22,9 @@ const UNREACHABLE_ERRORS: [&str; 7] = [
 pub(crate) enum CallError {
     /// No unit of that name is loaded.
     NoSuchUnit,
-    /// The job has ended.
+    /// systemd does not know the job, because it has already ended.
     NoSuchJob,
-    /// A unit of that name is loaded.
+    /// A systemd unit of that name is already loaded.
     UnitExists {
         reason: String,
     },
@@ -40,7 +40,7 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
-    /// Adds the failed operation as context.
+    /// Converts this D-Bus error to a unit error that names the failed operation.
     pub(crate) fn during(self, action: &'static str, unit: &str) -> UnitError {
         match self {
             Self::Unreachable { reason } => UnitError::Unreachable { reason },
@@ -48,7 +48,7 @@ impl CallError {
         }
     }
 
-    /// Returns the reason without context.
+    /// Returns the error's reason, without the operation that failed.
     pub(crate) fn words(self) -> String {
         match self {
             Self::NoSuchUnit => "the unit is not loaded".to_owned(),

@@ -41,7 +41,7 @@ pub struct SystemdWatchdog {
 }
 
 impl SystemdWatchdog {
-    /// Shares the connection of `systemd`.
+    /// Creates a client that shares the D-Bus connection of `systemd`.
     #[must_use]
     pub fn new(systemd: &Systemd) -> Self {
         Self { bus: systemd.bus() }
@@ -102,7 +102,7 @@ fn send_deadline(socket: &Path, until: Until) -> Result<Delivery, WatchdogError>
     }
 }
 
-/// Waits until the status file confirms the deadline.
+/// Waits until the lease watchdog's status file confirms the deadline.
 async fn confirmed(status: &Path, until: Until, limit: Duration) -> Result<LeaseName, WatchdogError> {
     let look = async {
         let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use blixard_core::ports::units::{
-    Asked, GracefulStop, ObservedUnit, TransientUnit, UnitChange, UnitError, UnitManager,
+    GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_types::VmId;
@@ -18,13 +18,13 @@ use crate::{direct_shutdown, shutdown, start, stop};
 
 const OBSERVE: &str = "observe";
 
-/// Pattern that matches the run units of VMs.
+/// Pattern that matches the systemd units that run VMs.
 const RUN_UNITS: &str = "blixard-vm-*-run.service";
 
-/// Units read concurrently: enough to saturate PID 1.
+/// Number of units whose properties are read concurrently: enough to saturate systemd.
 const READS_AT_ONCE: usize = 8;
 
-/// systemd, over the system bus.
+/// A client that manages systemd units over the D-Bus system bus.
 #[derive(Debug)]
 pub struct Systemd {
     bus: Arc<Bus>,
@@ -46,7 +46,7 @@ impl Systemd {
 
     /// Like [`UnitManager::shutdown`], but uses a child process. For host shutdown, when systemd no longer starts
     /// units.
-    pub async fn shutdown_without_unit(&self, order: &GracefulStop) -> Result<Asked, UnitError> {
+    pub async fn shutdown_without_unit(&self, order: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
         direct_shutdown::shutdown(&self.bus.link()?, order).await
     }
 
@@ -109,7 +109,7 @@ impl UnitManager for Systemd {
         Box::pin(async move { stop::stop_run(&self.bus.link()?, &unit).await })
     }
 
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<Asked, UnitError>> {
+    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
         Box::pin(async move { shutdown::shutdown(&self.bus.link()?, &order).await })
     }
 

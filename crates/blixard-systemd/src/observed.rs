@@ -25,7 +25,7 @@ const CLD_EXITED: i32 = 1;
 const LOAD_STATE: &str = "LoadState";
 const ACTIVE_STATE: &str = "ActiveState";
 
-/// The properties of one unit.
+/// The D-Bus properties of one systemd unit.
 #[derive(Debug)]
 pub(crate) struct UnitProperties(HashMap<&'static str, OwnedValue>);
 

@@ -45,7 +45,7 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(30);
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Why a unit produced no exit status.
+/// Why a sandboxed program's systemd unit produced no exit status.
 #[derive(Debug)]
 enum RunError {
     /// systemd is unreachable.

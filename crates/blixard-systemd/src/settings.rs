@@ -8,7 +8,7 @@ use blixard_core::ports::units::{GracefulStop, Readiness, RestartPolicy, Transie
 use blixard_types::spec::Account;
 use zbus::zvariant::Value;
 
-/// One property: its name and its value.
+/// One property of a systemd unit: its name and its value.
 pub(crate) type Setting = (&'static str, Value<'static>);
 
 /// Stopping a unit fences the VM, so it kills immediately. A graceful shutdown is requested separately, beforehand.
@@ -17,7 +17,7 @@ const SIGKILL: i32 = 9;
 /// Memory limit of a shutdown program, typically a shell with socat or curl.
 const STOP_MEMORY_MAX: u64 = 256 << 20;
 
-/// Task limit of a shutdown program.
+/// Maximum number of processes and threads of a VM's shutdown program.
 const STOP_TASKS_MAX: u64 = 64;
 
 /// Allowed system calls: those of ordinary services, plus those that QEMU uses to sandbox itself. `@system-service`
@@ -34,13 +34,13 @@ pub(crate) const PATH: &str = "/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sb
 
 const ROOT: &str = "root";
 
-/// `RLIM_INFINITY`.
+/// The resource limit value that means no limit (`RLIM_INFINITY`).
 const UNLIMITED: u64 = u64::MAX;
 
-/// A unit cannot be converted to properties.
+/// A unit definition cannot be converted to systemd's D-Bus properties.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadUnit {
-    #[error("the unit has no program")]
+    #[error("the systemd unit has no program")]
     NoProgram,
     /// `RuntimeDirectory=` is relative to `/run` and has no `..`.
     #[error("the runtime directory {0} is not below /run")]

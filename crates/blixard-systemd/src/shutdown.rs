@@ -13,7 +13,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use blixard_core::ports::units::{Asked, GracefulStop, UnitError};
+use blixard_core::ports::units::{GracefulStop, ShutdownOutcome, UnitError};
 use tokio::time::timeout;
 
 use crate::bus::{JobEnd, Link};
@@ -26,17 +26,17 @@ use crate::stop;
 const ACTION: &str = "request a shutdown of";
 
 /// Requests a guest's shutdown and waits for its hypervisor to exit.
-pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Asked, UnitError> {
+pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<ShutdownOutcome, UnitError> {
     let during = |error: CallError| error.during(ACTION, ask.run.as_str());
     let Some(group) = group_of_hypervisor(link, ask).await.map_err(during)? else {
-        return Ok(Asked::Ended);
+        return Ok(ShutdownOutcome::Ended);
     };
     let limit = Duration::from_millis(ask.timeout_ms);
     let asked = match timeout(limit, run(link, ask, &group)).await {
         Ok(asked) => asked.map_err(during),
-        Err(_) => {
-            Ok(Asked::Runs { reason: format!("the guest did not shut down within {} ms", ask.timeout_ms) })
-        }
+        Err(_) => Ok(ShutdownOutcome::Runs {
+            reason: format!("the guest did not shut down within {} ms", ask.timeout_ms),
+        }),
     };
     stop::stop(link, ask.name.as_str()).await?;
     asked
@@ -49,18 +49,18 @@ async fn group_of_hypervisor(link: &Link, ask: &GracefulStop) -> Result<Option<P
     Ok(unit.and_then(|unit| unit.control_group()).map(|group| cgroup::directory(&group)))
 }
 
-async fn run(link: &Link, ask: &GracefulStop, group: &Path) -> Result<Asked, CallError> {
+async fn run(link: &Link, ask: &GracefulStop, group: &Path) -> Result<ShutdownOutcome, CallError> {
     tokio::select! {
         biased;
-        () = cgroup::left(group, ask.main_pid) => return Ok(Asked::Ended),
+        () = cgroup::left(group, ask.main_pid) => return Ok(ShutdownOutcome::Ended),
         result = order(link, ask) => {
             if let Err(reason) = result? {
-                return Ok(Asked::Runs { reason });
+                return Ok(ShutdownOutcome::Runs { reason });
             }
         }
     }
     cgroup::left(group, ask.main_pid).await;
-    Ok(Asked::Ended)
+    Ok(ShutdownOutcome::Ended)
 }
 
 /// Runs the shutdown program. The inner error describes its failure.

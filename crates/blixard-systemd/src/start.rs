@@ -24,7 +24,7 @@ use crate::virtiofs_unit;
 
 const ACTION: &str = "start";
 
-/// The result of a successful job.
+/// The result string of a successful systemd job.
 pub(crate) const DONE: &str = "done";
 
 /// The result of a job that did not run because a dependency failed.

@@ -26,12 +26,12 @@ const ACTION: &str = "stop";
 const FORGET_LIMIT: Duration = Duration::from_secs(5);
 const FORGET_PAUSE: Duration = Duration::from_millis(5);
 
-/// The result of a stop job.
+/// The result of a systemd job that stops a unit.
 #[derive(Debug, PartialEq, Eq)]
 enum Stopped {
     /// systemd considers the unit stopped.
     Yes,
-    /// The job has failed.
+    /// systemd's job to stop the unit has failed.
     No { result: String },
 }
 

@@ -14,13 +14,13 @@ use crate::settings::{PATH, Setting, microseconds};
 /// Resolves a program through the unit's `PATH`, which systemd does not do. Also exists on NixOS.
 const ENV: &str = "/usr/bin/env";
 
-/// `CAP_NET_ADMIN` (capabilities(7)).
+/// The bit of the Linux capability `CAP_NET_ADMIN`. See capabilities(7).
 const NET_ADMIN: u64 = 1 << 12;
 
 /// Timeout per tap. The kernel removes interfaces sequentially, and fencing stops all VMs at once.
 const REMOVAL_LIMIT_MS: u64 = 30_000;
 
-/// Returns the run unit's dependencies on its tap unit.
+/// Returns the dependencies of a VM's hypervisor unit on the unit that owns its tap interfaces.
 pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     if unit.tap_removals.is_empty() {
         return Vec::new();
@@ -28,7 +28,7 @@ pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     ["Requires", "After"].map(|word| (word, vec![unit.name.net_unit()].into())).into()
 }
 
-/// Returns the tap unit, if the VM has taps.
+/// Returns the systemd unit that owns the VM's tap interfaces, if it has any.
 pub(crate) fn companion(unit: &TransientUnit) -> Option<Companion> {
     (!unit.tap_removals.is_empty())
         .then(|| Companion { name: unit.name.net_unit(), settings: settings(unit) })

@@ -3,7 +3,7 @@
 //! As in `sd_bus_path_encode(3)`, a leading digit and every byte outside `A-Z a-z 0-9` is escaped as `_` and two hex
 //! digits.
 
-/// Parent of all unit object paths.
+/// The prefix of the D-Bus object paths of all systemd units.
 pub(crate) const UNITS: &str = "/org/freedesktop/systemd1/unit";
 
 /// Returns `None` if `path` is not a unit's object path.

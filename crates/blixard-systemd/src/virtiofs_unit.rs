@@ -30,7 +30,7 @@ const CAPABILITIES: [u32; 8] = [
 /// `CAP_SYS_PTRACE`, which `blixard-lease serve` needs to inspect virtiofsd's descriptors. virtiofsd does not get it.
 const TRACE_CAPABILITY: u64 = 1 << 19;
 
-/// Returns the run unit's dependencies on its virtiofsd unit.
+/// Returns the dependencies of a VM's hypervisor unit on its virtiofsd unit.
 pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     let Some(files) = &unit.files else { return Vec::new() };
     let needs = match unit.restart {

@@ -14,7 +14,7 @@ const HOST_MAX: usize = 253;
 #[serde(transparent)]
 pub struct NodeAddress(String);
 
-/// An invalid address.
+/// A string that is not a valid `HOST:PORT` node address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not an address: expected HOST:PORT, {problem}")]
 pub struct AddressError {
@@ -34,7 +34,7 @@ impl NodeAddress {
         host.trim_start_matches('[').trim_end_matches(']')
     }
 
-    /// The port.
+    /// The TCP port of the node address.
     pub fn port(&self) -> u16 {
         self.0.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).unwrap_or_default()
     }

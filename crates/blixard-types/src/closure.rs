@@ -10,40 +10,40 @@ use sha2::{Digest, Sha256};
 
 use crate::{Sha256Hash, StorePath};
 
-/// Domain separation prefix of the digest.
+/// Prefix hashed into every closure digest, to separate it from other hashes.
 const DIGEST_DOMAIN: &[u8] = b"blixard-closure-v1\0";
 
 /// Pins a root's whole closure by content. Under 600 bytes however large the closure is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClosureRef {
-    /// The top-level path: a runner.
+    /// The closure's top-level store path: the runner, the package that starts a VM.
     pub root: StorePath,
-    /// SHA-256 of the root's NAR.
+    /// SHA-256 of the NAR of the closure's top-level store path.
     pub nar_hash: Sha256Hash,
     /// [`Manifest::digest`] of the whole closure.
     pub closure_digest: Sha256Hash,
     /// Paths in the closure, the root included.
     pub path_count: u64,
-    /// Bytes of all its NARs.
+    /// Total NAR size of all store paths in the closure, in bytes.
     pub nar_size: u64,
 }
 
-/// One path of a closure.
+/// The metadata of one store path in a closure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PathRecord {
-    /// The path.
+    /// The store path that this record describes.
     pub path: StorePath,
-    /// SHA-256 of its NAR.
+    /// SHA-256 of the store path's NAR.
     pub nar_hash: Sha256Hash,
-    /// Bytes of its NAR.
+    /// Bytes of the store path's NAR.
     pub nar_size: u64,
-    /// The paths it refers to, itself possibly among them.
+    /// The store paths that this path refers to, possibly including itself.
     pub references: BTreeSet<StorePath>,
 }
 
-/// All paths of one closure, sorted, complete.
+/// The complete, sorted list of the store paths in one closure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     root: StorePath,
@@ -53,34 +53,34 @@ pub struct Manifest {
 /// Why records do not form the closure of a root.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// The same path twice.
-    #[error("{path} is listed twice")]
+    /// The closure lists the same store path twice.
+    #[error("{path} is listed twice in the closure")]
     Duplicate {
-        /// The path.
+        /// The store path that is listed twice.
         path: StorePath,
     },
-    /// A path refers to one that is not listed.
-    #[error("{path} refers to {missing}, which is not listed")]
+    /// A store path refers to one that the closure does not list.
+    #[error("{path} refers to {missing}, which is not listed in the closure")]
     Dangling {
-        /// The referring path.
+        /// The store path that has the dangling reference.
         path: StorePath,
-        /// The missing path.
+        /// The referenced store path that the closure does not list.
         missing: StorePath,
     },
-    /// The root is not listed.
-    #[error("the root {root} is not listed")]
+    /// The closure does not list its own top-level store path.
+    #[error("the root {root} is not listed in the closure")]
     NoRoot {
-        /// The root.
+        /// The closure's top-level store path.
         root: StorePath,
     },
-    /// A path is not reachable from the root.
-    #[error("{path} is not reachable from the root")]
+    /// A listed store path is not reachable from the closure's top-level path.
+    #[error("{path} is not reachable from the root of the closure")]
     Unreachable {
-        /// The path.
+        /// The store path that is not reachable.
         path: StorePath,
     },
-    /// The total size overflows.
-    #[error("the NAR sizes add up to more than 2^64 bytes")]
+    /// The total NAR size of the closure overflows 64 bits.
+    #[error("the NAR sizes of the closure add up to more than 2^64 bytes")]
     SizeOverflow,
 }
 
@@ -133,7 +133,7 @@ impl Manifest {
         self.records.iter().try_fold(0_u64, |sum, record| sum.checked_add(record.nar_size))
     }
 
-    /// The records, sorted by path.
+    /// The records of the closure's store paths, sorted by path.
     pub fn records(&self) -> &[PathRecord] {
         &self.records
     }

@@ -16,7 +16,7 @@ macro_rules! counter {
         pub struct $name(pub u64);
 
         impl $name {
-            /// The next value.
+            /// The next higher value of this counter.
             #[must_use]
             pub const fn next(self) -> Self {
                 Self(self.0 + 1)
@@ -103,7 +103,7 @@ random_id!(
     ClusterId
 );
 random_id!(
-    /// One run of `deploy`.
+    /// Identifies one run of `blixard deploy`.
     DeploymentId
 );
 random_id!(
@@ -111,7 +111,7 @@ random_id!(
     RequestId
 );
 random_id!(
-    /// One call that uploads sources.
+    /// Identifies one API call that uploads flake sources.
     UploadId
 );
 random_id!(
@@ -121,7 +121,7 @@ random_id!(
 
 /// A string that is not 32 lower-case hex digits.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected 32 lower-case hex digits, got {0:?}")]
+#[error("invalid ID: expected 32 lower-case hex digits, got {0:?}")]
 pub struct IdError(String);
 
 fn parse_hex(text: &str) -> Result<[u8; 16], IdError> {
@@ -134,9 +134,9 @@ fn parse_hex(text: &str) -> Result<[u8; 16], IdError> {
 /// The position of an entry in the replicated log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct LogPosition {
-    /// The term of the leader that proposed it.
+    /// The Raft term of the leader that proposed the entry.
     pub term: u64,
-    /// Its index, from 0.
+    /// The entry's index in the Raft log, starting at 0.
     pub index: u64,
 }
 

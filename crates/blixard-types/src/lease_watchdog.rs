@@ -36,7 +36,7 @@ pub fn epoch_over(mark: &str) -> Result<Epoch, ParseIntError> {
 /// The condition under which a VM's program may execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartUnder {
-    /// Only while this lease is held.
+    /// The VM may start only while the host holds this lease.
     Lease(LeaseName),
     /// It keeps running in a partition, and needs no lease.
     Kept,
@@ -54,9 +54,9 @@ impl fmt::Display for StartUnder {
     }
 }
 
-/// An invalid [`StartUnder`].
+/// A string that is not a valid start condition ([`StartUnder`]).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected `lease=NAME`, `kept` or `alone`")]
+#[error("invalid VM start condition: expected `lease=NAME`, `kept` or `alone`")]
 pub struct NoStartUnder;
 
 impl FromStr for StartUnder {
@@ -87,7 +87,7 @@ impl fmt::Display for LeaseName {
 /// The deadline of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// Until this instant of `CLOCK_BOOTTIME`, in milliseconds.
+    /// The lease expires at this instant of `CLOCK_BOOTTIME`, in milliseconds.
     At(u64),
     /// No deadline, because the host is the only one again.
     Endless,
@@ -114,9 +114,9 @@ impl Until {
     }
 }
 
-/// An invalid deadline message.
+/// A message to the lease watchdog that is not a valid deadline.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("expected `until MILLISECONDS` or `endless`")]
+#[error("invalid lease deadline: expected `until MILLISECONDS` or `endless`")]
 pub struct NoOrder;
 
 impl fmt::Display for Until {
@@ -145,7 +145,7 @@ impl FromStr for Until {
 pub struct WatchdogStatus {
     /// The lease name, which changes after every expiry.
     pub lease: String,
-    /// Its deadline.
+    /// The lease's deadline.
     pub until: Until,
 }
 

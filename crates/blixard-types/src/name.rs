@@ -19,15 +19,15 @@ pub enum NameError {
     /// The string is empty.
     #[error("the {what} is empty")]
     Empty {
-        /// The kind of name.
+        /// The kind of name that is invalid, for the error message.
         what: &'static str,
     },
-    /// More than [`NAME_MAX`] bytes.
+    /// The name is longer than [`NAME_MAX`] bytes.
     #[error("the {what} has {length} bytes, at most {NAME_MAX} are allowed")]
     TooLong {
-        /// The kind of name.
+        /// The kind of name that is invalid, for the error message.
         what: &'static str,
-        /// Its length in bytes.
+        /// The length of the rejected name, in bytes.
         length: usize,
     },
     /// A character outside `a-z`, `0-9` and `-`, or a `-` at either end.
@@ -36,9 +36,9 @@ pub enum NameError {
          letter or digit"
     )]
     Character {
-        /// The kind of name.
+        /// The kind of name that is invalid, for the error message.
         what: &'static str,
-        /// The text.
+        /// The rejected input.
         text: String,
     },
     /// Both parts are valid, but the unit name built from them is too long.
@@ -47,21 +47,21 @@ pub enum NameError {
          {UNIT_NAME_MAX} bytes, and each `-` takes four"
     )]
     UnitTooLong {
-        /// The tenant.
+        /// The name of the VM's tenant.
         tenant: String,
         /// The VM's name.
         name: String,
     },
-    /// More than one `/`.
+    /// The VM name contains more than one `/`.
     #[error("{text:?} is not a valid VM name: expected `name` or `tenant/name`")]
     Shape {
-        /// The text.
+        /// The rejected input.
         text: String,
     },
-    /// No `:`.
+    /// The volume ID lacks the `:` between the VM and the volume name.
     #[error("{text:?} is not a volume: expected `vm:volume` or `tenant/vm:volume`")]
     VolumeShape {
-        /// The text.
+        /// The rejected input.
         text: String,
     },
 }
@@ -180,12 +180,12 @@ impl VmId {
         Ok(id)
     }
 
-    /// The tenant.
+    /// The tenant (namespace) that the VM belongs to.
     pub fn tenant(&self) -> &TenantName {
         &self.tenant
     }
 
-    /// The name within the tenant.
+    /// The VM's name within its tenant.
     pub fn name(&self) -> &VmName {
         &self.name
     }
@@ -227,7 +227,7 @@ impl<'de> Deserialize<'de> for VmId {
 /// The ID of a volume: `vm:volume`, with the VM as in [`VmId`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct VolumeId {
-    /// The VM.
+    /// The VM that the volume belongs to.
     pub vm: VmId,
     /// The volume's name within the VM.
     pub name: VolumeName,

@@ -32,7 +32,7 @@ const FILES_SUFFIX: &str = "-fs.service";
 pub struct RunUnitName(String);
 
 impl RunUnitName {
-    /// The unit of this VM.
+    /// The name of the systemd unit that runs this VM's hypervisor.
     #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
@@ -75,7 +75,7 @@ impl RunUnitName {
 pub struct FilesUnitName(String);
 
 impl FilesUnitName {
-    /// The unit of this VM.
+    /// The name of the systemd unit that serves this VM's virtiofs shares.
     #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));
@@ -105,7 +105,7 @@ impl fmt::Display for FilesUnitName {
 pub struct StopUnitName(String);
 
 impl StopUnitName {
-    /// The unit of this VM.
+    /// The name of the systemd unit that runs this VM's shutdown program.
     #[must_use]
     pub fn of(vm: &VmId) -> Self {
         let (tenant, name) = (escape(vm.tenant().as_str()), escape(vm.name().as_str()));

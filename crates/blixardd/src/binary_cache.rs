@@ -23,7 +23,7 @@ const PUBLIC_KEY: &str = "cache-key.pub";
 /// Short, so that the cache starts soon after the operator fixes the problem.
 const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 
-/// Why the cache cannot start.
+/// Why the node's Nix binary cache cannot start.
 #[derive(Debug, thiserror::Error)]
 enum CacheError {
     #[error("cannot use the token in {} (`cache.token_file`)", .file.display())]
@@ -32,7 +32,7 @@ enum CacheError {
         #[source]
         cause: io::Error,
     },
-    #[error("cannot write {}", .file.display())]
+    #[error("cannot write the binary cache's public key to {}", .file.display())]
     PublicKey {
         file: PathBuf,
         #[source]
@@ -57,7 +57,7 @@ pub(crate) struct BinaryCache {
 }
 
 impl BinaryCache {
-    /// Returns `None` unless `cache.listen` is set.
+    /// Creates the binary cache, or returns `None` if `cache.listen` is not set.
     pub(crate) fn of(
         config: &Config,
         node: &str,

@@ -60,13 +60,13 @@ pub(crate) enum RunError {
     Join(#[from] JoinError),
     #[error("cannot use this node's keys")]
     Keys(#[from] FileError),
-    #[error("cannot use the node directory")]
+    #[error("cannot use the cached list of the cluster's nodes")]
     NodeDirectoryCache(#[from] NodeDirectoryError),
     #[error("cannot communicate with other nodes")]
     Cluster(#[from] ClusterError),
     #[error("cannot open the replicated log")]
     Open(#[from] OpenError),
-    /// The log is corrupt.
+    /// The Raft log is corrupt.
     #[error("the replicated log is unusable. {hint}")]
     Damaged {
         hint: String,
@@ -114,7 +114,7 @@ impl RunError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     Exit,
-    /// Start again, to complete `blixard cluster join`.
+    /// The daemon restarts itself, to complete `blixard cluster join`.
     Restart,
 }
 

@@ -44,26 +44,26 @@ pub(crate) struct Config {
     pub(crate) log: Log,
 }
 
-/// The `[node]` table.
+/// The `[node]` table of the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Node {
-    /// Defaults to the host name.
+    /// The node's name in the cluster. Defaults to the host name.
     pub(crate) name: Option<NodeName>,
     pub(crate) roles: Roles,
     /// Labels that VM constraints match.
     pub(crate) labels: BTreeMap<String, String>,
 }
 
-/// The `[storage]` table.
+/// The `[storage]` table of the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Storage {
-    /// The replicated log, its checkpoints, and the node's identity.
+    /// Directory for the replicated log, its checkpoints, and the node's identity.
     pub(crate) data_dir: PathBuf,
 }
 
-/// The `[api]` table.
+/// The `[api]` table of the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Api {
@@ -73,13 +73,13 @@ pub(crate) struct Api {
     pub(crate) group: String,
 }
 
-/// The `[host]` table.
+/// The `[host]` table of the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Host {
-    /// Persistent VM files, in `vms/<tenant>/<name>`.
+    /// Directory for persistent VM files, which are in `vms/<tenant>/<name>` below it.
     pub(crate) state_dir: PathBuf,
-    /// VM sockets, in `<tenant>/<name>`. Must be below /run.
+    /// Directory for VM sockets, which are in `<tenant>/<name>` below it. Must be below /run.
     pub(crate) runtime_dir: PathBuf,
     /// The bridge for tap interfaces that do not name one.
     pub(crate) bridge: Option<String>,
@@ -105,7 +105,7 @@ pub(crate) struct Host {
     pub(crate) lease_command: Option<PathBuf>,
     /// Absolute path of the directory with VM secrets, in `<tenant>/`.
     pub(crate) credentials_dir: PathBuf,
-    /// The accounts that specs may name.
+    /// The Unix accounts that a VM's spec may choose to run as.
     pub(crate) accounts: Vec<Account>,
 }
 
@@ -136,7 +136,7 @@ impl Host {
     }
 }
 
-/// The `[nix]` table.
+/// The `[nix]` table of the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Nix {
@@ -147,11 +147,11 @@ pub(crate) struct Nix {
     pub(crate) gc_roots: PathBuf,
 }
 
-/// The `[log]` table.
+/// The `[log]` table of the configuration file.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Log {
-    /// Levels by module, as in `info,blixard_host=debug`.
+    /// Log levels by module, as in `info,blixard_host=debug`.
     pub(crate) filter: String,
 }
 
@@ -224,21 +224,21 @@ pub(crate) enum ConfigError {
     #[error("{}: {reason}", .file.display())]
     Syntax {
         file: PathBuf,
-        /// The parser's message.
+        /// The TOML parser's error message.
         reason: String,
     },
     /// A key is unknown or has an invalid value.
     #[error("{}: {key}: {reason}", .file.display())]
     Key {
         file: PathBuf,
-        /// The dotted key.
+        /// The invalid configuration key, in dotted form such as `host.state_dir`.
         key: String,
         reason: String,
     },
 }
 
 impl Config {
-    /// Reads and validates a file.
+    /// Reads and validates a configuration file.
     pub(crate) fn load(file: &Path) -> Result<Self, ConfigError> {
         let text = crate::file::read_text(file)
             .map_err(|cause| ConfigError::Read { file: file.to_owned(), cause })?;
@@ -276,7 +276,7 @@ impl Config {
         self
     }
 
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     fn problem(&self) -> Option<(&'static str, String)> {
         let absolute = [
             ("storage.data_dir", &self.storage.data_dir),

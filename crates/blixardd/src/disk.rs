@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use blixard_server::Disk;
 
-/// The file system of a directory.
+/// Measures the free space of the file system that holds a directory.
 #[derive(Debug)]
 pub(crate) struct DataDisk(pub(crate) PathBuf);
 

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use blixard_core::host::unit::graceful_stop;
-use blixard_core::ports::units::{Asked, GracefulStop, UnitError, UnitManager as _};
+use blixard_core::ports::units::{GracefulStop, ShutdownOutcome, UnitError, UnitManager as _};
 use blixard_systemd::Systemd;
 use blixard_types::chain;
 use blixard_types::unit::GOING_DOWN;
@@ -47,7 +47,7 @@ pub(crate) fn main(arguments: &DrainArguments) -> ExitCode {
     }
 }
 
-/// Extra time after the longest stop timeout.
+/// Extra time allowed for a host shutdown, beyond the longest stop timeout of its VMs.
 const MARGIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,8 +88,8 @@ async fn stop_all() -> Result<(), DrainError> {
             let run = ask.run.as_str();
             tracing::info!(unit = run, limit_ms = ask.timeout_ms, "shutting down guest");
             match systemd.shutdown_without_unit(&ask).await {
-                Ok(Asked::Ended) => tracing::info!(unit = run, "guest shut down"),
-                Ok(Asked::Runs { reason }) => {
+                Ok(ShutdownOutcome::Ended) => tracing::info!(unit = run, "guest shut down"),
+                Ok(ShutdownOutcome::Runs { reason }) => {
                     tracing::warn!(unit = run, reason, "guest did not shut down and will be killed");
                 }
                 Err(error) => {

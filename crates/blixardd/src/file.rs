@@ -12,7 +12,7 @@ use atomic_write_file::unix::OpenOptionsExt as _;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The advice for data in a newer format.
+/// The hint shown when stored data was written by a newer release.
 pub(crate) const NEWER_DATA_HINT: &str =
     "The data is not damaged: install the newer version again, and do not remove the node or its data";
 
@@ -35,7 +35,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
 
 /// Reads the file if it exists and has this format version.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path, version: u32) -> io::Result<Option<T>> {
-    /// Read first, because another version may have other fields.
+    /// Only the file's format version. It is parsed first, because another version may have other fields.
     #[derive(Deserialize)]
     struct Versioned {
         version: u32,

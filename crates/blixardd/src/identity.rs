@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::file;
 
-/// The ID of the bootstrap node.
+/// The ID of the node that creates a cluster.
 pub(crate) const FIRST_NODE: NodeId = NodeId(1);
 
 /// The contents of `node.json` in the data directory. The bootstrap node has no such file, and is [`FIRST_NODE`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct NodeFile {
-    /// [`NodeFile::VERSION`].
+    /// The format version of the file. See [`NodeFile::VERSION`].
     pub(crate) version: u32,
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterId,
@@ -25,10 +25,10 @@ pub(crate) struct NodeFile {
 }
 
 impl NodeFile {
-    /// The format version.
+    /// The format version of `node.json`.
     pub(crate) const VERSION: u32 = 1;
 
-    /// Returns `None` if the file does not exist.
+    /// Reads `node.json`. Returns `None` if the file does not exist.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = data_dir.join(NODE_FILE);
         let found = file::read(&path, Self::VERSION);
@@ -52,9 +52,9 @@ pub(crate) enum IdentityError {
         #[source]
         cause: io::Error,
     },
-    #[error("cannot {step} {}", .path.display())]
+    #[error("cannot {step} the node identity file {}", .path.display())]
     NodeFile {
-        /// The operation that failed.
+        /// The file operation that failed, as a verb phrase for the error message.
         step: &'static str,
         path: PathBuf,
         #[source]

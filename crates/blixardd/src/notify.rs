@@ -15,7 +15,7 @@ pub(crate) fn needs(time: Duration) {
     send(NotifyState::Custom(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros())));
 }
 
-/// Sends a message if `NOTIFY_SOCKET` is set.
+/// Sends a notification to systemd if `NOTIFY_SOCKET` is set.
 fn send(state: NotifyState<'_>) {
     if let Err(error) = sd_notify::notify(&[state]) {
         tracing::warn!(%error, "cannot notify systemd");

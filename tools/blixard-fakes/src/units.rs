@@ -17,8 +17,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_core::ports::units::{
-    Asked, GracefulStop, ObservedUnit, RestartPolicy, TransientUnit, UnitChange, UnitError, UnitManager,
-    UnitState,
+    GracefulStop, ObservedUnit, RestartPolicy, ShutdownOutcome, TransientUnit, UnitChange, UnitError,
+    UnitManager, UnitState,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_types::unit::RunUnitName;
@@ -180,7 +180,7 @@ impl FakeUnits {
     }
 
     /// As with systemd, the restart policy restarts the program after the guest has shut down.
-    fn ask(&self, order: GracefulStop) -> Result<Asked, UnitError> {
+    fn ask(&self, order: GracefulStop) -> Result<ShutdownOutcome, UnitError> {
         let vm = vm_of(&order.run, "shutdown")?;
         let asked = {
             let mut state = self.state();
@@ -188,12 +188,12 @@ impl FakeUnits {
             state.calls.push(UnitCall::Shutdown(Box::new(order)));
             state.injected(Operation::Shutdown)?;
             if let Some(reason) = state.ignores_shutdown.get(&vm).cloned().filter(|_| runs) {
-                Asked::Runs { reason }
+                ShutdownOutcome::Runs { reason }
             } else {
                 if runs {
                     state.exit(&vm, &UnitState::Completed);
                 }
-                Asked::Ended
+                ShutdownOutcome::Ended
             }
         };
         self.emit(UnitChange::Unit(vm));
@@ -290,7 +290,7 @@ impl UnitManager for FakeUnits {
         Box::pin(async move { self.stop_unit(unit) })
     }
 
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<Asked, UnitError>> {
+    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
         Box::pin(async move { self.ask(order) })
     }
 

@@ -22,7 +22,7 @@ impl Token {
         }
     }
 
-    /// Compares in constant time.
+    /// Compares `shown` with the access token in constant time.
     fn is(&self, shown: &[u8]) -> bool {
         let token = self.0.as_bytes();
         let differing = token.iter().zip(shown).fold(0, |differing, (a, b)| differing | (a ^ b));

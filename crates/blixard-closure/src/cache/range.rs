@@ -9,11 +9,11 @@ pub(super) struct Part {
 /// The meaning of a `Range` header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RangeRequest {
-    /// The header is invalid or unsupported, and is ignored.
+    /// The `Range` header is invalid or unsupported, so the whole body is sent.
     Whole,
-    /// A range within the body.
+    /// The request asks for a byte range within the response body.
     Part(Part),
-    /// A range outside the body.
+    /// The requested byte range is outside the response body.
     Nothing,
 }
 

@@ -15,7 +15,7 @@ pub(super) enum Route {
         hash: String,
         nar_hash: String,
     },
-    /// An unknown path.
+    /// The URL path matches no route of the binary cache.
     Other,
 }
 

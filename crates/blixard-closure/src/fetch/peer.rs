@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use blixard_core::store::transfer::{Ask, PeerFault, PeerIndex, PeerRetry, WINDOW_PATHS};
+use blixard_core::store::transfer::{NextRequest, PeerFault, PeerIndex, PeerRetry, WINDOW_PATHS};
 use blixard_proto::fetch_closure;
 use blixard_proto::v1::closure_service_client::ClosureServiceClient;
 use blixard_proto::v1::{FetchRequest, NarPart, fetch_request};
@@ -46,14 +46,14 @@ struct Expected {
     received: u64,
 }
 
-/// Whether more paths may have to be requested.
+/// Whether more store paths may have to be requested from a peer.
 #[derive(PartialEq, Eq)]
 enum More {
     Perhaps,
     Never,
 }
 
-/// Runs one stream until all paths are imported.
+/// Fetches store paths over one gRPC stream from a peer, until all are imported.
 async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Result<(), PeerFault> {
     let mut changes = session.changes();
     wait_for_work(session, &mut changes).await;
@@ -68,10 +68,10 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
         |_| PeerFault::Broken(format!("the peer did not start serving within {} s", ANSWER_MAX.as_secs()));
     let parts = answer.map_err(late)?.map_err(|status| broken(&status))?.into_inner();
 
-    let (chunks, lane) = mpsc::channel(session.limits.chunks());
+    let (chunks, received) = mpsc::channel(session.limits.chunks());
     let number = u8::try_from(index.0).unwrap_or(u8::MAX);
     let pipe = session.pipe.clone();
-    let worker = tokio::task::spawn_blocking(move || stream::run(pipe, number, lane));
+    let worker = tokio::task::spawn_blocking(move || stream::run(pipe, number, received));
     let streamed = receive(session, index, parts, wants, chunks).await;
     match worker.await {
         Ok(StreamEnd::Malformed { path, reason }) => Err(lied(session, path, &reason)),
@@ -153,7 +153,7 @@ impl Expected {
     }
 }
 
-/// Requests paths until the peer's window is full.
+/// Requests store paths from a peer, up to its limit of outstanding requests.
 fn ask(
     session: &Session,
     index: PeerIndex,
@@ -162,14 +162,14 @@ fn ask(
 ) -> More {
     loop {
         match session.transfer().ask(index) {
-            Ask::Path(path) => {
+            NextRequest::Path(path) => {
                 expected.paths.push_back(path);
                 // The channel holds a whole window. If the stream has closed, the receiving side reports that.
                 let request = Some(fetch_request::Request::Want(path));
                 let _ = wants.try_send(FetchRequest { request });
             }
-            Ask::Full | Ask::Nothing => return More::Perhaps,
-            Ask::Done => return More::Never,
+            NextRequest::Full | NextRequest::Nothing => return More::Perhaps,
+            NextRequest::Done => return More::Never,
         }
     }
 }

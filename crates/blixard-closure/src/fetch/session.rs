@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use blixard_core::ports::Clock;
 use blixard_core::ports::closure::{FetchError, FetchProgress, HeldClosure};
-use blixard_core::store::transfer::{Pace, PeerIndex, Transfer, check_capacity};
+use blixard_core::store::transfer::{PeerIndex, RateLimiter, Transfer, check_capacity};
 use blixard_types::{ClosureRef, Manifest, NodeId, PathRecord};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{Fetcher, PeerAccess, peer};
-use crate::import::client::{Import, LaneWriter, Pipe};
+use crate::import::client::{FrameWriter, Import, Pipe};
 use crate::import::{Answer, Order};
 use crate::limits::FetchLimits;
 
@@ -23,7 +23,7 @@ pub(super) struct Session {
     pub(super) pipe: Pipe,
     pub(super) limits: FetchLimits,
     pub(super) clock: Arc<dyn Clock>,
-    pub(super) pace: Option<Arc<Mutex<Pace>>>,
+    pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
     transfer: Mutex<Transfer>,
     /// The importer's rejections that each peer's task has yet to handle.
     refusals: Mutex<BTreeMap<PeerIndex, String>>,
@@ -118,13 +118,13 @@ async fn receive(
     while !session.transfer().is_done() {
         tokio::select! {
             answer = import.answers.recv() => match answer {
-                Some(Answer::Landed { lane, path }) => {
-                    session.transfer().landed(PeerIndex(lane.into()), path);
+                Some(Answer::Landed { stream_id, path }) => {
+                    session.transfer().landed(PeerIndex(stream_id.into()), path);
                     progress(session.transfer().progress());
                     session.changed();
                 }
-                Some(Answer::Refused { lane, reason, .. }) => {
-                    session.refuse(PeerIndex(lane.into()), reason);
+                Some(Answer::Refused { stream_id, reason, .. }) => {
+                    session.refuse(PeerIndex(stream_id.into()), reason);
                 }
                 other => return Err(unexpected(other)),
             },
@@ -149,9 +149,9 @@ async fn receive(
 }
 
 async fn register(import: &mut Import) -> Result<(), FetchError> {
-    let mut lane = LaneWriter::new(import.pipe.clone(), 0);
-    let told = lane.put(Order::Register).and_then(|()| lane.flush());
-    drop(lane);
+    let mut writer = FrameWriter::new(import.pipe.clone(), 0);
+    let told = writer.put(Order::Register).and_then(|()| writer.flush());
+    drop(writer);
     loop {
         match import.answers.recv().await {
             Some(Answer::Registered) => return Ok(()),

@@ -5,27 +5,27 @@ use std::io;
 use tokio::sync::mpsc;
 
 use crate::import::Order;
-use crate::import::client::{LaneWriter, Pipe};
+use crate::import::client::{FrameWriter, Pipe};
 use crate::nar::parse::{Chunk, NarStream, PiecesError, read_pieces};
 
-/// Why a stream ended.
+/// Why the parsing of a peer's NAR stream ended.
 #[derive(Debug)]
 pub(super) enum StreamEnd {
-    /// The input ended.
+    /// All data from the peer was read.
     Drained,
     /// The data is not a valid NAR.
     Malformed { path: u32, reason: String },
-    /// The importer closed its pipe.
+    /// The importer process closed its pipe.
     NoImporter,
 }
 
-pub(super) fn run(pipe: Pipe, lane: u8, chunks: mpsc::Receiver<Chunk>) -> StreamEnd {
+pub(super) fn run(pipe: Pipe, stream_id: u8, chunks: mpsc::Receiver<Chunk>) -> StreamEnd {
     let mut stream = NarStream::new(chunks);
-    let mut writer = LaneWriter::new(pipe, lane);
+    let mut writer = FrameWriter::new(pipe, stream_id);
     pump(&mut stream, &mut writer).unwrap_or(StreamEnd::NoImporter)
 }
 
-fn pump(stream: &mut NarStream, writer: &mut LaneWriter) -> io::Result<StreamEnd> {
+fn pump(stream: &mut NarStream, writer: &mut FrameWriter) -> io::Result<StreamEnd> {
     while let Some(path) = stream.next_nar() {
         writer.put(Order::Begin(path))?;
         match read_pieces(stream, |piece| writer.put(Order::Piece(piece))) {

@@ -24,22 +24,22 @@ const ANSWERS_QUEUED: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImporterCommand(pub Vec<OsString>);
 
-/// A running importer.
+/// A running importer: the privileged process that writes to the Nix store.
 #[derive(Debug)]
 pub(crate) struct Import {
     pub(crate) pipe: Pipe,
     pub(crate) answers: mpsc::Receiver<Answer>,
 }
 
-/// The importer's standard input, shared by all lanes.
+/// The importer's standard input, shared by all streams.
 #[derive(Debug, Clone)]
 pub(crate) struct Pipe(Arc<Mutex<ChildStdin>>);
 
-/// Buffers one lane's frames, and writes them whole and in order.
+/// Buffers one stream's frames, and writes them whole and in order.
 #[derive(Debug)]
-pub(crate) struct LaneWriter {
+pub(crate) struct FrameWriter {
     pipe: Pipe,
-    lane: u8,
+    stream_id: u8,
     waiting: Vec<u8>,
 }
 
@@ -98,23 +98,23 @@ fn read(stdout: ChildStdout, mut child: Child, answers: &mpsc::Sender<Answer>) {
 }
 
 fn tell_manifest(pipe: &Pipe, closure: &ClosureRef, manifest: &Manifest) -> io::Result<()> {
-    let mut lane = LaneWriter::new(pipe.clone(), 0);
-    lane.put(Order::Closure(closure_line(closure).as_bytes()))?;
+    let mut writer = FrameWriter::new(pipe.clone(), 0);
+    writer.put(Order::Closure(closure_line(closure).as_bytes()))?;
     for one in manifest.records() {
-        lane.put(Order::Record(record::to_line(one).as_bytes()))?;
+        writer.put(Order::Record(record::to_line(one).as_bytes()))?;
     }
-    lane.put(Order::Check)?;
-    lane.flush()
+    writer.put(Order::Check)?;
+    writer.flush()
 }
 
-impl LaneWriter {
-    pub(crate) fn new(pipe: Pipe, lane: u8) -> Self {
-        Self { pipe, lane, waiting: Vec::with_capacity(RUN) }
+impl FrameWriter {
+    pub(crate) fn new(pipe: Pipe, stream_id: u8) -> Self {
+        Self { pipe, stream_id, waiting: Vec::with_capacity(RUN) }
     }
 
     /// Buffers a command, and writes the buffer when it is full. Blocks if the importer is behind.
     pub(crate) fn put(&mut self, order: Order<'_>) -> io::Result<()> {
-        frame::put(&mut self.waiting, self.lane, order);
+        frame::put(&mut self.waiting, self.stream_id, order);
         if self.waiting.len() >= RUN { self.flush() } else { Ok(()) }
     }
 

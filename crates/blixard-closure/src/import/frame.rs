@@ -1,4 +1,4 @@
-//! The frame format from the daemon to the importer: kind, lane, length and payload. Numbers are little-endian.
+//! The frame format from the daemon to the importer: kind, stream ID, length and payload. Numbers are little-endian.
 //!
 //! Out of scope: the order of frames.
 
@@ -11,39 +11,39 @@ use crate::nar::parse::Piece;
 const FRAME_MAX: usize = 4 << 20;
 const HEADER: usize = 6;
 
-/// Appends a frame.
-pub(crate) fn put(out: &mut Vec<u8>, lane: u8, order: Order<'_>) {
+/// Encodes a command for the importer process as a frame, and appends it to `out`.
+pub(crate) fn put(out: &mut Vec<u8>, stream_id: u8, order: Order<'_>) {
     match order {
-        Order::Closure(text) => frame(out, b'c', lane, &[text]),
-        Order::Record(text) => frame(out, b'r', lane, &[text]),
-        Order::Check => frame(out, b'q', lane, &[]),
-        Order::Begin(path) => frame(out, b'b', lane, &[&path.to_le_bytes()]),
-        Order::Piece(Piece::Directory { name }) => frame(out, b'd', lane, &[name]),
-        Order::Piece(Piece::Up) => frame(out, b'u', lane, &[]),
+        Order::Closure(text) => frame(out, b'c', stream_id, &[text]),
+        Order::Record(text) => frame(out, b'r', stream_id, &[text]),
+        Order::Check => frame(out, b'q', stream_id, &[]),
+        Order::Begin(path) => frame(out, b'b', stream_id, &[&path.to_le_bytes()]),
+        Order::Piece(Piece::Directory { name }) => frame(out, b'd', stream_id, &[name]),
+        Order::Piece(Piece::Up) => frame(out, b'u', stream_id, &[]),
         Order::Piece(Piece::File { name, executable, size }) => {
-            frame(out, b'f', lane, &[&[u8::from(executable)], &size.to_le_bytes(), name]);
+            frame(out, b'f', stream_id, &[&[u8::from(executable)], &size.to_le_bytes(), name]);
         }
-        Order::Piece(Piece::Data(bytes)) => frame(out, b'D', lane, &[bytes]),
+        Order::Piece(Piece::Data(bytes)) => frame(out, b'D', stream_id, &[bytes]),
         Order::Piece(Piece::Symlink { name, target }) => {
             let length = u32::try_from(name.len()).unwrap_or(u32::MAX);
-            frame(out, b'l', lane, &[&length.to_le_bytes(), name, target]);
+            frame(out, b'l', stream_id, &[&length.to_le_bytes(), name, target]);
         }
-        Order::End => frame(out, b'e', lane, &[]),
-        Order::Abort => frame(out, b'a', lane, &[]),
-        Order::Register => frame(out, b'R', lane, &[]),
+        Order::End => frame(out, b'e', stream_id, &[]),
+        Order::Abort => frame(out, b'a', stream_id, &[]),
+        Order::Register => frame(out, b'R', stream_id, &[]),
     }
 }
 
-fn frame(out: &mut Vec<u8>, kind: u8, lane: u8, parts: &[&[u8]]) {
+fn frame(out: &mut Vec<u8>, kind: u8, stream_id: u8, parts: &[&[u8]]) {
     let length: usize = parts.iter().map(|part| part.len()).sum();
-    out.extend_from_slice(&[kind, lane]);
+    out.extend_from_slice(&[kind, stream_id]);
     out.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes());
     for part in parts {
         out.extend_from_slice(part);
     }
 }
 
-/// Reads a frame into the buffer, and returns its lane and command, or `None` at the end of the input.
+/// Reads a frame into the buffer, and returns its stream ID and command, or `None` at the end of the input.
 pub(crate) fn read<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Result<Option<(u8, Order<'a>)>> {
     let mut header = [0; HEADER];
     let first = from.read(&mut header)?;
@@ -51,14 +51,14 @@ pub(crate) fn read<'a>(from: &mut impl Read, buffer: &'a mut Vec<u8>) -> io::Res
         return Ok(None);
     }
     from.read_exact(header.get_mut(first..).unwrap_or_default())?;
-    let [kind, lane, a, b, c, d] = header;
+    let [kind, stream_id, a, b, c, d] = header;
     let length = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
     if length > FRAME_MAX {
         return Err(invalid());
     }
     buffer.resize(length, 0);
     from.read_exact(buffer)?;
-    Ok(Some((lane, parse(kind, buffer).ok_or_else(invalid)?)))
+    Ok(Some((stream_id, parse(kind, buffer).ok_or_else(invalid)?)))
 }
 
 fn parse(kind: u8, payload: &[u8]) -> Option<Order<'_>> {

@@ -43,13 +43,13 @@ pub struct ImporterOptions {
 /// An import failed. No path was registered.
 #[derive(Debug, thiserror::Error)]
 pub enum ImporterError {
-    #[error("lost contact with the daemon")]
+    #[error("the closure importer lost contact with the daemon")]
     Pipe(#[source] std::io::Error),
     #[error("invalid message from the daemon: {0}")]
     Protocol(String),
     #[error("the path records do not match the requested closure: {0}")]
     Records(String),
-    #[error("cannot {step}")]
+    #[error("the closure importer cannot {step}")]
     Store {
         /// The operation that failed, as a verb phrase.
         step: &'static str,
@@ -119,7 +119,7 @@ fn find<'a>(manifest: &'a Manifest, path: &StorePath) -> Option<&'a PathRecord> 
     records.get(records.binary_search_by(|record| record.path.cmp(path)).ok()?)
 }
 
-/// Receives and registers trees until the pipe closes.
+/// Receives store paths from the daemon and registers them with Nix, until the pipe closes.
 fn receive(
     input: &mut impl Read,
     output: &mut impl Write,
@@ -128,12 +128,12 @@ fn receive(
     locks: &mut Locks,
 ) -> Result<(), ImporterError> {
     let mut buffer = Vec::new();
-    while let Some((lane, order)) = frame::read(input, &mut buffer).map_err(ImporterError::Pipe)? {
+    while let Some((stream_id, order)) = frame::read(input, &mut buffer).map_err(ImporterError::Pipe)? {
         let landing = match order {
-            Order::Begin(path) => places.begin(lane, path),
-            Order::Piece(piece) => places.piece(lane, piece),
-            Order::End => places.end(lane),
-            Order::Abort => places.abort(lane),
+            Order::Begin(path) => places.begin(stream_id, path),
+            Order::Piece(piece) => places.piece(stream_id, piece),
+            Order::End => places.end(stream_id),
+            Order::Abort => places.abort(stream_id),
             Order::Register => {
                 register(places, options)?;
                 *locks = Locks::default();
@@ -146,8 +146,10 @@ fn receive(
         };
         match landing {
             Ok(Landing::InProgress) => {}
-            Ok(Landing::Landed(path)) => answer(output, &Answer::Landed { lane, path })?,
-            Ok(Landing::Refused(path, reason)) => answer(output, &Answer::Refused { lane, path, reason })?,
+            Ok(Landing::Landed(path)) => answer(output, &Answer::Landed { stream_id, path })?,
+            Ok(Landing::Refused(path, reason)) => {
+                answer(output, &Answer::Refused { stream_id, path, reason })?
+            }
             Err(PlaceError::Order(what)) => return Err(ImporterError::Protocol(what.to_owned())),
             Err(PlaceError::Write(cause)) => return Err(ImporterError::store("write to the store")(cause)),
         }

@@ -45,8 +45,8 @@ fn answers_round_trip_as_single_lines() {
     let answers = [
         Answer::Missing { store: Space { whole: 40, free: 12 }, paths: vec![0, 5, 9] },
         Answer::Missing { store: Space { whole: 40, free: 12 }, paths: vec![] },
-        Answer::Landed { lane: 3, path: 9 },
-        Answer::Refused { lane: 3, path: 9, reason: "hash mismatch".to_owned() },
+        Answer::Landed { stream_id: 3, path: 9 },
+        Answer::Refused { stream_id: 3, path: 9, reason: "hash mismatch".to_owned() },
         Answer::Registered,
         Answer::Failed { reason: "no space".to_owned() },
     ];

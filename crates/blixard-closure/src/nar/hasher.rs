@@ -13,7 +13,7 @@ const ZEROS: [u8; 8] = [0; 8];
 pub(crate) struct NarHasher {
     hash: Sha256,
     size: u64,
-    /// Whether each open node has a name.
+    /// For each open file or directory of the NAR, whether it has a name.
     named: Vec<bool>,
 }
 
@@ -40,12 +40,12 @@ impl NarHasher {
         self.bytes(&size.to_le_bytes());
     }
 
-    /// Adds contents to the current file.
+    /// Adds contents of the current file to the NAR hash.
     pub(crate) fn data(&mut self, bytes: &[u8]) {
         self.bytes(bytes);
     }
 
-    /// Ends a file of this size.
+    /// Adds the end of a file of this size to the NAR hash.
     pub(crate) fn end_file(&mut self, size: u64) {
         self.pad(size);
         self.end();
@@ -59,7 +59,7 @@ impl NarHasher {
         self.end();
     }
 
-    /// Ends a directory.
+    /// Adds the end of a directory to the NAR hash.
     pub(crate) fn end(&mut self) {
         self.token(b")");
         if self.named.pop() == Some(true) {

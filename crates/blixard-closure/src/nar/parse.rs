@@ -12,13 +12,13 @@ const DATA_MAX: usize = 128 << 10;
 /// A piece of a tree. The root's name is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
-    /// Starts a directory.
+    /// The start of a directory in a NAR.
     Directory {
         name: &'a [u8],
     },
-    /// Ends the innermost open directory.
+    /// The end of the innermost open directory in a NAR.
     Up,
-    /// Starts a file. Its data follows.
+    /// The start of a file in a NAR. The file's data follows.
     File {
         name: &'a [u8],
         executable: bool,
@@ -38,9 +38,9 @@ pub(crate) enum PiecesError {
     #[error(transparent)]
     Malformed(Error),
     /// The connection ended before the NAR did.
-    #[error("the stream ended early")]
+    #[error("the NAR stream ended early")]
     Interrupted,
-    /// The consumer of the pieces failed.
+    /// The callback that receives the parsed parts of the NAR failed.
     #[error(transparent)]
     Sink(io::Error),
 }
@@ -104,7 +104,7 @@ pub(crate) struct NarStream {
 
 #[derive(Debug)]
 pub(crate) struct Chunk {
-    /// Index of the path in the manifest.
+    /// Index of the store path in the closure's list of paths.
     pub(crate) path: u32,
     pub(crate) data: Bytes,
     /// Whether this is the NAR's last chunk.
@@ -125,7 +125,7 @@ impl NarStream {
         (!self.interrupted).then_some(self.path)
     }
 
-    /// Whether no chunk is queued.
+    /// Whether no received chunk of NAR data is waiting to be parsed.
     pub(crate) fn is_idle(&self) -> bool {
         self.chunks.is_empty()
     }

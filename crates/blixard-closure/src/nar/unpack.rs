@@ -22,14 +22,14 @@ const TARGET_MAX: usize = 4095;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnpackError {
     /// The pieces do not form a valid store tree. The sender is at fault.
-    #[error("{0}")]
+    #[error("invalid NAR: {0}")]
     Bad(String),
     /// A local write failed. The sender is not at fault.
-    #[error("cannot write the tree")]
+    #[error("cannot write the unpacked NAR to the Nix store")]
     Write(#[source] io::Error),
 }
 
-/// A tree that is being unpacked.
+/// Unpacks one NAR into a file tree in the Nix store.
 #[derive(Debug)]
 pub(crate) struct Unpacker<'a> {
     store: &'a OwnedFd,

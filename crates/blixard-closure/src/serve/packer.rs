@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use blixard_core::ports::Clock;
-use blixard_core::store::transfer::Pace;
+use blixard_core::store::transfer::RateLimiter;
 use blixard_proto::v1::NarPart;
 use blixard_types::{Manifest, PathRecord};
 use tokio::sync::mpsc;
@@ -20,13 +20,13 @@ pub(super) enum Work {
 
 pub(super) struct Packer {
     pub(super) manifest: Arc<Manifest>,
-    pub(super) pace: Option<Arc<Mutex<Pace>>>,
+    pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) sender: mpsc::Sender<Result<NarPart, Status>>,
 }
 
 impl Packer {
-    /// Runs until the requests end or the caller disconnects.
+    /// Sends the requested store paths as NARs, until the requests end or the caller disconnects.
     pub(super) fn run(&self, mut wanted: mpsc::Receiver<Work>) {
         while let Some(work) = wanted.blocking_recv() {
             let packed = match work {

@@ -21,7 +21,7 @@ pub struct Directory {
     pub highest_serial: CertificateSerial,
 }
 
-/// One node in the directory.
+/// One node in the cluster's list of nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Listed {
@@ -29,7 +29,7 @@ pub struct Listed {
     pub roles: Roles,
     /// The address that other nodes connect to. `None` if no node needs to connect.
     pub address: Option<NodeAddress>,
-    /// Its valid certificates, oldest first.
+    /// The node's valid certificates, oldest first.
     pub certificates: VecDeque<CertificateSerial>,
 }
 
@@ -67,7 +67,7 @@ impl Directory {
 /// One server's view of which node is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// The server's term.
+    /// The Raft term that the reporting server is in.
     pub term: u64,
     /// The leader that the server follows, or the server itself if it leads. `None` during an election.
     pub leader: Option<NodeId>,

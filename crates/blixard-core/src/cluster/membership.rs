@@ -42,11 +42,11 @@ pub struct Group {
 pub enum MembershipStep {
     /// Add a learner, or update a member's name or address.
     Add { node: NodeId, name: NodeName, address: NodeAddress },
-    /// Make exactly these members the voters.
+    /// Make exactly these members the Raft voters.
     Voters(BTreeSet<NodeId>),
     /// Transfer leadership, because the leader is being removed.
     HandOver { to: NodeId },
-    /// Remove a member that does not vote.
+    /// Remove a non-voting member from the Raft group.
     Expel { node: NodeId },
     /// Delete a departing node from the state once it has left the group.
     Forget { node: NodeId },
@@ -186,7 +186,7 @@ impl View<'_> {
         self.is_healthy(progress) && progress.matched.is_some() && progress.lag <= CAUGHT_UP_ENTRIES
     }
 
-    /// The healthy, remaining voter with the smallest lag.
+    /// The next Raft leader: the healthy voter with the smallest log lag that is not being removed.
     fn successor(&self) -> Option<NodeId> {
         let leader = self.group.leader;
         let fit = |one: &&Progress| {

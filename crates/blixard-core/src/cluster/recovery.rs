@@ -17,13 +17,13 @@ const EPOCH_MINUTES: u64 = 26_297_280;
 /// The effects of a recovery on the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
-    /// The server that continues.
+    /// The surviving server, from which the cluster is recovered.
     pub survivor: NodeId,
-    /// The new incarnation.
+    /// The cluster's incarnation after the recovery. Each recovery or restore raises this number.
     pub incarnation: Incarnation,
     /// Age of the newest event that this server knows.
     pub newest_ms: Option<u64>,
-    /// The nodes that are permanently cut off.
+    /// The nodes that the recovery permanently excludes from the cluster.
     pub cut_off: Vec<NodeName>,
     /// Number of placed VMs that will be rescheduled.
     pub placed: usize,
@@ -82,7 +82,7 @@ fn next_incarnation(last: Incarnation, now: UnixMillis) -> Incarnation {
 }
 
 impl Recovery {
-    /// The command that starts the new incarnation.
+    /// The replicated command that completes the recovery by starting a new cluster incarnation.
     #[must_use]
     pub fn command(&self) -> Command {
         let (incarnation, survivor) = (self.incarnation, Some(self.survivor));

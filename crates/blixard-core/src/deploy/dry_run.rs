@@ -23,9 +23,9 @@ use crate::state_machine::state::{ClusterState, Deletion, Desired, Phase, Run, S
 pub struct VmPreview {
     pub vm: VmId,
     pub change: VmChange,
-    /// The current target generation, if the VM exists.
+    /// The generation (deployed version) that the VM should run now, if the VM exists.
     pub before: Option<GenerationNumber>,
-    /// The target generation after the deployment.
+    /// The generation (deployed version) that the VM should run after the deployment.
     pub after: GenerationNumber,
     pub action: PlannedAction,
 }
@@ -34,7 +34,7 @@ pub struct VmPreview {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlannedAction {
     /// The VM stays unchanged on its host.
-    Stays(NodeId),
+    Unchanged(NodeId),
     /// The VM restarts with its new generation on this host, which may differ from its current one.
     Restarts(NodeId),
     /// The VM is placed on this host.
@@ -215,11 +215,11 @@ fn forecast(
             PlannedAction::Restarts(planner.move_away(after, &id).unwrap_or(*node))
         }
         (Run::Placed { node, phase, .. }, _) => match phase {
-            Phase::Running { generation: runs, .. } if *runs == generation => PlannedAction::Stays(*node),
+            Phase::Running { generation: runs, .. } if *runs == generation => PlannedAction::Unchanged(*node),
             Phase::Assigned | Phase::Fetching { .. } | Phase::Starting { .. }
                 if change == VmChange::Unchanged =>
             {
-                PlannedAction::Stays(*node)
+                PlannedAction::Unchanged(*node)
             }
             Phase::Assigned | Phase::Fetching { .. } | Phase::Starting { .. } | Phase::Running { .. } => {
                 PlannedAction::Restarts(*node)

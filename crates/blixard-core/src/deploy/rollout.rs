@@ -14,19 +14,19 @@ use crate::state_machine::state::{
 /// The rollout stage of one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Stage {
-    /// Not placed yet. Holds the reason, if known.
+    /// The VM has no host yet. Holds the reason, if known.
     Placing(Option<WaitingOn>),
-    /// This host is fetching the closure from other nodes.
+    /// This host is fetching the VM's Nix closure from other nodes.
     Fetching(NodeId),
     /// This host is starting the VM, or replacing its previous generation.
     Starting(NodeId),
-    /// Running, but not yet known to be healthy.
+    /// The VM runs on this host, but is not yet known to be healthy.
     Checking(NodeId),
-    /// Running and healthy.
+    /// The VM runs on this host and is healthy.
     Healthy(NodeId),
     /// A task is running. The deployment does not wait for its result.
     Runs(NodeId),
-    /// A task has finished successfully.
+    /// A task (a VM that runs to completion) has finished successfully.
     Succeeded,
     /// An operator stopped the VM. A deployment does not start it.
     Stopped,

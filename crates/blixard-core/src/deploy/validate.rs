@@ -23,11 +23,11 @@ const HIDDEN: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ValidatedVm {
     pub vm: VmId,
-    /// The runner's derivation.
+    /// The Nix derivation of the runner, the package that starts the VM.
     pub drv: StorePath,
-    /// The runner's output path.
+    /// The store path of the runner, the package that starts the VM.
     pub out: StorePath,
-    /// The platform, such as `x86_64-linux`.
+    /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
     pub spec: Spec,
 }
@@ -97,7 +97,7 @@ fn shown(attribute: &str) -> String {
 /// A problem with the definition of a VM.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ValidationProblem {
-    /// The attribute is not a valid VM name.
+    /// The flake attribute is not a valid VM name.
     #[error(transparent)]
     Name(#[from] NameError),
     #[error("the derivation has no `blixard` attribute, so it is not a Blixard VM")]
@@ -109,16 +109,16 @@ pub enum ValidationProblem {
     #[error("blixard.{key}: {what} are not supported by this version")]
     Unsupported {
         key: &'static str,
-        /// The unsupported feature, in the plural.
+        /// The name of the unsupported feature, as a plural noun for the error message.
         what: &'static str,
     },
     /// The spec exceeds [`SPEC_MAX_BYTES`].
     #[error("blixard.{key}: the spec is too large: {whole} bytes, of which {size} are in this key; the limit \
          is {limit}", limit = SPEC_MAX_BYTES)]
     TooLarge {
-        /// The largest key.
+        /// The largest key of the VM's spec.
         key: String,
-        /// Size of that key in bytes.
+        /// Size of the spec's largest key, in bytes.
         size: usize,
         /// Size of the whole spec in bytes.
         whole: usize,
@@ -126,10 +126,10 @@ pub enum ValidationProblem {
     /// An option of a microvm.nix guest is refused. The text begins with the option's name.
     #[error("{0}")]
     MicrovmOption(String),
-    /// Two attributes define the same VM.
+    /// Two flake attributes define the same VM.
     #[error("VM {vm} is already defined by {other}")]
     SameVm {
-        /// The other attribute.
+        /// The other flake attribute that defines the same VM.
         other: String,
         vm: VmId,
     },
@@ -137,7 +137,7 @@ pub enum ValidationProblem {
     #[error("{claim} is already used by {other}")]
     Claimed {
         claim: Claim,
-        /// The other attribute.
+        /// The flake attribute of the VM that already uses the resource.
         other: String,
     },
 }

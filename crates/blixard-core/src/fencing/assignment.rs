@@ -31,7 +31,7 @@ pub struct AssignmentSet {
 }
 
 impl AssignmentSet {
-    /// Whether the set requires any work for this VM.
+    /// Whether these assignments require the host to do anything for this VM.
     #[must_use]
     pub fn speaks_of(&self, vm: &VmId) -> bool {
         self.assignments.contains_key(vm)
@@ -44,7 +44,7 @@ impl AssignmentSet {
 /// A VM that is placed on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Assignment {
-    /// The epoch of the placement.
+    /// The placement's epoch: a number that grows each time the VM is placed on a host.
     pub epoch: Epoch,
     pub intent: Intent,
 }
@@ -56,7 +56,7 @@ pub enum Intent {
     Run(Box<RunIntent>),
     /// Stop the VM and report that, which ends the epoch.
     Stop,
-    /// Like `Stop`, but without a graceful shutdown.
+    /// Stop the VM immediately, without a graceful shutdown.
     Kill,
     /// A newer server sent an intent that this version cannot decode. No server sends this variant itself.
     Unreadable(Unreadable),
@@ -67,18 +67,18 @@ pub enum Intent {
 pub struct Unreadable {
     /// The generation to run, if that much could be decoded.
     pub generation: Option<GenerationNumber>,
-    /// The decoding error.
+    /// Why the host cannot decode the VM's assignment.
     pub reason: String,
 }
 
-/// Everything that a host needs to run one generation.
+/// Everything that a host needs to run one generation (deployed version) of a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunIntent {
     pub generation: GenerationNumber,
-    /// The closure of the runner.
+    /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
     pub spec: Spec,
-    /// The nodes that have the closure, most likely first.
+    /// The nodes to fetch the closure from, ordered by how likely they are to have it.
     pub sources: Vec<NodeId>,
     /// The local volumes. Each is on this host already, or must be created there.
     pub volumes: BTreeMap<VolumeName, VolumeInstance>,
@@ -95,7 +95,7 @@ impl RunIntent {
     }
 }
 
-/// Identifies one instance of a volume.
+/// Identifies one instance of a volume. A volume that is created again under the same name is a new instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeInstance {
     /// The epoch for which the instance was created or reserved.
@@ -104,7 +104,7 @@ pub struct VolumeInstance {
     pub made: Creation,
 }
 
-/// The assignments of a host in this state.
+/// Computes from the cluster state which VMs a host must run or stop.
 #[must_use]
 pub fn assignments_of(state: &ClusterState, host: NodeId) -> AssignmentSet {
     Index::of(state).assignments(state, host)

@@ -12,13 +12,13 @@ use crate::ports::{BootMillis, RawMillis};
 /// well below 1 %.
 const LEAST_SPAN_MS: u64 = 2000;
 
-/// Tolerance for reading the two clocks in sequence.
+/// Tolerance for the delay between reading the boot clock and the raw clock.
 const READING_MS: u64 = 5;
 
-/// Whether a clock can be trusted.
+/// Whether a host's clock is accurate enough to time its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Trust {
-    /// The rate is within the tolerance of leases.
+    /// The clock's drift is within the tolerance that leases allow.
     #[default]
     Steady,
     /// The rate differs from that of the raw clock. A host does not renew its lease, and a leader declares no host
@@ -38,7 +38,7 @@ pub fn may_renew(trust: Trust, term: LeaseDeadline, leased: bool) -> bool {
     trust == Trust::Steady || !ends
 }
 
-/// Compares the boot clock with the raw clock.
+/// Detects clock drift by comparing the boot clock with the raw monotonic clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClockWatch {
     since: Option<(BootMillis, RawMillis)>,
@@ -52,7 +52,7 @@ impl ClockWatch {
         Self { since: reading, trust: Trust::default() }
     }
 
-    /// The reference reading for the next comparison.
+    /// The clock readings that the next drift check is compared with.
     pub fn reading(&self) -> Option<(BootMillis, RawMillis)> {
         self.since
     }

@@ -10,10 +10,10 @@ use crate::state_machine::state::{ClusterState, Fence, InPartition, Node, Presen
 
 /// Whether a node's daemon responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answers {
-    Yes,
-    /// It was probed and did not respond.
-    No,
+pub enum Reachability {
+    Reachable,
+    /// The node's daemon was probed and did not respond.
+    Unreachable,
 }
 
 /// A reason not to declare a host lost.
@@ -21,20 +21,20 @@ pub enum Answers {
 pub enum Objection {
     /// The host is not powered off.
     #[error(
-        "it is still reachable, so its VMs would be killed when its lease expires instead of being shut \
+        "the host is still reachable, so its VMs would be killed when its lease expires instead of being shut \
          down"
     )]
-    Answers,
-    /// The VMs cannot be placed anywhere else.
-    #[error("no other host accepts VMs, so its {vms} VM{s} would not run until it returns", s = if *vms == 1 { "" } else { "s" })]
+    StillReachable,
+    /// No other host accepts the VMs of this host.
+    #[error("no other host accepts VMs, so the {vms} VM{s} of this host would not run until it returns", s = if *vms == 1 { "" } else { "s" })]
     OnlyHost {
         /// Number of VMs on the host.
         vms: usize,
     },
     /// The host has no lease deadline, so nothing stops its VMs.
-    #[error("its lease never expires, so its VMs will run twice unless it is powered off")]
+    #[error("the host's lease never expires, so its VMs will run twice unless it is powered off")]
     NoLease,
-    /// These VMs keep running in a partition.
+    /// These VMs are configured to keep running when their host is cut off from the cluster.
     #[error("{} in a partition: {} on another host immediately, and run twice unless this host is powered off", keep(.0), run(.0))]
     Kept(Vec<VmId>),
 }
@@ -53,13 +53,13 @@ impl Objection {
     /// are only warnings.
     #[must_use]
     pub fn forbids(&self) -> bool {
-        matches!(self, Self::Answers | Self::OnlyHost { .. })
+        matches!(self, Self::StillReachable | Self::OnlyHost { .. })
     }
 }
 
 /// All objections to declaring a node lost. There are none for a node that is already lost or is not a host.
 #[must_use]
-pub fn objections(state: &ClusterState, id: NodeId, answers: Answers) -> Vec<Objection> {
+pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Vec<Objection> {
     let Some(node) = state.nodes.get(&id).filter(|node| node.presence == Presence::Present) else {
         return Vec::new();
     };
@@ -72,7 +72,7 @@ pub fn objections(state: &ClusterState, id: NodeId, answers: Answers) -> Vec<Obj
     let other = |(&other, of): (&NodeId, &Node)| other != id && takes_vms(of);
     let alone = !state.nodes.iter().any(other);
     let all = [
-        (answers == Answers::Yes).then_some(Objection::Answers),
+        (answers == Reachability::Reachable).then_some(Objection::StillReachable),
         (alone && !here.is_empty()).then_some(Objection::OnlyHost { vms: here.len() }),
         (node.fence == Fence::Open).then_some(Objection::NoLease),
         (!kept.is_empty()).then_some(Objection::Kept(kept)),

@@ -15,11 +15,11 @@ use crate::ports::BootMillis;
 /// Maximum number of outstanding heartbeats. A reply to an older one would be too late anyway.
 const HEARTBEATS_OPEN: usize = 256;
 
-/// A host's request for its assignments and a lease.
+/// A host's periodic request to the leader, which renews its lease and returns the VMs that it must run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     pub node: NodeId,
-    /// The kernel's boot ID.
+    /// The kernel's boot ID, which changes when the machine reboots.
     pub boot: String,
     pub daemon: DaemonId,
     /// Sequence number of this daemon's heartbeats, starting at 1.
@@ -36,7 +36,7 @@ pub struct Heartbeat {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunningVm {
     pub vm: VmId,
-    /// The epoch that it was started for.
+    /// The epoch (placement number) that the VM was started for.
     pub epoch: Epoch,
     pub generation: GenerationNumber,
 }
@@ -44,80 +44,80 @@ pub struct RunningVm {
 /// The leader's reply to one heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// Sequence number of that heartbeat.
+    /// Sequence number of the heartbeat that this grant replies to.
     pub n: u64,
-    /// The leader's term.
+    /// The Raft term of the leader.
     pub term: u64,
-    /// The cluster's incarnation.
+    /// The cluster's incarnation: a number that each recovery or restore raises.
     pub incarnation: Incarnation,
-    /// The state revision that the grant was computed from.
+    /// The revision of the cluster state that the leader computed this heartbeat reply from.
     pub revision: Revision,
     /// Lease duration, counted from when the heartbeat was *sent*. `None` while the cluster has one host.
     pub lease_ms: Option<u64>,
-    pub pace: Pace,
+    pub pace: HostTimings,
     pub content: GrantContent,
 }
 
 /// The lease timings that a host needs, apart from the lease duration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pace {
+pub struct HostTimings {
     /// Interval between two heartbeats.
     pub heartbeat_ms: u64,
     /// G: the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
 }
 
-impl Default for Pace {
+impl Default for HostTimings {
     fn default() -> Self {
         Self::of(&LeaseTimings::default())
     }
 }
 
-impl Pace {
+impl HostTimings {
     #[must_use]
     pub const fn of(timings: &LeaseTimings) -> Self {
         Self { heartbeat_ms: timings.heartbeat_ms, grace_ms: timings.grace_ms }
     }
 }
 
-/// The assignments in a grant.
+/// The VM assignments in the leader's reply to a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GrantContent {
-    /// The complete set.
+    /// The complete set of the host's VM assignments.
     Whole(AssignmentSet),
     /// The set at the revision named in the heartbeat is still current.
     Unchanged,
 }
 
-/// Why a host rejects a grant.
+/// Why a host rejects a grant, the leader's reply to its heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GrantRefusal {
     /// This daemon did not send the heartbeat, or it already has a reply.
-    #[error("the grant is for heartbeat {n}, but the latest heartbeat is {outstanding}")]
+    #[error("the lease grant is for heartbeat {n}, but the latest heartbeat is {outstanding}")]
     OtherHeartbeat {
         n: u64,
-        /// The newest heartbeat sent.
+        /// Sequence number of the newest heartbeat that the host has sent.
         outstanding: u64,
     },
     #[error(
-        "the grant (incarnation {incarnation}, revision {revision}) is older than the current assignments"
+        "the lease grant (incarnation {incarnation}, revision {revision}) is older than the current assignments"
     )]
     Older { incarnation: Incarnation, revision: Revision },
-    #[error("the grant arrived {by_ms} ms after its lease expired")]
+    #[error("the leader's heartbeat reply arrived {by_ms} ms after its lease expired")]
     Late { by_ms: u64 },
-    #[error("the grant reports no change, but the host has no assignments yet")]
+    #[error("the leader's heartbeat reply reports no change, but the host has no VM assignments yet")]
     NothingHeld,
 }
 
-/// How long a host may run its assignments.
+/// How long a host may run its VMs without renewing its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum LeaseDeadline {
-    /// This daemon has not received a grant.
+    /// This daemon has not received a lease from the leader yet.
     #[default]
     Nothing,
-    /// No deadline, because this is the only host.
+    /// The lease never expires, because this is the only host.
     Endless,
-    /// At this instant, all fenced VMs are killed.
+    /// The lease expires at this instant, and the VMs that depend on it are killed.
     Until(BootMillis),
 }
 
@@ -145,17 +145,17 @@ impl GrantGate {
         self.sent
     }
 
-    /// The incarnation and revision of the current assignments.
+    /// The cluster incarnation and state revision of the host's current VM assignments.
     pub fn holds(&self) -> Option<(Incarnation, Revision)> {
         self.newest.filter(|_| self.held.is_some())
     }
 
-    /// The current assignments, or `None` before the first grant.
+    /// The host's current VM assignments, or `None` before the leader has sent any.
     pub fn assignments(&self) -> Option<&AssignmentSet> {
         self.held.as_ref()
     }
 
-    /// The deadline of the current assignments.
+    /// When the host's lease for its current VM assignments expires.
     pub fn term(&self) -> LeaseDeadline {
         self.term
     }

@@ -24,7 +24,7 @@ use crate::ports::units::ObservedUnit;
 /// The lease under which a VM may start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum LeaseStatus {
-    /// The lease watchdog has not confirmed the current grant.
+    /// The lease watchdog process has not confirmed the host's current lease yet.
     #[default]
     NotYet,
     /// There is no lease watchdog, and the grant has no deadline.
@@ -58,7 +58,7 @@ impl HostLease {
         if is_over(self.term, now) { &LeaseStatus::NotYet } else { &self.lease_status }
     }
 
-    /// Records the deadline of an accepted grant.
+    /// Records the lease deadline from an accepted heartbeat reply.
     pub fn granted(&mut self, term: LeaseDeadline, now: BootMillis) {
         let same_kind = matches!(
             (self.term, term),

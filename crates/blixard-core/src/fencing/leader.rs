@@ -40,18 +40,18 @@ pub struct LeaderLeases {
     declaring_lost: BTreeSet<NodeId>,
     /// The pending timing change, and when this leader first saw it.
     pending_change: Option<(Revision, BootMillis)>,
-    /// When this leader first saw the quarantine.
+    /// When this leader began to wait for the leases from before a recovery or restore to expire.
     quarantined: Option<BootMillis>,
     trust: Trust,
 }
 
-/// Why a heartbeat gets no grant.
+/// Why the leader does not renew a host's lease in reply to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum GrantDenied {
-    /// The leadership that received the heartbeat has ended.
-    #[error("the leadership of term {term} has ended")]
+    /// The server lost the leadership after it received the heartbeat.
+    #[error("this server's leadership of Raft term {term} has ended")]
     Deposed {
-        /// The term in which the heartbeat was received.
+        /// The Raft term in which the heartbeat was received.
         term: u64,
     },
     /// The node is unknown, or this daemon has no open session on it.
@@ -66,12 +66,12 @@ pub enum GrantDenied {
     /// The cluster was recovered or restored. No lease is renewed until all earlier leases have expired.
     #[error("waiting for the leases from before the recovery or restore to expire")]
     Quarantine,
-    /// The leader has proposed `NodeLost`.
+    /// The leader has proposed to mark the node as lost, and the command is not applied yet.
     #[error("node {node} is being declared lost")]
     DeclaringLost { node: NodeId },
 }
 
-/// A command that the leader must propose.
+/// A lease command that the leader must propose to the Raft log.
 pub type Duty = FenceCommand;
 
 impl LeaderLeases {
@@ -91,7 +91,7 @@ impl LeaderLeases {
         }
     }
 
-    /// The leadership that makes these decisions.
+    /// The cluster incarnation and Raft term of this leader, which its commands carry.
     #[must_use]
     pub fn stamp(&self) -> LeaderStamp {
         self.stamp

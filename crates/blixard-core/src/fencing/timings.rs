@@ -10,7 +10,7 @@ pub const CLOCK_RATE_ERROR: u64 = 100;
 /// The round-trip time between two nodes that the timings tolerate.
 pub const ROUND_TRIP_MS: u64 = 50;
 
-/// The daemon pause that the timings tolerate.
+/// The longest stall of a daemon that the lease timings tolerate.
 pub const PAUSE_MS: u64 = 500;
 
 /// The time that a host needs to get a grant over a new stream.
@@ -45,13 +45,13 @@ pub struct LeaseTimings {
     pub election_ms: u64,
 }
 
-/// A consistent set of lease timings.
+/// A named preset of lease timings, which determines how fast VMs fail over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Profile {
     /// A VM starts elsewhere about 4.4 s after its host fails.
     Fast,
-    /// Failover takes about 9.5 s.
+    /// The VMs of a failed host move to another after about 9.5 s.
     #[default]
     Default,
     /// Failover takes under 45 s. For hosts that are far apart.
@@ -170,7 +170,7 @@ impl LeaseTimings {
         most.saturating_mul(CLOCK_RATE_ERROR + 1).div_ceil(CLOCK_RATE_ERROR - 1)
     }
 
-    /// The smallest safe W.
+    /// The shortest heartbeat timeout after which a host's lease has certainly expired.
     #[must_use]
     pub const fn min_heartbeat_timeout_ms(&self) -> u64 {
         self.lasts_ms().saturating_add(self.tick_ms)

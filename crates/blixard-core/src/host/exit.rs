@@ -14,15 +14,15 @@ const EXITED: &str = "exited with status ";
 
 /// Separates a reason from the last lines of the guest's console.
 pub const CONSOLE_TAIL: &str = "; last console output:\n";
-/// The separator that older hosts use.
+/// The text that older hosts put between a VM's failure reason and its last console lines.
 const OLD_CONSOLE_TAIL: &str = "; its console said last:\n";
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProcessExit {
-    /// It exited with this status.
+    /// The process exited with this status.
     Status(i32),
-    /// This signal killed it.
+    /// This signal killed the process.
     Signal(i32),
 }
 

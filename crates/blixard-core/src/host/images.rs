@@ -10,8 +10,8 @@ use crate::ports::volumes::{ImageOrigin, VolumeImage};
 /// Why a volume of a VM has no image on this host.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoImage {
-    /// The grant has no instance for a local volume.
-    #[error("the grant has no instance of volume {0}")]
+    /// The leader's assignment does not specify which instance of this local volume to use.
+    #[error("the leader's assignment does not specify which instance of volume {0} to use")]
     NotGranted(VolumeName),
     /// The shared volume is not in this host's configuration.
     #[error("this host does not have the shared volume {0}")]

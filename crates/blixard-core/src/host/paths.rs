@@ -12,7 +12,7 @@ use crate::state_machine::state::Sharing;
 /// A host's directories and resources for VMs. All paths are absolute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostLayout {
-    /// Directory for data that persists across starts.
+    /// Directory for VM data that persists across VM restarts.
     pub state_dir: String,
     /// Directory for data that does not. It is under `/run`, but outside the daemon's own runtime directory.
     pub runtime_dir: String,
@@ -61,7 +61,7 @@ impl HostLayout {
         format!("{}/{}/{}", self.vms_dir(), vm.tenant(), vm.name())
     }
 
-    /// Path of a VM's epoch tombstone.
+    /// Path of the file that records the VM's highest ended epoch, so that the host never starts that placement again.
     pub fn epoch_mark(&self, vm: &VmId) -> String {
         format!("{}/{}", self.epochs_dir, RunUnitName::of(vm))
     }

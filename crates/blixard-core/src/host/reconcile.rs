@@ -31,9 +31,9 @@ pub use work::Work;
 /// A daemon's in-memory state of a VM. It is lost when the daemon exits, and it never causes a start.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct VmMemory {
-    /// The operation in flight.
+    /// The operation that the host is currently performing on the VM.
     pub work: Work,
-    /// The run that this daemon started or adopted.
+    /// The VM instance that this daemon started, or found running when it started.
     pub running: Option<Started>,
     /// How that run ended. Set once no process is left.
     pub ended: Option<Ended>,
@@ -46,7 +46,7 @@ pub struct VmMemory {
     pub checks: Checks,
     /// The epoch whose run was killed when the host's lease expired.
     pub fenced: Option<Epoch>,
-    /// The epoch after which the VM's files were deleted.
+    /// The VM's last epoch (placement number), once its files have been deleted.
     pub discarded: Option<Epoch>,
     /// The volume instances that were deleted.
     pub deleted: BTreeSet<(VolumeName, Epoch)>,
@@ -54,24 +54,24 @@ pub struct VmMemory {
     pub lacking: Option<(Epoch, GenerationNumber)>,
     /// Progress in prefetching the generation that will replace the running one.
     pub preparation: Option<Preparation>,
-    /// The newest report that the servers have accepted.
+    /// The newest status report about the VM that the servers have accepted.
     pub acknowledged: Option<(Epoch, VmReport)>,
 }
 
 impl VmMemory {
-    /// Whether an operation or a prefetch is in flight.
+    /// Whether the host is performing an operation on the VM, or prefetching a closure for it.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.work != Work::Idle || self.preparation.as_ref().is_some_and(Preparation::is_under_way)
     }
 }
 
-/// A generation that was started at an epoch.
+/// Which generation of a VM was started, and for which epoch (placement number).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Started {
     pub epoch: Epoch,
     pub generation: GenerationNumber,
-    /// When this daemon started or adopted the run.
+    /// When this daemon started the VM, or found it running.
     pub at: BootMillis,
 }
 
@@ -85,14 +85,14 @@ pub struct Ended {
     pub reason: String,
 }
 
-/// How a run ended.
+/// How a VM's run on this host ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// It failed, or was stopped on request.
+    /// The VM failed, or was stopped on request.
     Failed,
     /// The host could not run it. This does not count against the VM.
     HostFailed,
-    /// A task finished successfully.
+    /// A task (a VM that runs to completion) has finished successfully.
     Succeeded,
     /// The guest did not shut down on request, and was killed.
     Killed,
@@ -112,7 +112,7 @@ impl Ended {
         Self { epoch, generation: TOLD_TO_STOP, exit: Exit::Failed, reason: reason.to_owned() }
     }
 
-    /// A run that failed.
+    /// Creates the record of a VM run that failed.
     #[must_use]
     pub fn failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
         Self { epoch, generation, exit: Exit::Failed, reason }
@@ -153,9 +153,9 @@ impl Ended {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ActiveSpell {
     pub main_pid: Option<u32>,
-    /// systemd's count of restarts.
+    /// How often systemd has restarted the VM's unit.
     pub restarts: u32,
-    /// When the period was first observed.
+    /// When the hypervisor was first seen running since its last restart.
     pub since: BootMillis,
 }
 
@@ -165,9 +165,9 @@ pub enum Checks {
     /// The checks have not run in the current active period.
     #[default]
     NotAsked,
-    /// All passed.
+    /// All health checks passed.
     Passed,
-    /// At least one failed.
+    /// At least one health check failed.
     Failed { reason: String, at: BootMillis },
 }
 
@@ -176,17 +176,17 @@ pub enum Checks {
 pub enum Action {
     /// Fetch the closure from other nodes, and add a GC root.
     Fetch { epoch: Epoch, run: Box<RunIntent> },
-    /// Cancel the fetch.
+    /// Cancel the fetch of the VM's closure.
     CancelFetch,
     /// Prefetch and root a closure while the VM keeps running, on its previous generation or on another host.
     Prepare {
         epoch: Epoch,
-        /// The closure that may run next.
+        /// The closure to prefetch, because the VM may run it next.
         wanted: Box<WantedClosure>,
         /// Whether to fetch missing paths. Set once their absence has been reported.
         fetch: bool,
     },
-    /// Verify and root the closure, and start the unit.
+    /// Verify the VM's closure, give it a GC root, and start the VM's systemd unit.
     Start { epoch: Epoch, run: Box<RunIntent> },
     /// Cancel the start, and stop anything that it has launched.
     CancelStart,
@@ -198,27 +198,27 @@ pub enum Action {
     Probe(Box<RunIntent>),
     /// Delete the files of a VM that is being deleted.
     Discard {
-        /// Its last epoch, which has ended.
+        /// The last epoch (placement number) of the VM whose files are deleted.
         epoch: Epoch,
     },
     /// Delete a volume instance.
     DeleteVolume {
         volume: VolumeName,
-        /// The epoch that the instance was created for.
+        /// The epoch (placement number) in which the volume was created, which identifies this instance of it.
         instance: Epoch,
     },
-    /// Send a report to the servers.
+    /// Report the VM's status to the servers.
     Report { epoch: Epoch, report: VmReport },
 }
 
-/// Why a unit is stopped.
+/// Why the host stops a VM's systemd unit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StopCause {
     /// The VM is not assigned to this host.
     Orphan,
-    /// The unit belongs to an epoch that has ended.
+    /// The unit belongs to a placement of the VM that has ended.
     Withdrawn,
-    /// Another generation or epoch should run.
+    /// The unit must be replaced, because another generation or placement of the VM should run.
     Replaced,
     /// The run has exited or must stop. Ensure that no process is left, and record why.
     Ended(Ended),
@@ -231,7 +231,7 @@ pub struct HostPlan {
     pub actions: BTreeMap<VmId, Action>,
     /// The VMs whose prefetch is obsolete and must be cancelled.
     pub obsolete: BTreeSet<VmId>,
-    /// When to plan again even if nothing changes.
+    /// When to compute the next plan, even if nothing changes until then.
     pub again_at: Option<BootMillis>,
 }
 
@@ -390,7 +390,7 @@ fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
     }
 }
 
-/// The expected unit exists. Reports its status.
+/// Decides what to report about a VM whose expected systemd unit exists.
 fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, now: BootMillis) -> Step {
     let generation = run.generation;
     if !unit.is_up() {

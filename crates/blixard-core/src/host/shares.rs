@@ -12,7 +12,7 @@ use crate::host::paths::HostLayout;
 use crate::ports::units::{FilesUnit, TransientUnit};
 use crate::state_machine::state::{NoShare, ShareRequirement};
 
-/// The `blixard-lease` subcommand that serves directories.
+/// The `blixard-lease` subcommand that shares host directories with a guest over virtiofs.
 pub const SERVE: &str = "serve";
 
 /// Adds a VM's shares to its run unit.

@@ -69,7 +69,7 @@ const CPU_WEIGHT: u64 = 100;
 /// The largest weight that systemd accepts.
 const CPU_WEIGHT_MAX: u64 = 10_000;
 
-/// The lease that a unit is started under.
+/// The host lease that a VM's systemd unit depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitLease {
     pub name: LeaseName,
@@ -238,7 +238,7 @@ fn restart(spec: &Spec, leased: bool) -> RestartPolicy {
     }
 }
 
-/// The shared volumes that are devices.
+/// The paths of the VM's shared volumes that are block devices.
 fn shared_devices(run: &RunIntent, layout: &HostLayout) -> Vec<String> {
     shared_paths(run, layout).into_iter().filter(|path| path.starts_with("/dev/")).collect()
 }

@@ -5,7 +5,7 @@ use blixard_types::spec::Account;
 
 use super::BoxFuture;
 
-/// Why a VM could not get a dedicated account.
+/// Why a VM could not get a dedicated Unix account.
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
     /// The account does not resolve, so systemd could not start a unit with it.
@@ -14,11 +14,11 @@ pub enum AccountError {
          `passwd:` and `group:` in /etc/nsswitch.conf"
     )]
     NotFound { reason: String },
-    /// Every UID of the range is in use.
+    /// Every UID in the range reserved for VMs is in use.
     #[error("no free VM account: each one owns a directory under {vms_dir}")]
     AllTaken { vms_dir: String },
     /// A file system operation failed.
-    #[error("cannot {action} {path}")]
+    #[error("cannot {action} {path} while setting up a VM's account")]
     Disk {
         action: &'static str,
         path: String,

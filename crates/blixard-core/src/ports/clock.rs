@@ -37,11 +37,11 @@ const READINGS: u32 = 8;
 
 /// A source of time.
 pub trait Clock: Send + Sync + 'static {
-    /// The wall clock.
+    /// Reads the wall clock, which may jump.
     fn wall(&self) -> UnixMillis;
-    /// The boot clock.
+    /// Reads the monotonic clock that counts from boot and includes suspend.
     fn boot(&self) -> BootMillis;
-    /// The raw monotonic clock.
+    /// Reads the monotonic clock that NTP does not adjust.
     fn raw(&self) -> RawMillis;
 
     /// Reads the boot clock and the raw clock at the same instant. It retries if the thread was preempted in between,

@@ -24,16 +24,16 @@ impl std::fmt::Debug for HeldClosure {
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// There is no peer to fetch from.
-    #[error("no other node has it")]
+    #[error("no other node has the closure")]
     NoPeers,
     /// Every peer failed or sent invalid data.
-    #[error("no peer could serve it: {}", list(.0))]
+    #[error("no peer could serve the closure: {}", list(.0))]
     Peers(Vec<(NodeId, PeerFault)>),
-    /// There is not enough free space.
+    /// The Nix store has too little free space for the closure.
     #[error(transparent)]
     InsufficientCapacity(#[from] InsufficientCapacity),
-    /// The import into the store failed.
-    #[error("cannot import it into the Nix store: {reason}")]
+    /// The fetched closure could not be imported into the Nix store.
+    #[error("cannot import the closure into the Nix store: {reason}")]
     Import { reason: String },
 }
 

@@ -21,7 +21,7 @@ pub trait ReplicatedMachine: Send + Sync + 'static {
     /// because skipping a command would make replicas diverge.
     fn apply(&self, position: LogPosition, command: &[u8]) -> Result<Vec<u8>, ApplyHalt>;
 
-    /// Captures the state as of the last applied entry.
+    /// Captures the replicated state as of the last applied log entry.
     fn checkpoint(&self) -> Checkpoint;
 
     /// Replaces the state with one that `checkpoint` encoded on any node.
@@ -31,7 +31,7 @@ pub trait ReplicatedMachine: Send + Sync + 'static {
     fn restore(&self, checkpoint: &[u8]) -> Result<(), RestoreError>;
 }
 
-/// A committed command that this program cannot apply.
+/// A committed Raft command that this program cannot apply.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cannot apply the command at {position}: {reason}")]
 pub struct ApplyHalt {
@@ -39,9 +39,9 @@ pub struct ApplyHalt {
     pub reason: String,
 }
 
-/// A checkpoint that this program cannot read.
+/// A saved snapshot of the replicated state that this program cannot read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("cannot read the checkpoint: {reason}")]
+#[error("cannot read the checkpoint of the cluster state: {reason}")]
 pub struct RestoreError {
     pub reason: String,
 }
@@ -69,29 +69,29 @@ pub trait Consensus: Send + Sync + 'static {
     /// leader lease skips the round. Otherwise it behaves like [`linearize`](Self::linearize).
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
-    /// The current status of this node.
+    /// The current Raft status of this node.
     fn raft_status(&self) -> RaftStatus;
 
     /// The current status, followed by each change. The stream ends when the node stops.
     fn raft_statuses(&self) -> BoxStream<'static, RaftStatus>;
 }
 
-/// A shared handle to the log.
+/// A shared handle to the replicated log.
 pub type SharedConsensus = Arc<dyn Consensus>;
 
 /// A node's status in the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RaftStatus {
     pub node: NodeId,
-    /// The newest term it knows.
+    /// The newest term this node knows.
     pub term: u64,
-    /// The leader of that term, if known.
+    /// The leader of the node's current Raft term, if known.
     pub leader: Option<NodeId>,
-    /// The last entry in its log.
+    /// The last entry in this node's Raft log.
     pub last_log: Option<LogPosition>,
-    /// The last entry it has applied.
+    /// The last Raft log entry that this node has applied.
     pub applied: Option<LogPosition>,
-    /// The last entry its newest snapshot covers.
+    /// The last Raft log entry that this node's newest snapshot covers.
     pub snapshot: Option<LogPosition>,
     /// The voters. During a membership change, both the old and the new ones.
     pub voters: Vec<NodeId>,
@@ -99,25 +99,25 @@ pub struct RaftStatus {
     pub members: Arc<[Member]>,
     /// Whether a change of voters is in progress.
     pub change: Change,
-    /// The reason, if the node has stopped permanently.
+    /// Why the Raft node has stopped permanently, if it has.
     pub stopped: Option<String>,
 }
 
 impl RaftStatus {
-    /// Whether this node leads.
+    /// Whether this node is the Raft leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.leader == Some(self.node) && self.stopped.is_none()
     }
 }
 
-/// Why a proposal is not known to be applied.
+/// Why a command proposed to the Raft log failed, or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the leader. Nothing was appended.
     #[error("this node is not the leader{}", leader_suffix(.leader.as_ref()))]
     NotLeader {
-        /// The leader, if known.
+        /// The current Raft leader, if this node knows it.
         leader: Option<NodeId>,
     },
     /// The command exceeds the size limit. Nothing was appended.
@@ -146,13 +146,13 @@ pub enum LinearizeError {
     /// This node is not the leader.
     #[error("this node is not the leader{}", leader_suffix(.leader.as_ref()))]
     NotLeader {
-        /// The leader, if known.
+        /// The current Raft leader, if this node knows it.
         leader: Option<NodeId>,
     },
     /// The leader cannot reach a quorum.
     #[error("no quorum: a majority of the servers is unreachable")]
     NoQuorum,
-    /// The node has stopped.
+    /// The local Raft node has stopped.
     #[error("the consensus node has stopped: {reason}")]
     Stopped { reason: String },
 }

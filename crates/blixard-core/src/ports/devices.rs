@@ -8,7 +8,7 @@ use super::BoxFuture;
 /// Why a device cannot be passed to a VM.
 #[derive(Debug, thiserror::Error)]
 pub enum DeviceError {
-    /// There is no device at that address.
+    /// The host has no PCI device at this address.
     #[error("this host has no PCI device {device}")]
     NotThere { device: String },
     /// Without an IOMMU, the device could access the host's memory.
@@ -27,7 +27,7 @@ pub enum DeviceError {
     )]
     InUse {
         device: String,
-        /// The other device in the group.
+        /// The other PCI device in the same IOMMU group.
         other: String,
         /// The host driver that is bound to the other device of the IOMMU group.
         driver: String,
@@ -35,11 +35,11 @@ pub enum DeviceError {
     /// vfio-pci is not loaded, or did not bind to the device.
     #[error("cannot bind {device} to vfio-pci: run `modprobe vfio-pci` and check `dmesg`")]
     NotBound { device: String },
-    /// The VM's account does not exist.
+    /// The Unix account that the VM runs as does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
     /// A sysfs or device operation failed.
-    #[error("cannot {action} {path}")]
+    #[error("cannot {action} {path} while setting up PCI passthrough")]
     Refused {
         action: &'static str,
         path: String,

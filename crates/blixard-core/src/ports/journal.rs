@@ -12,7 +12,7 @@ pub struct LogLine {
     pub text: String,
 }
 
-/// Which lines to return.
+/// Selects which lines of a guest's console log to return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogQuery {
     /// How many of the newest existing lines to return. `None` returns all.
@@ -30,10 +30,10 @@ pub struct JournalError {
     pub reason: String,
 }
 
-/// Lines, oldest first.
+/// A stream of console log lines, oldest first.
 pub type LogLines = BoxStream<'static, Result<LogLine, JournalError>>;
 
-/// Reads console output.
+/// Reads the console output of guests from the systemd journal.
 pub trait Journal: Send + Sync + 'static {
     /// Streams the lines of a unit across all its starts. Dropping the stream stops the reader.
     fn lines(&self, unit: RunUnitName, query: LogQuery) -> BoxFuture<'_, Result<LogLines, JournalError>>;

@@ -7,22 +7,22 @@ use super::BoxFuture;
 /// Why the lease watchdog has not confirmed a deadline.
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
-    /// Its unit is not installed.
+    /// The lease watchdog's unit is not installed.
     #[error("{unit} is not installed on this host")]
     NotInstalled { unit: &'static str },
-    /// Its unit failed to start.
+    /// The lease watchdog's unit failed to start.
     #[error("cannot start {unit}: {reason}")]
     Start { unit: &'static str, reason: String },
-    /// The deadline could not be sent.
+    /// The lease deadline could not be sent to the lease watchdog.
     #[error("cannot send the deadline to the lease watchdog")]
     Tell {
         #[source]
         cause: std::io::Error,
     },
-    /// The deadline was sent but not confirmed.
+    /// The lease deadline was sent, but the lease watchdog did not confirm it.
     #[error("the lease watchdog did not confirm the deadline {until}")]
     Unheard {
-        /// The deadline that was sent.
+        /// The lease deadline that was sent to the lease watchdog.
         until: Until,
     },
 }

@@ -18,19 +18,19 @@ pub struct Member {
     pub role: MemberRole,
 }
 
-/// Whether a member votes.
+/// Whether a member of the Raft group votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MemberRole {
-    /// Receives the log but does not vote.
+    /// The member receives the Raft log but does not vote.
     Learner,
-    /// Counts towards the quorum.
+    /// The member votes, and counts towards the Raft quorum.
     Voter,
 }
 
-/// Whether the set of voters is changing.
+/// Whether the set of Raft voters is changing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Change {
-    /// A single set of voters applies.
+    /// No change of the Raft voters is in progress.
     #[default]
     Settled,
     /// Joint consensus: two sets apply. If the leader fails in this state, the next one finishes the change by calling
@@ -57,7 +57,7 @@ pub struct StorageUse {
     pub log_bytes: u64,
     /// Size of all checkpoints, including one that is being received.
     pub checkpoint_bytes: u64,
-    /// Entries in the log.
+    /// Number of entries in the Raft log.
     pub log_entries: u64,
     /// Number of log syncs since the node was opened. One sync can cover many entries.
     pub durable_commits: u64,
@@ -104,26 +104,26 @@ pub enum MembershipError {
     /// This node is not the leader. Nothing was changed.
     #[error("this node is not the leader{}", super::consensus::leader_suffix(.leader.as_ref()))]
     NotLeader {
-        /// The leader, if known.
+        /// The current Raft leader, if this node knows it.
         leader: Option<NodeId>,
     },
-    /// Another change is not finished; nothing was changed.
+    /// Another Raft membership change is in progress. Nothing was changed.
     #[error("another membership change is in progress")]
     InProgress,
-    /// The node must be added first.
-    #[error("node {node} is not a member")]
+    /// The node is not a member of the Raft group, and must be added first.
+    #[error("node {node} is not a member of the Raft group")]
     NotAMember { node: NodeId },
-    /// Only a voter can lead.
-    #[error("node {node} is not a voter")]
+    /// The node cannot become the Raft leader, because it is not a voter.
+    #[error("node {node} is not a voter in the Raft group")]
     NotAVoter { node: NodeId },
-    /// A cluster needs at least one voter.
-    #[error("no voter would be left")]
+    /// The change would leave the Raft group without a voter.
+    #[error("no voter would be left in the Raft group")]
     NoVoters,
     /// The leader cannot be removed or demoted.
     #[error("node {node} is the leader: transfer the leadership first")]
     Leads { node: NodeId },
     /// The leadership transfer timed out.
-    #[error("node {node} did not take over: {reason}")]
+    #[error("node {node} did not take over the leadership: {reason}")]
     NotTakenOver { node: NodeId, reason: String },
     /// The change may still be applied. Check the members, then retry.
     #[error("the outcome is unknown: the leader changed before the membership change was committed")]

@@ -14,9 +14,9 @@ pub struct Tap {
     pub id: String,
     /// The account that may open it, in addition to root.
     pub account: Option<Account>,
-    /// Whether it has multiple queues.
+    /// Whether the tap interface has multiple queues.
     pub multi_queue: bool,
-    /// The bridge to attach it to, if any.
+    /// The bridge to attach the tap interface to, if any.
     pub bridge: Option<String>,
 }
 
@@ -26,10 +26,10 @@ pub enum NetworkError {
     /// An interface with that name exists, and Blixard did not create it.
     #[error("interface {id} already exists and was not created by Blixard")]
     Foreign { id: String },
-    /// The interface belongs to another VM.
+    /// The network interface belongs to another VM.
     #[error("interface {id} belongs to VM {vm}")]
     Taken { id: String, vm: VmId },
-    /// There is no such bridge.
+    /// The network bridge does not exist on this host.
     #[error("bridge {bridge} does not exist on this host")]
     NoBridge { bridge: String },
     /// An operation on the interface failed.
@@ -52,6 +52,6 @@ pub trait Networks: Send + Sync + 'static {
     /// A command line that removes this tap without the daemon. It leaves a foreign interface with the same name alone.
     fn removal(&self, tap: &Tap) -> Vec<String>;
 
-    /// The VMs that have interfaces.
+    /// The VMs that have network interfaces on this host.
     fn vms(&self) -> BoxFuture<'_, Result<BTreeSet<VmId>, NetworkError>>;
 }

@@ -17,13 +17,13 @@ pub use vm_errors::group_vm_errors;
 /// A flake source that is in the local store, locked by content.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LockedSource {
-    /// The source tree in the store.
+    /// The flake's source tree in the Nix store.
     pub path: StorePath,
-    /// Its NAR hash, which makes the evaluation pure.
+    /// The source tree's NAR hash, which makes the evaluation pure.
     pub nar_hash: Sha256Hash,
     /// The git revision, if the tree is clean and of a git repository.
     pub rev: Option<String>,
-    /// The number of commits up to `rev`.
+    /// The number of Git commits up to `rev`.
     pub rev_count: Option<u64>,
     /// When the source was last changed, in seconds since the Unix epoch.
     pub last_modified: Option<u64>,
@@ -40,7 +40,7 @@ pub struct LockedSource {
 pub struct GitTree {
     /// `self.dirtyRev`: the checked-out commit with the suffix `-dirty`, if there are uncommitted changes.
     pub dirty_rev: Option<String>,
-    /// `self.submodules`.
+    /// Whether the Git tree includes submodules, as with `self.submodules` in a flake.
     pub submodules: bool,
 }
 
@@ -49,16 +49,16 @@ pub struct GitTree {
 pub enum Selection {
     /// All of `microvms`, and the configurations that `blixard.microvmNix` lists.
     All,
-    /// Only these names.
+    /// Only the VMs with these attribute names.
     Named(Vec<String>),
-    /// `nixosConfigurations.<name>` for each of these, listed or not.
+    /// The flake's `nixosConfigurations.<name>` for each of these names, even if `blixard.microvmNix` does not list it.
     Configurations(Vec<String>),
 }
 
 /// The flake output that defines a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FlakeOutput {
-    /// `microvms`.
+    /// The flake output `microvms`.
     Microvms,
     /// `nixosConfigurations`: a guest of microvm.nix, whose spec is derived.
     Configurations,
@@ -77,17 +77,17 @@ impl FlakeOutput {
 /// One VM as a flake defines it, before validation.
 #[derive(Debug, Clone, PartialEq)]
 pub struct EvaluatedVm {
-    /// The output it comes from.
+    /// The flake output that defines the VM.
     pub output: FlakeOutput,
-    /// The attribute in that output.
+    /// The VM's attribute name in its flake output.
     pub attribute: String,
-    /// The runner's derivation.
+    /// The Nix derivation of the runner, the package that starts the VM.
     pub drv: StorePath,
-    /// The runner's output path.
+    /// The store path of the runner, the package that starts the VM.
     pub out: StorePath,
-    /// The platform, such as `x86_64-linux`.
+    /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
-    /// Its `blixard` attribute; null if it has none.
+    /// The VM's `blixard` attribute; null if it has none.
     pub spec: Value,
 }
 
@@ -97,7 +97,7 @@ pub enum NixProgress {
     /// Of `expected` derivations, `done` are built.
     Builds {
         done: u64,
-        /// Builds known to be needed so far.
+        /// Number of builds that Nix knows to be needed so far.
         expected: u64,
     },
     /// A build has begun.
@@ -106,14 +106,14 @@ pub enum NixProgress {
     BuildLog {
         /// The derivation's name, as far as known.
         drv: String,
-        /// The line, without colours.
+        /// The build log line, without terminal colour codes.
         line: String,
     },
     /// Inputs that are locked but not in the store are being fetched.
     Fetching { inputs: u64 },
     /// A warning or trace of the evaluation.
     Message {
-        /// The text, without colours.
+        /// The text of Nix's message, without terminal colour codes.
         text: String,
     },
 }
@@ -126,9 +126,9 @@ pub type ProgressSink = Arc<dyn Fn(NixProgress) + Send + Sync>;
 pub struct SourcePosition {
     /// The file, relative to the flake's source if it is inside it.
     pub file: String,
-    /// The line, from 1.
+    /// The line number in the source file, starting at 1.
     pub line: u64,
-    /// The column, from 1.
+    /// The column number in the source file, starting at 1.
     pub column: u64,
 }
 
@@ -141,9 +141,9 @@ pub enum EvaluateError {
     /// A requested VM is not defined.
     #[error("the flake has no output `{}.{attribute}`", .output.name())]
     NoSuchVm {
-        /// The output that was searched.
+        /// The flake output in which the VM was not found.
         output: FlakeOutput,
-        /// The requested attribute.
+        /// The attribute name of the requested VM.
         attribute: String,
     },
     /// Nix reported an evaluation error.
@@ -154,17 +154,17 @@ pub enum EvaluateError {
         position: Option<SourcePosition>,
         /// The first error with its stack frames, as `--show-trace` prints it. May be empty.
         trace: String,
-        /// The rule that caused the first error, if any.
+        /// The evaluation restriction that caused the first error, if any.
         restriction: Option<Restriction>,
     },
     /// The evaluation needs a locked input that the builder lacks and cannot fetch. The caller can upload it.
     #[error("the builder cannot fetch the input `{name}`: {reason}")]
     MissingInput {
-        /// The input's key in the lock file.
+        /// The flake input's key in `flake.lock`.
         name: String,
-        /// The store path that its NAR hash determines.
+        /// The store path of the flake input, computed from its NAR hash.
         path: StorePath,
-        /// The error of the fetch.
+        /// Why the flake input could not be fetched.
         reason: String,
     },
     /// A build for import-from-derivation was stopped.
@@ -180,7 +180,7 @@ pub enum EvaluateError {
         /// The flake attribute of the VM that exceeds the limit on its own, if known.
         vm: Option<String>,
     },
-    /// The result or the messages exceeded the output limit.
+    /// The evaluation's result or messages exceeded the output limit.
     #[error("the evaluation was stopped: it printed more than {mib} MiB")]
     OutputLimit { mib: u64 },
     /// The flake's inputs could not be fetched.
@@ -192,10 +192,10 @@ pub enum EvaluateError {
     /// Fetching the inputs timed out.
     #[error("fetching the flake's inputs was stopped: it took longer than {seconds} s")]
     FetchTimeLimit { seconds: u64 },
-    /// The result has an unexpected structure.
+    /// The JSON result of the evaluation has an unexpected structure.
     #[error("cannot parse the evaluation result: {reason}")]
     Malformed { reason: String },
-    /// The command could not be run.
+    /// The Nix command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }
@@ -207,7 +207,7 @@ fn of(vm: Option<&str>) -> String {
 /// A Nix command that could not be run or ended in an unexpected way.
 #[derive(Debug, thiserror::Error)]
 pub enum NixCommandError {
-    /// It could not be started.
+    /// The Nix command could not be started.
     #[error("cannot start {program}")]
     Start {
         program: String,
@@ -221,32 +221,32 @@ pub enum NixCommandError {
         #[source]
         cause: std::io::Error,
     },
-    /// It failed.
+    /// The Nix command failed.
     #[error("{command} failed: {message}")]
     Failed {
-        /// The program and its subcommand.
+        /// The Nix program and its subcommand, for the error message.
         command: String,
-        /// The end of its error output.
+        /// The end of the Nix command's error output.
         message: String,
     },
-    /// It exceeded a limit and was killed.
+    /// The Nix command exceeded a limit and was killed.
     #[error("{command} was stopped: {limit}")]
     Limit {
-        /// The program and its subcommand.
+        /// The Nix program and its subcommand, for the error message.
         command: String,
         limit: LimitReached,
     },
     /// It could not be started in the sandbox, or its result is unknown.
     #[error("cannot run {command} in the sandbox: {reason}")]
     Sandbox {
-        /// The program and its subcommand.
+        /// The Nix program and its subcommand, for the error message.
         command: String,
         reason: String,
     },
-    /// Its output could not be parsed.
+    /// The Nix command's output could not be parsed.
     #[error("{command} printed something unexpected: {reason}")]
     Unexpected {
-        /// The program and its subcommand.
+        /// The Nix program and its subcommand, for the error message.
         command: String,
         reason: String,
     },
@@ -283,22 +283,22 @@ pub trait FlakeEvaluator: Send + Sync + 'static {
 /// Why a derivation was not built.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildError {
-    /// The builder failed.
+    /// The build of a derivation failed.
     #[error("building {drv} failed: {message}")]
     Failed {
         /// The first derivation that failed.
         drv: String,
-        /// Nix's message.
+        /// The error message that Nix printed.
         message: String,
-        /// The last lines of its log.
+        /// The last lines of the failed build's log.
         log_tail: Vec<String>,
     },
     /// A builder exceeded its time limit, or printed nothing for too long.
     #[error("building {} was stopped: {message}", .drv.as_deref().unwrap_or("a derivation"))]
     TimeLimit {
-        /// The derivation, if Nix names it.
+        /// The derivation whose build was stopped, if Nix names it.
         drv: Option<String>,
-        /// Nix's message.
+        /// The error message that Nix printed.
         message: String,
     },
     /// The build logs exceeded the output limit.
@@ -307,7 +307,7 @@ pub enum BuildError {
     /// The build reached the free space reserve of the store.
     #[error("the build was stopped: only {mib} MiB is left on the disk of the Nix store")]
     DiskFull {
-        /// The remaining free space.
+        /// The free space left on the disk of the Nix store, in MiB.
         mib: u64,
     },
     /// A builder filled the store's disk or the build directory's before it could be stopped.
@@ -317,7 +317,7 @@ pub enum BuildError {
         /// The log line that reports the full disk.
         said: String,
     },
-    /// The command could not be run.
+    /// The Nix command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }
@@ -325,17 +325,17 @@ pub enum BuildError {
 /// Why a closure cannot be listed.
 #[derive(Debug, thiserror::Error)]
 pub enum ClosureError {
-    /// The store does not have the root.
+    /// The closure's top-level path is not in the Nix store.
     #[error("{path} is not in the store")]
     NotValid { path: StorePath },
-    /// The store's records do not form a closure.
-    #[error("the store's records of {root} do not form a closure")]
+    /// The paths that the Nix database lists do not form a complete closure.
+    #[error("the Nix store's records of {root} do not form a closure")]
     Manifest {
         root: StorePath,
         #[source]
         cause: ManifestError,
     },
-    /// The command could not be run.
+    /// The Nix command could not be run.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }
@@ -343,13 +343,13 @@ pub enum ClosureError {
 /// Why a store path does not contain a runnable program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProgramError {
-    /// The path is missing, or is a dangling link.
+    /// The program does not exist, or is a dangling symlink.
     #[error("does not exist")]
     Missing,
     /// A link to a path outside the store, which other nodes may not have.
     #[error("links to a path outside the Nix store")]
     Elsewhere,
-    /// For example, a directory.
+    /// The program's path is not a regular file, but for example a directory.
     #[error("is not a regular file")]
     NoFile,
     /// The file has no execute permission.
@@ -366,7 +366,7 @@ pub struct RootName(pub String);
 #[error("cannot {action} the garbage collector root {root}")]
 pub struct RootError {
     pub action: &'static str,
-    /// The root's file.
+    /// The path of the GC root's symlink.
     pub root: String,
     #[source]
     pub cause: std::io::Error,
@@ -385,7 +385,7 @@ pub enum Sharing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Garbage {
     pub paths: u64,
-    /// The total size of their NARs.
+    /// The total NAR size of the unreachable store paths, in bytes.
     pub bytes: u64,
 }
 
@@ -398,7 +398,7 @@ pub trait GarbageCollector: Send + Sync + 'static {
     fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>>;
 }
 
-/// The local store.
+/// The local Nix store.
 pub trait NixStore: Send + Sync + 'static {
     /// Builds all outputs of these derivations, and their dependencies.
     fn build(&self, drvs: Vec<StorePath>, progress: ProgressSink) -> BoxFuture<'_, Result<(), BuildError>>;
@@ -409,13 +409,13 @@ pub trait NixStore: Send + Sync + 'static {
     /// The NAR hash that the store has recorded for a path, `None` if it does not have the path.
     fn nar_hash(&self, path: StorePath) -> BoxFuture<'_, Result<Option<Sha256Hash>, NixCommandError>>;
 
-    /// The closures of these roots, in input order.
+    /// The closures of these store paths, in input order.
     fn closures(&self, roots: Vec<StorePath>) -> BoxFuture<'_, Result<Vec<Manifest>, ClosureError>>;
 
     /// Checks that `below`, relative to a store path, is a runnable program.
     fn check_program(&self, path: StorePath, below: &'static str) -> BoxFuture<'_, Result<(), ProgramError>>;
 
-    /// The closure of a root.
+    /// The closure of a store path: the path and everything that it references.
     fn closure(&self, root: StorePath) -> BoxFuture<'_, Result<Manifest, ClosureError>> {
         Box::pin(async move {
             let listed = self.closures(vec![root.clone()]).await?;

@@ -20,12 +20,12 @@ pub struct PeerAddress {
     pub address: String,
 }
 
-/// The unary Raft calls.
+/// The Raft calls between servers that have one request and one response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PeerCall {
     /// A leader's heartbeat. Appended entries and snapshots never delay it.
     Heartbeat,
-    /// A candidate asks for a vote.
+    /// A Raft candidate requests a vote.
     Vote,
     /// A would-be candidate asks whether it would get a vote.
     PreVote,
@@ -34,7 +34,7 @@ pub enum PeerCall {
 }
 
 impl PeerCall {
-    /// All variants.
+    /// Every kind of unary Raft call.
     pub const ALL: [Self; 4] = [Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeadership];
 }
 
@@ -59,7 +59,7 @@ pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
         messages: Outgoing,
     ) -> BoxFuture<'static, Result<Incoming, PeerError>>;
 
-    /// Makes a unary call.
+    /// Sends one Raft request to a peer and returns the response.
     fn call(
         &self,
         peer: &PeerAddress,
@@ -76,7 +76,7 @@ pub trait PeerTransport: fmt::Debug + Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 }
 
-/// A shared handle to the transport.
+/// A shared handle to the transport for Raft messages.
 pub type SharedPeerTransport = Arc<dyn PeerTransport>;
 
 /// Handles Raft traffic from peers.
@@ -85,14 +85,14 @@ pub trait PeerEndpoint: Send + Sync + 'static {
     /// sender then opens a new stream.
     fn append(&self, messages: Arriving) -> BoxStream<'static, Result<Bytes, PeerRefusal>>;
 
-    /// Handles a unary call.
+    /// Handles one Raft request from a peer and returns the response.
     fn answer(&self, call: PeerCall, message: Bytes) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 
     /// Receives a snapshot, and responds once it is installed. Memory use is bounded by the chunk size.
     fn take_snapshot(&self, pieces: Arriving) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 }
 
-/// A shared handle to the endpoint.
+/// A shared handle to the receiver of Raft messages.
 pub type SharedPeerEndpoint = Arc<dyn PeerEndpoint>;
 
 /// Why a request to a peer failed.
@@ -111,12 +111,12 @@ pub enum PeerError {
 
 /// The sender disconnected before the end of its stream.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the sender disconnected: {reason}")]
+#[error("the sender of a Raft stream disconnected: {reason}")]
 pub struct SenderGone {
     pub reason: String,
 }
 
-/// Why an endpoint rejects a message.
+/// Why a node rejects a Raft message from a peer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefusal {
     /// The message is for another node, because an address was reassigned.
@@ -124,11 +124,11 @@ pub enum PeerRefusal {
     NotThisNode {
         /// The node that received the message.
         this: NodeId,
-        /// The intended recipient.
+        /// The node that the Raft message was addressed to.
         meant: NodeId,
     },
-    /// This version cannot decode the message.
-    #[error("cannot decode the message: {reason}")]
+    /// This version of Blixard cannot decode the Raft message.
+    #[error("cannot decode the Raft message: {reason}")]
     BadMessage { reason: String },
     /// A snapshot was incomplete or corrupt, or could not be written.
     #[error("cannot install the snapshot: {reason}")]
@@ -136,7 +136,7 @@ pub enum PeerRefusal {
     /// The sender disconnected mid-stream.
     #[error(transparent)]
     SenderGone(#[from] SenderGone),
-    /// The node has stopped.
+    /// The local Raft node has stopped.
     #[error("the consensus node has stopped: {reason}")]
     Stopped { reason: String },
 }

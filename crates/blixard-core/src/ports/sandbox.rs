@@ -13,9 +13,9 @@ use super::BoxFuture;
 /// The network access of a sandboxed program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Network {
-    /// Only Unix sockets in the file system.
+    /// No network: the program can reach only Unix sockets in the file system.
     None,
-    /// The host's network.
+    /// The program uses the host's network.
     Host,
 }
 
@@ -34,7 +34,7 @@ pub struct Limits {
     pub stderr_max: u64,
 }
 
-/// One run of one program.
+/// A program to run once in a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxedProgram {
     /// One lower-case word that describes the program. It becomes part of the unit name.
@@ -46,7 +46,7 @@ pub struct SandboxedProgram {
     /// Files that the program may read although its user may not. Each key is a variable that is set to the path of a
     /// copy.
     pub files: BTreeMap<String, PathBuf>,
-    /// Supplementary groups.
+    /// The supplementary group IDs of the sandboxed program.
     pub groups: Vec<u32>,
     pub network: Network,
     pub limits: Limits,
@@ -55,9 +55,9 @@ pub struct SandboxedProgram {
 /// How a program ended, if no limit killed it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProgramEnd {
-    /// With this exit status.
+    /// The process exited with this status.
     Exited(i32),
-    /// By this signal.
+    /// This signal killed the process.
     Killed(i32),
 }
 
@@ -65,11 +65,11 @@ pub enum ProgramEnd {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxOutput {
     pub end: ProgramEnd,
-    /// All of its standard output.
+    /// All of the program's standard output.
     pub stdout: Vec<u8>,
 }
 
-/// A limit that ended a program.
+/// The resource limit for which a sandboxed program was killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitReached {
     /// The time limit, in milliseconds.
@@ -93,14 +93,14 @@ impl fmt::Display for LimitReached {
 /// Why a sandboxed program has no result.
 #[derive(Debug, thiserror::Error)]
 pub enum SandboxError {
-    /// It exceeded a limit and was killed.
-    #[error("{0}")]
+    /// The program exceeded a limit and was killed.
+    #[error("the sandboxed program was stopped: {0}")]
     Limit(LimitReached),
-    /// It could not be started in the sandbox.
-    #[error("{reason}")]
+    /// The program could not be started in the sandbox.
+    #[error("cannot start the sandboxed program: {reason}")]
     Start { reason: String },
-    /// Its exit status or output is unknown.
-    #[error("{reason}")]
+    /// The program's exit status or output is unknown.
+    #[error("the result of the sandboxed program is unknown: {reason}")]
     Lost { reason: String },
 }
 

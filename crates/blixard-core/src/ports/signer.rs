@@ -4,7 +4,7 @@ use crate::state_machine::signature::NodeKey;
 
 /// Signs with the node's private key, which is never exposed.
 pub trait Signer: Send + Sync + 'static {
-    /// The public key.
+    /// The public half of the node's signing key.
     fn key(&self) -> NodeKey;
 
     /// An ed25519 signature of these bytes.

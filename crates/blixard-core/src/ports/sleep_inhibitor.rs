@@ -31,8 +31,8 @@ pub struct InhibitError {
     pub reason: String,
 }
 
-/// The service that controls suspend on this host.
+/// The service that can prevent this host from suspending.
 pub trait SleepInhibitor: Send + Sync + 'static {
-    /// Takes an inhibitor lock.
+    /// Takes an inhibitor lock, which prevents the host from suspending.
     fn keep(&self) -> BoxFuture<'_, Result<InhibitGuard, InhibitError>>;
 }

@@ -28,7 +28,7 @@ pub struct SourcePathMismatch {
 }
 
 impl ContentSource {
-    /// Checks that the hash determines this path.
+    /// Creates a source after checking that its store path is the one derived from its NAR hash.
     pub fn new(path: StorePath, nar_hash: Sha256Hash) -> Result<Self, SourcePathMismatch> {
         if StorePath::of_source(nar_hash).as_ref() == Ok(&path) {
             Ok(Self { path, nar_hash })
@@ -37,12 +37,12 @@ impl ContentSource {
         }
     }
 
-    /// The store path.
+    /// The store path of the uploaded source.
     pub fn path(&self) -> &StorePath {
         &self.path
     }
 
-    /// The hash of its NAR.
+    /// The hash of the source's NAR.
     pub fn nar_hash(&self) -> Sha256Hash {
         self.nar_hash
     }
@@ -51,26 +51,26 @@ impl ContentSource {
 /// Why an upload failed. Nothing of it is in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
-    /// The source exceeds the size limit.
+    /// The uploaded source tree exceeds the size limit.
     #[error("the source {path} is larger than the limit of {mib} MiB")]
     TooLarge { path: StorePath, mib: u64 },
-    /// The source would use the reserved free space.
+    /// Storing the uploaded source would leave less than the required free space.
     #[error(
         "not enough space for the source {path}: it is written to {dir} and to the Nix store, and {mib} \
          MiB must stay free"
     )]
     InsufficientCapacity {
         path: StorePath,
-        /// The spool directory.
+        /// The directory that holds uploads in progress.
         dir: String,
-        /// The reserved free space.
+        /// The disk space that must stay free, in MiB.
         mib: u64,
     },
-    /// The content does not match the hash.
+    /// The uploaded content does not match its declared hash.
     #[error("the upload for {path} has the hash {found}, expected {wanted}")]
     WrongHash {
         path: StorePath,
-        /// The declared hash.
+        /// The hash that the client declared for the upload.
         wanted: Sha256Hash,
         /// The hash of the received content.
         found: Sha256Hash,
@@ -83,7 +83,7 @@ pub enum TakeError {
         #[source]
         cause: std::io::Error,
     },
-    /// Nix failed to import it.
+    /// Nix failed to import the source.
     #[error(transparent)]
     Command(#[from] NixCommandError),
 }
@@ -97,9 +97,9 @@ pub trait IncomingSource: Send {
     fn finish(self: Box<Self>) -> BoxFuture<'static, Result<(), TakeError>>;
 }
 
-/// Receives uploaded sources.
+/// Receives the flake source trees that clients upload.
 pub trait UploadSpool: Send + Sync + 'static {
-    /// Starts an upload.
+    /// Starts receiving one uploaded source tree.
     fn take(&self, source: ContentSource) -> BoxFuture<'_, Result<Box<dyn IncomingSource>, TakeError>>;
 }
 

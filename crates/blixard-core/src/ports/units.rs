@@ -21,13 +21,13 @@ pub enum Readiness {
 /// Whether systemd restarts the program after an exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestartPolicy {
-    /// On any exit, with a burst limit.
+    /// systemd restarts the program after any exit, up to a number of starts per time window.
     Always {
         /// Delay before each restart.
         delay_ms: u64,
-        /// Starts allowed within the window.
+        /// Maximum number of starts within `within_ms`.
         burst: u32,
-        /// The window of the burst limit.
+        /// The time window in which systemd counts starts against `burst`.
         within_ms: u64,
     },
     /// The program runs once. Its result stays visible until the unit is stopped.
@@ -39,7 +39,7 @@ pub enum RestartPolicy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransientUnit {
     pub name: RunUnitName,
-    /// What `systemctl status` shows.
+    /// The unit's description, which `systemctl status` shows.
     pub description: String,
     pub slice: String,
     /// The account that runs the program and owns its directories. `None` means root.
@@ -55,13 +55,13 @@ pub struct TransientUnit {
     pub start_timeout_ms: u64,
     pub stop_timeout_ms: u64,
     pub restart: RestartPolicy,
-    /// `MemoryMax`, in bytes.
+    /// The unit's memory limit (`MemoryMax`), in bytes.
     pub memory_max: u64,
-    /// `TasksMax`.
+    /// The unit's limit on processes and threads (`TasksMax`).
     pub tasks_max: u64,
     /// `CPUQuota`, in microseconds of CPU time per second. One million is one CPU.
     pub cpu_quota: u64,
-    /// `CPUWeight`: its share of the CPUs under contention.
+    /// `CPUWeight`: the program's share of the CPUs under contention.
     pub cpu_weight: u64,
     /// Devices that it may open for reading and writing, such as `/dev/kvm`.
     pub devices: Vec<String>,
@@ -97,31 +97,31 @@ pub struct FilesUnit {
 /// A credential of a unit. Only the service manager reads it, when the unit starts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credential {
-    /// The name that the program sees.
+    /// The credential's file name, as the unit's program sees it.
     pub name: String,
     /// The absolute path on this host. The same path with the suffix `.cred` holds the encrypted form.
     pub file: String,
 }
 
-/// The state of a run unit.
+/// The state of the systemd unit that runs a VM's hypervisor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitState {
-    /// systemd is starting it, or waiting to restart it.
+    /// systemd is starting the VM's unit, or waiting to restart it.
     Activating,
-    /// Its program runs.
+    /// The VM's unit's program runs.
     Active,
-    /// It is being stopped.
+    /// The VM's unit is being stopped.
     Deactivating,
     /// A run-once program has exited with status 0. Other processes may remain.
     Completed,
-    /// It has ended, and systemd will not restart it.
+    /// The VM's unit has ended, and systemd will not restart it.
     Ended {
         /// systemd's result: `success`, `exit-code`, `start-limit-hit` …
         result: String,
     },
 }
 
-/// A run unit as the service manager reports it.
+/// A VM's hypervisor unit, as systemd reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ObservedUnit {
     /// The VM, from the unit's name.
@@ -131,7 +131,7 @@ pub struct ObservedUnit {
     /// The generation, from the unit's environment. `None` if it cannot be read.
     pub generation: Option<GenerationNumber>,
     pub state: UnitState,
-    /// How often systemd has restarted it.
+    /// How often systemd has restarted the VM's unit.
     pub restarts: u32,
     /// The hypervisor's PID, if it runs.
     pub main_pid: Option<u32>,
@@ -142,7 +142,7 @@ pub struct ObservedUnit {
 }
 
 impl ObservedUnit {
-    /// Whether its program runs, or is about to.
+    /// Whether the VM's unit's program runs, or is about to.
     #[must_use]
     pub fn is_up(&self) -> bool {
         matches!(self.state, UnitState::Activating | UnitState::Active)
@@ -153,35 +153,35 @@ impl ObservedUnit {
 /// sandbox as the hypervisor, and outlives the daemon that started it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GracefulStop {
-    /// The unit whose guest is shut down.
+    /// The systemd unit of the VM to shut down.
     pub run: RunUnitName,
     /// The unit that runs the shutdown program.
     pub name: StopUnitName,
     pub slice: String,
-    /// The run unit's account.
+    /// The Unix account that the VM's hypervisor runs as.
     pub account: Option<Account>,
     /// The absolute path of the shutdown program.
     pub program: String,
-    /// The run unit's environment, plus `MAINPID`.
+    /// The environment of the VM's hypervisor unit, plus `MAINPID`.
     pub environment: BTreeMap<String, String>,
-    /// The run unit's working directory.
+    /// The working directory of the VM's hypervisor unit.
     pub working_directory: String,
-    /// The run unit's directory for sockets.
+    /// The directory that holds the VM's sockets.
     pub runtime_directory: String,
-    /// The process that should exit.
+    /// The PID of the hypervisor, which exits when the guest has shut down.
     pub main_pid: u32,
     /// Timeout for the whole shutdown.
     pub timeout_ms: u64,
 }
 
-/// The result of a graceful shutdown.
+/// The result of asking a guest to shut down gracefully.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Asked {
+pub enum ShutdownOutcome {
     /// The hypervisor has exited.
     Ended,
     /// The hypervisor is still running.
     Runs {
-        /// Why the wait ended.
+        /// Why the graceful shutdown failed or timed out.
         reason: String,
     },
 }
@@ -189,7 +189,7 @@ pub enum Asked {
 /// A run unit may have changed, so it must be observed again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitChange {
-    /// This VM's unit.
+    /// The systemd unit of this VM may have changed.
     Unit(VmId),
     /// Any unit: signals were lost, or the service manager was re-executed.
     Any,
@@ -207,7 +207,7 @@ pub enum UnitError {
     /// The service manager rejected the request.
     #[error("systemd refused to {action} {unit}: {reason}")]
     Refused { action: &'static str, unit: String, reason: String },
-    /// The job did not succeed.
+    /// The systemd job for the unit did not succeed.
     #[error("the job to {action} {unit} ended with `{result}`")]
     Job {
         action: &'static str,
@@ -215,7 +215,7 @@ pub enum UnitError {
         /// systemd's result: `failed`, `timeout`, `canceled`, `dependency` …
         result: String,
     },
-    /// The unit's account does not exist.
+    /// The Unix account that the VM runs as does not exist.
     #[error(transparent)]
     NoAccount(#[from] NoAccount),
     /// A credential file does not exist.
@@ -225,7 +225,7 @@ pub enum UnitError {
     )]
     NoCredential {
         name: String,
-        /// The expected path.
+        /// The path at which the credential file was expected.
         file: String,
     },
     /// A credential file exists but is unusable.
@@ -240,7 +240,7 @@ pub enum UnitError {
     },
 }
 
-/// Manages run units.
+/// Starts, stops and inspects the systemd units that run VMs.
 pub trait UnitManager: Send + Sync + 'static {
     /// Starts a transient unit and waits for its job. No unit with that name may be loaded.
     fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>>;
@@ -252,9 +252,9 @@ pub trait UnitManager: Send + Sync + 'static {
     /// Asks the guest to shut down, and waits until its main process exits, the shutdown program fails, or the timeout
     /// expires. If a previous daemon has already started a shutdown, that one applies. Afterwards the shutdown unit is
     /// gone. The run unit remains and may be about to restart, so the caller must stop it.
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<Asked, UnitError>>;
+    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>>;
 
-    /// All loaded run units.
+    /// Lists all loaded systemd units that run a VM's hypervisor.
     fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>>;
 
     /// Like [`Self::observe`], but only for these VMs. VMs without a loaded unit are omitted.

@@ -38,20 +38,20 @@ pub struct VolumeImage {
     /// If the existing image is larger, a local one is left as it is and an ephemeral one is recreated.
     pub size_mib: u64,
     pub origin: ImageOrigin,
-    /// The file system of a new image.
+    /// The file system to create on a new disk image.
     pub fs_type: Option<FileSystem>,
     /// The file system label.
     pub label: Option<String>,
 }
 
-/// The lifetime and origin of an image.
+/// The lifetime and origin of a volume's disk image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageOrigin {
     /// A persistent image. An image of another instance is moved aside.
     Local {
-        /// The epoch that identifies the instance.
+        /// The epoch (placement number) in which the volume was created, which identifies this instance of it.
         instance: Epoch,
-        /// Whether the image was already created.
+        /// Whether the volume's disk image was already created.
         made: Creation,
     },
     /// An image for this epoch only. One from another epoch is deleted.
@@ -63,7 +63,7 @@ pub enum ImageOrigin {
 /// Why a volume operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// The image was created, and has since disappeared.
+    /// The volume's disk image was created, and has since disappeared.
     #[error(
         "the image {image} of volume {volume} is missing: restore it (and its record under `volumes` in \
          the state directory, if that is missing too), or run `blixard volume forget` to start the VM with \
@@ -81,7 +81,7 @@ pub enum VolumeError {
     )]
     NotImported {
         volume: VolumeId,
-        /// The file, absolute.
+        /// The absolute path of the disk image that Blixard did not create.
         path: String,
     },
     /// A disk was imported under a name that the spec does not have, and a volume would start empty instead.
@@ -90,14 +90,14 @@ pub enum VolumeError {
          rename {path} to {empty}{IMPORT_SUFFIX}, or remove it"
     )]
     UnmatchedImport {
-        /// The name that the disk was imported under.
+        /// The volume name that the disk was imported under.
         imported: VolumeName,
-        /// A local volume without an image.
+        /// The VM's local volume that has no disk image, and would start empty.
         empty: VolumeName,
-        /// The imported file, absolute.
+        /// The absolute path of the imported disk image.
         path: String,
     },
-    /// An import would take the place of a disk.
+    /// The import would overwrite the volume's existing disk image.
     #[error("volume {volume} already has a disk: {path}")]
     Exists {
         volume: VolumeId,
@@ -107,9 +107,9 @@ pub enum VolumeError {
     /// An import would fill the file system, on which the Raft log and other volumes may be.
     #[error("not enough space in {path}: an import must leave {reserve_mib} MiB free")]
     NoSpace {
-        /// The VM's directory.
+        /// The VM's state directory, which the disk is imported into.
         path: String,
-        /// The space that an import leaves free.
+        /// The disk space that must stay free after an import, in MiB.
         reserve_mib: u64,
     },
     /// The path escapes the VM's directory, or is not a regular file.
@@ -125,7 +125,7 @@ pub enum VolumeError {
     #[error("cannot create a file system on volume {volume}: {reason}")]
     Format { volume: VolumeName, reason: String },
     /// A file system operation failed.
-    #[error("cannot {action} {path}")]
+    #[error("cannot {action} {path} (volume storage)")]
     Disk {
         action: &'static str,
         path: String,

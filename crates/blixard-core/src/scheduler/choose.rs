@@ -34,7 +34,7 @@ impl Rank {
         self.points
     }
 
-    /// This rank with the given score.
+    /// Returns this host ranking with its score replaced.
     pub(super) fn with(self, points: i32) -> Self {
         Self { points, ..self }
     }

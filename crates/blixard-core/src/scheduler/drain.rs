@@ -21,33 +21,33 @@ use crate::state_machine::state::{ClusterState, Eligibility, Run, Vm};
 /// The VMs that leave draining hosts now, and those that wait.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DrainPlan {
-    /// Placements to end, so that their VMs move.
+    /// The VMs to stop on draining hosts, so that they are placed elsewhere.
     pub moves: Vec<(VmId, Epoch)>,
     /// Standby copies that destinations must prefetch before the next VMs leave.
     pub copies: Vec<StandbyChange>,
     /// The VMs that stay on draining hosts for now.
-    pub staying: BTreeMap<VmId, Stays>,
-    /// When to plan again even if nothing changes.
+    pub staying: BTreeMap<VmId, DrainBlocker>,
+    /// When to compute the next plan, even if nothing changes until then.
     pub again_at: Option<UnixMillis>,
 }
 
 /// Why a VM has not left a draining host yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Stays {
-    /// The limit of parallel moves is reached.
+pub enum DrainBlocker {
+    /// The drain's limit of parallel moves is reached, because these VMs are still moving.
     #[error("waiting for {} to move and become healthy", list(.0))]
     Others(Vec<VmId>),
-    /// No other host is eligible.
+    /// No other host is eligible to run the VM.
     #[error(transparent)]
     NoHost(WaitingOn),
-    /// The destination does not have the closure yet.
+    /// The destination host does not have the VM's closure yet.
     #[error("waiting for {host} to fetch the closure{}", last_error.as_ref().map(|why| format!(" (last error: {why})")).unwrap_or_default())]
     Closure {
         host: String,
-        /// The last fetch error. The fetch is retried.
+        /// Why the destination last failed to fetch the closure. The fetch is retried.
         last_error: Option<String>,
     },
-    /// It is being stopped.
+    /// The VM is being stopped.
     #[error("stopping")]
     Stopping,
     /// A task is not moved, because it would start from the beginning.
@@ -103,7 +103,7 @@ fn drain(
             continue;
         }
         if !vm.wanted_there() {
-            plan.staying.insert(id.clone(), Stays::Stopping);
+            plan.staying.insert(id.clone(), DrainBlocker::Stopping);
             continue;
         }
         let Some(at_a_time) = at_a_time else {
@@ -111,9 +111,9 @@ fn drain(
             continue;
         };
         if state.is_task(vm) {
-            plan.staying.insert(id.clone(), Stays::Task);
+            plan.staying.insert(id.clone(), DrainBlocker::Task);
         } else if on_the_way.len() >= at_a_time.max(1) as usize {
-            plan.staying.insert(id.clone(), Stays::Others(on_the_way.clone()));
+            plan.staying.insert(id.clone(), DrainBlocker::Others(on_the_way.clone()));
         } else if let Some(to) = planner.move_away(state, id) {
             match Destination::of(id, vm, to) {
                 Destination::Ready => {
@@ -123,11 +123,11 @@ fn drain(
                 Destination::Lacks { ask, last_error } => {
                     plan.copies.extend(ask);
                     let host = state.nodes.get(&to).map(|node| node.name.to_string()).unwrap_or_default();
-                    plan.staying.insert(id.clone(), Stays::Closure { host, last_error });
+                    plan.staying.insert(id.clone(), DrainBlocker::Closure { host, last_error });
                 }
             }
         } else if let Some(waiting) = planner.refusals(state, id) {
-            plan.staying.insert(id.clone(), Stays::NoHost(waiting));
+            plan.staying.insert(id.clone(), DrainBlocker::NoHost(waiting));
         }
     }
 }

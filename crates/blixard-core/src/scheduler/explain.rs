@@ -13,7 +13,7 @@ use crate::state_machine::state::{ClosureThere, ClusterState, Run};
 /// Where a VM would be placed now, and why.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
-    /// Its current host.
+    /// The VM's current host.
     pub host: Option<NodeId>,
     /// What it waits for, if it should run, has no host, and the plan does not place it.
     pub waiting: Option<WaitingOn>,
@@ -23,20 +23,20 @@ pub struct Explanation {
     pub verdicts: Vec<Verdict>,
 }
 
-/// The scheduler's verdict on one node.
+/// Whether one node could run a VM, and how the scheduler scores it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
     pub node: NodeId,
     pub name: NodeName,
-    /// Its score, or why it is not eligible.
+    /// The host's score for the VM, or why the host is not eligible.
     pub result: Result<HostScore, RefusalReason>,
 }
 
-/// How an eligible host ranks.
+/// How well an eligible host suits a VM, compared with other hosts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HostScore {
     pub points: Points,
-    /// Its free memory without the VM.
+    /// The host's free memory in MiB, not counting this VM.
     pub free_mib: u64,
     /// Whether it has the VM's closure. Such a host is preferred over hosts that are only slightly better.
     pub closure: ClosureThere,

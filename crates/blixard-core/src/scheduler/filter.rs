@@ -8,7 +8,7 @@ use crate::state_machine::state::{
     ClusterState, Departure, Eligibility, Node, Presence, Quarantine, Role, Vm, offers,
 };
 
-/// Checks that a host's state allows new placements.
+/// Checks that a host's state allows placing new VMs on it.
 pub(super) fn admits(node: &Node) -> Result<(), RefusalReason> {
     if !node.roles.contains(&Role::Host) {
         return Err(RefusalReason::Role);
@@ -62,7 +62,7 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
 /// The placements that leases allow: none, on one host, or on all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gate {
-    /// Leases of an earlier incarnation may still be valid.
+    /// No VM may be placed, because leases from before a recovery or restore may still be valid.
     Quarantine,
     /// Up to two of the unfenced hosts. If there is only one, it alone may receive VMs. Otherwise no host may.
     Unfenced(NodeId, Option<NodeId>),

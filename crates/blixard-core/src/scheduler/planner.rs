@@ -32,7 +32,7 @@ pub use standby::{StandbyChange, StandbyPlan};
 /// Plans placements from a cached view of the state.
 #[derive(Debug, Default)]
 pub struct Planner {
-    /// The newest revision that the view includes.
+    /// The newest revision of the cluster state that the planner has processed.
     seen: Revision,
     hosts: BTreeMap<NodeId, Host>,
     vms: BTreeMap<VmId, Known>,
@@ -40,10 +40,10 @@ pub struct Planner {
     volumes: BTreeMap<VmId, BTreeMap<NodeId, Usage>>,
     /// The VMs to place: higher priority first, then those pinned to one host, then by name.
     pending: BTreeSet<(Reverse<i32>, Reverse<bool>, VmId)>,
-    /// Cached requirements of generations, by spec digest and platform.
+    /// Cached scheduling requirements of VMs, by spec digest and platform.
     shapes: BTreeMap<Sha256Hash, BTreeMap<String, Arc<VmRequirements>>>,
     orders: Orders,
-    /// The hosts whose rank is out of date.
+    /// The hosts whose position in the scheduler's ranking must be recomputed.
     unsorted: BTreeSet<NodeId>,
     affinity_index: AffinityIndex,
     /// The VMs that the last plan placed in this view, but that the state may not have placed.
@@ -58,11 +58,11 @@ struct Host {
     used: Usage,
 }
 
-/// The planner's view of one VM.
+/// The scheduler's cached data about one VM.
 #[derive(Debug)]
 struct Known {
     host: Option<NodeId>,
-    /// The usage counted on its host.
+    /// The resources that the planner counts for the VM on its host.
     takes: Usage,
     /// The devices that it holds on its host, or that it needs if it has no host.
     devices: BTreeSet<String>,
@@ -86,7 +86,7 @@ pub(super) struct Subject<'a> {
 }
 
 impl Planner {
-    /// Builds a planner for this state.
+    /// Builds a placement planner from the cluster state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut planner = Self::default();
@@ -223,7 +223,7 @@ impl Planner {
         found.map(|(node, _)| node)
     }
 
-    /// Removes a VM from its host in this view.
+    /// Removes a VM from its host in the planner's cached view. The cluster state is unchanged.
     pub(super) fn leave(&mut self, id: &VmId) {
         let Some(known) = self.vms.get_mut(id) else { return };
         let Some(node) = known.host.take() else { return };
@@ -235,7 +235,7 @@ impl Planner {
         self.load_changed(node);
     }
 
-    /// Places a VM on a host in this view.
+    /// Places a VM on a host in the planner's cached view. The cluster state is unchanged.
     pub(super) fn take(&mut self, id: &VmId, node: NodeId, new: Usage) {
         let Some(known) = self.vms.get_mut(id) else { return };
         // On the new host it needs the devices of its target generation, not of the one that it ran.

@@ -21,11 +21,11 @@ use crate::state_machine::state::{ClusterState, Preemption, Run, Usage, Vm};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Eviction {
     pub vm: VmId,
-    /// The epoch that ends.
+    /// The epoch (placement number) of the preempted VM's placement, which ends.
     pub epoch: Epoch,
-    /// Its host.
+    /// The host that the preempted VM runs on.
     pub node: NodeId,
-    /// The higher-priority VM.
+    /// The higher-priority VM that needs the capacity.
     pub by: VmId,
 }
 
@@ -89,7 +89,7 @@ fn preempts(state: &ClusterState, vm: &Vm) -> Option<i32> {
     (placement.preempts && vm.tries() == 0).then_some(placement.priority)
 }
 
-/// The VM that needs capacity.
+/// The pending VM for which other VMs may be preempted.
 #[derive(Clone, Copy)]
 struct PendingVm<'a> {
     id: &'a VmId,
@@ -190,7 +190,7 @@ fn victims(
     Some(needed.into_iter().cloned().collect())
 }
 
-/// The placed VMs that are not already stopping.
+/// The VMs that could be preempted: those that are placed and not already stopping.
 fn candidates(state: &ClusterState, planner: &Planner) -> Candidates {
     let mut candidates = Candidates::new();
     for (id, vm) in state.vms.iter().filter(|(_, vm)| vm.wanted_there()) {

@@ -16,52 +16,52 @@ pub const REFUSALS_SHOWN: usize = 8;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "waitingOn")]
 pub enum WaitingOn {
-    /// No host is eligible.
+    /// No host is eligible to run the VM.
     #[error("no eligible node: {}", list(.refusals, *.others))]
     Host {
-        /// The listed hosts, each with its reason.
+        /// The ineligible hosts to show to the user, each with its reason.
         refusals: Vec<HostRefusal>,
-        /// Number of hosts that are not listed.
+        /// Number of ineligible hosts that `refusals` omits.
         others: usize,
     },
     /// Its volumes pin it to a host that is not eligible.
     #[error("its {} on {host}, which {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
     Volume {
         vm: VmId,
-        /// That host.
+        /// The host that has the VM's volumes.
         host: String,
-        /// The VM's volumes on that host.
+        /// The volumes that tie the VM to one host.
         volumes: Vec<VolumeName>,
         /// Why the host is not eligible.
         reason: RefusalReason,
     },
-    /// Other VMs are being preempted for it.
+    /// Lower-priority VMs are being stopped to free capacity for this VM.
     #[error("waiting for lower-priority {} to stop", names(.vms))]
     #[serde(rename = "room")]
     FreeCapacity {
-        /// The preempted VMs.
+        /// The lower-priority VMs that are being stopped.
         vms: Vec<VmId>,
     },
-    /// It was preempted.
+    /// The VM was stopped to free capacity for a higher-priority VM.
     #[error("preempted by higher-priority {by}; {then}")]
     Preempted {
-        /// The VM that preempted it.
+        /// The higher-priority VM that preempted this one.
         by: VmId,
         /// The reason why the VM is still pending.
         then: Box<WaitingOn>,
     },
-    /// It failed recently.
+    /// The VM failed recently.
     #[error("failed {}, will retry", blixard_types::text::count(.failures, "time"))]
     Backoff {
-        /// Number of consecutive failures.
+        /// How many times in a row the VM has failed.
         failures: u32,
-        /// When it is retried.
+        /// When the failed VM is retried.
         until: UnixMillis,
     },
-    /// It failed too often.
+    /// The VM failed too often, and is not retried until an operator starts or redeploys it.
     #[error("failed {} in a row; to retry, run `blixard vm start` or deploy a new generation", blixard_types::text::count(.failures, "time"))]
     Operator {
-        /// Number of consecutive failures.
+        /// How many times in a row the VM has failed.
         failures: u32,
     },
 }
@@ -78,42 +78,42 @@ pub struct HostRefusal {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RefusalReason {
-    /// It does not have the role `host`.
+    /// The node does not have the role `host`, so it runs no VMs.
     #[error("does not run VMs")]
     Role,
-    /// It is being removed from the cluster.
+    /// The host is being removed from the cluster.
     #[error("is leaving the cluster")]
     Leaving,
-    /// Its daemon has not opened a session.
+    /// The host's daemon has not connected to the cluster yet.
     #[error("has not reported yet")]
     NoSession,
-    /// It timed out, or an operator declared it lost.
+    /// The host's heartbeats timed out, or an operator declared it lost.
     #[error("is lost")]
     Lost,
-    /// It is cordoned or draining.
+    /// The host is cordoned or draining.
     #[error("accepts no new VMs")]
     Cordoned,
-    /// Another host is not fenced yet.
+    /// Another host still runs VMs without a lease, so they would not stop in a network partition.
     #[error(
         "is waiting for {other} to hold a lease (if this takes minutes, run `blixard vm restart` for each \
          VM there)"
     )]
     BesideUnfenced {
-        /// That host.
+        /// The host that does not hold a lease yet.
         other: String,
     },
     /// VMs from before a recovery or restore may still run.
     #[error("is waiting for the leases from before the recovery or restore to expire")]
     Quarantine,
-    /// The runner is built for another platform.
+    /// The VM is built for a different platform than the host's.
     #[error("is {host}, but the VM is built for {vm}")]
     System {
-        /// The host's platform.
+        /// The host's Nix platform, such as `x86_64-linux`.
         host: String,
-        /// The VM's platform.
+        /// The Nix platform that the VM is built for.
         vm: String,
     },
-    /// The VM requires KVM.
+    /// The VM requires KVM, and the host has none that is usable.
     #[error("has no usable KVM, which the VM requires")]
     Kvm,
     /// The host's configuration does not allow the hypervisor.
@@ -122,13 +122,13 @@ pub enum RefusalReason {
     /// The host's configuration does not allow the tenant.
     #[error("does not accept VMs of tenant {tenant}")]
     Tenant { tenant: String },
-    /// A placement constraint does not match.
+    /// The host does not match one of the VM's placement constraints.
     #[error("does not match the constraint: {}", blixard_types::text::one_line(.constraint))]
     Constraint {
         /// The rendered constraint. It is stored in the state, so `Constraint`'s `Display` must not change.
         constraint: String,
     },
-    /// There is not enough free capacity.
+    /// The host has too little free capacity for the VM.
     #[error("{0}")]
     #[serde(rename = "room")]
     FreeCapacity(Shortage),
@@ -136,13 +136,13 @@ pub enum RefusalReason {
     #[error("does not have volume {volume}, which is on {host}")]
     VolumeElsewhere {
         volume: VolumeName,
-        /// The host that has it.
+        /// The host that has the volume.
         host: String,
     },
     /// The host's configuration does not list the shared volume.
     #[error("does not have the shared volume {volume}")]
     NotShared { volume: VolumeName },
-    /// The host policy forbids one of the VM's shares.
+    /// The host's configuration forbids sharing a directory that the VM needs.
     #[error("{0}")]
     Share(NoShare),
     /// The host policy does not offer one of the VM's devices, or another VM has it.
@@ -152,7 +152,7 @@ pub enum RefusalReason {
     #[error("is waiting until the lost host {host} can no longer write to the shared volume {volume}")]
     MayBeWritten {
         volume: VolumeName,
-        /// The lost host.
+        /// The lost host that may still write to the shared volume.
         host: String,
     },
     /// The VM's volume is being deleted.

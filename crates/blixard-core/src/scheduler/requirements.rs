@@ -62,7 +62,7 @@ pub(super) enum Kvm {
     NotNeeded,
 }
 
-/// A generation as the scheduler sees it.
+/// What one generation of a VM requires of a host.
 #[derive(Debug)]
 pub(super) struct VmRequirements {
     pub(super) requirement: Requirement,

@@ -9,7 +9,7 @@ use super::affinity::AffinityIndex;
 use super::requirements::VmRequirements;
 use crate::state_machine::state::{ClusterState, Run, Unplaced, Vm};
 
-/// For each preference that the host's labels match.
+/// Score added for each placement preference that the host's labels match.
 const PREFERENCE: i32 = 10;
 /// For each affinity that a VM on the host matches.
 const AFFINITY: i32 = 10;
@@ -27,18 +27,18 @@ const LEAVES: i32 = -50;
 /// The components of a host's score for a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Points {
-    /// From matching preferences.
+    /// Score from the VM's placement preferences that the host matches.
     pub preference: i32,
-    /// From matching affinities.
+    /// Score from the VM's affinity rules that the host matches.
     pub affinity: i32,
-    /// From VMs on the host that it should avoid.
+    /// Score from VMs on the host that this VM should avoid.
     pub anti_affinity: i32,
-    /// From its earlier runs on the host.
+    /// Score from the VM's earlier runs on the host.
     pub history: i32,
 }
 
 impl Points {
-    /// The total score.
+    /// The host's total score for the VM.
     #[must_use]
     pub fn total(self) -> i32 {
         self.by_spec().saturating_add(self.history)

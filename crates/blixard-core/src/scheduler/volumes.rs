@@ -15,7 +15,7 @@ pub(super) struct Tie {
     pub(super) pin: Option<Pin>,
     /// Set while a volume is being deleted, which makes every host ineligible.
     deleting: Option<RefusalReason>,
-    /// The usage of its new volumes.
+    /// The disk space needed by the VM's volumes that do not exist yet.
     pub(super) new: Usage,
     /// Its previous host, if that is cordoned but accepts it back.
     pub(super) previous_host: Option<NodeId>,

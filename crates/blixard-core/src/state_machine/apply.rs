@@ -111,7 +111,7 @@ impl ClusterState {
     }
 }
 
-/// The sender and sequence number of a report.
+/// The sender and sequence number of a host's status report about a VM.
 #[derive(Debug, Clone, Copy)]
 struct Reporter {
     node: NodeId,

@@ -31,14 +31,14 @@ pub use volume::VolumeCommand;
 /// VMs with long names. A message between servers must hold one such command plus 1 MiB of others.
 pub const COMMAND_MAX_BYTES: usize = 960 << 10;
 
-/// A command with its metadata.
+/// A state machine command with its metadata, as stored in the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Envelope {
     /// The idempotency key. A request is applied once, however often it is proposed.
     pub request: RequestId,
-    /// When the leader proposed it.
+    /// When the leader proposed the command.
     pub at: UnixMillis,
-    /// Who requested it. `None` for the cluster's own decisions.
+    /// Who requested the command. `None` for the cluster's own decisions.
     pub by: Option<Principal>,
     pub command: Command,
 }
@@ -49,13 +49,13 @@ pub enum Command {
     /// Gives a new cluster its identity. It is the first command of every log.
     InitCluster {
         cluster: ClusterId,
-        /// The initial state machine version.
+        /// The version of the state machine's behaviour that the new cluster starts with.
         machine_version: StateMachineVersion,
     },
     /// Adds a node, or renames it and changes its roles.
     RegisterNode {
         node: NodeId,
-        /// Its name, unique in the cluster.
+        /// The node's name, unique in the cluster.
         name: NodeName,
         roles: Roles,
     },
@@ -63,20 +63,20 @@ pub enum Command {
     OpenSession {
         node: NodeId,
         daemon: DaemonId,
-        /// The kernel's boot ID.
+        /// The kernel's boot ID, which changes when the machine reboots.
         boot: String,
         /// The node's hardware and policy.
         facts: NodeFacts,
     },
     /// Publishes a node's signing key.
     SetNodeKey { node: NodeId, key: NodeKey },
-    /// Adds generations.
+    /// Deploys VMs: adds a new generation to each VM that changed.
     Deploy(Deploy),
-    /// Places a VM that has no host.
+    /// Assigns a host to a VM that has none.
     Place {
         vm: VmId,
         node: NodeId,
-        /// One more than its last epoch.
+        /// The number of the new placement: one more than the VM's last epoch.
         epoch: Epoch,
     },
     /// A host reports the status of a VM.
@@ -86,7 +86,7 @@ pub enum Command {
         /// The daemon's report sequence number. An older report that arrives later is rejected.
         sequence: u64,
         vm: VmId,
-        /// The epoch that the report is about.
+        /// The epoch (placement number) of the VM placement that the report is about.
         epoch: Epoch,
         report: VmReport,
     },
@@ -99,13 +99,13 @@ pub enum Command {
     /// Stops a VM so that it is placed on another host.
     MoveVm {
         vm: VmId,
-        /// The epoch to end.
+        /// The epoch (placement number) of the VM's current placement, which ends.
         epoch: Epoch,
     },
     /// Deletes a VM once it has stopped.
     DeleteVm {
         vm: VmId,
-        /// Whether its files are deleted too.
+        /// Whether the VM's files are deleted too.
         files: Files,
         /// When pruning, the flake that the VM must still belong to.
         source: Option<SourceId>,
@@ -114,32 +114,32 @@ pub enum Command {
     },
     /// Prunes the unused generations of every VM, except the newest.
     ForgetGenerations {
-        /// How many of the newest to keep.
+        /// How many of the VM's newest generations to keep.
         keep: u64,
     },
-    /// Adds an entry to the evaluation cache.
+    /// Caches the result of a flake evaluation in the cluster state.
     CacheEvaluation(CacheEvaluation),
     /// Deletes or abandons a volume.
     Volume(VolumeCommand),
-    /// Rebalancing, preemption and standby copies.
+    /// A command for rebalancing, preemption or standby hosts.
     Placement(PlacementCommand),
-    /// Leases, lost hosts and host eligibility.
+    /// A command about host leases, lost hosts, or whether a host accepts VMs.
     Fence(FenceCommand),
-    /// Cluster membership.
+    /// A command that changes the cluster's nodes, join tokens or certificates.
     Membership(MembershipCommand),
     /// Carries the state digest at an earlier entry. A server whose digest differs stops.
     CheckDigest {
-        /// The earlier entry.
+        /// The earlier log entry after which the servers compare their state digests.
         revision: Revision,
-        /// The digest of the state after it.
+        /// The digest of the cluster state after the entry `revision`.
         digest: Sha256Hash,
-        /// The state machine version after it.
+        /// The state machine version in effect after the entry `revision`.
         machine_version: StateMachineVersion,
     },
     /// A server announces the state machine versions that it supports.
     AnnounceVersion {
         node: NodeId,
-        /// The newest supported version.
+        /// The newest state machine version that the server supports.
         newest: StateMachineVersion,
     },
 }
@@ -147,7 +147,7 @@ pub enum Command {
 /// On whose behalf a kind of command is proposed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
-    /// An API client.
+    /// The command is proposed on behalf of an API client.
     Caller,
     /// The servers and hosts, to keep each VM running exactly once.
     Cluster,
@@ -187,27 +187,27 @@ impl Command {
     }
 }
 
-/// One run of `deploy`, evaluated and built.
+/// The VMs that one `blixard deploy` has evaluated and built.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deploy {
     pub deployment: DeploymentId,
     /// The flake that defines the VMs.
     pub source: SourceId,
-    /// Whether VMs of other sources are taken over.
+    /// Whether the deployment may take over VMs that another flake defines.
     pub take_over: TakeOver,
     pub vms: Vec<VmDefinition>,
-    /// The builder's signature.
+    /// The signature of the node that built the deployment.
     pub builder: Option<BuilderSignature>,
     /// The cluster's revision when the deployment began. `None` skips the check for concurrent deployments.
     pub base_revision: Option<Revision>,
 }
 
-/// What happens to a VM that another source defines.
+/// What a deployment does with a VM that another flake already defines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TakeOver {
-    /// The deployment is rejected.
+    /// The deployment is rejected if another flake defines the VM.
     Refuse,
-    /// It belongs to this source from now on.
+    /// The VM belongs to the deployed flake from now on.
     Allow,
 }
 
@@ -215,11 +215,11 @@ pub enum TakeOver {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VmDefinition {
     pub vm: VmId,
-    /// The runner's derivation.
+    /// The Nix derivation of the runner, the package that starts the VM.
     pub drv: StorePath,
-    /// The platform, such as `x86_64-linux`.
+    /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
-    /// The runner's closure.
+    /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
     pub spec: Spec,
 }
@@ -227,9 +227,9 @@ pub struct VmDefinition {
 /// The result of an evaluation that was fully built and deployed. It refers to that deployment's specs by digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheEvaluation {
-    /// What was evaluated.
+    /// The cache key: a hash of everything that the flake evaluation depends on.
     pub key: EvaluationKey,
-    /// The VMs, in the evaluator's order.
+    /// The VMs that the flake defines, in the order of evaluation.
     pub vms: Vec<CachedVm>,
     /// The names of the flake's configurations, if all VMs were selected and the flake can list them.
     pub configurations: Option<Vec<String>>,
@@ -238,11 +238,11 @@ pub struct CacheEvaluation {
 /// The result of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// The state has changed.
+    /// The command changed the cluster state.
     Changed { revision: Revision },
-    /// The state was already as requested.
+    /// The command changed nothing, because the cluster state was already as requested.
     Unchanged,
-    /// A certificate may be issued.
+    /// The node may be issued a TLS certificate.
     Certified {
         revision: Revision,
         node: NodeId,
@@ -252,7 +252,7 @@ pub enum Outcome {
     /// A deployment was accepted.
     Deployed {
         revision: Revision,
-        /// The effect on each VM, in the command's order.
+        /// The deployment's effect on each VM, in the order of the command.
         vms: Vec<DeployedVm>,
     },
 }
@@ -261,7 +261,7 @@ pub enum Outcome {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeployedVm {
     pub vm: VmId,
-    /// Its target generation.
+    /// The generation that the VM should run after the deployment.
     pub generation: GenerationNumber,
     pub change: VmChange,
 }
@@ -270,9 +270,9 @@ pub struct DeployedVm {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VmChange {
-    /// The VM is new.
+    /// The deployment creates the VM.
     Added,
-    /// It has a new generation.
+    /// The deployment adds a new generation to an existing VM.
     Changed,
     /// The closure and the spec are unchanged, so there is no new generation.
     Unchanged,

@@ -29,7 +29,7 @@ impl Principal {
         }
     }
 
-    /// A description for users, with the node's current name.
+    /// Describes the caller for users, with the node's current name.
     #[must_use]
     pub fn named(self, state: &ClusterState) -> String {
         match self {

@@ -21,7 +21,7 @@ pub struct NodeKey(pub [u8; 32]);
 /// A builder's signature of a deployment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BuilderSignature {
-    /// The builder.
+    /// The node that built and signed the deployment.
     pub node: NodeId,
     /// The signature of [`statement`].
     pub signature: [u8; 64],

@@ -51,17 +51,17 @@ pub use vm::{
 pub use vm::{Files, REASON_MAX_BYTES, Unplaced, Vm, VmReport, cut_reason};
 pub use volume::{Creation, Pin, PinReason, SharedStorage, Volume, VolumeDisposition, Volumes};
 
-/// Everything that is replicated.
+/// The cluster state that Raft replicates to all servers.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClusterState {
-    /// `None` before the first command.
+    /// The cluster's identity, or `None` before the cluster is initialised.
     pub identity: Option<Identity>,
     /// The state machine version that applies the next entry.
     #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
     #[serde(rename = "rules")]
     pub machine_version: StateMachineVersion,
-    /// The last entry that is part of this state.
+    /// The last Raft log entry that was applied to this state.
     pub applied: LogPosition,
     pub nodes: BTreeMap<NodeId, Node>,
     /// Join tokens, certificates and removed nodes.
@@ -78,23 +78,23 @@ pub struct ClusterState {
     /// The highest epoch of any deleted VM. A new VM's epochs start above it, so that a late report about a deleted VM
     /// is never mistaken for one about a new VM with the same name.
     pub retired_epoch: Epoch,
-    /// The lease state.
+    /// The cluster-wide lease settings and status.
     #[serde(default)]
     pub fencing: Fencing,
-    /// The running rebalance.
+    /// The rebalance in progress, if any: VM moves that even out the hosts' load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalancing: Option<Rebalancing>,
-    /// Whether preemption is enabled.
+    /// Whether a higher-priority VM may stop lower-priority VMs to get their capacity.
     #[serde(default, skip_serializing_if = "Preemption::is_off")]
     pub preemption: Preemption,
     /// The specs that generations and cached evaluations refer to, by digest.
     pub specs: BTreeMap<Sha256Hash, Spec>,
-    /// The evaluation cache.
+    /// Cached results of recent flake evaluations.
     #[serde(default)]
     pub evaluations: EvaluationCache,
     /// The outcomes of recent requests, for deduplication.
     pub requests: RequestLog,
-    /// The newest events.
+    /// The most recent changes of the cluster state, for clients that watch it.
     pub events: EventLog,
     /// The newest revision with an expired event. Watchers can resume from here or later.
     #[serde(default)]
@@ -114,10 +114,10 @@ pub struct Identity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preemption {
-    /// Never.
+    /// No VM is ever stopped to free capacity for another.
     #[default]
     Off,
-    /// For VMs that set `placement.preempts`.
+    /// A VM that sets `placement.preempts` may stop lower-priority VMs to get their capacity.
     On,
 }
 
@@ -139,12 +139,12 @@ pub struct Usage {
 }
 
 impl ClusterState {
-    /// The cluster's incarnation; 0 before it has an identity.
+    /// The cluster's incarnation, which each recovery or restore raises. 0 before the cluster is initialised.
     pub fn incarnation(&self) -> Incarnation {
         self.identity.map_or(Incarnation(0), |identity| identity.incarnation)
     }
 
-    /// The spec of a VM's target generation.
+    /// The spec of the generation that a VM should run.
     pub fn target_spec(&self, vm: &Vm) -> Option<&Spec> {
         self.specs.get(&vm.target_generation()?.spec)
     }
@@ -184,7 +184,7 @@ impl ClusterState {
         Ok(self.events.iter().skip(before))
     }
 
-    /// A VM's usage on its host.
+    /// The resources that a VM uses on its host.
     pub(crate) fn taken_by(&self, id: &VmId, vm: &Vm) -> Usage {
         self.taken_with(id, vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
@@ -233,7 +233,7 @@ impl Usage {
         self.and(Self::of(spec))
     }
 
-    /// The sum of both.
+    /// Adds two resource usages.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -243,7 +243,7 @@ impl Usage {
         }
     }
 
-    /// The maximum of both, per resource.
+    /// The larger of two usages, for each resource.
     #[must_use]
     pub fn at_least(self, other: Self) -> Self {
         Self {
@@ -253,7 +253,7 @@ impl Usage {
         }
     }
 
-    /// The saturating difference.
+    /// Subtracts a resource usage from this one, saturating at zero.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self {

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::state::ClusterState;
 
-/// A version of the behaviour of `apply`.
+/// A version of the state machine's behaviour: how it applies commands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct StateMachineVersion(pub u32);
 
@@ -31,16 +31,16 @@ pub struct SupportedVersions {
     pub newest: StateMachineVersion,
 }
 
-/// Why a program cannot continue from a state.
+/// Why this program does not support the cluster's state machine version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum UnsupportedVersion {
-    /// The cluster has moved to a newer version.
+    /// The cluster uses a newer state machine version than this program supports.
     #[error(
         "the cluster uses state machine version {active}, but this program supports at most {newest}: \
          upgrade this server to the release that the others run"
     )]
     Newer { active: StateMachineVersion, newest: StateMachineVersion },
-    /// The cluster has skipped a release.
+    /// The cluster's state machine version is too old for this program, because an upgrade skipped a release.
     #[error(
         "the cluster uses state machine version {active}, but this program needs at least {oldest}: first \
          run an intermediate release on every server"

@@ -2,7 +2,7 @@
 //!
 //! A server's Raft log, the journal and the Nix database grow there too, and a full disk stops the server.
 
-/// The reserve, or half of a small file system.
+/// Disk space that must stay free. On a small file system, half of its size is reserved instead.
 const RESERVE_BYTES: u64 = 2 << 30;
 /// Volumes leave at least a twentieth free, because their space is committed permanently and fetches still need some.
 const PART_BESIDE_VOLUMES: u64 = 20;
@@ -10,14 +10,14 @@ const PART_BESIDE_VOLUMES: u64 = 20;
 /// The size and free space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// Total size in bytes.
+    /// Total size of the file system, in bytes.
     pub whole: u64,
-    /// Free bytes.
+    /// Free space of the file system, in bytes.
     pub free: u64,
 }
 
 impl Space {
-    /// The reserve in bytes.
+    /// The disk space that must stay free on this file system, in bytes.
     #[must_use]
     pub fn reserve(self) -> u64 {
         RESERVE_BYTES.min(self.whole / 2)
@@ -35,7 +35,7 @@ impl Space {
         self.free < self.reserve() / 2
     }
 
-    /// Whether `bytes` can be written without using the reserve.
+    /// Whether `bytes` can be written while leaving the reserved disk space free.
     #[must_use]
     pub fn takes(self, bytes: u64) -> bool {
         bytes.saturating_add(self.reserve()) <= self.free

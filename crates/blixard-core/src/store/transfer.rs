@@ -31,47 +31,47 @@ const PAUSE_MS: u64 = 500;
 /// Estimated disk overhead per path, for partial blocks and directories.
 const PATH_BYTES: u64 = 8 << 10;
 
-/// The index of a path in the manifest.
+/// The index of a store path in the closure's list of paths.
 pub type PathIndex = u32;
 
 /// The index of a peer in the list of sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PeerIndex(pub usize);
 
-/// Why a peer stopped serving.
+/// Why fetching a closure from a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerFault {
     /// The connection failed, or the peer cannot serve the closure now.
-    #[error("{0}")]
+    #[error("the transfer failed: {0}")]
     Broken(String),
     /// It sent data that does not match the closure reference. It is not retried.
     #[error("sent invalid data: {0}")]
     Lied(String),
 }
 
-/// What happens to a peer after a fault.
+/// Whether a peer is retried after fetching from it failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerRetry {
-    /// It is retried after this delay.
+    /// The peer is retried after this delay.
     Again { after_ms: u64 },
-    /// It is not used again in this transfer.
+    /// The peer is not used again for this closure.
     Dropped,
 }
 
-/// The next request for a peer.
+/// Which store path to request next from a peer, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ask {
-    /// Request this path.
+pub enum NextRequest {
+    /// Request this store path from the peer.
     Path(PathIndex),
-    /// The peer's window is full. Wait for its data.
+    /// The peer has its maximum of outstanding requests. Wait for its data.
     Full,
     /// All remaining paths are requested from other peers. If one of them fails, there may be more.
     Nothing,
-    /// All paths have been received.
+    /// All store paths of the closure have been received.
     Done,
 }
 
-/// The state of one transfer.
+/// The state of fetching one closure from one or more peers.
 #[derive(Debug, Clone)]
 pub struct Transfer {
     sizes: BTreeMap<PathIndex, u64>,
@@ -81,10 +81,10 @@ pub struct Transfer {
     progress: Progress,
 }
 
-/// The progress of a transfer.
+/// The progress of fetching a closure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Progress {
-    /// Paths received, and in total.
+    /// Number of store paths received so far, and in total.
     pub paths: (u64, u64),
     /// NAR bytes received, and in total.
     pub bytes: (u64, u64),
@@ -131,26 +131,26 @@ impl Transfer {
     }
 
     /// Picks the next path for a peer, and marks it as requested.
-    pub fn ask(&mut self, peer: PeerIndex) -> Ask {
+    pub fn ask(&mut self, peer: PeerIndex) -> NextRequest {
         if self.is_done() {
-            return Ask::Done;
+            return NextRequest::Done;
         }
         let (window_paths, window_bytes) = self.window();
         let Some(state) = self.peers.get_mut(peer.0).filter(|peer| peer.dropped.is_none()) else {
-            return Ask::Nothing;
+            return NextRequest::Nothing;
         };
         let Some(&(Reverse(size), path)) = self.open.first() else {
-            return Ask::Nothing;
+            return NextRequest::Nothing;
         };
         // A path may be larger than the window. It is requested when nothing else is outstanding.
         let fits = state.asked.len() < window_paths && state.asked_bytes + size <= window_bytes;
         if !fits && !state.asked.is_empty() {
-            return Ask::Full;
+            return NextRequest::Full;
         }
         self.open.pop_first();
         state.asked.insert(path);
         state.asked_bytes += size;
-        Ask::Path(path)
+        NextRequest::Path(path)
     }
 
     /// A peer's window in paths and bytes. It fills the connection, but is capped at the peer's share of the total.
@@ -206,7 +206,7 @@ impl Transfer {
     }
 }
 
-/// A closure does not fit into the store.
+/// The Nix store has too little free space for a closure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not enough space in the Nix store: {} with {} MiB must be fetched, which needs {} MiB including the \
@@ -214,13 +214,13 @@ impl Transfer {
     blixard_types::text::count(.paths, "path"), mib(*.missing), mib(*.needed), mib(*.free)
 )]
 pub struct InsufficientCapacity {
-    /// Number of missing paths.
+    /// Number of store paths that must be fetched.
     pub paths: u64,
-    /// Total size of their NARs in bytes.
+    /// Total NAR size of the store paths that must be fetched, in bytes.
     pub missing: u64,
-    /// Bytes needed, including overhead and the reserve.
+    /// Disk space needed in bytes, including overhead and the space that must stay free.
     pub needed: u64,
-    /// Free bytes.
+    /// Free space on the disk of the Nix store, in bytes.
     pub free: u64,
 }
 
@@ -257,13 +257,13 @@ pub fn may_serve(roots: &[(RootName, StorePath)], closure: &StorePath) -> bool {
 
 /// A rate limiter without bursts.
 #[derive(Debug, Clone)]
-pub struct Pace {
+pub struct RateLimiter {
     bytes_per_s: u64,
     /// When the bytes allowed so far will have been sent, in microseconds of the boot clock.
     through_us: u64,
 }
 
-impl Pace {
+impl RateLimiter {
     #[must_use]
     pub fn new(bytes_per_s: u64) -> Self {
         Self { bytes_per_s: bytes_per_s.max(1), through_us: 0 }

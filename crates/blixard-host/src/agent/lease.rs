@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use blixard_core::fencing::clock::{ClockWatch, Trust, may_renew};
-use blixard_core::fencing::grant::{Grant, Pace};
+use blixard_core::fencing::grant::{Grant, HostTimings};
 use blixard_core::fencing::host::order;
 use blixard_core::fencing::timings::timeout_ms;
 use blixard_core::fencing::{HostLease, LeaseStatus};
@@ -24,14 +24,14 @@ use crate::{Host, epoch_tombstone};
 #[derive(Default)]
 pub(super) struct Lease {
     pub(super) host: HostLease,
-    pub(super) pace: Pace,
+    pub(super) pace: HostTimings,
     /// The lease duration L of the newest grant, if it had a deadline.
     lasts_ms: Option<u64>,
     watch: ClockWatch,
     trust: Trust,
     /// Whether the previous daemon held a lease with a deadline.
     leased_before: bool,
-    /// The watchdog update in flight.
+    /// The task that is sending a new deadline to the lease watchdog.
     pub(super) feeding: JoinSet<Fed>,
     /// VMs that were started without a lease, until a later observation shows their units.
     leaseless: BTreeSet<VmId>,
@@ -39,15 +39,15 @@ pub(super) struct Lease {
     warned: bool,
 }
 
-/// The result of a watchdog update.
+/// The result of sending a new deadline to the lease watchdog.
 pub(super) struct Fed {
     until: Until,
     held: Result<LeaseName, FeedError>,
-    /// Whether this was the first deadline since boot.
+    /// Whether this was the first lease deadline since the host booted.
     first: bool,
 }
 
-/// Why the lease may not be enforced.
+/// Why the lease watchdog may not be enforcing the host's lease.
 #[derive(Debug, thiserror::Error)]
 enum FeedError {
     #[error(transparent)]

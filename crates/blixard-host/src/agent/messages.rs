@@ -123,7 +123,7 @@ mod tests {
     use std::sync::Arc;
 
     use blixard_core::fencing::assignment::{Assignment, AssignmentSet, Unreadable};
-    use blixard_core::fencing::grant::Pace;
+    use blixard_core::fencing::grant::HostTimings;
     use blixard_types::{Incarnation, Revision};
 
     use super::*;
@@ -142,7 +142,7 @@ mod tests {
             incarnation: Incarnation(1),
             revision: Revision(1),
             lease_ms: Some(2000),
-            pace: Pace { heartbeat_ms: 300, grace_ms: 500 },
+            pace: HostTimings { heartbeat_ms: 300, grace_ms: 500 },
             content: GrantContent::Whole(AssignmentSet::default()),
         });
 
@@ -160,7 +160,7 @@ mod tests {
             incarnation: Incarnation(1),
             revision: Revision(1),
             lease_ms: None,
-            pace: Pace::default(),
+            pace: HostTimings::default(),
             content: GrantContent::Whole(AssignmentSet { assignments, ..AssignmentSet::default() }),
         };
         add_upgrade_hints(&mut grant, "n3");

@@ -13,34 +13,34 @@ use blixard_types::{VmId, chain};
 use super::{Agent, RETRY_DELAY};
 use crate::memory::apply_observation;
 
-/// Pending and running observations.
+/// Tracks the pending and running queries of the VMs' systemd units.
 #[derive(Debug, Default)]
 pub(super) struct Observation {
     /// Whether any unit may have changed since the last observation began.
     all: bool,
-    /// The VMs whose units may have changed since then.
+    /// The VMs whose systemd units may have changed since they were last queried.
     changed: BTreeSet<VmId>,
-    /// Whether a valid observation has completed.
+    /// Whether a valid query of the systemd units has completed.
     pub(super) made: bool,
-    /// The running observation began too early to be valid.
+    /// Whether the running query of the systemd units began too early, so that its result must be discarded.
     invalid: bool,
-    /// VMs whose action finished before the running observation began.
+    /// VMs whose action finished before the running query of the systemd units began.
     releasing: BTreeSet<VmId>,
-    /// VMs whose action finished after that.
+    /// VMs whose action finished after the running query of the systemd units began.
     finished: BTreeSet<VmId>,
     /// VMs whose units are being started or stopped. A start changes a unit about ten times, so it is observed only at
     /// the end.
     acting: BTreeSet<VmId>,
 }
 
-/// The units that an observation covers.
+/// Which VMs' systemd units a query covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Scope {
     All,
     Of(BTreeSet<VmId>),
 }
 
-/// The result of an observation.
+/// The result of querying the VMs' systemd units.
 #[derive(Debug)]
 pub(super) struct Seen {
     scope: Scope,
@@ -48,12 +48,12 @@ pub(super) struct Seen {
 }
 
 impl Observation {
-    /// The initial state, with a full observation due.
+    /// Creates the initial state, in which all systemd units must be queried.
     pub(super) fn due() -> Self {
         Self { all: true, ..Self::default() }
     }
 
-    /// Records a change event.
+    /// Records that a systemd unit may have changed and must be queried again.
     pub(super) fn note(&mut self, change: UnitChange) {
         match change {
             UnitChange::Unit(vm) if self.acting.contains(&vm) => {}
@@ -62,12 +62,12 @@ impl Observation {
         }
     }
 
-    /// Requests a full observation.
+    /// Requests a query of all VMs' systemd units.
     pub(super) fn observe_all(&mut self) {
         self.all = true;
     }
 
-    /// Invalidates all observations that have begun so far.
+    /// Invalidates all queries of systemd units that have begun so far.
     pub(super) fn forget(&mut self) {
         (self.all, self.made, self.invalid) = (true, false, true);
     }

@@ -16,10 +16,10 @@ use tokio::time::Instant;
 
 use super::Agent;
 
-/// Delay before retrying to inhibit sleep.
+/// Delay before retrying to take the lock that prevents the host from suspending.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The state of the sleep inhibitor lock.
+/// The state of the lock that prevents the host from suspending.
 #[derive(Debug, Default)]
 pub(super) struct Wake {
     held: Option<InhibitGuard>,

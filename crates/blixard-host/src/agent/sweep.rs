@@ -18,7 +18,7 @@ use crate::Host;
 /// Leftovers, including those whose removal failed, remain for up to this long.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The result of a scan.
+/// The result of scanning the host for resources that VMs may have left behind.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     rooted: BTreeSet<(VmId, GenerationNumber)>,
@@ -26,7 +26,7 @@ pub(super) struct Found {
     networked: BTreeSet<VmId>,
 }
 
-/// Scans once.
+/// Scans the host once for resources that VMs may have left behind.
 pub(super) async fn look(host: &Host) -> Result<Found, RootError> {
     let roots = host.store.roots().await?;
     let rooted = roots.iter().filter_map(|(name, _)| generation_of(name)).collect();
@@ -37,7 +37,7 @@ pub(super) async fn look(host: &Host) -> Result<Found, RootError> {
     Ok(Found { rooted, networked })
 }
 
-/// Schedules the scans.
+/// Schedules the periodic scans for resources that VMs have left behind.
 pub(super) struct Sweep {
     at: Instant,
     running: JoinSet<Result<Found, RootError>>,
@@ -50,7 +50,7 @@ impl Default for Sweep {
 }
 
 impl Sweep {
-    /// Waits for the next scan's result. Cancel-safe.
+    /// Waits for the result of the next scan for leftover VM resources. Cancel-safe.
     pub(super) async fn next(&mut self, host: &Host) -> Found {
         loop {
             if self.running.is_empty() {

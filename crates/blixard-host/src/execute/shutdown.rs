@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use blixard_core::host::reconcile::StopCause;
 use blixard_core::ports::UnixMillis;
-use blixard_core::ports::units::{Asked, GracefulStop};
+use blixard_core::ports::units::{GracefulStop, ShutdownOutcome};
 use blixard_types::{VmId, chain};
 use tokio::sync::Notify;
 
@@ -15,7 +15,7 @@ use crate::Host;
 pub(crate) struct ShutdownOrder {
     pub(crate) ask: GracefulStop,
     pub(crate) cause: StopCause,
-    /// When the run started.
+    /// When the VM was started.
     pub(crate) since: UnixMillis,
     /// Notified when a forced stop is requested.
     pub(crate) force: Arc<Notify>,
@@ -38,8 +38,8 @@ pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done
     };
     drop(graceful);
     let kill_cause = match result {
-        Ok(Asked::Ended) => None,
-        Ok(Asked::Runs { reason }) => Some(reason),
+        Ok(ShutdownOutcome::Ended) => None,
+        Ok(ShutdownOutcome::Runs { reason }) => Some(reason),
         Err(error) => Some(chain(&error)),
     };
     let cause = if let Some(reason) = kill_cause {

@@ -4,10 +4,10 @@ use blixard_core::ports::networks::NetworkError;
 use blixard_types::VmId;
 use serde::Deserialize;
 
-/// Alias prefix, followed by the VM's ID.
+/// Prefix of the alias that marks a network interface as Blixard's. The VM's ID follows.
 const MARK: &str = "blixard:";
 
-/// An interface of the host.
+/// A network interface of the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) name: String,
@@ -38,7 +38,7 @@ impl Link {
     }
 }
 
-/// Returns the alias for a VM's interfaces.
+/// Returns the interface alias that marks a network interface as belonging to this VM.
 pub(crate) fn mark(vm: &VmId) -> String {
     format!("{MARK}{vm}")
 }

@@ -20,7 +20,7 @@ const KILL_LIMIT: Duration = Duration::from_secs(2);
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Creates file systems.
+/// Creates file systems on new disk images.
 #[derive(Debug, Clone)]
 pub(crate) struct Formatter {
     /// Directory of the `mkfs` programs. `PATH` is searched if `None`.

@@ -22,12 +22,12 @@ use rustix::io::Errno;
 
 use crate::volume::format::Formatter;
 
-/// The owner of an image.
+/// The Unix owner of a volume's disk image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Owner {
     pub(crate) user: u32,
     pub(crate) group: u32,
-    /// Set if the owner is a per-VM account.
+    /// Set if the disk image belongs to an account that is dedicated to one VM.
     pub(crate) own: Option<OwnNumber>,
 }
 
@@ -130,7 +130,7 @@ impl VmDir {
         }
     }
 
-    /// Whether the image exists as a regular file.
+    /// Whether the volume's disk image exists as a regular file.
     pub(crate) fn is_there(&self, image: &str) -> Result<bool, VolumeError> {
         Ok(self.size_of(image)?.is_some())
     }
@@ -229,7 +229,7 @@ impl VmDir {
         format!("{}/{image}", self.path)
     }
 
-    /// The names directly in this directory.
+    /// Lists the file names directly in the VM's state directory.
     pub(crate) fn names(&self) -> Result<Vec<String>, VolumeError> {
         let entries = Dir::read_from(&self.dir).map_err(self.refused("list", ""))?;
         let names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
@@ -351,7 +351,7 @@ fn may_run(account: OwnNumber) -> bool {
     Path::new(OwnNumber::RECORDS).join(format!("{}.user", account.uid())).exists()
 }
 
-/// Without an owner, the file stays root's.
+/// Sets the owner of a disk image. Without an owner, the file stays root's.
 fn set_owner(file: &OwnedFd, owner: Option<Owner>) -> Result<(), Errno> {
     let Some(Owner { user, group, .. }) = owner else { return Ok(()) };
     fchown(file, Some(Uid::from_raw(user)), Some(Gid::from_raw(group)))

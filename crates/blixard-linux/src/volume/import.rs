@@ -77,7 +77,7 @@ struct Writer {
     volumes: DiskVolumes,
     import: Import,
     file: Arc<File>,
-    /// The VM's directory, for errors.
+    /// The VM's state directory, for error messages.
     directory: String,
 }
 

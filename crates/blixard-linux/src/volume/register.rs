@@ -12,7 +12,7 @@ use blixard_types::spec::FileSystem;
 use blixard_types::{Epoch, VmId, VolumeName};
 use serde::{Deserialize, Serialize};
 
-/// A register entry.
+/// The record that Blixard created the disk image of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct Entry {
@@ -37,7 +37,7 @@ const VERSION: u32 = 1;
 
 impl Entry {
     fn parse(text: &str) -> Result<Self, Error> {
-        /// Read first, because another version may have other fields.
+        /// Only the file's format version. It is parsed first, because another version may have other fields.
         #[derive(Deserialize)]
         struct Versioned {
             version: Option<u32>,
@@ -64,7 +64,7 @@ impl Entry {
     }
 }
 
-/// The entries of one VM.
+/// The records of the disk images that Blixard created for one VM.
 #[derive(Debug)]
 pub(crate) struct Register {
     dir: PathBuf,
@@ -111,7 +111,7 @@ impl Register {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.clone())).collect()
     }
 
-    /// Adds an entry durably.
+    /// Durably records that Blixard created a volume's disk image.
     pub(crate) fn add(&mut self, name: &VolumeName, entry: Entry) -> Result<(), VolumeError> {
         DirBuilder::new()
             .recursive(true)
@@ -141,7 +141,7 @@ impl Register {
         Ok(())
     }
 
-    /// Removes all entries.
+    /// Removes all volume records of the VM.
     pub(crate) fn remove(self) -> Result<(), VolumeError> {
         gone(fs::remove_dir_all(&self.dir)).map_err(refused("remove", &self.dir))
     }

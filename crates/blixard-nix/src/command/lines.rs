@@ -3,15 +3,15 @@
 /// Longer lines are truncated. A NixOS module error with its full trace has several hundred kilobytes.
 pub(crate) const LINE_MAX: usize = 1024 * 1024;
 
-/// A line without its terminator.
+/// A line of a Nix command's output, without its terminator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Line<'a> {
     Whole(&'a [u8]),
-    /// The first [`LINE_MAX`] bytes of a longer one.
+    /// The first [`LINE_MAX`] bytes of an overlong output line.
     Cut(&'a [u8]),
 }
 
-/// Buffers the current incomplete line.
+/// Splits a byte stream into lines, buffering the current incomplete line.
 #[derive(Debug, Default)]
 pub(crate) struct LineSplitter {
     kept: Vec<u8>,

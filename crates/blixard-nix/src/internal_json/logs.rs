@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Lines kept of each log.
+/// Number of final lines kept of each build log.
 const TAIL_LINES: usize = 25;
-/// Characters kept of each line.
+/// Maximum number of characters kept of each build log line.
 const LINE_CHARACTERS: usize = 4096;
 /// Number of finished builds whose logs are kept. Exceeds the number of concurrent builds on a machine.
 const ENDED_MAX: usize = 256;

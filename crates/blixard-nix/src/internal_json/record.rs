@@ -3,11 +3,11 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-/// One line, without its prefix `@nix `.
+/// One line of Nix's JSON log, without its prefix `@nix `.
 #[derive(Debug, Deserialize)]
 #[serde(tag = "action", rename_all = "lowercase")]
 pub(super) enum Record {
-    /// An activity begins.
+    /// A Nix activity, such as a build or a download, begins.
     Start {
         id: u64,
         #[serde(rename = "type")]
@@ -15,7 +15,7 @@ pub(super) enum Record {
         #[serde(default)]
         fields: Vec<Value>,
     },
-    /// An activity ends.
+    /// A Nix activity, such as a build or a download, ends.
     Stop {
         id: u64,
     },
@@ -28,7 +28,7 @@ pub(super) enum Record {
         fields: Vec<Value>,
     },
     Msg(Message),
-    /// An action that a newer Nix may add.
+    /// An unknown kind of log record, which a newer Nix may add.
     #[serde(other)]
     Other,
 }
@@ -40,7 +40,7 @@ pub(super) struct Message {
     pub(super) msg: String,
     #[serde(default)]
     pub(super) raw_msg: Option<String>,
-    /// Nix 2.26 appends `:line:column`.
+    /// The source file that the message refers to. Nix 2.26 appends `:line:column`.
     #[serde(default)]
     pub(super) file: Option<String>,
     #[serde(default)]

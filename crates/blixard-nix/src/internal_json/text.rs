@@ -57,7 +57,7 @@ pub(super) fn positions(text: &str) -> Vec<SourcePosition> {
         .collect()
 }
 
-/// Returns the position from the message's structured fields.
+/// Returns the source position from the structured fields of a Nix log message.
 pub(super) fn position_of(message: &Message) -> Option<SourcePosition> {
     let (file, line, column) = (message.file.as_deref()?, message.line?, message.column?);
     let file = clean(file.strip_suffix(&format!(":{line}:{column}")).unwrap_or(file));

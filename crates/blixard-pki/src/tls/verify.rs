@@ -23,7 +23,7 @@ use crate::authority::Root;
 use crate::name::node_dns_name;
 use crate::peer::PeerIdentity;
 
-/// The checks in addition to the chain.
+/// The checks of a peer's certificate in addition to verifying its chain.
 #[derive(Debug, Clone)]
 pub(super) struct Checks {
     pub(super) cluster: ClusterId,
@@ -94,7 +94,7 @@ pub(super) fn clients(root: &Root, checks: Checks) -> Result<Arc<dyn ClientCertV
     Ok(Arc::new(Clients { chain, checks }))
 }
 
-/// The verifier for servers.
+/// Creates the verifier for the certificates of TLS servers.
 pub(super) fn servers(root: &Root, checks: Checks) -> Result<Arc<dyn ServerCertVerifier>, TlsSetupError> {
     let roots = roots(root.certificate().clone()).map_err(TlsSetupError::Root)?;
     let chain = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(default_provider()));

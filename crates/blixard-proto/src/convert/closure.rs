@@ -23,7 +23,7 @@ pub fn closure_from(closure: Option<v1::ClosureRef>) -> Result<ClosureRef, Conve
     reference_from(closure)
 }
 
-/// Builds the request for a closure's manifest.
+/// Builds the request for the list of a closure's store paths.
 #[must_use]
 pub fn manifest_request(closure: &ClosureRef) -> v1::ManifestRequest {
     v1::ManifestRequest { closure: Some(closure_to(closure)) }
@@ -36,7 +36,7 @@ pub fn fetch_closure(closure: &ClosureRef) -> v1::FetchRequest {
     v1::FetchRequest { request: Some(request) }
 }
 
-/// Splits a manifest into messages.
+/// Splits the list of a closure's store paths into gRPC messages.
 #[must_use]
 pub fn manifest_parts(manifest: &Manifest) -> Vec<v1::ManifestPart> {
     let records = manifest.records();

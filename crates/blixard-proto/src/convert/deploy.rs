@@ -59,7 +59,7 @@ pub fn planned(state: &ClusterState, vms: &[VmPreview], builds: &BTreeSet<VmId>)
     let name = |id: &NodeId| state.nodes.get(id).map(|node| node.name.to_string()).unwrap_or_default();
     let vm = |vm: &VmPreview| {
         let (action, node, detail) = match &vm.action {
-            PlannedAction::Stays(node) => (v1::Fate::Stays, name(node), String::new()),
+            PlannedAction::Unchanged(node) => (v1::Fate::Stays, name(node), String::new()),
             PlannedAction::Restarts(node) => (v1::Fate::Restarts, name(node), String::new()),
             PlannedAction::Placed(node) => (v1::Fate::Placed, name(node), String::new()),
             PlannedAction::Waits(waiting) => (

@@ -6,7 +6,7 @@ use blixard_core::fencing::assignment::{
     Assignment, AssignmentSet, Intent, RunIntent, StandbyCopy, Unreadable,
 };
 use blixard_core::fencing::assignment::{VolumeInstance, WantedClosure};
-use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, Pace, RunningVm};
+use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings, RunningVm};
 use blixard_core::state_machine::state::{Creation, NodeFacts, VmReport};
 use blixard_types::{DaemonId, Epoch, GenerationNumber, Incarnation, NodeId, Revision, VmId, VolumeName};
 
@@ -19,14 +19,14 @@ use crate::v1::{self, assignment, grant};
 /// The status with which a server permanently rejects a daemon whose session another daemon has replaced.
 pub const SESSION_TAKEN: tonic::Code = tonic::Code::AlreadyExists;
 
-/// The first message of a host's stream.
+/// The first message of a host's stream to the leader, which identifies the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     /// The host's node ID.
     pub node: NodeId,
     /// Identifies this run of the host's daemon.
     pub daemon: DaemonId,
-    /// The kernel's boot ID.
+    /// The kernel's boot ID, which changes when the machine reboots.
     pub boot: String,
     /// The host's hardware, software and policy.
     pub facts: NodeFacts,
@@ -35,17 +35,17 @@ pub struct Hello {
 /// A host's report about one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostReport {
-    /// Numbers the daemon's reports, across all its streams.
+    /// The report's sequence number. It counts all reports of one daemon, across reconnections.
     pub sequence: u64,
     /// The VM that the report is about.
     pub vm: VmId,
-    /// The epoch of the VM's placement.
+    /// The placement's epoch: a number that grows each time the VM is placed on a host.
     pub epoch: Epoch,
-    /// The reported state.
+    /// The VM status that the host reports.
     pub report: VmReport,
 }
 
-/// Encodes a hello.
+/// Converts the first message of a host's stream to protobuf.
 #[must_use]
 pub fn encode_hello(hello: &Hello) -> v1::Hello {
     v1::Hello {
@@ -139,8 +139,8 @@ pub fn decode_grant(grant: v1::Grant) -> Result<Grant, ConvertError> {
         grant::Content::Whole(set) => GrantContent::Whole(set_from(set)?),
         grant::Content::Unchanged(_) => GrantContent::Unchanged,
     };
-    let usual = Pace::default();
-    let pace = Pace {
+    let usual = HostTimings::default();
+    let pace = HostTimings {
         heartbeat_ms: grant.heartbeat_ms.unwrap_or(usual.heartbeat_ms),
         grace_ms: grant.grace_ms.unwrap_or(usual.grace_ms),
     };
@@ -291,7 +291,7 @@ fn run_from(run: assignment::Run) -> Result<RunIntent, ConvertError> {
     })
 }
 
-/// Encodes a report.
+/// Converts a host's status report about a VM to protobuf.
 #[must_use]
 pub fn encode_host_report(report: &HostReport) -> v1::Report {
     v1::Report {

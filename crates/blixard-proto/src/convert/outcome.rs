@@ -3,9 +3,9 @@
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::Outcome;
 
-/// An outcome could not be encoded or decoded.
+/// The outcome of a replicated command could not be encoded or decoded.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot encode or decode the outcome of a command")]
+#[error("cannot encode or decode the outcome of a replicated command")]
 pub struct OutcomeError(#[from] serde_json::Error);
 
 /// Encodes an outcome.

@@ -21,7 +21,7 @@ use crate::types::SnapshotMeta;
 /// per chunk negligible.
 const PIECE_BYTES: usize = 256 * 1024;
 
-/// A checkpoint file.
+/// A file that holds a checkpoint: a saved copy of the replicated state.
 #[derive(Debug)]
 pub(crate) struct CheckpointBody {
     files: SharedFiles,
@@ -38,7 +38,7 @@ enum Origin {
     Peer { _removed: Received },
 }
 
-/// A file that is removed on drop.
+/// A snapshot file received from a peer, which is deleted on drop.
 #[derive(Debug)]
 struct Received(SharedFiles, PathBuf);
 
@@ -74,7 +74,7 @@ impl CheckpointBody {
         &self.path
     }
 
-    /// Reads and verifies the state.
+    /// Reads and verifies the replicated state in the checkpoint.
     pub(crate) fn read(&self) -> Result<Vec<u8>, CheckpointError> {
         self.load().map(|(_, state)| state)
     }

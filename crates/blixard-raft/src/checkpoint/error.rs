@@ -9,7 +9,7 @@ use crate::database::DatabaseError;
 /// Why a checkpoint cannot be written or read.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
-    /// The directory cannot be created, listed or synced.
+    /// The checkpoint directory cannot be created, listed or synced.
     #[error("cannot use the checkpoint directory {}", path.display())]
     Directory {
         path: PathBuf,
@@ -40,15 +40,15 @@ pub enum CheckpointError {
     },
     #[error("{} is not a checkpoint", path.display())]
     Foreign { path: PathBuf },
-    /// The format version is not supported.
+    /// The checkpoint's format version is not supported.
     #[error("the checkpoint {} has format version {found}, this program reads {VERSION}", path.display())]
     Version { path: PathBuf, found: u8 },
-    /// The file's length does not match its header.
+    /// The checkpoint file's length does not match its header.
     #[error("the checkpoint {} is incomplete: it has {found} bytes instead of {expected}", path.display())]
     Torn { path: PathBuf, expected: u64, found: u64 },
     #[error("the checkpoint {} does not match its checksum", path.display())]
     Checksum { path: PathBuf },
-    /// The checksum matches, but the header cannot be parsed.
+    /// The checkpoint's checksum matches, but its header cannot be parsed.
     #[error("cannot parse the header of the checkpoint {}", path.display())]
     Header {
         path: PathBuf,

@@ -15,11 +15,11 @@ use crate::types::SnapshotMeta;
 
 /// One row: the format version, and a JSON header with the last log ID and the membership.
 const META: TableDefinition<'_, u8, &[u8]> = TableDefinition::new("meta");
-/// The state, in numbered chunks.
+/// The database table that holds the replicated state, in numbered chunks.
 const STATE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("state");
 /// redb rounds a row up to a power of two.
 const PIECE_BYTES: usize = 256 * 1024 - 64;
-/// The extension of an incomplete file.
+/// The file extension of a checkpoint that is still being written.
 pub(super) const TEMPORARY: &str = "tmp";
 
 /// Upper bound for a database's size beyond its state: the rest of the last chunk, and a few pages.

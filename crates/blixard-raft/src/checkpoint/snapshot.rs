@@ -21,10 +21,10 @@ use crate::types::SnapshotMeta;
 
 const MAGIC: [u8; 8] = *b"BLXCKPT\n";
 const DIGEST_BYTES: usize = 32;
-/// Read buffer size.
+/// Size of the buffer for reading a snapshot file, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The fixed part before the digest.
+/// The lengths in the fixed-size start of a snapshot file.
 struct Lengths {
     header: u32,
     state: u64,
@@ -39,11 +39,11 @@ impl Lengths {
         bytes
     }
 
-    /// Bytes before the header.
+    /// Number of bytes in a snapshot file before its header.
     const PREFIX: usize = MAGIC.len() + 1 + 4 + 8 + DIGEST_BYTES;
 }
 
-/// Encodes everything that precedes the state.
+/// Encodes the part of a snapshot file that precedes the replicated state.
 pub(super) fn head(meta: &SnapshotMeta, state: &[u8]) -> io::Result<Vec<u8>> {
     let header = json::encode_header(meta)?;
     let header_length = u32::try_from(header.len()).map_err(io::Error::other)?;

@@ -29,7 +29,7 @@ const LOG_RESERVE_BYTES: u64 = 4 << 20;
 type Loaded = (SnapshotMeta, Vec<u8>);
 type CurrentSnapshot = openraft::alias::SnapshotOf<crate::types::TypeConfig, CheckpointBody>;
 
-/// The checkpoints of one node.
+/// One node's checkpoints: saved copies of the replicated state.
 #[derive(Debug)]
 pub(crate) struct CheckpointStore {
     files: SharedFiles,
@@ -37,9 +37,9 @@ pub(crate) struct CheckpointStore {
     directory: PathBuf,
     /// Serialises checkpoint writes.
     writing: Mutex<()>,
-    /// Held only briefly, because the Raft thread takes it.
+    /// The newest checkpoint. The lock is held only briefly, because the Raft thread takes it.
     current: Mutex<Option<Current>>,
-    /// Counter for unique names of received files.
+    /// Counter that gives each snapshot received from a peer a unique file name.
     received: AtomicU64,
     unreadable: Arc<Notify>,
 }
@@ -134,7 +134,7 @@ impl CheckpointStore {
         &self.offload
     }
 
-    /// Total size in bytes, including temporary files.
+    /// Total size of the checkpoint files in bytes, including temporary ones.
     pub(crate) fn size(&self) -> io::Result<u64> {
         let mut size = 0;
         for found in self.files.list(&self.directory)? {
@@ -205,7 +205,7 @@ fn sorted_files(files: &dyn Files, directory: &Path) -> io::Result<Vec<PathBuf>>
     Ok(whole)
 }
 
-/// A file name that sorts by term and index.
+/// A checkpoint's file name, which sorts by Raft term and index.
 fn name(meta: &SnapshotMeta) -> String {
     let (next, term) = meta.last_log_id.map_or((0, 0), |id| (id.index + 1, id.leader_id.term));
     format!("{term:020}-{next:020}.{EXTENSION}")

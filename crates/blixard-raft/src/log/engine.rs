@@ -12,29 +12,29 @@ use crate::database::DatabaseError;
 pub(crate) enum Write {
     /// Stores a record at an index, replacing any existing one.
     Put { index: u64, record: Vec<u8> },
-    /// Removes this index and all later ones.
+    /// Removes the Raft log entry at this index and all later ones.
     TruncateFrom(u64),
-    /// Removes this index and all earlier ones.
+    /// Removes the Raft log entry at this index and all earlier ones.
     PurgeTo(u64),
-    /// Stores a metadata record.
+    /// Stores a metadata record of the Raft log, such as the vote.
     Note { slot: Slot, record: Vec<u8> },
 }
 
-/// The metadata slots of a log.
+/// The kinds of metadata records that are stored with the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Slot {
     /// The ID of the node that owns the log.
     Node,
-    /// The last vote.
+    /// The last vote that this node cast or accepted in a Raft election.
     Vote,
-    /// The last entry known to be committed.
+    /// The last Raft log entry known to be committed.
     Committed,
-    /// The last entry that was purged.
+    /// The last Raft log entry that compaction removed.
     Purged,
 }
 
 impl Slot {
-    /// All slots, ordered by number.
+    /// All kinds of log metadata records, ordered by their number on disk.
     #[cfg(test)]
     pub(crate) const ALL: [Self; 4] = [Self::Node, Self::Vote, Self::Committed, Self::Purged];
 
@@ -48,7 +48,7 @@ impl Slot {
         }
     }
 
-    /// The slot's number on disk.
+    /// The number that identifies this kind of metadata record on disk.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Node => 0,
@@ -62,16 +62,16 @@ impl Slot {
 /// A failure of the engine. After any variant but `Read`, the engine accepts no more writes.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// A change could not be made durable.
-    #[error("cannot write to the log")]
+    /// A change to the Raft log could not be written to disk.
+    #[error("cannot write to the Raft log")]
     Write(#[source] DatabaseError),
-    #[error("the log engine panicked")]
+    #[error("the storage engine of the Raft log panicked")]
     Panicked,
-    #[error("cannot read the log")]
+    #[error("cannot read the Raft log")]
     Read(#[source] DatabaseError),
 }
 
-/// Stores records on disk.
+/// Stores the entries and metadata of the Raft log on disk.
 pub(crate) trait LogEngine: Debug + Send + Sync + 'static {
     /// Applies the changes in order, durably. The batch is atomic, even after an error or a crash.
     fn commit(&self, writes: &[Write]) -> Result<(), EngineError>;
@@ -95,6 +95,6 @@ pub(crate) trait LogEngine: Debug + Send + Sync + 'static {
         range.start
     }
 
-    /// Reads a metadata record.
+    /// Reads a metadata record of the Raft log, such as the vote.
     fn note(&self, slot: Slot) -> Result<Option<Vec<u8>>, EngineError>;
 }

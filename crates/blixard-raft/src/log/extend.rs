@@ -5,17 +5,17 @@ use super::store::{FoundLog, LogOpenError};
 use crate::record::{self, BadRecord};
 use crate::types::{Entry, LogId, Vote};
 
-/// Why a log cannot be extended.
+/// Why entries cannot be appended to the Raft log of a stopped node.
 #[derive(Debug, thiserror::Error)]
 pub enum ExtendError {
     #[error("cannot encode a Raft log entry")]
     Record(#[from] BadRecord),
-    #[error("the log engine failed")]
+    #[error("the storage engine of the Raft log failed")]
     Engine(#[from] EngineError),
 }
 
 impl FoundLog {
-    /// The last vote.
+    /// The last vote that this node cast or accepted in a Raft election.
     pub(crate) fn vote(&self) -> Option<Vote> {
         self.ends.vote
     }
@@ -25,7 +25,7 @@ impl FoundLog {
         self.ends.last
     }
 
-    /// The entries after `after`.
+    /// Reads the Raft log entries that follow `after`.
     pub(crate) fn entries_after(&self, after: Option<LogId>) -> Result<Vec<Entry>, LogOpenError> {
         let from = after.map_or(0, |id| id.index + 1);
         let records = self.engine.read(from..u64::MAX, usize::MAX)?;

@@ -32,15 +32,15 @@ pub(crate) const WAL_SECTORS: u32 = 1024;
 const SPARSE_FROM_RINGS: u64 = 64;
 const SPARSE_FACTOR: u64 = 8;
 
-/// Records by table key.
+/// Encoded Raft log records, by their key in the database table.
 type Records = BTreeMap<u64, Bytes>;
 
-/// A log in a file.
+/// A Raft log that is stored in one file.
 #[derive(Debug)]
 pub(crate) struct LogFile {
-    /// Held for the duration of a commit.
+    /// The write-ahead log. Its lock is held for the duration of a commit.
     wal: Mutex<Wal>,
-    /// The ring's contents. Never held during disk I/O.
+    /// The records that are in the write-ahead log. The lock is never held during disk I/O.
     recent: Mutex<Records>,
     table: LogTable,
 }

@@ -18,7 +18,7 @@ pub fn entries_of(file: &Path) -> Option<Vec<(u64, Vec<u8>)>> {
     entries(Box::new(RealFile::open(file).ok()?))
 }
 
-/// Resets the log's vote, to inject a fault.
+/// Erases the vote stored in a Raft log, so that tests can inject this fault.
 pub fn forget_the_vote(disk: Box<dyn DiskFile>) -> Option<()> {
     let record = record::encode_vote(Slot::Vote.key(), &Vote::new(0, 0));
     LogFile::open(disk, WAL_SECTORS).ok()?.commit(&[Write::Note { slot: Slot::Vote, record }]).ok()

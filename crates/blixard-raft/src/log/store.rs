@@ -28,20 +28,20 @@ const STEP_RECORDS: usize = 32;
 /// the gRPC message limit.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
-/// Why a log cannot be opened.
+/// Why a Raft log cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum LogOpenError {
-    #[error("the log engine failed")]
+    #[error("the storage engine of the Raft log failed")]
     Engine(#[from] EngineError),
-    /// An entry is corrupt.
+    /// A Raft log entry is corrupt.
     #[error("cannot read log entry {index}")]
     BadEntry {
         index: u64,
         #[source]
         source: BadRecord,
     },
-    /// A metadata record is corrupt.
-    #[error("cannot read the log's `{slot}` record")]
+    /// A metadata record of the Raft log is corrupt.
+    #[error("cannot read the Raft log's `{slot}` record")]
     BadNote {
         slot: &'static str,
         #[source]
@@ -51,7 +51,7 @@ pub enum LogOpenError {
     Hole { expected: u64, found: u64 },
     #[error("the log belongs to node {found}, not to node {expected}")]
     OtherNode { expected: u64, found: u64 },
-    #[error("cannot start the log's writer thread")]
+    #[error("cannot start the Raft log's writer thread")]
     Thread(#[source] io::Error),
 }
 
@@ -65,7 +65,7 @@ impl LogOpenError {
     }
 }
 
-/// A log that was read and verified completely.
+/// A Raft log that was read from disk and verified completely.
 #[derive(Debug)]
 pub(crate) struct FoundLog {
     pub(super) engine: Arc<dyn LogEngine>,
@@ -94,7 +94,7 @@ impl FoundLog {
 pub(crate) struct LogReader {
     tail: Arc<Tail>,
     engine: Arc<dyn LogEngine>,
-    /// Dropped last, to signal that the engine was released.
+    /// Dropped last, to signal that this reader no longer uses the log's storage.
     _alive: Alive,
 }
 
@@ -106,7 +106,7 @@ pub(crate) struct LogStore {
 }
 
 impl LogStore {
-    /// Starts the writer for a verified log.
+    /// Starts the background writer for a verified Raft log.
     pub(crate) fn start(
         found: FoundLog,
         stop: StopCause,
@@ -152,7 +152,7 @@ fn claim(engine: &dyn LogEngine, node: u64) -> Result<(), LogOpenError> {
     }
 }
 
-/// Reads and verifies every record.
+/// Reads and verifies every record of the Raft log.
 fn scan(engine: &dyn LogEngine) -> Result<Ends, LogOpenError> {
     let purged = note(engine, Slot::Purged, record::decode_log_id)?;
     let mut last = purged;

@@ -31,7 +31,7 @@ pub(super) const NOTES: u64 = u64::MAX - 255;
 /// the lengths.
 pub(super) const RUN_BYTES: usize = 62 * 1024;
 
-/// A [`Write`] in terms of table keys.
+/// A [`Write`] to the Raft log, expressed as changes to keys of the database table.
 #[derive(Debug, Clone)]
 pub(super) enum Change<'w> {
     Keep(u64, &'w [u8]),
@@ -58,7 +58,7 @@ impl LogTable {
         guarded(|| database::open(file).map(Self))
     }
 
-    /// Number of commits so far.
+    /// Number of transactions committed to the log's database so far.
     pub(super) fn commits(&self) -> Result<u64, DatabaseError> {
         guarded(|| match self.0.begin_read()?.open_table(COMMITS) {
             Err(redb::TableError::TableDoesNotExist(_)) => Ok(0),

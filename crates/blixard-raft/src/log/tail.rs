@@ -14,14 +14,14 @@ use crate::types::{Entry, LogId, Vote};
 /// about 20,000 typical entries.
 const HELD_BYTES: usize = 8 * 1024 * 1024;
 
-/// Memory overhead per entry.
+/// Estimated memory overhead of each cached Raft log entry, in bytes.
 const ENTRY_BYTES: usize = 128;
 
 /// The log in memory, shared by the store, its readers and its writer.
 #[derive(Debug, Default)]
 pub(crate) struct Tail(Mutex<Inner>);
 
-/// The log's bounds and the vote.
+/// The bounds of the Raft log, and this node's last vote.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Ends {
     pub(crate) vote: Option<Vote>,
@@ -34,35 +34,35 @@ pub(crate) struct Ends {
 #[derive(Debug, Default)]
 struct Inner {
     ends: Ends,
-    /// A contiguous suffix of the log.
+    /// The newest Raft log entries, cached in memory without gaps.
     held: BTreeMap<u64, Entry>,
     held_bytes: usize,
     /// The index of the first entry. Earlier ones were purged or never existed.
     first: u64,
-    /// The first index that is not durable yet.
+    /// The index of the first Raft log entry that is not on disk yet.
     durable_end: u64,
     durable_commits: u64,
-    /// `ends.committed` has not been written yet.
+    /// Whether the commit index in `ends.committed` has yet to be written to disk.
     committed_is_new: bool,
     /// The first index of a truncation in progress. Entries from there on are not readable.
     truncating: Option<u64>,
-    /// Number of truncations and purges.
+    /// How many times the Raft log has been truncated or purged.
     cuts: u64,
 }
 
-/// The readable part of a range.
+/// The available entries in a requested range of the Raft log.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Readable {
-    /// The first part, which must be read from disk.
+    /// The indexes of the older log entries, which must be read from disk.
     pub(crate) on_disk: Range<u64>,
-    /// The rest, from memory.
+    /// The newer log entries, which are cached in memory.
     pub(crate) held: Vec<Entry>,
-    /// As in [`Tail::cuts`].
+    /// How many times the log had been truncated or purged at the time of the read. See [`Tail::cuts`].
     pub(crate) cuts: u64,
 }
 
 impl Tail {
-    /// Creates the tail for a log read from disk.
+    /// Creates the in-memory cache of the newest entries for a Raft log that was read from disk.
     pub(crate) fn found(ends: Ends) -> Self {
         let durable_end = ends.last.map_or(0, |last| last.index + 1);
         let first = ends.purged.map_or(0, |purged| purged.index + 1);
@@ -93,7 +93,7 @@ impl Tail {
         Some(committed)
     }
 
-    /// Makes entries readable before they are durable.
+    /// Caches new Raft log entries, so that they can be read before they are on disk.
     pub(crate) fn append(&self, entries: &[Entry]) {
         let mut inner = self.lock();
         for entry in entries {
@@ -120,7 +120,7 @@ impl Tail {
         }
     }
 
-    /// Counts one group commit.
+    /// Counts one batch of log writes that was committed to disk.
     pub(crate) fn count_commit(&self) {
         self.lock().durable_commits += 1;
     }
@@ -155,7 +155,7 @@ impl Tail {
         inner.ends.last = keep;
     }
 
-    /// Removes all entries up to `upto`.
+    /// Removes all cached Raft log entries up to `upto`.
     pub(crate) fn purge_to(&self, upto: LogId) {
         let mut inner = self.lock();
         while inner.held.first_key_value().is_some_and(|(index, _)| *index <= upto.index) {

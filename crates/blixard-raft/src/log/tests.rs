@@ -254,7 +254,7 @@ async fn engine_panic_is_returned_as_error() {
 
     log.blocking_append(commands(1)).await.unwrap_err();
 
-    assert_eq!(stop.or(&""), "the log engine panicked");
+    assert_eq!(stop.or(&""), "the storage engine of the Raft log panicked");
     close(log, writer).await;
 }
 
@@ -284,7 +284,7 @@ fn corrupt_metadata_is_detected_on_open() {
 
     let refused = open(&written(&[vote])).unwrap_err();
 
-    assert_eq!(refused.to_string(), "cannot read the log's `vote` record");
+    assert_eq!(refused.to_string(), "cannot read the Raft log's `vote` record");
 }
 
 #[test]

@@ -76,12 +76,12 @@ impl Wal {
         Ok((Self { file, sectors, lap, next }, frames))
     }
 
-    /// Whether the frame fits into the current lap.
+    /// Whether the frame fits into the write-ahead log before its ring buffer wraps around.
     pub(super) fn fits(&self, frame: &[u8]) -> bool {
         frame.len().div_ceil(CONTENT) <= (self.sectors - self.next) as usize
     }
 
-    /// Writes a frame durably. The frame must [fit](Self::fits).
+    /// Writes a frame to the write-ahead log and syncs it. The frame must [fit](Self::fits).
     pub(super) fn append(&mut self, frame: &[u8]) -> io::Result<()> {
         let bytes = u32::try_from(frame.len()).map_err(io::Error::other)?;
         let head = Head { lap: self.lap, first: self.next, bytes };
@@ -101,7 +101,7 @@ impl Wal {
     }
 }
 
-/// Blanks sectors durably.
+/// Erases sectors of the write-ahead log and syncs them.
 pub(super) fn blank(file: &dyn DiskFile, sectors: Range<u32>) -> io::Result<()> {
     // Write them one by one. Linux caches a large write in large folios, which every later sync must walk.
     for number in sectors {
@@ -110,7 +110,7 @@ pub(super) fn blank(file: &dyn DiskFile, sectors: Range<u32>) -> io::Result<()> 
     file.sync()
 }
 
-/// A sector's byte offset.
+/// The byte offset of a write-ahead log sector in the file.
 pub(super) fn offset(sector: u32) -> u64 {
     u64::from(sector) * SECTOR as u64
 }

@@ -23,11 +23,11 @@ use crate::types::TypeConfig;
 /// disk. When the queue is full, openraft waits.
 const QUEUE_JOBS: usize = 256;
 
-/// A request to the writer.
+/// A request to the background writer of the Raft log.
 pub(crate) enum Job {
     /// Entries up to `last`; the callback is called once they are durable.
     Append { writes: Vec<Write>, last: u64, done: IOFlushed<TypeConfig> },
-    /// One write that the caller waits for.
+    /// A write to the Raft log whose caller waits until it is on disk.
     Wait { write: Write, done: oneshot::Sender<Result<(), io::Error>> },
     /// Writes that are ordered with the others, but deferred until the next commit.
     Later(Vec<Write>),
@@ -41,7 +41,7 @@ pub(crate) enum WriterHandle {
 }
 
 impl WriterHandle {
-    /// Waits for the writer to exit.
+    /// Waits for the Raft log's background writer to exit.
     pub(crate) async fn ended(self) {
         let well = match self {
             Self::Thread(thread) => spawn_blocking(move || thread.join().is_ok()).await.unwrap_or(false),
@@ -53,7 +53,7 @@ impl WriterHandle {
     }
 }
 
-/// Starts the writer.
+/// Starts the background writer of the Raft log.
 pub(crate) fn start(
     engine: Arc<dyn LogEngine>,
     tail: Arc<Tail>,
@@ -80,14 +80,14 @@ struct Writer {
     engine: Arc<dyn LogEngine>,
     tail: Arc<Tail>,
     stop: StopCause,
-    /// The writes of the next commit.
+    /// The log writes that the next disk commit will contain.
     pending: Vec<Write>,
-    /// The last entry in `pending`.
+    /// The index of the last Raft log entry in `pending`.
     last: u64,
     failed: bool,
 }
 
-/// A caller to notify when a batch is durable.
+/// A caller to notify when its batch of log writes is on disk.
 enum Waiter {
     Append { last: u64, done: IOFlushed<TypeConfig> },
     Write { done: oneshot::Sender<Result<(), io::Error>> },

@@ -31,7 +31,7 @@ type Started = Raft<TypeConfig, Machine>;
 pub(super) const LOG_FILE: &str = "log";
 const CHECKPOINT_DIRECTORY: &str = "checkpoints";
 
-/// Why a node cannot be opened.
+/// Why a Raft node cannot be started from its data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error("the Raft settings are invalid")]
@@ -60,7 +60,7 @@ pub enum OpenError {
         source: DatabaseError,
     },
     /// The log was opened, but its contents are invalid.
-    #[error("cannot use the log")]
+    #[error("cannot use the Raft log")]
     Log(#[from] LogOpenError),
     /// The newest checkpoint is corrupt or unreadable.
     #[error("cannot use the newest checkpoint")]
@@ -68,12 +68,12 @@ pub enum OpenError {
     /// The state machine cannot decode the checkpoint.
     #[error("the checkpoint is intact, but its state cannot be restored")]
     Restore(#[from] RestoreError),
-    /// The log was purged beyond the checkpoint.
+    /// Log entries that the newest checkpoint does not cover were already removed.
     #[error("the log begins after entry {purged}, but {}: entries are missing between them", reach(*checkpoint))]
     Gap {
-        /// The last entry that was purged.
+        /// The index of the last entry that compaction removed from the Raft log.
         purged: u64,
-        /// The last entry that the checkpoint covers.
+        /// The index of the last Raft log entry that the checkpoint covers.
         checkpoint: Option<u64>,
     },
     /// The committed entries after the checkpoint could not be applied, or the start failed otherwise.
@@ -82,7 +82,7 @@ pub enum OpenError {
     #[error("cannot start the Raft thread")]
     Thread(#[source] io::Error),
     /// The task that opened the files panicked, or the runtime is shutting down.
-    #[error("the task that opens the log failed")]
+    #[error("the task that opens the Raft log failed")]
     Task(#[source] tokio::task::JoinError),
 }
 
@@ -144,7 +144,7 @@ async fn start(
     Ok((raft, Proposals::start(submit)))
 }
 
-/// Opens a node whose log file `disk` returns.
+/// Opens a Raft node, using `disk` to open its log file.
 pub(super) async fn open(
     options: RaftOptions,
     machine: Arc<dyn ReplicatedMachine>,

@@ -21,22 +21,22 @@ use crate::log::{ExtendError, LogOpenError};
 use crate::options::RaftOptions;
 use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id, position};
 
-/// Why a server cannot become the only voter.
+/// Why a server cannot be made the only Raft voter during a recovery.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceSingleVoterError {
     #[error("there is no log at {}", .0.display())]
     NoLog(PathBuf),
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("cannot use the log")]
+    #[error("cannot use the Raft log")]
     Read(#[from] LogOpenError),
-    /// An entry cannot be applied.
-    #[error("cannot recover the state from the log")]
+    /// A Raft log entry cannot be applied to the state machine.
+    #[error("cannot recover the state from the Raft log")]
     Apply(#[from] ApplyHalt),
-    /// The node was never a member, or was removed.
+    /// The node was never a member of the Raft group, or was removed.
     #[error("this node is not a Raft member according to its own log")]
     NoMember,
-    #[error("cannot write to the log")]
+    #[error("cannot write to the Raft log")]
     Write(#[from] ExtendError),
 }
 

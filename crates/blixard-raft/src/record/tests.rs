@@ -69,7 +69,7 @@ fn unsupported_record_version_is_reported() {
     let mut record = encode_node(SLOT, 3);
     record[0] = VERSION + 1;
     let refused = decode_node(SLOT, &record).unwrap_err();
-    assert_eq!(refused.to_string(), "the record has format version 3, this program reads 2");
+    assert_eq!(refused.to_string(), "the Raft log record has format version 3, this program reads 2");
 }
 
 #[test]

@@ -22,7 +22,7 @@ const TIMING: ElectionTiming = ElectionTiming {
     timeout_max: Duration::from_millis(800),
 };
 
-/// Nodes, numbered from 1.
+/// A test cluster of Raft nodes, numbered from 1.
 pub(crate) struct Cluster {
     pub(crate) hub: PeerHub,
     nodes: BTreeMap<u64, Running>,
@@ -37,7 +37,7 @@ struct Running {
 }
 
 impl Cluster {
-    /// Three voters, with node 1 as the leader.
+    /// Starts a test cluster of three voters, with node 1 as the leader.
     pub(crate) async fn of_three() -> Self {
         Self::with(|_| ()).await
     }

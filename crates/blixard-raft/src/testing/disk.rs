@@ -8,7 +8,7 @@ use crate::DiskFile;
 /// The unit of atomic writes.
 const SECTOR: usize = 512;
 
-/// Clones share the disk.
+/// A simulated disk file for tests. Clones share its contents.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk(Arc<(Mutex<DiskContents>, Condvar)>);
 
@@ -22,11 +22,11 @@ pub(crate) enum Keep {
 
 #[derive(Debug, Default)]
 struct DiskContents {
-    /// The contents as the running program sees them.
+    /// The simulated disk's contents as the running program sees them.
     bytes: Vec<u8>,
-    /// The contents at the last sync.
+    /// The simulated disk's contents at the last sync.
     synced: Vec<u8>,
-    /// Writes since then.
+    /// The writes since the last sync, as offset and data.
     unsynced: Vec<(usize, Vec<u8>)>,
     syncs: usize,
     writes: usize,
@@ -97,7 +97,7 @@ impl Disk {
         contents.full_from = Some(contents.bytes.len());
     }
 
-    /// Undoes `fill_up`.
+    /// Lets the simulated disk grow again after `fill_up`.
     pub(crate) fn clear_up(&self) {
         self.lock().full_from = None;
     }

@@ -10,7 +10,7 @@ use crate::{DiskFile, NewFile, RealFiles};
 
 type Hook = Box<dyn FnOnce() + Send>;
 
-/// Clones share the disk.
+/// A simulated file system for tests. Clones share its contents.
 #[derive(Clone, Default)]
 pub(crate) struct Files(Arc<Disk>);
 
@@ -22,12 +22,12 @@ struct Disk {
     reports_full: AtomicBool,
 }
 
-/// How a full disk shows.
+/// Which operations reveal that the simulated disk is full.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Full {
-    /// Both `room` and writes reveal it.
+    /// Both the free-space query and writes show that the disk is full.
     ToAll,
-    /// Only writes reveal it.
+    /// Writes fail, but the free-space query does not show that the disk is full.
     ToWriters,
 }
 
@@ -43,7 +43,7 @@ impl Files {
         self.0.full.store(true, Ordering::SeqCst);
     }
 
-    /// Undoes `fill_up`.
+    /// Gives the simulated disk free space again after `fill_up`.
     pub(crate) fn clear_up(&self) {
         self.0.full.store(false, Ordering::SeqCst);
     }

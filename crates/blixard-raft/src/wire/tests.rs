@@ -79,7 +79,7 @@ fn unsupported_message_version_is_rejected() {
     let mut bytes = request(ROUTE, &append()).unwrap().to_vec();
     bytes[0] = 2;
     let refused = read_request::<AppendEntriesRequest<TypeConfig>>(2, bytes.into()).unwrap_err();
-    let reason = "the message has version 2, this program reads 1".to_owned();
+    let reason = "the Raft message has version 2, this program reads 1".to_owned();
     assert_eq!(refused, PeerRefusal::BadMessage { reason });
 }
 

@@ -19,7 +19,7 @@ use tonic::Status;
 
 use crate::{Builder, Server, status};
 
-/// VM definitions that are ready to propose.
+/// The VM definitions of a deployment, ready to be proposed to the Raft log.
 pub(super) struct Defined {
     pub(super) vms: Vec<VmDefinition>,
     roots: Roots,
@@ -30,11 +30,11 @@ pub(super) struct Defined {
 pub(super) struct Roots {
     /// Runners without a root of this deployment, because their VMs are unchanged.
     unrooted: Vec<(VmId, StorePath)>,
-    /// Runners with a root of this deployment.
+    /// The VMs whose runner packages have a GC root that belongs to this deployment.
     rooted: Vec<(VmId, StorePath)>,
 }
 
-/// A VM's target generation in the replicated state.
+/// The generation that a VM should run, according to the replicated state.
 struct Known {
     deployment: DeploymentId,
     closure: ClosureRef,

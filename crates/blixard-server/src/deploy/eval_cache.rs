@@ -18,7 +18,7 @@ use serde_json::Value;
 use super::DeployOrder;
 use crate::{Builder, ProposeFailure, Server};
 
-/// A usable evaluation result.
+/// A cached flake evaluation that a deployment can reuse.
 pub(super) struct Recalled {
     pub(super) vms: Vec<ValidatedVm>,
     /// Runners that must be built. Their derivations are in the store.

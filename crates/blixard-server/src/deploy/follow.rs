@@ -27,7 +27,7 @@ const CAPACITY_TIMEOUT_MS: u64 = 120_000;
 /// How often the timeouts are checked while the state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When each VM started waiting.
+/// When each VM of a deployment started waiting, for the deployment's timeouts.
 #[derive(Default)]
 struct Waiting {
     /// VMs waiting for a host.
@@ -76,7 +76,7 @@ async fn until_final(
     }
 }
 
-/// The current time on both clocks.
+/// The current time on the wall clock and on the boot clock.
 #[derive(Clone, Copy)]
 struct Now {
     wall: UnixMillis,

@@ -24,7 +24,7 @@ pub(super) struct Listed {
     pub(super) configurations: Option<Vec<String>>,
 }
 
-/// Returns what pruning would do, for a dry run.
+/// For a dry run, returns what would happen to the VMs that the flake no longer defines.
 pub(super) fn preview_unlisted(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<UnlistedVm> {
     let left = left(server, order, listed);
     left.iter().map(|(vm, absence)| told(order, vm, *absence)).chain(skipped(server, order, listed)).collect()

@@ -35,7 +35,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(super) struct UnresponsiveHosts(Mutex<BTreeMap<NodeId, BootMillis>>);
 
-/// Each VM's current stage, and when it was reached.
+/// Each VM's current rollout stage, and when it was reached.
 pub(super) type StageSince = BTreeMap<VmId, (Stage, BootMillis)>;
 
 impl UnresponsiveHosts {

@@ -4,7 +4,7 @@ use blixard_core::state_machine::command::Command;
 
 use crate::{Server, StateDigest};
 
-/// Runs until the replica is dropped.
+/// Periodically makes the servers compare their state digests, until the replica is dropped.
 pub async fn run(server: Server) {
     let mut digests = server.replica.digests();
     while digests.changed().await.is_ok() {

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use blixard_core::fencing::assignment::AssignmentSet;
 use blixard_core::fencing::clock::{ClockWatch, Trust};
-use blixard_core::fencing::grant::{Heartbeat, Pace};
+use blixard_core::fencing::grant::{Heartbeat, HostTimings};
 use blixard_core::fencing::{GrantDenied, LeaderLeases, LeaseTimings};
 use blixard_core::ports::BootMillis;
 use blixard_core::ports::consensus::LinearizeError;
@@ -40,24 +40,24 @@ const QUEUE_CAPACITY: usize = 1024;
 /// all servers' clocks are slewed, as after a power cut.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The contents of a grant.
+/// The contents of the leader's reply to a heartbeat, which renews a host's lease.
 #[derive(Debug)]
 pub(crate) struct Granting {
     pub(crate) term: u64,
     pub(crate) incarnation: Incarnation,
     pub(crate) revision: Revision,
     pub(crate) lease_ms: Option<u64>,
-    pub(crate) pace: Pace,
+    pub(crate) pace: HostTimings,
     pub(crate) set: Arc<AssignmentSet>,
 }
 
-/// Why a heartbeat received no grant.
+/// Why the leader did not renew a host's lease in reply to a heartbeat.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NotGranted {
-    /// A lease rule forbids the grant.
+    /// A lease rule forbids renewing the host's lease.
     #[error(transparent)]
     GrantDenied(#[from] GrantDenied),
-    /// The quorum round failed.
+    /// The leader could not confirm its leadership with a quorum of the servers.
     #[error(transparent)]
     NoRound(#[from] LinearizeError),
     /// The lease manager has stopped.
@@ -108,7 +108,7 @@ impl LeaseManagerHandle {
     }
 }
 
-/// A quorum round and the heartbeats that it serves.
+/// One confirmation of the leadership by a quorum, and the heartbeats that wait for it.
 struct Round {
     term: u64,
     asks: Vec<GrantRequest>,
@@ -117,7 +117,7 @@ struct Round {
 
 struct LeaseManager {
     server: Server,
-    /// The configured timings, if any.
+    /// The lease timings from this server's configuration, if any.
     timings: Option<LeaseTimings>,
     leases: Option<LeaderLeases>,
     waiting: Vec<GrantRequest>,
@@ -177,7 +177,7 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
 }
 
 impl LeaseManager {
-    /// The current term, if this server is the leader.
+    /// The current Raft term, if this server is the leader.
     fn leads(&self) -> Option<u64> {
         let raft_status = self.server.log.raft_status();
         raft_status.leads().then_some(raft_status.term)
@@ -249,7 +249,7 @@ impl LeaseManager {
         for GrantRequest { heartbeat, received, reply } in asks {
             let answer = self.server.replica.read(|state| {
                 let lease_ms = leases.grant(state, &heartbeat, received, stamp)?;
-                let (revision, pace) = (state.applied.revision(), Pace::of(&state.fencing.timings));
+                let (revision, pace) = (state.applied.revision(), HostTimings::of(&state.fencing.timings));
                 let set = self.server.replica.assignments(state, heartbeat.node);
                 Ok(Granting { term, incarnation, revision, lease_ms, pace, set })
             });

@@ -12,7 +12,7 @@ use crate::Server;
 /// Membership is polled, because a member can become unresponsive without any change of the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs until dropped.
+/// Keeps the Raft membership in line with the cluster's servers, until the future is dropped.
 pub async fn run(server: Server) {
     let mut leads_since: Option<(u64, UnixMillis)> = None;
     loop {

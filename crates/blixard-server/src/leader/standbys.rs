@@ -15,19 +15,19 @@ use crate::Server;
 
 /// Interval between scans. Standby copies are not urgent, and a scan blocks log entries.
 const SCAN_INTERVAL_MS: u64 = 1000;
-/// VMs decided per scan.
+/// Maximum number of VMs whose standby host is decided in one scan.
 const BATCH_SIZE: usize = 64;
 
-/// Progress of the scan.
+/// Progress of the leader's scan that assigns standby hosts to VMs.
 #[derive(Debug, Default)]
 pub(super) struct StandbyScan {
-    /// Earliest time of the next scan.
+    /// Earliest time of the next scan for VMs that need a standby host.
     next_at: BootMillis,
-    /// The next scan continues after this VM.
+    /// The next scan for VMs that need a standby host continues after this VM.
     after: Option<VmId>,
     /// The revision at which no VM up to `after` needed a change.
     quiet: Option<Revision>,
-    /// The revision at which no VM needed a change.
+    /// The state revision at which no VM's standby host needed a change.
     settled: Option<Revision>,
 }
 

@@ -13,7 +13,7 @@ use blixard_core::state_machine::state::ClusterState;
 use blixard_types::{NodeId, Revision};
 use tokio::sync::watch;
 
-/// The cached assignment sets and their subscribers.
+/// The cached VM assignments of each host, and the subscribers to their changes.
 #[derive(Debug, Default)]
 pub(super) struct Assigned(Mutex<Known>);
 
@@ -41,13 +41,13 @@ impl Assigned {
         set
     }
 
-    /// Subscribes to changes that may affect a host.
+    /// Subscribes to changes that may affect a host's VM assignments.
     pub(super) fn listen(&self, host: NodeId) -> watch::Receiver<Revision> {
         let mut known = self.known();
         known.listeners.entry(host).or_insert_with(|| watch::Sender::new(Revision(0))).subscribe()
     }
 
-    /// Updates the index after `command` was applied.
+    /// Updates the index of the hosts' VM assignments after `command` was applied.
     pub(super) fn follow(&self, state: &ClusterState, command: &Command) {
         let mut known = self.known();
         let touched = match command {
@@ -61,7 +61,7 @@ impl Assigned {
         known.notify(state.applied.revision(), &touched);
     }
 
-    /// Rebuilds the index after the state was replaced.
+    /// Rebuilds the index of the hosts' VM assignments after the cluster state was replaced.
     pub(super) fn rebuild(&self, state: &ClusterState) {
         let mut known = self.known();
         (known.index, known.sets) = (Index::of(state), BTreeMap::new());

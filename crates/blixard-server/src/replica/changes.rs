@@ -12,7 +12,7 @@ pub(super) struct ChangeNotifier(Arc<Mutex<Subscribers>>);
 
 #[derive(Debug, Default)]
 struct Subscribers {
-    /// Number of changes so far.
+    /// Number of changes to the cluster state so far.
     version: u64,
     closed: bool,
     listeners: u64,

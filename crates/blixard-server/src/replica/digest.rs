@@ -21,7 +21,7 @@ pub(super) const DIGEST_CHECK_INTERVAL: u64 = 4096;
 /// Number of digests kept. The leader proposes each digest long before the next is due.
 const DIGESTS_KEPT: usize = 8;
 
-/// The digests of one replica.
+/// The digests of one server's copy of the cluster state, used to detect divergence.
 #[derive(Debug)]
 pub(super) struct Digests {
     every: u64,
@@ -29,13 +29,13 @@ pub(super) struct Digests {
     newest: watch::Sender<Option<StateDigest>>,
 }
 
-/// The digest of the state after an entry.
+/// The digest of the cluster state after a Raft log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StateDigest {
     pub revision: Revision,
     /// The state machine version in effect after the entry.
     pub machine_version: StateMachineVersion,
-    /// SHA-256 of the state.
+    /// SHA-256 of the cluster state.
     pub digest: Sha256Hash,
 }
 

@@ -13,7 +13,7 @@ use tonic::codegen::http::{HeaderMap, Request, Response};
 use tonic::codegen::{BoxFuture, Service};
 use tonic::server::NamedService;
 
-/// A service whose long statuses are shortened.
+/// Wraps a gRPC service, and shortens its overlong error messages.
 #[derive(Debug, Clone)]
 pub struct Bounded<S>(pub(super) S);
 

@@ -39,7 +39,7 @@ pub struct DeployApi {
     pub(super) builders: BuildersElsewhere,
 }
 
-/// The builder that the last call was forwarded to.
+/// The builder node that the last deployment request was forwarded to.
 #[derive(Debug, Clone, Default)]
 pub(super) struct BuildersElsewhere(Arc<Mutex<Option<NodeId>>>);
 
@@ -91,7 +91,7 @@ impl DeployService for DeployApi {
 }
 
 impl DeployApi {
-    /// Forwards the call to a builder.
+    /// Forwards a deployment request to a node with the `builder` role.
     async fn forward_deploy(
         &self,
         request: Request<DeployRequest>,
@@ -156,7 +156,7 @@ fn builder_lost(builder: &NodeName, status: Status) -> Status {
 fn builders(state: &ClusterState, here: NodeId, last: Option<NodeId>) -> Vec<(NodeId, NodeName)> {
     let builds = |(id, node): &(&NodeId, &Node)| {
         let roles = node.roles.is_superset(&[Role::Server, Role::Builder].into());
-        **id != here && roles && node.departure == Departure::Stays
+        **id != here && roles && node.departure == Departure::NotRequested
     };
     let named = |(&id, node): (&NodeId, &Node)| (id, node.name.clone());
     let mut builders: Vec<_> = state.nodes.iter().filter(builds).map(named).collect();

@@ -125,13 +125,13 @@ async fn attend(
     }
 }
 
-/// The last grant sent on this stream.
+/// The last heartbeat reply, with the lease and VM assignments, that was sent on this host's stream.
 struct Granted {
     stamp: (Incarnation, Revision),
     set: Arc<AssignmentSet>,
 }
 
-/// The change notifications sent since the last grant.
+/// Which change notifications the host has been sent since the last heartbeat reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Notified {
     Nothing,
@@ -141,7 +141,7 @@ enum Notified {
     MoreSince,
 }
 
-/// Whether the host's assignments differ from its last grant.
+/// Whether the host's VM assignments differ from those in the last heartbeat reply.
 fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello) -> bool {
     granted.is_none_or(|last| {
         let now = server.replica.read(|state| server.replica.assignments(state, hello.node));

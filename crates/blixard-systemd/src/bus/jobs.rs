@@ -11,20 +11,20 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::mpsc;
 
-/// An event for a waiter.
+/// An event for a task that waits for a systemd job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum WaiterEvent {
     Ended { job: String, result: String },
     SignalsLost,
 }
 
-/// The result of waiting for a job.
+/// The result of waiting for a systemd job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JobEvent {
     Ended(String),
-    /// The job's end may have been missed.
+    /// D-Bus signals were lost, so the end of the systemd job may have been missed.
     SignalsLost,
-    /// The connection is closed.
+    /// The D-Bus connection is closed.
     Closed,
 }
 
@@ -80,12 +80,12 @@ impl Jobs {
         );
     }
 
-    /// Notifies all waiters that signals may have been lost.
+    /// Notifies all tasks that wait for a systemd job that D-Bus signals may have been lost.
     pub(crate) fn signals_lost(&self) {
         self.notify(|_| true, &WaiterEvent::SignalsLost);
     }
 
-    /// Fails all current and future waiters.
+    /// Fails all current and future waits for systemd jobs.
     pub(crate) fn close(&self) {
         *self.waiters() = None;
     }

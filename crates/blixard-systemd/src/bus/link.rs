@@ -29,23 +29,23 @@ const MANAGER_PATH: &str = "/org/freedesktop/systemd1";
 type ListedUnit =
     (String, String, String, String, String, String, OwnedObjectPath, u32, String, OwnedObjectPath);
 
-/// The object path of a job.
+/// The D-Bus object path of a systemd job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct JobPath(String);
 
 impl JobPath {
-    /// systemd ends the path with the job's number.
+    /// The job's ID, which systemd puts at the end of its object path.
     fn id(&self) -> Option<u32> {
         self.0.rsplit('/').next()?.parse().ok()
     }
 }
 
-/// How a job ended.
+/// How a systemd job ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JobEnd {
     /// The result from the signal, such as `done` or `failed`.
     Result(String),
-    /// The job ended while signals were lost.
+    /// The job's result is unknown, because it ended while D-Bus signals were lost.
     Missed,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Companion {
 /// dbus-daemon), and half of that already saturates PID 1.
 const CALLS_AT_ONCE: usize = 64;
 
-/// A connection with its waiters.
+/// A D-Bus connection to systemd, with the tasks that wait for its jobs.
 #[derive(Debug, Clone)]
 pub(crate) struct Link {
     connection: Connection,
@@ -140,7 +140,7 @@ impl Link {
         self.call(SYSTEMD, MANAGER_PATH, MANAGER, "UnrefUnit", &unit).await
     }
 
-    /// One property of a loaded service.
+    /// Reads one D-Bus property of a loaded systemd service.
     pub(crate) async fn service_property<T>(&self, unit: &str, name: &str) -> Result<T, CallError>
     where
         T: TryFrom<OwnedValue, Error: std::fmt::Display>,

@@ -10,7 +10,7 @@ use crate::unit_path;
 
 /// The name of systemd on the bus.
 pub(crate) const SYSTEMD: &str = "org.freedesktop.systemd1";
-/// The name of the bus itself.
+/// The D-Bus name of the message bus itself.
 pub(crate) const BUS: &str = "org.freedesktop.DBus";
 
 pub(crate) const MANAGER: &str = "org.freedesktop.systemd1.Manager";
@@ -36,18 +36,18 @@ pub(crate) const RULES: [&str; 6] = [
 pub(crate) enum Signal {
     /// systemd has disconnected from the bus or reconnected.
     Owner {
-        /// The new unique name, if connected.
+        /// systemd's new unique D-Bus name, or `None` if it has disconnected.
         now: Option<String>,
     },
-    /// A job has ended.
+    /// A systemd job has ended.
     JobRemoved {
-        /// The job's object path.
+        /// The D-Bus object path of the systemd job.
         job: String,
         unit: String,
-        /// `done`, `failed`, `timeout`, `canceled` …
+        /// The result of the systemd job, such as `done`, `failed`, `timeout` or `canceled`.
         result: String,
     },
-    /// A unit has changed.
+    /// The properties of a systemd unit have changed.
     Unit { name: String },
     /// systemd has finished reloading its unit files.
     Reloaded,

@@ -15,7 +15,7 @@ use crate::stop;
 const TRIES: u32 = 60;
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Handle of the task, which is aborted on drop.
+/// Handle of the background task that stops abandoned sandbox units. The task is aborted on drop.
 #[derive(Debug)]
 pub(super) struct Janitor {
     // Unbounded, but callers limit the number of running units.
@@ -37,7 +37,7 @@ impl Janitor {
     }
 }
 
-/// Stops its unit when dropped.
+/// Stops a sandboxed program's systemd unit when dropped.
 #[derive(Debug)]
 pub(super) struct Guard {
     name: Option<String>,

@@ -6,7 +6,7 @@
 /// The controllers of the cgroup v2 hierarchy, separated by spaces.
 const CONTROLLERS: &str = "/sys/fs/cgroup/cgroup.controllers";
 
-/// Allowance for thread stacks and allocator arenas.
+/// Extra address space allowed to a sandboxed program for thread stacks and allocator arenas.
 const STACKS_AND_ARENAS: u64 = 256 << 20;
 
 /// The evaluator of Nix 2.35 reserves two regions of this size at startup, each only if it fits within the limit.

@@ -16,7 +16,7 @@ const SIGKILL: i32 = 9;
 /// Time allowed for all processes to exit after SIGKILL.
 const STOP_TIMEOUT_MS: u64 = 10_000;
 
-/// Lower priority than the daemon and the VMs.
+/// Nice value of sandboxed programs, which have a lower priority than the daemon and the VMs.
 const NICE: i32 = 5;
 
 /// Returns all properties of the unit in a fixed order, including the pipes' write ends.

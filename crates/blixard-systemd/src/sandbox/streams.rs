@@ -10,14 +10,14 @@ use tokio::net::unix::pipe::Receiver;
 /// Read size in bytes: the default capacity of a pipe.
 const CHUNK: usize = 64 * 1024;
 
-/// The read ends.
+/// The read ends of a sandboxed program's stdout and stderr pipes.
 #[derive(Debug)]
 pub(super) struct Streams {
     stdout: Receiver,
     stderr: Receiver,
 }
 
-/// The write ends.
+/// The write ends of a sandboxed program's stdout and stderr pipes.
 #[derive(Debug)]
 pub(super) struct Ends {
     pub(super) stdout: OwnedFd,
@@ -35,7 +35,7 @@ pub(super) fn pipes() -> io::Result<(Streams, Ends)> {
 }
 
 impl Streams {
-    /// Reads both streams to EOF and returns standard output.
+    /// Reads stdout and stderr to EOF, and returns stdout.
     pub(super) async fn read(self, limits: Limits, stderr: StderrSink<'_>) -> Result<Vec<u8>, SandboxError> {
         let mut kept = Vec::new();
         let mut keep = |bytes: &[u8]| kept.extend_from_slice(bytes);

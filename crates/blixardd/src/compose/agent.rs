@@ -101,7 +101,7 @@ fn lease_program(config: &Config) -> std::io::Result<String> {
     Ok(beside.display().to_string())
 }
 
-/// Fetches closures from other nodes.
+/// Creates the component that fetches closures from other nodes.
 fn fetcher(config: &Config, deps: &AgentDeps) -> std::io::Result<Arc<Fetcher>> {
     let importer = importer::command(std::env::current_exe()?, &config.nix.store_command);
     let limits = config.transfer.fetch();

@@ -16,7 +16,7 @@ use super::RunError;
 use crate::config::Config;
 use crate::identity::IdentityError;
 
-/// Fails if there are leftover guests, volumes or closures.
+/// Fails if the host has guests, volumes or closures left over from another cluster.
 pub(super) async fn none(config: &Config) -> Result<(), RunError> {
     no_vms(config).await?;
     Ok(no_roots(&config.nix.gc_roots, &config.storage.data_dir)?)

@@ -69,9 +69,9 @@ impl PendingJoin {
 
 pub(super) struct LocalApi {
     config: Config,
-    /// `None` on a node that has joined a cluster.
+    /// The state of this node's own single-node cluster, or `None` if the node has joined another cluster.
     own_cluster: Option<Arc<Replica>>,
-    /// Whether a join was accepted. The lock serialises calls.
+    /// Whether a `blixard cluster join` request was accepted. The lock serialises these requests.
     accepted: Mutex<bool>,
     restart: Notify,
 }

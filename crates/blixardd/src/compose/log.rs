@@ -20,14 +20,14 @@ use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate, lo
 use crate::net::cluster::Mesh;
 
 const LOG: &str = "log";
-/// Marker file, created when the log is first opened.
+/// Name of the file that marks that this node's Raft log has been created.
 const MARKER: &str = "log.begun";
 const MARKER_TEXT: &str =
     "This server has begun a log. It does not start without it: see `log` beside this file.\n";
 /// The files of a log. The marker is moved first, because a marker without a log means that the log is lost.
 const LOG_FILES: [&str; 3] = [MARKER, LOG, "checkpoints"];
 
-/// Whether the data directory contains a log.
+/// Whether the data directory contains a Raft log.
 pub(super) fn is_below(data_dir: &Path) -> bool {
     fs::metadata(data_dir.join(LOG)).is_ok_and(|log| log.len() > 0)
 }
@@ -41,7 +41,7 @@ pub(super) fn check_not_lost(data_dir: &Path, member: Option<&NodeFile>) -> Resu
     Err(IdentityError::LogLost { node, data_dir: data_dir.to_owned() })
 }
 
-/// Writes the marker file durably.
+/// Durably writes the file that marks that the Raft log has been created.
 fn write_marker(data_dir: &Path) -> io::Result<()> {
     let marker = data_dir.join(MARKER);
     if marker.exists() {
@@ -52,7 +52,7 @@ fn write_marker(data_dir: &Path) -> io::Result<()> {
     File::open(data_dir)?.sync_all()
 }
 
-/// Moves the log to another directory.
+/// Moves the Raft log to another directory.
 pub(super) fn move_aside(data_dir: &Path, aside: &Path) -> io::Result<()> {
     for name in LOG_FILES {
         match fs::rename(data_dir.join(name), aside.join(name)) {
@@ -129,7 +129,7 @@ pub(super) async fn bootstrap_raft(raft: &RaftNode, node: NodeId) -> Result<bool
     Err(NodeStopped { reason: "it stopped before its voters were known".to_owned() }.into())
 }
 
-/// Whether this node is the only voter.
+/// Whether this node is the only Raft voter.
 pub(super) fn is_alone(raft: &RaftNode, node: NodeId) -> bool {
     raft.raft_status().voters == [node]
 }

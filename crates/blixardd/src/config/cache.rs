@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Cache {
-    /// The cache is disabled if unset.
+    /// The address that the binary cache listens on. The cache is disabled if unset.
     #[serde(deserialize_with = "address")]
     pub(crate) listen: Option<SocketAddr>,
     /// The name of the signing key. Defaults to `blixard-<node>`.
@@ -25,7 +25,7 @@ fn address<'de, D: Deserializer<'de>>(from: D) -> Result<Option<SocketAddr>, D::
 }
 
 impl Cache {
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let bad =
             |name: &&String| name.is_empty() || name.contains(':') || name.chars().any(char::is_whitespace);

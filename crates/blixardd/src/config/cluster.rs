@@ -26,7 +26,7 @@ impl Cluster {
         self.listen.as_ref().map(|listen| self.advertise.as_ref().unwrap_or(listen))
     }
 
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         if self.advertise.is_some() && self.listen.is_none() {
             return Some(("cluster.advertise", "requires `cluster.listen`".to_owned()));

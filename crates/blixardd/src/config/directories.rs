@@ -21,7 +21,7 @@ pub(crate) struct SharedDirectory {
     pub(crate) writable: bool,
 }
 
-/// The directories as reported to the cluster.
+/// The directories that may be shared with guests, in the form reported to the cluster.
 pub(crate) fn uses(directories: &BTreeMap<String, SharedDirectory>) -> BTreeMap<String, DirectoryUse> {
     let allowed =
         |shared: &SharedDirectory| if shared.writable { DirectoryUse::Write } else { DirectoryUse::Read };

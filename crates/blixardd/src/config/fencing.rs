@@ -10,7 +10,7 @@ use serde::Deserialize;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Fencing {
-    /// A consistent set of timings: fast, default or relaxed.
+    /// A preset of lease timings: fast, default or relaxed.
     pub(crate) profile: Option<Profile>,
     /// Interval between a host's heartbeats.
     pub(crate) heartbeat_ms: Option<u64>,
@@ -26,7 +26,7 @@ pub(crate) struct Fencing {
 }
 
 impl Fencing {
-    /// The configured timings, or `None` to keep the cluster's.
+    /// The configured lease timings, or `None` to keep the cluster's current ones.
     pub(crate) fn timings(&self) -> Option<LeaseTimings> {
         if *self == Self::default() {
             return None;
@@ -54,7 +54,7 @@ impl Fencing {
         }
     }
 
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let timings = self.timings()?;
         timings.check().err().map(|error| ("fencing", error.to_string()))

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use blixard_nix::{BuildLimits, EvaluationLimits, SourceLimits};
 use serde::Deserialize;
 
-/// Nix needs this much to start.
+/// The lowest allowed memory limit for an evaluation. Nix needs this much to start.
 const MEMORY_MIN_MIB: u64 = 128;
 
 /// Upper bound that keeps the conversion to bytes from overflowing.
@@ -29,7 +29,7 @@ pub(crate) struct Sources {
 pub(crate) struct Evaluation {
     pub(crate) time_limit_s: u64,
     pub(crate) memory_max_mib: u64,
-    /// Maximum size of the result and messages.
+    /// Maximum size of a flake evaluation's result and messages, in MiB.
     pub(crate) output_max_mib: u64,
     /// The system user that evaluates and requests builds. By default each run gets a dynamic user.
     pub(crate) user: Option<String>,
@@ -85,7 +85,7 @@ impl Sources {
         SourceLimits { upload_max: self.upload_max_mib << 20, fetch_s: self.fetch_time_limit_s }
     }
 
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let at_least_one = || "must be at least 1".to_owned();
         if self.upload_max_mib == 0 {
@@ -112,7 +112,7 @@ impl Evaluation {
         }
     }
 
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let at_least = |least: u64| format!("must be at least {least}");
         if self.time_limit_s == 0 {
@@ -147,7 +147,7 @@ impl Builder {
         }
     }
 
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         if self.log_max_mib == 0 {
             return Some(("builder.log_max_mib", "must be at least 1".to_owned()));

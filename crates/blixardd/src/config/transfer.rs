@@ -3,15 +3,15 @@
 use blixard_closure::{FetchLimits, ServeLimits};
 use serde::Deserialize;
 
-/// More memory than this has no benefit.
+/// The highest allowed buffer size for closure transfers. More has no benefit.
 const MEMORY_MAX_MIB: u64 = 4096;
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Transfer {
-    /// Total download rate from all nodes.
+    /// Maximum total rate of closure downloads from all nodes.
     pub(crate) fetch_bytes_per_s: Option<u64>,
-    /// Total upload rate to all nodes.
+    /// Maximum total rate of closure uploads to all nodes.
     pub(crate) send_bytes_per_s: Option<u64>,
     /// Number of nodes that one closure is fetched from concurrently.
     pub(crate) peers_max: usize,
@@ -48,7 +48,7 @@ impl Transfer {
         ServeLimits { uploads, uploads_per_node, bytes_per_s: self.send_bytes_per_s }
     }
 
-    /// Returns the first invalid key and the reason.
+    /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
         let within = |key, value: u64, least: u64, most: u64| {
             let reason = || format!("must be between {least} and {most}, but is {value}");

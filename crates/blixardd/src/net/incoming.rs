@@ -19,7 +19,7 @@ use tonic::transport::server::{Connected, UdsConnectInfo};
 
 use crate::net::write_passthrough::writes_through;
 
-/// An active connection costs some tens of kilobytes.
+/// Maximum number of concurrent connections. An active one costs some tens of kilobytes.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
@@ -90,7 +90,7 @@ pub(crate) struct Connection {
     stream: UnixStream,
     /// The number of preface bytes still missing, and the timeout. `None` once the preface is complete.
     preface: Option<(usize, Pin<Box<Sleep>>)>,
-    /// `None` for the daemon's own connections.
+    /// Counts the connection against the limit. `None` for the daemon's own connections.
     _permit: Option<OwnedSemaphorePermit>,
 }
 

@@ -22,17 +22,17 @@ use tonic::{Code, Response, Status};
 
 use crate::identity::{IdentityError, NodeFile};
 
-/// Timeout per server.
+/// Timeout of a join request to one server.
 const JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 
-/// Why joining failed.
+/// Why this machine failed to join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
     /// The cluster rejected the request, and a retry would not help.
     #[error("the cluster rejected this machine: {reason}{}", .hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
     Refused { reason: String, hint: Option<String> },
     /// No server of this cluster was reachable and able to handle the request. A retry may succeed.
-    #[error("no server could handle the request: {}", .0.join("; "))]
+    #[error("no server could handle the join request: {}", .0.join("; "))]
     NotYet(Vec<String>),
     #[error(transparent)]
     Files(#[from] FileError),
@@ -49,11 +49,11 @@ pub(crate) enum JoinError {
 pub(crate) enum ResponseError {
     #[error(transparent)]
     Root(#[from] RootError),
-    #[error("its CA does not match the join token")]
+    #[error("the server's CA does not match the join token")]
     OtherAuthority,
     #[error(transparent)]
     Field(#[from] blixard_proto::ConvertError),
-    #[error("its certificate was issued for another node")]
+    #[error("the certificate in the join response was issued for another node")]
     OtherNode,
 }
 

@@ -38,7 +38,7 @@ const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
 const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// How often the node directory is refreshed. A removed node is rejected here within this time.
 const DIRECTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// Timeout for directory and announcement requests.
+/// Timeout for fetching the list of the cluster's nodes, and for announcing this node.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a certificate renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -66,7 +66,7 @@ impl From<NoServer> for Status {
 
 /// A server that did not respond.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{address}: {reason}")]
+#[error("server {address}: {reason}")]
 pub(crate) struct ServerFailure {
     server: NodeId,
     address: NodeAddress,
@@ -234,7 +234,7 @@ impl Survey {
     }
 }
 
-/// The innermost cause, without tonic's wrappers.
+/// The innermost cause of a gRPC error, without tonic's wrappers.
 fn reason(status: &Status) -> String {
     let mut cause: Option<&dyn std::error::Error> = std::error::Error::source(status);
     let mut innermost = None;

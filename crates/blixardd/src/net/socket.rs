@@ -23,7 +23,7 @@ pub(crate) enum SocketError {
     InUse(PathBuf),
     #[error("cannot {step} the socket {}", .path.display())]
     Step {
-        /// The operation that failed.
+        /// The file operation that failed, as a verb phrase for the error message.
         step: &'static str,
         path: PathBuf,
         #[source]

@@ -121,11 +121,11 @@ async fn shutdown_ends_program_unless_guest_ignores_it() {
         timeout_ms: 1000,
     };
     units.never_shuts_down(&vm(), "no answer");
-    let ignores_shutdown = Asked::Runs { reason: "no answer".to_owned() };
+    let ignores_shutdown = ShutdownOutcome::Runs { reason: "no answer".to_owned() };
     assert_eq!(units.shutdown(ask()).await.unwrap(), ignores_shutdown);
     assert_eq!(units.unit(&vm()).unwrap(), before);
     let obedient = self::units();
     obedient.start(restarted(3)).await.unwrap();
-    assert_eq!(obedient.shutdown(ask()).await.unwrap(), Asked::Ended);
+    assert_eq!(obedient.shutdown(ask()).await.unwrap(), ShutdownOutcome::Ended);
     assert_eq!(obedient.unit(&vm()).unwrap().restarts, 1, "the restart policy restarts the unit");
 }

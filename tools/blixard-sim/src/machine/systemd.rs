@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use blixard_core::host::unit::{ENV_EPOCH, ENV_GENERATION};
 use blixard_core::ports::units::{
-    Asked, GracefulStop, ObservedUnit, TransientUnit, UnitChange, UnitError, UnitManager,
+    GracefulStop, ObservedUnit, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
 };
 use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_fakes::units::FakeProgram;
@@ -35,7 +35,7 @@ pub(super) struct Job {
 enum Work {
     Start(Box<TransientUnit>, Reply<()>),
     Stop(RunUnitName, Reply<()>),
-    Shutdown(Box<GracefulStop>, Reply<Asked>),
+    Shutdown(Box<GracefulStop>, Reply<ShutdownOutcome>),
 }
 
 /// A start in progress, and the channel for its result.
@@ -102,7 +102,7 @@ impl UnitManager for Systemd {
         })
     }
 
-    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<Asked, UnitError>> {
+    fn shutdown(&self, order: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
         Box::pin(self.ask(self.delay(2000, false), |reply| Work::Shutdown(Box::new(order), reply)))
     }
 

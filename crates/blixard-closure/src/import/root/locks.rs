@@ -34,7 +34,7 @@ impl Locks {
         Self::take_all(paths.iter().map(|path| path.as_path()), wait)
     }
 
-    /// `wait` sleeps and returns whether to retry.
+    /// Locks all of these store paths. While one is locked elsewhere, `wait` sleeps and returns whether to retry.
     fn take_all<'a>(
         paths: impl IntoIterator<Item = &'a Path>,
         mut wait: impl FnMut() -> bool,

@@ -19,21 +19,21 @@ use crate::nar::unpack::{UnpackError, Unpacker};
 
 pub(super) const STORE: &str = "/nix/store";
 
-/// The result of handling one frame.
+/// The state of a store path's import after one frame from the daemon.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Landing {
-    /// Nothing to report yet.
+    /// The import of the store path has no result yet.
     InProgress,
-    /// The path is in place.
+    /// The store path with this manifest index was written to the store.
     Landed(u32),
-    /// The received tree was invalid.
+    /// The data received for the store path with this manifest index was invalid.
     Refused(u32, String),
 }
 
 /// An error that aborts the import.
 #[derive(Debug)]
 pub(super) enum PlaceError {
-    /// The frame is invalid in the current state.
+    /// The daemon sent a frame that is invalid in the current state of the import.
     Order(&'static str),
     /// Writing to the store directory failed.
     Write(io::Error),
@@ -45,12 +45,12 @@ pub(super) struct Places<'a> {
     store: &'a OwnedFd,
     missing: BTreeMap<u32, &'a PathRecord>,
     landed: BTreeMap<u32, &'a PathRecord>,
-    lanes: BTreeMap<u8, Lane<'a>>,
+    streams: BTreeMap<u8, StreamState<'a>>,
 }
 
 #[derive(Debug)]
-enum Lane<'a> {
-    /// A tree is being unpacked.
+enum StreamState<'a> {
+    /// A store path is being unpacked.
     Making { path: u32, record: &'a PathRecord, unpacker: Box<Unpacker<'a>> },
     /// The data is discarded, because the path is already in place or was rejected.
     Skipping { path: u32, landed: bool },
@@ -58,7 +58,7 @@ enum Lane<'a> {
 
 impl<'a> Places<'a> {
     pub(super) fn new(store: &'a OwnedFd, missing: BTreeMap<u32, &'a PathRecord>) -> Self {
-        Self { store, missing, landed: BTreeMap::new(), lanes: BTreeMap::new() }
+        Self { store, missing, landed: BTreeMap::new(), streams: BTreeMap::new() }
     }
 
     /// Returns the manifest indices of the paths that are still missing.
@@ -85,56 +85,57 @@ impl<'a> Places<'a> {
         Ok(())
     }
 
-    pub(super) fn begin(&mut self, lane: u8, path: u32) -> Result<Landing, PlaceError> {
-        if self.lanes.contains_key(&lane) {
+    pub(super) fn begin(&mut self, stream_id: u8, path: u32) -> Result<Landing, PlaceError> {
+        if self.streams.contains_key(&stream_id) {
             return Err(PlaceError::Order("a path began before the previous one ended"));
         }
         let made = match self.missing.get(&path) {
             Some(&record) => {
-                remove(&unfinished(lane, record)).map_err(PlaceError::Write)?;
+                remove(&unfinished(stream_id, record)).map_err(PlaceError::Write)?;
                 let unpacker =
-                    Box::new(Unpacker::new(self.store, &unfinished_name(lane, record), record.nar_size));
-                Lane::Making { path, record, unpacker }
+                    Box::new(Unpacker::new(self.store, &unfinished_name(stream_id, record), record.nar_size));
+                StreamState::Making { path, record, unpacker }
             }
             // Another peer has delivered it in the meantime.
-            None if self.landed.contains_key(&path) => Lane::Skipping { path, landed: true },
+            None if self.landed.contains_key(&path) => StreamState::Skipping { path, landed: true },
             None => return Err(PlaceError::Order("received a path that is not missing")),
         };
-        self.lanes.insert(lane, made);
+        self.streams.insert(stream_id, made);
         Ok(Landing::InProgress)
     }
 
-    pub(super) fn piece(&mut self, lane: u8, piece: Piece<'_>) -> Result<Landing, PlaceError> {
-        let state = self.lanes.get_mut(&lane).ok_or(PlaceError::Order("received data outside a path"))?;
-        let Lane::Making { path, record, unpacker } = state else { return Ok(Landing::InProgress) };
+    pub(super) fn piece(&mut self, stream_id: u8, piece: Piece<'_>) -> Result<Landing, PlaceError> {
+        let state =
+            self.streams.get_mut(&stream_id).ok_or(PlaceError::Order("received data outside a path"))?;
+        let StreamState::Making { path, record, unpacker } = state else { return Ok(Landing::InProgress) };
         match unpacker.take(piece) {
             Ok(()) => Ok(Landing::InProgress),
             Err(UnpackError::Write(cause)) => Err(PlaceError::Write(cause)),
             Err(UnpackError::Bad(reason)) => {
-                let (path, unfinished) = (*path, unfinished(lane, record));
-                self.lanes.insert(lane, Lane::Skipping { path, landed: false });
+                let (path, unfinished) = (*path, unfinished(stream_id, record));
+                self.streams.insert(stream_id, StreamState::Skipping { path, landed: false });
                 remove(&unfinished).map_err(PlaceError::Write)?;
                 Ok(Landing::Refused(path, reason))
             }
         }
     }
 
-    pub(super) fn end(&mut self, lane: u8) -> Result<Landing, PlaceError> {
-        match self.lanes.remove(&lane).ok_or(PlaceError::Order("a path ended that never began"))? {
-            Lane::Skipping { landed: false, .. } => Ok(Landing::InProgress),
-            Lane::Skipping { path, landed: true } => Ok(Landing::Landed(path)),
-            Lane::Making { path, record, unpacker } => self.land(lane, path, record, *unpacker),
+    pub(super) fn end(&mut self, stream_id: u8) -> Result<Landing, PlaceError> {
+        match self.streams.remove(&stream_id).ok_or(PlaceError::Order("a path ended that never began"))? {
+            StreamState::Skipping { landed: false, .. } => Ok(Landing::InProgress),
+            StreamState::Skipping { path, landed: true } => Ok(Landing::Landed(path)),
+            StreamState::Making { path, record, unpacker } => self.land(stream_id, path, record, *unpacker),
         }
     }
 
     fn land(
         &mut self,
-        lane: u8,
+        stream_id: u8,
         path: u32,
         record: &'a PathRecord,
         unpacker: Unpacker<'a>,
     ) -> Result<Landing, PlaceError> {
-        let unfinished = unfinished(lane, record);
+        let unfinished = unfinished(stream_id, record);
         let reason = match unpacker.finish() {
             Ok(made) if made == (record.nar_hash, record.nar_size) => None,
             Ok((hash, size)) => Some(format!(
@@ -161,9 +162,9 @@ impl<'a> Places<'a> {
         Ok(Landing::Landed(path))
     }
 
-    pub(super) fn abort(&mut self, lane: u8) -> Result<Landing, PlaceError> {
-        if let Some(Lane::Making { record, .. }) = self.lanes.remove(&lane) {
-            remove(&unfinished(lane, record)).map_err(PlaceError::Write)?;
+    pub(super) fn abort(&mut self, stream_id: u8) -> Result<Landing, PlaceError> {
+        if let Some(StreamState::Making { record, .. }) = self.streams.remove(&stream_id) {
+            remove(&unfinished(stream_id, record)).map_err(PlaceError::Write)?;
         }
         Ok(Landing::InProgress)
     }
@@ -180,21 +181,21 @@ impl<'a> Places<'a> {
 
     /// Removes unfinished trees. Complete ones stay for the next import to reuse.
     pub(super) fn clean_up(&mut self) {
-        for (lane, state) in std::mem::take(&mut self.lanes) {
-            if let Lane::Making { record, .. } = state {
-                let _ = remove(&unfinished(lane, record));
+        for (stream_id, state) in std::mem::take(&mut self.streams) {
+            if let StreamState::Making { record, .. } = state {
+                let _ = remove(&unfinished(stream_id, record));
             }
         }
     }
 }
 
 /// The name starts with the path's hash part, so the path's temporary root also protects the unfinished tree.
-fn unfinished_name(lane: u8, record: &PathRecord) -> String {
-    format!("{}.tmp-{lane}", record.path.basename())
+fn unfinished_name(stream_id: u8, record: &PathRecord) -> String {
+    format!("{}.tmp-{stream_id}", record.path.basename())
 }
 
-fn unfinished(lane: u8, record: &PathRecord) -> PathBuf {
-    Path::new(STORE).join(unfinished_name(lane, record))
+fn unfinished(stream_id: u8, record: &PathRecord) -> PathBuf {
+    Path::new(STORE).join(unfinished_name(stream_id, record))
 }
 
 /// Removes `path` if it exists, without following symlinks.

@@ -34,7 +34,7 @@ pub(super) fn missing<'a>(nix_store: &Path, paths: &[&'a StorePath]) -> io::Resu
     Ok(paths.iter().copied().filter(|path| invalid.contains(path.as_str())).collect())
 }
 
-/// Registers paths in one transaction.
+/// Registers store paths in the Nix database, in one transaction.
 pub(super) fn load(nix_store: &Path, records: &[&PathRecord]) -> io::Result<()> {
     if records.is_empty() {
         return Ok(());

@@ -52,7 +52,7 @@ impl TempRoots {
     }
 }
 
-/// The client's side of the worker protocol.
+/// The client's side of nix-daemon's worker protocol.
 #[derive(Debug)]
 struct Connection<R, W> {
     from: R,

@@ -68,7 +68,11 @@ fn names_left(
 #[test]
 fn unchanged_vm_stays_and_changed_vm_restarts() {
     let cluster = with_web();
-    check(&cluster, vec![admitted("web", "a", spec(100))], &["default/web Unchanged 1>1 Stays(NodeId(1))"]);
+    check(
+        &cluster,
+        vec![admitted("web", "a", spec(100))],
+        &["default/web Unchanged 1>1 Unchanged(NodeId(1))"],
+    );
     check(&cluster, vec![admitted("web", "b", spec(100))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
     check(&cluster, vec![admitted("web", "a", spec(200))], &["default/web Changed 1>2 Restarts(NodeId(1))"]);
 }

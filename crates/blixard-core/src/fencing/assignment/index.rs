@@ -14,10 +14,10 @@ use crate::state_machine::state::{ClusterState, Subject};
 /// Maps hosts and closures to VMs.
 #[derive(Debug, Default)]
 pub struct Index {
-    /// The newest revision that the index includes.
+    /// The newest revision of the cluster state that the index includes.
     seen: Revision,
     hosts: BTreeMap<NodeId, BTreeSet<VmId>>,
-    /// Keyed by closure digest.
+    /// The VMs that may use each closure, keyed by closure digest.
     closures: BTreeMap<Sha256Hash, BTreeSet<VmId>>,
     vms: BTreeMap<VmId, Known>,
 }
@@ -37,7 +37,7 @@ pub enum AffectedHosts {
 }
 
 impl Index {
-    /// Builds the index of a state.
+    /// Builds the index from the cluster state.
     #[must_use]
     pub fn of(state: &ClusterState) -> Self {
         let mut index = Self::default();
@@ -69,7 +69,7 @@ impl Index {
         AffectedHosts::Hosts(touched)
     }
 
-    /// The VMs that may concern a host.
+    /// The VMs that may appear in a host's assignments.
     pub(super) fn vms_of(&self, host: NodeId) -> impl Iterator<Item = &VmId> {
         self.hosts.get(&host).into_iter().flatten()
     }

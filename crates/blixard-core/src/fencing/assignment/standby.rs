@@ -12,7 +12,7 @@ use crate::state_machine::state::{ClusterState, Deletion, Vm};
 pub struct StandbyCopy {
     /// The epoch at which the host was chosen. Its reports about the copy carry this epoch.
     pub epoch: Epoch,
-    /// The generations whose GC roots the host keeps.
+    /// The VM generations whose closures the standby host protects from garbage collection.
     pub retained: BTreeSet<GenerationNumber>,
     /// The closure that the host must prefetch.
     pub lacks: Option<Box<WantedClosure>>,
@@ -22,14 +22,14 @@ pub struct StandbyCopy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WantedClosure {
     pub generation: GenerationNumber,
-    /// The closure of the runner.
+    /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
-    /// Most likely first.
+    /// The nodes to fetch the closure from, ordered by how likely they are to have it.
     pub sources: Vec<NodeId>,
 }
 
 impl RunIntent {
-    /// The closure that this run needs.
+    /// The Nix closure that the host needs to run this VM.
     #[must_use]
     pub fn wanted(&self) -> WantedClosure {
         let Self { generation, closure, sources, .. } = self;

@@ -5,7 +5,7 @@ use crate::fixture::{Cluster, lost, place, spec, vm};
 use crate::state_machine::command::{Command, FenceCommand};
 use crate::state_machine::state::Eligibility;
 
-fn said(cluster: &Cluster, node: u64, answers: Answers) -> Vec<String> {
+fn said(cluster: &Cluster, node: u64, answers: Reachability) -> Vec<String> {
     let all = objections(&cluster.state, NodeId(node), answers);
     all.iter().map(|one| format!("{}{one}", if one.forbids() { "! " } else { "" })).collect()
 }
@@ -19,21 +19,23 @@ fn unresponsive_host_among_others_has_no_objections() {
     let mut cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
     cluster.deploy("web", "web", spec(100));
     cluster.ok(place("web", 1, 1));
-    assert_eq!(said(&cluster, 1, Answers::No), [] as [&str; 0]);
+    assert_eq!(said(&cluster, 1, Reachability::Unreachable), [] as [&str; 0]);
 }
 
 #[test]
 fn reachable_host_is_blocking_objection() {
     let cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
-    let against = said(&cluster, 1, Answers::Yes);
+    let against = said(&cluster, 1, Reachability::Reachable);
     assert_eq!(
         against,
-        ["! it is still reachable, so its VMs would be killed when its lease expires instead of being \
-             shut down"]
+        [
+            "! the host is still reachable, so its VMs would be killed when its lease expires instead of being \
+             shut down"
+        ]
     );
     let mut cluster = cluster;
     cluster.ok(lost(1));
-    assert_eq!(said(&cluster, 1, Answers::Yes), [] as [&str; 0], "it is already lost");
+    assert_eq!(said(&cluster, 1, Reachability::Reachable), [] as [&str; 0], "it is already lost");
 }
 
 #[test]
@@ -42,12 +44,12 @@ fn only_eligible_host_is_blocking_objection() {
     cluster.deploy("web", "web", spec(100));
     cluster.ok(place("web", 1, 1));
     cluster.ok(cordon(2));
-    assert_eq!(said(&cluster, 2, Answers::No), [] as [&str; 0], "nothing runs there");
+    assert_eq!(said(&cluster, 2, Reachability::Unreachable), [] as [&str; 0], "nothing runs there");
     cluster.ok(cordon(1));
-    assert_eq!(said(&cluster, 2, Answers::No), [] as [&str; 0], "nothing runs there");
+    assert_eq!(said(&cluster, 2, Reachability::Unreachable), [] as [&str; 0], "nothing runs there");
     assert_eq!(
-        said(&cluster, 1, Answers::No),
-        ["! no other host accepts VMs, so its 1 VM would not run until it returns"]
+        said(&cluster, 1, Reachability::Unreachable),
+        ["! no other host accepts VMs, so the 1 VM of this host would not run until it returns"]
     );
 }
 
@@ -59,10 +61,10 @@ fn unfenced_vms_warn_of_running_twice() {
     cluster.deploy("web", "web", kept);
     cluster.ok(place("web", 1, 1));
     assert_eq!(
-        said(&cluster, 1, Answers::No),
+        said(&cluster, 1, Reachability::Unreachable),
         [
-            "! no other host accepts VMs, so its 1 VM would not run until it returns",
-            "its lease never expires, so its VMs will run twice unless it is powered off",
+            "! no other host accepts VMs, so the 1 VM of this host would not run until it returns",
+            "the host's lease never expires, so its VMs will run twice unless it is powered off",
             "default/web keeps running in a partition: it will start on another host immediately, and run \
              twice unless this host is powered off",
         ]

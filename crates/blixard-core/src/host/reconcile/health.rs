@@ -11,11 +11,11 @@ use crate::state_machine::state::HealthStatus;
 /// Interval between rounds of health checks while a VM is not healthy yet.
 const PROBE_EVERY_MS: u64 = 1000;
 
-/// The result of a health evaluation.
+/// The result of evaluating a running VM's health.
 pub(super) enum Health {
-    /// The status, and when to evaluate again.
+    /// The VM's health status, and when to evaluate it again.
     Known(HealthStatus, Option<BootMillis>),
-    /// The health checks must run first.
+    /// The VM's health is unknown until its health checks have run.
     RunChecks,
 }
 

@@ -15,23 +15,23 @@ use crate::state_machine::state::VmReport;
 /// Delay before a failed prefetch is retried. The fetch has already made several attempts.
 pub(super) const RETRY_AFTER_MS: u64 = 30_000;
 
-/// The prefetch of the closure of the next generation.
+/// The download of the closure for a VM's next generation, before the VM switches to it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preparation {
     pub epoch: Epoch,
     pub generation: GenerationNumber,
-    /// `None` while the prefetch is in progress.
+    /// The result of prefetching the closure, or `None` while that is in progress.
     pub outcome: Option<Prepared>,
 }
 
-/// The result of a prefetch.
+/// The result of fetching a closure before its VM needs it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Prepared {
-    /// The closure is in the store, and rooted.
+    /// The closure is in the Nix store and has a GC root.
     Ready,
     /// The closure is not in the store, and no fetch was attempted.
     Lacking,
-    /// The fetch failed.
+    /// The closure could not be fetched.
     Failed { reason: String, at: BootMillis },
 }
 

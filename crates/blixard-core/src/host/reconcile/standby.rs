@@ -14,7 +14,7 @@ use crate::state_machine::state::VmReport;
 /// Number of concurrent prefetches. With only one, a slow peer would block all others.
 const MAX_CONCURRENT: usize = 2;
 
-/// Adds the next actions for the host's standby copies.
+/// Plans the actions for standby copies: closures that this host keeps for VMs that may fail over to it.
 pub(super) fn plan(
     granted: &AssignmentSet,
     units: &BTreeMap<VmId, ObservedUnit>,

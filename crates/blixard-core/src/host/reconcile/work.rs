@@ -13,16 +13,16 @@ use crate::fencing::assignment::Assignment;
 pub enum Work {
     #[default]
     Idle,
-    /// An operation that cannot be cancelled.
+    /// An operation on the VM is in progress and cannot be cancelled.
     Busy,
     /// The closure of this generation is being fetched. This does not affect the VM.
     Fetching { epoch: Epoch, generation: GenerationNumber },
-    /// This generation is being started.
+    /// This generation of the VM is being started.
     Starting { epoch: Epoch, generation: GenerationNumber },
 }
 
 impl Work {
-    /// Whether the operation may leave a unit behind.
+    /// Whether a systemd unit of the VM may exist after this operation.
     pub(crate) fn is_on_units(self) -> bool {
         matches!(self, Self::Busy | Self::Starting { .. })
     }

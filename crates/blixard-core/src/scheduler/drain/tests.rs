@@ -225,7 +225,7 @@ fn capacity_for_stopping_vm_is_not_reused() {
     cluster.ok(Command::MoveVm { vm: vm("a"), epoch: Epoch(1) });
     let plan = plan(&cluster.state, UnixMillis(0));
     assert_eq!(plan.moves, [], "b would be stopped without a destination");
-    assert!(matches!(plan.staying[&vm("b")], Stays::NoHost(_)), "{:?}", plan.staying);
+    assert!(matches!(plan.staying[&vm("b")], DrainBlocker::NoHost(_)), "{:?}", plan.staying);
 }
 
 #[test]

@@ -16,12 +16,12 @@ use crate::scheduler::filter;
 use crate::scheduler::requirements::VmRequirements;
 use crate::state_machine::state::{ClosureThere, ClusterState, Phase, Run, Vm};
 
-/// Number of eligible hosts that are compared.
+/// Number of eligible hosts that are compared when choosing a VM's standby host.
 const CANDIDATES: usize = 16;
 /// Extra weight of reservations from the same host, whose VMs would fail over at the same time.
 const SAME_HOST: i128 = 4;
 
-/// The changes to make to standby copies.
+/// Planned changes to standby hosts, which prefetch a VM's closure for failover.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StandbyPlan {
     /// New standby hosts, and VMs that no longer need one.
@@ -30,13 +30,13 @@ pub struct StandbyPlan {
     pub left: Option<VmId>,
 }
 
-/// Sets or clears the standby host of a VM.
+/// Sets or clears a VM's standby host, which prefetches the VM's closure for failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyChange {
     pub vm: VmId,
-    /// The VM's current epoch.
+    /// The epoch (placement number) of the VM's current placement.
     pub epoch: Epoch,
-    /// The standby host, or `None` to release it.
+    /// The host that must prefetch the VM's closure for failover, or `None` to release the current one.
     pub node: Option<NodeId>,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn or_copy(
     close.max().map_or(best, |(_, rank)| rank)
 }
 
-/// What a VM's standby copy needs.
+/// Whether a VM's standby host, which prefetches its closure for failover, must change.
 enum Need {
     Nothing,
     /// It keeps this standby host, where its memory counts as reserved.
@@ -68,7 +68,7 @@ enum Need {
 #[derive(Debug, Default)]
 struct Reserved {
     all: BTreeMap<NodeId, u64>,
-    /// Keyed by the VMs' host and their standby host.
+    /// Memory reserved for failover, keyed by the VMs' current host and their standby host.
     between: BTreeMap<(NodeId, NodeId), u64>,
 }
 

@@ -75,7 +75,7 @@ impl Planner {
         self.aside(id, |planner| planner.refusals(state, id))
     }
 
-    /// Moves a VM to another host in this view.
+    /// Moves a VM to another host in the planner's cached view.
     pub(in crate::scheduler) fn relocate(&mut self, id: &VmId, to: NodeId) {
         self.leave(id);
         self.take(id, to, Usage::default());

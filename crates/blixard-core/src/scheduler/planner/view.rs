@@ -92,7 +92,7 @@ impl Planner {
         }
     }
 
-    /// Removes a VM from this view.
+    /// Removes a VM from the planner's cached view.
     pub(in crate::scheduler) fn forget(&mut self, id: &VmId) {
         self.leave(id);
         if let Some(Known { requirements, tied, .. }) = self.vms.remove(id) {

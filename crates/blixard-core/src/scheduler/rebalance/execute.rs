@@ -22,44 +22,44 @@ use crate::state_machine::state::{ClusterState, Phase, Run};
 /// Maximum number of moves in one rebalance, so that they fit into one command.
 pub const MOVES_MAX: usize = 256;
 
-/// A rebalance in progress.
+/// A rebalance in progress, which moves VMs to even out the load of the hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rebalancing {
     /// Maximum number of VMs that move at the same time.
     pub max_parallel: u32,
-    /// The placements still to end, in order.
+    /// The VMs that the rebalance has yet to move, in order.
     pub moves: VecDeque<(VmId, Epoch)>,
     /// The VMs whose move has started.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub moved: BTreeSet<VmId>,
 }
 
-/// The next step of a rebalance.
+/// The next step of a rebalance, which moves VMs between hosts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Next {
+pub enum RebalanceStep {
     /// No rebalance is running, or earlier moves must become healthy first.
     Wait,
-    /// These VMs leave their hosts.
+    /// Stop these VMs on their current hosts, so that they are placed elsewhere.
     Moves(Vec<(VmId, Epoch)>),
     /// These destinations must prefetch a closure before the next VMs leave.
     Copies(Vec<StandbyChange>),
-    /// No remaining move is possible.
+    /// End the rebalance, because none of its remaining moves is possible.
     End,
 }
 
 /// Returns the next step of the running rebalance.
 #[must_use]
-pub fn next(state: &ClusterState) -> Next {
-    let Some(rebalancing) = &state.rebalancing else { return Next::Wait };
+pub fn next(state: &ClusterState) -> RebalanceStep {
+    let Some(rebalancing) = &state.rebalancing else { return RebalanceStep::Wait };
     let on_the_way = rebalancing.moved.iter().filter(|id| is_moving(state, id)).count();
     let at_a_time = rebalancing.max_parallel.max(1) as usize;
     let left: Vec<_> = rebalancing.moves.iter().filter(|(vm, epoch)| is_due(state, vm, *epoch)).collect();
     if left.is_empty() {
-        return Next::End;
+        return RebalanceStep::End;
     }
     if on_the_way >= at_a_time {
-        return Next::Wait;
+        return RebalanceStep::Wait;
     }
     let mut planner = Planner::of(state);
     let (mut moves, mut copies, mut coming) = (Vec::new(), Vec::new(), 0);
@@ -80,11 +80,11 @@ pub fn next(state: &ClusterState) -> Next {
         }
     }
     match (moves.is_empty(), copies.is_empty(), on_the_way + coming) {
-        (false, ..) => Next::Moves(moves),
-        (true, false, _) => Next::Copies(copies),
-        (true, true, 0) => Next::End,
+        (false, ..) => RebalanceStep::Moves(moves),
+        (true, false, _) => RebalanceStep::Copies(copies),
+        (true, true, 0) => RebalanceStep::End,
         // Moves in progress may free capacity.
-        (true, true, _) => Next::Wait,
+        (true, true, _) => RebalanceStep::Wait,
     }
 }
 

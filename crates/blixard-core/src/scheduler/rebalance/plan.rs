@@ -42,10 +42,10 @@ impl fmt::Display for Share {
     }
 }
 
-/// The planned moves and their effect.
+/// The VM moves that a rebalance would make, and their effect.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RebalancePlan {
-    /// In execution order.
+    /// The VM moves of the rebalance, in execution order.
     pub moves: Vec<Move>,
     /// The memory utilisation of each host that accepts VMs, before and after.
     pub hosts: BTreeMap<NodeId, (Share, Share)>,
@@ -55,7 +55,7 @@ pub struct RebalancePlan {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     pub vm: VmId,
-    /// The epoch that ends.
+    /// The epoch (placement number) of the VM's current placement, which ends.
     pub epoch: Epoch,
     pub from: NodeId,
     pub to: NodeId,
@@ -65,29 +65,29 @@ pub struct Move {
 /// Why a VM is moved.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MoveReason {
-    /// Its host is no longer eligible.
+    /// The VM's host is no longer eligible.
     #[error("its host {0}")]
     Unfit(RefusalReason),
-    /// The destination meets more of its preferences and affinities.
+    /// The destination host matches more of the VM's preferences and affinities.
     #[error("its affinity score improves from {here:+} to {there:+}")]
     Affinity {
-        /// The score on its current host.
+        /// The VM's affinity score on its current host.
         here: i32,
-        /// The score on the destination.
+        /// The VM's affinity score on the destination host.
         there: i32,
     },
-    /// Its host is fuller than the destination.
+    /// The VM's host uses a larger share of its memory than the destination host.
     #[error(
         "memory use goes from {from} to {from_then} on its host, and from {to} to {to_then} on the other"
     )]
     FreeCapacity {
-        /// The source before the move.
+        /// Memory utilisation of the source host before the move.
         from: Share,
-        /// The destination before the move.
+        /// Memory utilisation of the destination host before the move.
         to: Share,
-        /// The source after the move.
+        /// Memory utilisation of the source host after the move.
         from_then: Share,
-        /// The destination after the move.
+        /// Memory utilisation of the destination host after the move.
         to_then: Share,
     },
 }

@@ -9,38 +9,38 @@ use crate::state_machine::state::{ClusterState, HealthStatus, Phase, Presence, R
 pub struct ClosureLocations {
     /// The present nodes that have it, the VM's host first.
     pub nodes: Vec<NodeId>,
-    /// Why fewer than two nodes have it.
+    /// Why fewer than two nodes have the VM's closure.
     pub alone: Option<NoStandbyReason>,
 }
 
 /// Why no second node has a VM's closure. If the only copy is lost, the VM cannot start anywhere.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoStandbyReason {
-    /// No present node has it.
+    /// No reachable node has the VM's closure.
     #[error("no reachable node has it; run `blixard deploy` to rebuild it")]
     NoCopy,
-    /// This host is prefetching it.
+    /// This host is prefetching the VM's closure.
     #[error("{0} is fetching a copy")]
     Fetching(String),
-    /// The standby host failed to prefetch it.
+    /// The standby host failed to prefetch the VM's closure.
     #[error("{host} cannot fetch a copy: {last_error}")]
     FetchFailed { host: String, last_error: String },
-    /// Its volumes pin it to one host.
+    /// The VM cannot fail over, because its volumes pin it to one host.
     #[error("its volumes pin it to one host")]
     Volumes,
-    /// It is a task.
+    /// The VM is a task (it runs to completion), and tasks get no standby host.
     #[error("tasks get no standby copy")]
     Task,
     /// It keeps running in a partition, so it does not fail over.
     #[error("`placement.onPartition` keeps it on its host")]
-    Stays,
-    /// It is not healthy yet.
+    KeptInPartition,
+    /// The VM gets a standby host only once it is healthy.
     #[error("a standby copy is made once it is running")]
     NotYet,
-    /// The cluster has one node.
+    /// The cluster has only one node, so no other can keep a copy of the closure.
     #[error("no other node")]
     SingleNode,
-    /// No other host is eligible.
+    /// No other host is eligible to run the VM.
     #[error("no other node is eligible; see `blixard vm explain {0}`")]
     NoHost(VmId),
 }
@@ -61,7 +61,7 @@ pub fn closure_locations(state: &ClusterState, id: &VmId, vm: &Vm) -> ClosureLoc
     ClosureLocations { nodes, alone }
 }
 
-/// The VM's host, if it runs the target generation.
+/// The VM's host, if the VM runs the generation that it should run.
 fn on_its_host(vm: &Vm) -> Option<NodeId> {
     match &vm.run {
         Run::Placed { node, phase: Phase::Running { generation, .. }, .. } if *generation == vm.target => {
@@ -93,7 +93,7 @@ fn why(state: &ClusterState, id: &VmId, vm: &Vm, no_copy: bool) -> NoStandbyReas
         };
     }
     match &vm.run {
-        _ if spec.is_some_and(blixard_types::Spec::keeps_in_partition) => NoStandbyReason::Stays,
+        _ if spec.is_some_and(blixard_types::Spec::keeps_in_partition) => NoStandbyReason::KeptInPartition,
         Run::Placed { phase: Phase::Running { health: HealthStatus::Healthy, .. }, .. } => {
             NoStandbyReason::NoHost(id.clone())
         }

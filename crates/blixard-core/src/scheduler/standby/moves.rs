@@ -14,9 +14,9 @@ use crate::state_machine::state::{ClosureThere, Run, Vm};
 pub(crate) enum Destination {
     Ready,
     Lacks {
-        /// The prefetch to request, unless it was already requested.
+        /// The request that makes the destination host prefetch the closure, unless it was already made.
         ask: Option<StandbyChange>,
-        /// The last prefetch error.
+        /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
         last_error: Option<String>,
     },
 }

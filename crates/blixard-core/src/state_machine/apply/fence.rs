@@ -16,7 +16,7 @@ use crate::state_machine::state::{
 /// issued by an earlier incarnation is never valid in a later one.
 const NUMBERS_PER_INCARNATION: u64 = 1 << 24;
 
-/// The exclusive lower bound of an incarnation's numbers.
+/// The numbers that a cluster incarnation issues, such as epochs, are all above this value.
 fn floor_of(incarnation: Incarnation) -> u64 {
     incarnation.0.saturating_sub(1).saturating_mul(NUMBERS_PER_INCARNATION)
 }

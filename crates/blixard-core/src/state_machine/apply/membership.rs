@@ -168,7 +168,7 @@ impl ClusterState {
 
     fn remove_node(&mut self, id: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let stays = |(&other, node): (&NodeId, &Node)| {
-            other != id && node.roles.contains(&Role::Server) && node.departure == Departure::Stays
+            other != id && node.roles.contains(&Role::Server) && node.departure == Departure::NotRequested
         };
         let servers_left = self.nodes.iter().any(stays);
         let vms = self.vms.values().filter(|vm| vm.run.host() == Some(id)).count();
@@ -195,7 +195,7 @@ impl ClusterState {
 
     fn forget_node(&mut self, id: NodeId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let node = self.known_node(id)?;
-        if node.departure == Departure::Stays {
+        if node.departure == Departure::NotRequested {
             return Err(Refused::NotLeaving { name: node.name.clone() }.into());
         }
         let name = node.name.clone();

@@ -59,7 +59,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Whether the running rebalance includes this placement.
+    /// Whether the running rebalance plans to move this placement of a VM.
     pub(super) fn is_rebalanced(&self, id: &VmId, epoch: Epoch) -> bool {
         let moves = self.rebalancing.as_ref().map(|rebalancing| &rebalancing.moves);
         moves.is_some_and(|moves| moves.iter().any(|(vm, at)| (vm, *at) == (id, epoch)))

@@ -10,7 +10,7 @@ use crate::scheduler::{RefusalReason, WaitingOn};
 use crate::state_machine::principal::Principal;
 use crate::state_machine::state::{REQUESTS_MAX, Role, Roles, Shortage, SourceId, TOKENS_MAX};
 
-/// An invariant that a command would break.
+/// Why the state machine rejects a command: the invariant that it would break.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "rejection")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
@@ -18,7 +18,7 @@ pub enum Rejection {
     /// The first command must be `InitCluster`.
     #[error("the cluster is not initialised")]
     NotInitialised,
-    /// The deduplication table is full.
+    /// The table of recent request IDs, which deduplicates retries, is full.
     #[error("too many requests: the cluster accepts at most {REQUESTS_MAX} changes per minute")]
     TooManyCalls,
     #[error("the cluster is already initialised")]
@@ -38,7 +38,7 @@ pub enum Rejection {
     /// The command names an epoch or host that is not the VM's current one.
     #[error("VM {vm} is not at epoch {epoch} on node {node}")]
     OtherEpoch { vm: VmId, node: NodeId, epoch: Epoch },
-    /// The VM may still run elsewhere.
+    /// The VM cannot be placed, because it may still run on its previous host.
     #[error("VM {vm} is placed on node {host} at epoch {epoch} and has not been stopped there")]
     StillPlaced { vm: VmId, host: NodeId, epoch: Epoch },
     /// The VM is stopped, finished or being deleted.
@@ -61,7 +61,7 @@ pub enum Rejection {
     /// The node is not a host, or has no session.
     #[error("node {node} does not run VMs")]
     NotAHost { node: NodeId },
-    /// The decision was made by a former leader.
+    /// The command was issued by a former Raft leader.
     #[error("the decision was made in term {term}, which is not the current term")]
     OtherLeadership { term: u64 },
     /// A host without a lease deadline cannot time out.
@@ -75,13 +75,13 @@ pub enum Rejection {
     /// The host is cordoned or draining.
     #[error("node {node} accepts no new VMs")]
     Cordoned { node: NodeId },
-    /// Another host is not fenced yet.
+    /// Another host still runs VMs without a lease, so they would not stop in a network partition.
     #[error("cannot place VMs on node {node} until node {other} holds a lease")]
     BesideUnfenced { node: NodeId, other: NodeId },
-    /// VMs of an earlier incarnation may still run.
+    /// VMs that were started before a recovery or restore may still run.
     #[error("leases from before the recovery or restore have not expired yet")]
     Quarantine,
-    /// The incarnation is older than the current one.
+    /// The command names a cluster incarnation from before the latest recovery or restore.
     #[error("incarnation {incarnation} is older than the cluster's current one")]
     OtherIncarnation { incarnation: Incarnation },
     /// The timings are invalid. `reason` is stored, so it has the fixed wording of `TimingsError::stored_text`.
@@ -122,7 +122,7 @@ pub enum Rejection {
     Volume(#[from] VolumeRejection),
     #[error(transparent)]
     Membership(#[from] MembershipRejection),
-    /// The deployment has no builder's signature.
+    /// The deployment is not signed by the node that built it.
     #[error("the deployment is not signed by its builder")]
     NotSigned,
     /// The signer is not a builder, or its key is unknown.
@@ -135,14 +135,14 @@ pub enum Rejection {
     SpecEncoding { vm: VmId },
 }
 
-/// A violated invariant of volumes.
+/// Why the state machine rejects a command that affects a volume.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "volume")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum VolumeRejection {
     #[error("volume {id} does not exist")]
     Unknown { id: VolumeId },
-    /// Only an abandoned instance of the volume remains.
+    /// The volume was abandoned: its disk image remains on the host, but the VM no longer uses it.
     #[error("volume {id} was abandoned; its image remains on the host as instance {instance}")]
     #[serde(rename = "given-up")]
     Abandoned {
@@ -177,12 +177,12 @@ pub enum VolumeRejection {
     /// The host lacks a shared volume.
     #[error("node {node} does not have the shared volume {name}")]
     NotShared { node: NodeId, name: VolumeName },
-    /// The volume could have two writers.
+    /// A lost host may still write to the shared volume, so it could have two writers.
     #[error("the lost node {host} may still write to the shared volume {name}")]
     MayBeWritten { host: NodeId, name: VolumeName },
 }
 
-/// A violated invariant of cluster membership.
+/// Why the state machine rejects a command that changes cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "membership")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
@@ -195,34 +195,34 @@ pub enum MembershipRejection {
     OtherAuthority,
     #[error("a join token needs at least one role")]
     TokenWithoutRoles,
-    /// The token's lifetime is zero or too long.
+    /// The join token's lifetime is zero or too long.
     #[error("the lifetime of a join token (--ttl) must be more than 0 and at most 30d")]
     TokenLifetime { ttl_ms: u64 },
     #[error("this join token already exists")]
     TokenKnown,
-    /// The limit of stored tokens is reached.
+    /// The limit of stored join tokens is reached.
     #[error("the limit of {TOKENS_MAX} join tokens is reached")]
     TooManyTokens,
     #[error("the join token is unknown to this cluster, or expired long ago")]
     UnknownToken,
     #[error("the join token has expired")]
     TokenExpired,
-    /// Another machine has used the token.
+    /// Another machine has used the join token.
     #[error("the join token has already been used")]
     TokenUsed,
     /// The machine requests roles that its token does not allow.
     #[error("the join token allows the roles {}, but the machine requests {}", list(.allowed), list(.wanted))]
     TokenRoles { wanted: Roles, allowed: Roles },
-    /// Other nodes could not connect to the server.
+    /// The server has no address, so other nodes could not connect to it.
     #[error("a server needs an address that other nodes can reach")]
     ServerWithoutAddress,
     /// A cluster needs at least one server.
     #[error("{name} is the last server of the cluster")]
     LastServer { name: NodeName },
-    /// The node still has VMs.
+    /// The node cannot be removed, because it still has VMs.
     #[error("{name} still runs {}", blixard_types::text::count(.vms, "VM"))]
     HostsVms { name: NodeName, vms: usize },
-    /// The node still has volumes.
+    /// The node cannot be removed, because it still has volumes.
     #[error("{name} still has {}", blixard_types::text::count(.volumes, "volume"))]
     HasVolumes { name: NodeName, volumes: usize },
     /// No VM is placed on a node that is being removed.

@@ -6,7 +6,7 @@ use super::{ApplyContext, Rejection};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{ClusterState, Deletion, EventKind, Role, Run, cut_reason};
 
-/// A host's report on one standby copy.
+/// A standby host's report on whether it prefetched a VM's closure.
 #[derive(Clone, Copy)]
 pub(super) struct PrefetchResult<'a> {
     pub(super) generation: GenerationNumber,
@@ -14,7 +14,7 @@ pub(super) struct PrefetchResult<'a> {
 }
 
 impl ClusterState {
-    /// Sets or clears the standby host of a placement.
+    /// Sets or clears the host that prefetches a placed VM's closure for failover.
     pub(super) fn set_standby(
         &mut self,
         id: &VmId,

@@ -18,7 +18,7 @@ use crate::state_machine::state::{
 pub struct KeptSize {
     pub id: VolumeId,
     pub size_mib: u64,
-    /// The size in the spec.
+    /// The volume size that the VM's spec requests, in MiB.
     pub wanted_mib: u64,
 }
 
@@ -186,7 +186,7 @@ impl ClusterState {
         }
     }
 
-    /// Marks the volumes of a running generation as created.
+    /// Records that the volumes of a running VM now exist on its host.
     pub(super) fn mark_volumes_created(&mut self, id: &VmId, node: NodeId, generation: GenerationNumber) {
         let spec = self.vms.get(id).and_then(|vm| vm.generations.get(&generation));
         let Some(spec) = spec.and_then(|generation| self.specs.get(&generation.spec)) else { return };
@@ -222,7 +222,7 @@ impl ClusterState {
         Ok(record)
     }
 
-    /// Finds an abandoned instance of a volume.
+    /// Finds an abandoned volume: a disk image that remains on a host but that the VM no longer uses.
     fn find_abandoned(&self, id: &VolumeId, instance: Option<Epoch>) -> Result<&Volume, Refused> {
         let abandoned = self.abandoned.get(&id.vm).into_iter().flatten();
         let mut left = abandoned.filter(|(name, _)| *name == id.name).map(|(_, image)| image);

@@ -11,13 +11,13 @@ pub enum FenceCommand {
     /// A host's heartbeat timeout has passed, so its lease has expired and no fenced VM runs there.
     NodeLost {
         node: NodeId,
-        /// The leadership that made the decision.
+        /// The cluster incarnation and Raft term of the leader that decides. Decisions of a former leader are rejected.
         stamp: LeaderStamp,
     },
-    /// A lost host sends heartbeats again.
+    /// A host that was marked as lost sends heartbeats again.
     NodeBack {
         node: NodeId,
-        /// The leadership that made the decision.
+        /// The cluster incarnation and Raft term of the leader that decides. Decisions of a former leader are rejected.
         stamp: LeaderStamp,
     },
     /// An operator confirms that a host is powered off.
@@ -26,14 +26,14 @@ pub enum FenceCommand {
     FenceArmed {
         node: NodeId,
         daemon: DaemonId,
-        /// The revision of the grant that it holds.
+        /// The state revision of the VM assignments that the host holds.
         held: Revision,
     },
     /// Changes the lease timings.
     SetLeaseTimings { timings: LeaseTimings },
     /// All leases from before the last timing change have expired.
     CommitLeaseTimings {
-        /// The leadership that made the decision.
+        /// The cluster incarnation and Raft term of the leader that decides. Decisions of a former leader are rejected.
         stamp: LeaderStamp,
         /// The revision of that change, because another may have followed.
         since: Revision,
@@ -45,9 +45,9 @@ pub enum FenceCommand {
         /// In a recovery, the only remaining server. All other nodes are cut off.
         survivor: Option<NodeId>,
     },
-    /// All leases of earlier incarnations have expired.
+    /// Allows VM placement again, because all leases from before a recovery or restore have expired.
     EndQuarantine {
-        /// The leadership that made the decision.
+        /// The cluster incarnation and Raft term of the leader that decides. Decisions of a former leader are rejected.
         stamp: LeaderStamp,
     },
     /// Moves all VMs off a host.
@@ -58,6 +58,6 @@ pub enum FenceCommand {
         /// The time, by the leader's clock, after which all remaining VMs are stopped.
         within_ms: Option<u64>,
     },
-    /// Sets whether a host accepts placements.
+    /// Sets whether new VMs may be placed on a host.
     SetEligibility { node: NodeId, eligibility: Eligibility },
 }

@@ -9,28 +9,28 @@ use crate::state_machine::state::Roles;
 pub enum MembershipCommand {
     /// Sets the cluster's certificate authority. It can be set only once.
     AdoptAuthority {
-        /// SHA-256 of the authority's certificate.
+        /// SHA-256 of the certificate of the cluster's certificate authority.
         fingerprint: Sha256Hash,
     },
     /// Changes a node's address.
     SetAddress { node: NodeId, address: NodeAddress },
-    /// Allows one machine to join.
+    /// Creates a join token, which allows one machine to join the cluster.
     CreateToken {
-        /// The hash of the token's secret.
+        /// The hash of the join token's secret.
         token: Sha256Hash,
-        /// The roles that the machine may request.
+        /// The node roles that a machine may request with this join token.
         roles: Roles,
-        /// The token's lifetime, from the command's time.
+        /// How long the join token is valid, counted from the command's timestamp.
         ttl_ms: u64,
     },
     /// Removes a token. A node that has joined with it stays a member. Requires state machine version 2.
     RevokeToken {
-        /// The hash of the token's secret.
+        /// The hash of the join token's secret.
         token: Sha256Hash,
     },
     /// A machine joins with a token, or retries an interrupted join.
     AdmitNode(AdmitNode),
-    /// Allocates a certificate serial for a member.
+    /// Allocates the serial number for a node's next TLS certificate.
     CertifyNode {
         node: NodeId,
         /// The certificate that the node presented, if any. It stays valid, because the new one may never arrive.
@@ -42,14 +42,14 @@ pub enum MembershipCommand {
     ForgetNode { node: NodeId },
 }
 
-/// A machine that joins.
+/// A request to add a machine to the cluster as a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdmitNode {
-    /// The hash of the token's secret.
+    /// The hash of the join token's secret.
     pub token: Sha256Hash,
     /// The hash of the machine's public key request. The same key may use the token again.
     pub key: Sha256Hash,
-    /// Its name, unique in the cluster.
+    /// The node's name, unique in the cluster.
     pub name: NodeName,
     pub roles: Roles,
     /// The address that other nodes connect to. Required for a server.

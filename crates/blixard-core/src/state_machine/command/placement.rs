@@ -7,30 +7,30 @@ use crate::state_machine::state::Preemption;
 /// A change that affects placed VMs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PlacementCommand {
-    /// Starts a rebalance, replacing any running one.
+    /// Starts moving VMs to even out the hosts' load, replacing any running rebalance.
     Rebalance {
-        /// The placements to end, in order.
+        /// The VMs to move to other hosts, in order.
         moves: Vec<(VmId, Epoch)>,
         /// Maximum number of VMs that move at the same time.
         max_parallel: u32,
     },
     /// Ends a rebalance. Moves in progress finish.
     EndRebalance,
-    /// Enables or disables preemption.
+    /// Sets whether a higher-priority VM may stop lower-priority VMs to get their capacity.
     SetPreemption { preemption: Preemption },
-    /// Sets or clears a VM's standby host.
+    /// Sets or clears a VM's standby host, which prefetches the VM's closure for failover.
     SetStandby {
         vm: VmId,
-        /// The VM's current epoch.
+        /// The epoch (placement number) of the VM's current placement.
         epoch: Epoch,
-        /// The standby host, or `None` to release it.
+        /// The host that must prefetch the VM's closure for failover, or `None` to release the current one.
         node: Option<NodeId>,
     },
     /// Stops a VM to free capacity for another.
     Preempt {
-        /// The VM that is stopped.
+        /// The lower-priority VM to stop.
         vm: VmId,
-        /// The epoch to end.
+        /// The epoch (placement number) of the preempted VM's placement, which ends.
         epoch: Epoch,
         /// The pending VM with a higher priority.
         by: VmId,

@@ -5,7 +5,7 @@ use blixard_types::{Epoch, VmId, VolumeId, VolumeName};
 /// A change to a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VolumeCommand {
-    /// Has the volume's host delete it.
+    /// Orders the volume's host to delete the volume.
     Delete {
         volume: VolumeId,
         /// The instance to delete, so that a newer one is left alone. An abandoned volume must be named this way.
@@ -16,7 +16,7 @@ pub enum VolumeCommand {
     /// are deleted.
     Forget {
         vm: VmId,
-        /// One volume, or all if `None`.
+        /// The volume to act on, or `None` for all volumes of the VM.
         volume: Option<VolumeName>,
     },
 }

@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Restart, Vm};
 
-/// Why a VM cannot have a host's device.
+/// Why a host cannot pass a PCI device through to a VM.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoDevice {
-    /// The host policy does not list the device.
+    /// The host's configuration does not offer the PCI device to VMs.
     #[error("does not offer {device} to VMs: add it to the host's `devices`")]
     NotNamed { device: String },
     /// Another VM on the host has it, or is about to.

@@ -18,13 +18,13 @@ pub const EVALUATIONS_KEPT: usize = 64;
 /// about 1.5 KB per VM, it fits 2,800 VMs.
 pub const EVALUATIONS_MAX_BYTES: usize = 4 << 20;
 
-/// Domain separation prefix of a key.
+/// Prefix hashed into every evaluation cache key, to separate it from other hashes.
 const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v1\0";
 
 /// A VM's size in addition to its strings and spec: the spec digest and collection overhead.
 const VM_OVERHEAD: usize = 128;
 
-/// Everything an evaluation depends on, as one hash.
+/// A hash of everything that a flake evaluation depends on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct EvaluationKey(pub Sha256Hash);
@@ -79,16 +79,16 @@ fn put_option(text: &mut Vec<u8>, part: Option<&str>) {
     put(text, part.unwrap_or_default());
 }
 
-/// The result of one evaluation.
+/// The cached result of one flake evaluation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Evaluation {
-    /// The VMs, in the evaluator's order.
+    /// The VMs that the flake defines, in the order of evaluation.
     pub vms: Vec<CachedVm>,
     /// The names of the flake's configurations, if all VMs were selected and the flake can list them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub configurations: Option<Vec<String>>,
-    /// Its size, counted against [`EVALUATIONS_MAX_BYTES`].
+    /// The cached evaluation's size, counted against [`EVALUATIONS_MAX_BYTES`].
     pub bytes: usize,
 }
 
@@ -96,13 +96,13 @@ pub struct Evaluation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CachedVm {
-    /// The attribute under `microvms`.
+    /// The VM's attribute name in the flake output `microvms`.
     pub attribute: String,
-    /// The runner's derivation.
+    /// The Nix derivation of the runner, the package that starts the VM.
     pub drv: StorePath,
-    /// The runner's output path.
+    /// The store path of the runner, the package that starts the VM.
     pub out: StorePath,
-    /// The platform, such as `x86_64-linux`.
+    /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
     /// The digest of its spec, a key of the state's specs.
     pub spec: Sha256Hash,
@@ -116,11 +116,11 @@ impl CachedVm {
     }
 }
 
-/// The newest evaluations.
+/// The results of the most recent flake evaluations.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EvaluationCache {
-    /// Oldest first.
+    /// The keys of the cached evaluations, oldest first.
     order: VecDeque<EvaluationKey>,
     entries: BTreeMap<EvaluationKey, Evaluation>,
 }
@@ -131,7 +131,7 @@ impl EvaluationCache {
         self.entries.get(&key)
     }
 
-    /// The digests of all specs it refers to.
+    /// The digests of all specs the evaluation cache refers to.
     pub(crate) fn specs(&self) -> impl Iterator<Item = Sha256Hash> {
         self.entries.values().flat_map(|entry| entry.vms.iter().map(|vm| vm.spec))
     }

@@ -13,15 +13,15 @@ use crate::state_machine::principal::Principal;
 /// Number of events kept. A watcher that falls further behind must list again.
 pub const EVENTS_KEPT: usize = 1000;
 
-/// A change of the state.
+/// A recorded change of the cluster state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Event {
-    /// The revision of the change.
+    /// The revision of the cluster state that the change produced.
     pub revision: Revision,
-    /// When the leader proposed it.
+    /// When the leader proposed the change.
     pub at: UnixMillis,
-    /// Who requested it.
+    /// Who requested the change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
     pub kind: EventKind,
@@ -44,7 +44,7 @@ pub enum EventKind {
     TokenRevoked,
     /// A daemon started on a node.
     SessionOpened { node: NodeId },
-    /// A VM has a new generation.
+    /// A deployment added a generation to a VM.
     GenerationAdded { vm: VmId, generation: GenerationNumber },
     /// A VM was rolled back from a generation that never became healthy.
     #[serde(rename = "returned")]
@@ -57,7 +57,7 @@ pub enum EventKind {
     RestartRequested { vm: VmId },
     /// A VM must move off its host.
     MoveRequested { vm: VmId, node: NodeId },
-    /// A VM was placed.
+    /// A VM was assigned to a host.
     Placed { vm: VmId, node: NodeId, epoch: Epoch },
     /// A host is prefetching a generation while the previous one runs.
     Preparing {
@@ -67,7 +67,7 @@ pub enum EventKind {
         #[serde(rename = "trouble")]
         last_error: Option<String>,
     },
-    /// A VM's standby host was set or cleared.
+    /// A VM's standby host, which prefetches its closure for failover, was set or cleared.
     StandbySet { vm: VmId, node: Option<NodeId> },
     /// A standby host prefetched a closure, or failed to.
     #[serde(rename = "copied")]
@@ -78,23 +78,23 @@ pub enum EventKind {
         #[serde(rename = "trouble")]
         last_error: Option<String>,
     },
-    /// A placement reached another phase.
+    /// A VM reached another phase of starting on its host.
     PhaseReached { vm: VmId, epoch: Epoch, phase: Phase },
     /// A host has stopped a VM.
     Stopped { vm: VmId, epoch: Epoch },
-    /// A task has finished successfully.
+    /// A task (a VM that runs to completion) has finished successfully.
     Succeeded { vm: VmId, epoch: Epoch },
     /// A VM has failed.
     Failed { vm: VmId, epoch: Epoch, reason: String },
-    /// A VM's host was lost.
+    /// The host of a VM was marked as lost.
     HostLost { vm: VmId, epoch: Epoch },
     /// An operator declared a node lost.
     NodeDeclaredLost { node: NodeId },
-    /// A node's heartbeat timeout has passed.
+    /// A node was marked as lost, because its heartbeats timed out.
     NodeLost { node: NodeId },
-    /// A lost node is back.
+    /// A node that was marked as lost sends heartbeats again.
     NodeBack { node: NodeId },
-    /// A node's fence is armed.
+    /// A host now enforces its lease: its VMs are killed if the lease expires.
     NodeFenced { node: NodeId },
     /// A node was cordoned, drained or reopened.
     #[serde(rename = "admission-set")]
@@ -109,9 +109,9 @@ pub enum EventKind {
         #[serde(rename = "times")]
         timings: LeaseTimings,
     },
-    /// A rebalance started.
+    /// A rebalance started to move VMs between hosts.
     RebalanceBegun { moves: u64 },
-    /// A rebalance ended.
+    /// A rebalance of VMs between hosts ended.
     RebalanceEnded,
     /// Preemption was enabled or disabled.
     PreemptionSet { preemption: Preemption },
@@ -127,7 +127,7 @@ pub enum EventKind {
     VolumeDeletionRequested { vm: VmId, volume: VolumeName, node: NodeId },
     /// A volume was deleted.
     VolumeDeleted { vm: VmId, volume: VolumeName, node: NodeId },
-    /// A volume was abandoned.
+    /// A volume was abandoned: its disk image remains on the host, but the VM no longer uses it.
     VolumeForgotten { vm: VmId, volume: VolumeName, node: NodeId },
 }
 
@@ -199,7 +199,7 @@ impl EventKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("events before revision {oldest} have expired")]
 pub struct Compacted {
-    /// The oldest revision that can be watched from.
+    /// The oldest revision of the cluster state that a client can still watch events from.
     pub oldest: Revision,
 }
 

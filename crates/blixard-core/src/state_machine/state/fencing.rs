@@ -13,22 +13,22 @@ use super::ClusterState;
 use crate::fencing::{LeaseTimings, Profile};
 use crate::ports::UnixMillis;
 
-/// The replicated lease state.
+/// The replicated, cluster-wide settings and status of host leases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Fencing {
     /// The revision since which there is more than one host. While it is set, every grant has a deadline.
     pub since: Option<Revision>,
-    /// Whether a grant may ever have had a deadline.
+    /// Whether any host may ever have received a lease that expires.
     #[serde(default)]
     pub deadlines: Deadlines,
-    /// The current timings.
+    /// The current lease duration, heartbeat interval and related timings.
     #[serde(rename = "times")]
     pub timings: LeaseTimings,
     /// The previous timings, until all leases granted with them have expired.
     #[serde(rename = "settling")]
     pub pending_change: Option<LeaseTimings>,
-    /// The revision of that change.
+    /// The state revision at which the pending change of the lease timings was made.
     #[serde(default)]
     #[serde(rename = "settlingSince")]
     pub pending_change_since: Revision,
@@ -47,7 +47,7 @@ pub enum Deadlines {
     /// There has only ever been one host, so the timings can change without a wait.
     #[default]
     NeverGranted,
-    /// There were at least two hosts at some point.
+    /// Leases that expire may have been granted, because the cluster has had at least two hosts.
     Granted,
 }
 
@@ -55,10 +55,10 @@ pub enum Deadlines {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Quarantine {
-    /// All have expired.
+    /// All leases from before the last recovery or restore have expired.
     #[default]
     Over,
-    /// Some may still be valid.
+    /// Some leases from before the last recovery or restore may still be valid.
     Waiting,
 }
 
@@ -66,9 +66,9 @@ pub enum Quarantine {
 /// timeouts do not carry over to the next leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaderStamp {
-    /// The cluster's incarnation.
+    /// The cluster's incarnation: a number that each recovery or restore raises.
     pub incarnation: Incarnation,
-    /// The leader's term.
+    /// The Raft term of the leader.
     pub term: u64,
 }
 
@@ -76,7 +76,7 @@ pub struct LeaderStamp {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fence {
-    /// The node is not a host.
+    /// The node needs no lease, because it does not run VMs.
     None,
     /// It was granted VMs without a deadline, and has not confirmed that it has one now.
     #[default]
@@ -85,11 +85,11 @@ pub enum Fence {
     Armed,
 }
 
-/// Whether a host is present or lost.
+/// Whether a host is considered alive, or has been marked as lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Presence {
-    /// It is not known to be lost.
+    /// The host is not known to be lost.
     #[default]
     Present,
     /// An operator declared it lost. It gets no grants, and its fenced VMs wait for the heartbeat timeout.
@@ -98,14 +98,14 @@ pub enum Presence {
     Lost,
 }
 
-/// Whether a host accepts placements.
+/// Whether new VMs may be placed on a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Eligibility {
-    /// It does.
+    /// The host accepts new VMs.
     #[default]
     Open,
-    /// It accepts no new VMs. Its VMs stay.
+    /// The host accepts no new VMs. Its VMs stay.
     Cordoned,
     /// It accepts no new VMs, and its VMs are moved away.
     Draining {

@@ -21,11 +21,11 @@ pub const DAEMONS_REMEMBERED: usize = 16;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Holds the Raft log and serves the API.
+    /// The node holds the Raft log and serves the API.
     Server,
-    /// Runs VMs.
+    /// The node runs VMs.
     Host,
-    /// Evaluates and builds.
+    /// The node evaluates flakes and builds VMs.
     Builder,
 }
 
@@ -36,7 +36,7 @@ pub type Roles = BTreeSet<Role>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Node {
-    /// Its name, unique in the cluster.
+    /// The node's name, unique in the cluster.
     pub name: NodeName,
     pub roles: Roles,
     /// Its current daemon. `None` until one has opened a session.
@@ -53,7 +53,7 @@ pub struct Node {
     /// The address that other nodes connect to. `None` if no node needs to connect.
     #[serde(default)]
     pub address: Option<NodeAddress>,
-    /// Its valid certificates, oldest first.
+    /// The node's valid certificates, oldest first.
     #[serde(default)]
     pub certificates: VecDeque<CertificateSerial>,
     #[serde(default)]
@@ -71,15 +71,16 @@ pub struct Node {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Departure {
-    /// It is not.
+    /// The node is not being removed from the cluster.
     #[default]
-    Stays,
+    #[serde(rename = "stays")]
+    NotRequested,
     /// It gets no placements, and it leaves the Raft group.
     Requested,
 }
 
 impl Node {
-    /// A node without a session.
+    /// Creates the record of a node whose daemon has not connected yet.
     #[must_use]
     pub fn new(name: NodeName, roles: Roles, fence: Fence) -> Self {
         Self {
@@ -92,22 +93,22 @@ impl Node {
             eligibility: Eligibility::default(),
             address: None,
             certificates: VecDeque::new(),
-            departure: Departure::Stays,
+            departure: Departure::NotRequested,
             key: None,
             machine_version: StateMachineVersion::UNNUMBERED,
         }
     }
 }
 
-/// One daemon process of a node.
+/// One run of a node's daemon, as registered with the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Session {
     pub daemon: DaemonId,
-    /// The kernel's boot ID.
+    /// The kernel's boot ID, which changes when the machine reboots.
     pub boot: String,
     pub facts: NodeFacts,
-    /// The revision at which it was opened.
+    /// The revision of the cluster state at which the daemon opened its session.
     pub opened: Revision,
 }
 
@@ -116,15 +117,15 @@ pub struct Session {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeFacts {
     pub cpus: u32,
-    /// Memory in MiB.
+    /// The node's total memory, in MiB.
     pub memory_mib: u64,
     /// The Nix platform, such as `x86_64-linux`.
     pub system: String,
     /// Whether its daemon can open `/dev/kvm`. Booting a guest with it is not tested.
     pub kvm: bool,
-    /// The kernel's release.
+    /// The node's kernel release, as `uname -r` prints it.
     pub kernel: String,
-    /// The version of Blixard.
+    /// The version of Blixard that the node runs.
     pub version: String,
     /// Space for volumes. If it is unknown, disk usage is not limited.
     #[serde(default)]
@@ -135,11 +136,11 @@ pub struct NodeFacts {
     /// The version of Nix. Empty if it is unknown.
     #[serde(default)]
     pub nix_version: String,
-    /// Which VMs it accepts.
+    /// Which VMs the host accepts, according to its configuration.
     #[serde(default)]
     #[serde(rename = "terms")]
     pub policy: HostPolicy,
-    /// The shared volumes that it has.
+    /// The shared volumes that the host has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared: BTreeMap<VolumeName, SharedStorage>,
 }
@@ -156,7 +157,7 @@ pub struct HostPolicy {
     pub tenants: BTreeSet<TenantName>,
     /// The allowed hypervisors. Empty allows all.
     pub hypervisors: BTreeSet<Hypervisor>,
-    /// The directories that VMs may share.
+    /// The host directories that may be shared with guests.
     #[serde(default, skip_serializing_if = "Sharing::is_none")]
     pub sharing: Sharing,
     /// The PCI devices that VMs may use, by address.
@@ -173,7 +174,7 @@ impl Default for HostPolicy {
 }
 
 impl Node {
-    /// The value of a label for constraints.
+    /// The value of one of the node's labels, which placement constraints match.
     pub fn label(&self, key: &str) -> Option<&str> {
         if key == LABEL_NODE {
             return Some(self.name.as_str());
@@ -197,7 +198,7 @@ impl NodeFacts {
 /// A host's total capacity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
-    /// Memory in MiB.
+    /// The host's memory capacity for VMs, in MiB.
     pub memory_mib: u64,
     pub vcpus: u64,
     /// Space for volumes. `None` means unlimited.
@@ -231,9 +232,9 @@ impl Capacity {
 #[error("needs {}, {free} free", self.amount())]
 pub struct Shortage {
     pub resource: Resource,
-    /// How much the VM needs.
+    /// How much of the scarce resource the VM needs.
     pub needed: u64,
-    /// How much is free.
+    /// How much of the scarce resource is free on the host.
     pub free: u64,
 }
 

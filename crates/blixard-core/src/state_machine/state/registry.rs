@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{ClusterState, Roles};
 use crate::ports::UnixMillis;
 
-/// Maximum number of stored tokens.
+/// Maximum number of stored join tokens.
 pub const TOKENS_MAX: usize = 256;
 /// Maximum lifetime of a token, which limits the risk from a leaked one.
 pub const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
@@ -34,53 +34,53 @@ pub struct Registry {
     pub highest_node: NodeId,
     /// The highest certificate serial ever issued.
     pub highest_serial: CertificateSerial,
-    /// Tokens by the hash of their secret.
+    /// The join tokens, keyed by the hash of their secret.
     pub tokens: BTreeMap<Sha256Hash, Token>,
     /// The most recently removed nodes, oldest first.
     pub removed: VecDeque<RemovedNode>,
 }
 
-/// A join token.
+/// A stored join token, which allows one machine to join the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Token {
-    /// The roles that the machine may request.
+    /// The node roles that a machine may request with this join token.
     pub roles: Roles,
-    /// When it expires.
+    /// When the join token expires.
     pub expires: UnixMillis,
-    /// Set once it has been used.
+    /// Which machine used the join token, if one has.
     pub used: Option<TokenUse>,
 }
 
-/// The use of a token.
+/// Records which machine joined the cluster with a join token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TokenUse {
-    /// The node that it admitted.
+    /// The node that joined with the token.
     pub node: NodeId,
-    /// The hash of the machine's key.
+    /// The hash of the public key of the machine that joined.
     pub key: Sha256Hash,
 }
 
-/// A removed node.
+/// A node that was removed from the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct RemovedNode {
     pub node: NodeId,
-    /// Its name, which another node may have now.
+    /// The removed node's name, which another node may have now.
     pub name: NodeName,
-    /// When it was removed.
+    /// When the node was removed.
     pub at: UnixMillis,
 }
 
 /// The status of a peer that presents a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PeerStatus {
-    /// It is a member, and the certificate is valid.
+    /// The peer is a member of the cluster, and its certificate is valid.
     Member,
-    /// It was removed.
+    /// The peer was removed from the cluster.
     Removed,
-    /// It is a member, but the certificate was replaced.
+    /// The peer is a member of the cluster, but its certificate was replaced.
     Replaced,
     /// The node or the certificate is newer than this copy of the state.
     Newer,

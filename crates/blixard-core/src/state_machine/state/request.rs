@@ -26,7 +26,7 @@ pub const REQUESTS_MAX: usize = 131_072;
 /// declared lost. It covers 100 hosts with 80 VMs each.
 const REQUESTS_RESERVED: usize = 8_192;
 
-/// The outcomes of recent requests.
+/// The outcomes of recent API requests, kept so that a retry is not applied twice.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RequestLog {

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum DirectoryUse {
-    /// Read-only.
+    /// VMs may only read the directory.
     Read,
-    /// Read and write.
+    /// VMs may read and write the directory.
     Write,
 }
 
@@ -23,9 +23,9 @@ pub enum DirectoryUse {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Sharing {
-    /// Whether it has virtiofsd.
+    /// Whether the host has virtiofsd.
     pub virtiofs: bool,
-    /// The directories, by absolute path.
+    /// The host directories that may be shared with guests, by absolute path.
     pub directories: BTreeMap<String, DirectoryUse>,
 }
 
@@ -37,12 +37,12 @@ pub struct ShareRequirement {
     directory: Option<(String, DirectoryUse)>,
 }
 
-/// Why a host cannot serve a share.
+/// Why a host cannot share a directory with a VM.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the fields are named in each message")]
 pub enum NoShare {
-    /// The host policy does not list the directory.
+    /// The host's configuration does not allow sharing the directory.
     #[error("does not allow sharing {directory}: add it to the host's `shared_directories`")]
     NotNamed { directory: String },
     /// The share is writable, but the host only allows reading.
@@ -54,7 +54,7 @@ pub enum NoShare {
 }
 
 impl ShareRequirement {
-    /// The requirements of a spec's shares.
+    /// What a host must allow in order to share the directories that a VM's spec lists.
     #[must_use]
     pub fn of(spec: &Spec) -> BTreeSet<Self> {
         spec.shares.iter().map(Self::of_share).collect()

@@ -10,13 +10,13 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct SourceId(String);
 
-/// An invalid source ID.
+/// The identifier of a flake is empty, too long, or contains control characters.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("a source ID must have 1 to {max} bytes and no control characters", max = SourceId::MAX_BYTES)]
 pub struct SourceIdError;
 
 impl SourceId {
-    /// Maximum length in bytes.
+    /// Maximum length of a flake's identifier, in bytes.
     pub const MAX_BYTES: usize = 512;
 
     pub fn as_str(&self) -> &str {

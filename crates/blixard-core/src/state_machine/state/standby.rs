@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Vm;
 
-/// The standby hosts of a VM.
+/// The VM's standby hosts, which prefetch its closure so that it can fail over quickly.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Standbys {
-    /// The host that it would fail over to.
+    /// The host that the VM would fail over to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Standby>,
     /// The previous standby host, until the next one has the target generation.
@@ -34,7 +34,7 @@ pub struct Standby {
     pub epoch: Epoch,
     /// The generations whose closures it has reported. It keeps them until they are pruned.
     pub has: BTreeSet<GenerationNumber>,
-    /// The last prefetch error. The prefetch is retried.
+    /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "trouble")]
     pub last_error: Option<String>,
@@ -51,7 +51,7 @@ impl Standbys {
         self.next.iter().chain(&self.before)
     }
 
-    /// Whether a host has reported a generation's closure.
+    /// Whether a standby host has reported that it has the closure of this VM generation.
     #[must_use]
     pub fn has(&self, node: NodeId, generation: GenerationNumber) -> bool {
         self.iter().any(|one| one.node == node && one.has.contains(&generation))
@@ -92,12 +92,12 @@ impl Standbys {
 /// Whether a host has the closure of a VM's target generation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum ClosureThere {
-    /// It has not reported it.
+    /// The host has not reported that it has the VM's closure.
     #[default]
     No,
-    /// It is prefetching it while the VM runs elsewhere.
+    /// The host is prefetching the closure while the VM runs elsewhere.
     Coming,
-    /// It has reported it.
+    /// The host has reported that it has the VM's closure.
     Yes,
 }
 

@@ -28,21 +28,21 @@ use super::SourceId;
 /// Number of generations kept per VM. Older ones are pruned with their GC roots.
 pub const GENERATIONS_KEPT: usize = 10;
 
-/// A VM.
+/// The replicated record of one VM.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Vm {
-    /// The flake that defines it.
+    /// The flake that defines the VM.
     pub source: SourceId,
-    /// The desired state. A deployment never changes it.
+    /// Whether the VM should be running or stopped. A deployment never changes this.
     pub desired: Desired,
     /// Number of start and stop requests, including those that changed nothing.
     #[serde(default)]
     #[serde(rename = "wishes")]
     pub desired_state_requests: u64,
-    /// Whether it is deleted once it has stopped.
+    /// Whether the VM is deleted once it has stopped.
     pub deletion: Deletion,
-    /// Whether its files are deleted with it.
+    /// Whether the VM's files on its host are deleted with it.
     #[serde(default)]
     pub files: Files,
     /// Whether its placement must end so that a new one can follow.
@@ -54,19 +54,19 @@ pub struct Vm {
     /// Whether the move is part of a rebalance, which ignores standby copies when it chooses the host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub balances: bool,
-    /// The newest generations.
+    /// The VM's most recent generations (deployed versions), by number.
     pub generations: BTreeMap<GenerationNumber, Generation>,
-    /// The generation that it should run.
+    /// The generation (deployed version) that the VM should run.
     pub target: GenerationNumber,
     pub run: Run,
     /// Its newest epoch. Before its first placement, this is [`super::ClusterState::retired_epoch`] at its creation.
     pub last_epoch: Epoch,
-    /// The host of its latest placement.
+    /// The host that the VM was most recently placed on.
     pub last_host: Option<NodeId>,
     /// Its previous host, which keeps the closure until the VM runs elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub came_from: Option<NodeId>,
-    /// Its standby hosts.
+    /// The VM's standby hosts, which prefetch its closure so that it can fail over quickly.
     #[serde(default, skip_serializing_if = "Standbys::is_empty")]
     pub standbys: Standbys,
     /// The generation that its host is prefetching while another one runs.
@@ -75,7 +75,7 @@ pub struct Vm {
     /// Sequence number of the current daemon's latest report about this placement, or 0.
     #[serde(rename = "heard")]
     pub last_report_sequence: u64,
-    /// How its newest epoch behaves in a partition.
+    /// Whether the VM's latest placement keeps running when its host is cut off from the cluster.
     #[serde(default)]
     pub in_partition: InPartition,
     /// Consecutive placements in which the target generation failed without becoming healthy.
@@ -84,13 +84,13 @@ pub struct Vm {
     #[serde(default)]
     #[serde(rename = "hindrances")]
     pub host_failures: u32,
-    /// The hosts of those failed placements.
+    /// The hosts on which the VM has recently failed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_on: BTreeSet<NodeId>,
     /// The VM that preempted it, until it is placed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<VmId>,
-    /// Its last rollback, until it is deployed again.
+    /// The VM's last rollback to an earlier generation. The next deployment clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "returned")]
     pub rollback: Option<Rollback>,
@@ -106,19 +106,19 @@ pub struct Vm {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Rollback {
-    /// The generation that failed.
+    /// The VM generation that failed and was rolled back.
     pub from: GenerationNumber,
-    /// Why it failed, as reported by the host.
+    /// Why the generation failed, as reported by the host.
     pub reason: String,
 }
 
 impl Vm {
-    /// The generation that it should run.
+    /// The generation (deployed version) that the VM should run.
     pub fn target_generation(&self) -> Option<&Generation> {
         self.generations.get(&self.target)
     }
 
-    /// Its newest generation, if that was added after `base_revision`.
+    /// The VM's newest generation, if that was added after `base_revision`.
     pub fn newer_than(&self, base_revision: Revision) -> Option<(GenerationNumber, &Generation)> {
         let (&number, newest) = self.generations.last_key_value()?;
         (newest.revision > base_revision).then_some((number, newest))
@@ -144,7 +144,7 @@ impl Vm {
             .map(|(&number, _)| number)
     }
 
-    /// Whether its current host should run it.
+    /// Whether the VM should keep running on its current host.
     pub fn wanted_there(&self) -> bool {
         self.wanted() && self.restart == Restart::No
     }
@@ -163,7 +163,7 @@ impl Vm {
         self.last_host.filter(|_| over && self.files == Files::Discard)
     }
 
-    /// Whether it should run somewhere.
+    /// Whether the VM should be running on some host.
     pub fn wanted(&self) -> bool {
         self.desired == Desired::Running && self.deletion == Deletion::Keep && !self.is_done()
     }
@@ -190,7 +190,7 @@ impl Rollback {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Preparing {
     pub generation: GenerationNumber,
-    /// The last prefetch error. The prefetch is retried.
+    /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "trouble")]
     pub last_error: Option<String>,
@@ -216,7 +216,7 @@ pub enum Deletion {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Files {
-    /// They stay on its host.
+    /// The deleted VM's files stay on its host.
     #[default]
     Keep,
     /// Its host deletes them and reports that, before the VM is removed from the state.
@@ -227,7 +227,7 @@ pub enum Files {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Restart {
-    /// The placement continues.
+    /// No restart is requested: the VM keeps its current placement.
     #[default]
     No,
     /// Its host stops the VM, and then it is placed again.
@@ -237,7 +237,7 @@ pub enum Restart {
 }
 
 impl Restart {
-    /// The state after a restart is requested.
+    /// Returns the VM's restart status after a restart is requested.
     #[must_use]
     pub(crate) fn asked(self) -> Self {
         if self == Self::No { Self::Requested } else { self }
@@ -249,7 +249,7 @@ impl Restart {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum InPartition {
-    /// It stops when the lease expires.
+    /// The VM is killed when its host's lease expires.
     #[default]
     Stops,
     /// It may keep running: every target generation of this epoch was `keep`.
@@ -262,28 +262,28 @@ pub enum InPartition {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Generation {
-    /// The runner's closure.
+    /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
     /// The digest of its spec, a key of the state's specs.
     pub spec: Sha256Hash,
-    /// The runner's derivation.
+    /// The Nix derivation of the runner, the package that starts the VM.
     pub drv: StorePath,
-    /// The platform, such as `x86_64-linux`.
+    /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
-    /// The deployment that introduced it.
+    /// The deployment that added this generation of the VM.
     pub deployment: DeploymentId,
-    /// The node that built and signed it.
+    /// The node that built and signed this generation of the VM.
     #[serde(default)]
     pub builder: Option<NodeId>,
-    /// When it was added.
+    /// When the generation was added.
     pub at: UnixMillis,
-    /// Who deployed it, or took it over since.
+    /// Who deployed this generation of the VM, or has taken it over since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub by: Option<Principal>,
-    /// The revision that added it.
+    /// The revision of the cluster state that added this generation of the VM.
     #[serde(default)]
     pub revision: Revision,
-    /// Whether it has ever been healthy.
+    /// Whether the generation has ever been healthy.
     #[serde(default, skip_serializing_if = "HealthHistory::is_none")]
     #[serde(rename = "proof")]
     pub health_history: HealthHistory,
@@ -310,14 +310,14 @@ impl HealthHistory {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Run {
-    /// It has no host, and may be placed.
+    /// The VM has no host, and may be placed.
     Unplaced { why: Unplaced },
     /// It is on a host, which is the only one that may run it.
     Placed { node: NodeId, epoch: Epoch, phase: Phase },
 }
 
 impl Run {
-    /// The host, if it is placed.
+    /// The VM's host, if the VM is placed.
     pub fn host(&self) -> Option<NodeId> {
         match self {
             Self::Placed { node, .. } => Some(*node),
@@ -325,7 +325,7 @@ impl Run {
         }
     }
 
-    /// The generation that its host last reported.
+    /// The generation of the VM that its host last reported.
     pub fn generation(&self) -> Option<GenerationNumber> {
         match self {
             Self::Placed { phase: Phase::Fetching { generation }, .. }
@@ -340,17 +340,17 @@ impl Run {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unplaced {
-    /// It has never been placed.
+    /// The VM has never been placed.
     New,
-    /// Its host has stopped it.
+    /// The VM's host has stopped it.
     Stopped,
     /// Its host was lost, and can no longer run it.
     Lost { node: NodeId },
-    /// A task has finished successfully.
+    /// A task (a VM that runs to completion) has finished successfully.
     Succeeded { at: UnixMillis, generation: GenerationNumber },
-    /// It exited, or could not be started.
+    /// The VM exited, or could not be started.
     Failed {
-        /// As reported by the host.
+        /// Why the VM failed, as reported by its host.
         reason: String,
         at: UnixMillis,
         generation: GenerationNumber,
@@ -361,11 +361,11 @@ pub enum Unplaced {
     },
 }
 
-/// The progress of a placement.
+/// How far a host has got in starting a VM that is placed on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
-    /// The host has not reported yet.
+    /// The VM is placed, but its host has not reported on it yet.
     Assigned,
     /// The host is fetching the closure from other nodes.
     Fetching { generation: GenerationNumber },
@@ -379,11 +379,11 @@ pub enum Phase {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum HealthStatus {
-    /// Not known yet.
+    /// The VM's health is not known yet.
     Pending,
     /// It sent READY or stayed active long enough, and all checks passed.
     Healthy,
-    /// It was not healthy by its deadline.
+    /// The VM did not become healthy by its deadline.
     Unhealthy { reason: String },
 }
 
@@ -399,21 +399,21 @@ pub fn cut_reason(reason: &str) -> &str {
 /// A host's report about a VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum VmReport {
-    /// It is fetching this generation's closure from other nodes.
+    /// The host is fetching the closure of this VM generation from other nodes.
     Fetching { generation: GenerationNumber },
     /// It is prefetching this generation's closure while the previous generation runs.
     Preparing {
         generation: GenerationNumber,
-        /// The last error. The prefetch is retried.
+        /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
         last_error: Option<String>,
     },
     /// It has prefetched a standby copy, or failed to. The report carries the epoch at which the copy was requested.
     Prefetched {
         generation: GenerationNumber,
-        /// The last error. The prefetch is retried.
+        /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
         last_error: Option<String>,
     },
-    /// It is starting this generation.
+    /// The host is starting this generation of the VM.
     Starting { generation: GenerationNumber },
     /// The hypervisor is running.
     Running { generation: GenerationNumber, health: HealthStatus },

@@ -24,22 +24,22 @@ use super::{ClusterState, Node, Run, Unplaced, Usage, Vm};
 /// The local volumes of all VMs, including deleted ones.
 pub type Volumes = BTreeMap<VmId, BTreeMap<VolumeName, Volume>>;
 
-/// A local volume.
+/// A volume whose disk image is on one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Volume {
-    /// The host that has it.
+    /// The host that has the volume.
     pub node: NodeId,
     /// The epoch that it was created for. It distinguishes this image from others with the same name.
     #[serde(rename = "life")]
     pub instance: Epoch,
-    /// Its size, which never shrinks.
+    /// The volume's size, which never shrinks.
     pub size_mib: u64,
-    /// Its image, relative to the VM's directory.
+    /// The path of the volume's disk image, relative to the VM's state directory.
     pub image: String,
-    /// Whether the image exists and may hold data.
+    /// Whether the volume's disk image exists and may hold data.
     pub made: Creation,
-    /// Whether it is being deleted.
+    /// Whether the volume is being deleted.
     #[serde(rename = "fate")]
     pub disposition: VolumeDisposition,
 }
@@ -48,7 +48,7 @@ pub struct Volume {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Creation {
-    /// Its host creates it when it starts the VM.
+    /// The volume has no disk image yet. Its host creates one when it starts the VM.
     #[serde(rename = "promised")]
     Reserved,
     /// Like `Reserved`, but a start was interrupted by another generation or a daemon restart. The image may exist and
@@ -65,7 +65,7 @@ pub enum Creation {
 pub enum VolumeDisposition {
     #[default]
     Keep,
-    /// Its host must delete it and report that.
+    /// The volume's host must delete the disk image and report the deletion.
     Delete,
 }
 
@@ -73,7 +73,7 @@ pub enum VolumeDisposition {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
     pub node: NodeId,
-    /// The volumes that cause the restriction.
+    /// The volumes that pin the VM to the host.
     pub volumes: BTreeSet<VolumeName>,
     pub hold: PinReason,
 }
@@ -81,7 +81,7 @@ pub struct Pin {
 /// Why a VM is pinned to a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PinReason {
-    /// The host has its local volumes.
+    /// The VM's local volumes are on this host.
     Has,
     /// The host is lost, and may still write to its shared volumes.
     MayWrite,
@@ -157,7 +157,7 @@ impl ClusterState {
         others.peek().is_some() && others.all(|storage| storage == SharedStorage::Fenced)
     }
 
-    /// A volume of a spec that is being deleted.
+    /// Finds a volume that the VM's spec needs but that is still being deleted.
     pub fn going_volume(&self, id: &VmId, spec: &Spec) -> Option<VolumeName> {
         self.local_volumes(id, spec)
             .find(|(_, _, record)| {
@@ -194,8 +194,8 @@ impl ClusterState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SharedStorage {
-    /// The operator states that it does not.
+    /// The operator has declared that the storage rejects writes from a lost host.
     Fenced,
-    /// It may.
+    /// The storage may still accept writes from a lost host.
     Unfenced,
 }

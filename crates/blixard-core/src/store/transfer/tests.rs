@@ -12,23 +12,23 @@ fn broken() -> PeerFault {
 #[test]
 fn largest_path_is_requested_first_from_one_peer() {
     let mut transfer = Transfer::new([(0, 10), (1, 30), (2, 20)], 2);
-    assert_eq!(transfer.ask(A), Ask::Path(1));
-    assert_eq!(transfer.ask(B), Ask::Path(2));
-    assert_eq!(transfer.ask(B), Ask::Path(0));
-    assert_eq!(transfer.ask(A), Ask::Nothing);
+    assert_eq!(transfer.ask(A), NextRequest::Path(1));
+    assert_eq!(transfer.ask(B), NextRequest::Path(2));
+    assert_eq!(transfer.ask(B), NextRequest::Path(0));
+    assert_eq!(transfer.ask(A), NextRequest::Nothing);
 }
 
 #[test]
 fn window_limits_requests_but_allows_one_path() {
     let mut transfer = Transfer::new([(0, WINDOW_BYTES * 3), (1, WINDOW_BYTES), (2, 1)], 1);
-    assert_eq!(transfer.ask(A), Ask::Path(0));
-    assert_eq!(transfer.ask(A), Ask::Full);
+    assert_eq!(transfer.ask(A), NextRequest::Path(0));
+    assert_eq!(transfer.ask(A), NextRequest::Full);
     transfer.landed(A, 0);
-    assert_eq!(transfer.ask(A), Ask::Path(1));
-    assert_eq!(transfer.ask(A), Ask::Full);
+    assert_eq!(transfer.ask(A), NextRequest::Path(1));
+    assert_eq!(transfer.ask(A), NextRequest::Full);
     let mut many = Transfer::new((0..1000).map(|path| (path, 0)), 1);
     let asked = std::iter::from_fn(|| match many.ask(A) {
-        Ask::Path(path) => Some(path),
+        NextRequest::Path(path) => Some(path),
         _ => None,
     });
     assert_eq!(asked.count(), WINDOW_PATHS);
@@ -38,7 +38,7 @@ fn window_limits_requests_but_allows_one_path() {
 fn small_closure_is_shared_between_remaining_peers() {
     let mut transfer = Transfer::new((0..12).map(|path| (path, 1 << 18)), 2);
     let ask_all = |transfer: &mut Transfer, peer| {
-        std::iter::from_fn(|| matches!(transfer.ask(peer), Ask::Path(_)).then_some(())).count()
+        std::iter::from_fn(|| matches!(transfer.ask(peer), NextRequest::Path(_)).then_some(())).count()
     };
     assert_eq!(ask_all(&mut transfer, B), 6);
     assert_eq!(ask_all(&mut transfer, A), 6);
@@ -49,13 +49,13 @@ fn small_closure_is_shared_between_remaining_peers() {
 #[test]
 fn paths_of_failed_peer_go_to_another() {
     let mut transfer = Transfer::new([(0, 10), (1, 30)], 2);
-    assert_eq!((transfer.ask(A), transfer.ask(B)), (Ask::Path(1), Ask::Path(0)));
-    assert_eq!(transfer.ask(B), Ask::Nothing);
+    assert_eq!((transfer.ask(A), transfer.ask(B)), (NextRequest::Path(1), NextRequest::Path(0)));
+    assert_eq!(transfer.ask(B), NextRequest::Nothing);
     assert_eq!(transfer.parted(A, broken()), PeerRetry::Again { after_ms: 500 });
     transfer.landed(B, 0);
-    assert_eq!(transfer.ask(B), Ask::Path(1));
+    assert_eq!(transfer.ask(B), NextRequest::Path(1));
     transfer.landed(B, 1);
-    assert_eq!(transfer.ask(A), Ask::Done);
+    assert_eq!(transfer.ask(A), NextRequest::Done);
     assert_eq!(transfer.progress(), Progress { paths: (2, 2), bytes: (40, 40) });
 }
 
@@ -65,7 +65,7 @@ fn peer_with_invalid_data_is_dropped() {
     transfer.ask(A);
     let lie = PeerFault::Lied("another hash".to_owned());
     assert_eq!(transfer.parted(A, lie.clone()), PeerRetry::Dropped);
-    assert_eq!(transfer.ask(A), Ask::Nothing);
+    assert_eq!(transfer.ask(A), NextRequest::Nothing);
     assert_eq!(transfer.all_peers_failed(), None);
     transfer.ask(B);
     transfer.parted(B, lie.clone());
@@ -76,7 +76,7 @@ fn peer_with_invalid_data_is_dropped() {
 fn peer_is_dropped_only_after_consecutive_failures() {
     let mut transfer = Transfer::new((0..20).map(|path| (path, 1)), 1);
     for _ in 0..10 {
-        let Ask::Path(path) = transfer.ask(A) else { panic!("nothing to ask for") };
+        let NextRequest::Path(path) = transfer.ask(A) else { panic!("nothing to ask for") };
         transfer.landed(A, path);
         transfer.ask(A);
         assert_ne!(transfer.parted(A, broken()), PeerRetry::Dropped);
@@ -93,20 +93,20 @@ fn received_path_counts_once() {
     let mut transfer = Transfer::new([(0, 10), (1, 5)], 2);
     transfer.ask(A);
     transfer.parted(A, broken());
-    assert_eq!(transfer.ask(B), Ask::Path(0));
+    assert_eq!(transfer.ask(B), NextRequest::Path(0));
     // The first peer's data was in flight when it failed.
     transfer.landed(A, 0);
     transfer.landed(B, 0);
     transfer.landed(B, 7);
     assert_eq!(transfer.progress(), Progress { paths: (1, 2), bytes: (10, 15) });
     transfer.landed(A, 1);
-    assert_eq!((transfer.ask(A), transfer.ask(B)), (Ask::Done, Ask::Done));
+    assert_eq!((transfer.ask(A), transfer.ask(B)), (NextRequest::Done, NextRequest::Done));
 }
 
 #[test]
 fn empty_transfer_is_done_and_needs_no_space() {
     let mut transfer = Transfer::new([], 0);
-    assert_eq!(transfer.ask(A), Ask::Done);
+    assert_eq!(transfer.ask(A), NextRequest::Done);
     assert_eq!(transfer.all_peers_failed(), None);
     assert_eq!(check_capacity(0, 0, Space { whole: 0, free: 0 }), Ok(()));
 }
@@ -130,7 +130,7 @@ fn only_rooted_closures_are_served() {
 
 #[test]
 fn rate_limiter_keeps_rate_without_bursts() {
-    let mut pace = Pace::new(1_000_000);
+    let mut pace = RateLimiter::new(1_000_000);
     let mut now = 5_000;
     for _ in 0..100 {
         now += pace.take(50_000, BootMillis(now));
@@ -155,7 +155,7 @@ proptest! {
         for (peer, what) in script {
             let peer = PeerIndex(peer);
             match what {
-                0 | 1 => if let Ask::Path(path) = transfer.ask(peer) {
+                0 | 1 => if let NextRequest::Path(path) = transfer.ask(peer) {
                     prop_assert_eq!(asked.insert(path, peer), None);
                 },
                 2 => if let Some((&path, _)) = asked.iter().find(|(_, of)| **of == peer) {
@@ -173,7 +173,7 @@ proptest! {
             transfer.parted(PeerIndex(peer), PeerFault::Lied(String::new()));
         }
         prop_assert_eq!(transfer.all_peers_failed(), None);
-        while let Ask::Path(path) = transfer.ask(good) {
+        while let NextRequest::Path(path) = transfer.ask(good) {
             transfer.landed(good, path);
         }
         prop_assert!(transfer.is_done());

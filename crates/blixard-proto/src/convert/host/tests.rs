@@ -77,7 +77,7 @@ fn set() -> AssignmentSet {
 
 fn grant(lease_ms: Option<u64>, content: GrantContent) -> Grant {
     let (incarnation, revision) = (Incarnation(2), Revision(99));
-    let pace = Pace { heartbeat_ms: 300, grace_ms: 500 };
+    let pace = HostTimings { heartbeat_ms: 300, grace_ms: 500 };
     Grant { n: 5, term: 3, incarnation, revision, lease_ms, pace, content }
 }
 

@@ -21,7 +21,7 @@ const VERSION: u8 = 3;
 const HEADER_BYTES: u64 = 4096;
 const BEING_CREATED: u32 = 0;
 
-/// The parts of a completely created file.
+/// The sections of a fully initialised Raft log file.
 pub(super) struct Parts {
     pub(super) sectors: u32,
     pub(super) ring: Box<dyn DiskFile>,
@@ -78,7 +78,9 @@ fn ring_sectors(file: &dyn DiskFile) -> Result<u32, DatabaseError> {
     } else if magic == MAGIC && version > VERSION {
         Err(DatabaseError::Newer { found: version, supported: VERSION })
     } else if magic == MAGIC && version < VERSION {
-        Err(DatabaseError::Unusable(format!("it has format version {version}, this program reads {VERSION}")))
+        Err(DatabaseError::Unusable(format!(
+            "the database has format version {version}, this program reads {VERSION}"
+        )))
     } else {
         Err(damaged("the file has no valid log header"))
     }

@@ -356,7 +356,10 @@ fn lost_write_is_detected_by_next_write() {
 fn older_format_version_is_reported() {
     let (disk, _) = long_log();
     disk.write(7, &[2]).unwrap();
-    assert_eq!(open(&disk).unwrap_err().to_string(), "it has format version 2, this program reads 3");
+    assert_eq!(
+        open(&disk).unwrap_err().to_string(),
+        "the database has format version 2, this program reads 3"
+    );
 }
 
 #[test]

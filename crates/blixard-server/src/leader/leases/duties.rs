@@ -17,7 +17,7 @@ use crate::proposer::{ProposeFailure, Proposer};
 /// Delay before retrying a proposal whose outcome is unknown.
 const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Commands in flight.
+/// The lease commands that the leader has proposed and that are not applied yet.
 pub(super) struct Duties {
     proposer: Proposer,
     in_flight: FuturesUnordered<BoxFuture<'static, Option<FenceCommand>>>,

@@ -24,7 +24,7 @@ use crate::{keyring, status};
 /// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
 const REVOKED: &str = "CertificateRevoked";
 
-/// Delay before querying the remaining servers again.
+/// Delay before querying the remaining servers again while a node is being removed.
 const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl ClusterApi {
@@ -189,7 +189,7 @@ fn is_revoked(status: &Status) -> bool {
 /// The other servers that are not being removed.
 fn staying(state: &ClusterState, here: NodeId) -> Vec<NodeId> {
     let stays = |(id, node): &(&NodeId, &Node)| {
-        **id != here && node.roles.contains(&Role::Server) && node.departure == Departure::Stays
+        **id != here && node.roles.contains(&Role::Server) && node.departure == Departure::NotRequested
     };
     state.nodes.iter().filter(stays).map(|(&id, _)| id).collect()
 }

@@ -1,6 +1,6 @@
 //! Operator requests that change a node's scheduling eligibility or declare it lost.
 
-use blixard_core::fencing::declare_lost::{Answers, Objection, objections};
+use blixard_core::fencing::declare_lost::{Objection, Reachability, objections};
 use blixard_core::ports::UnixMillis;
 use blixard_core::scheduler::drain;
 use blixard_core::state_machine::command::{Command, FenceCommand};
@@ -50,7 +50,8 @@ impl ClusterApi {
         let id = RequestId(random_id("request_id", &request.request_id)?);
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
-        let answers = if self.answers(node).await { Answers::Yes } else { Answers::No };
+        let answers =
+            if self.answers(node).await { Reachability::Reachable } else { Reachability::Unreachable };
         let against = self.server.replica.read(|state| objections(state, node, answers));
         let response = |state: &ClusterState| DeclareLostResponse {
             node: state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default(),

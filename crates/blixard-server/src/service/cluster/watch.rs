@@ -14,7 +14,7 @@ use crate::Server;
 /// Events read per batch, while holding the lock that blocks `apply`.
 const BATCH: usize = 128;
 
-/// A watcher's position.
+/// How far a client that watches cluster events has read.
 #[derive(Clone, Copy)]
 struct Cursor {
     /// The cluster incarnation that `revision` belongs to, or 0 if the watcher did not specify it.
@@ -41,9 +41,9 @@ enum Read {
         cursor: Cursor,
         all: bool,
     },
-    /// The watcher is ahead of this server.
+    /// The client watches from a revision that this server has not applied yet.
     Behind {
-        /// See [`Compacted`].
+        /// The oldest revision whose events are still available. See [`Compacted`].
         oldest: Revision,
     },
     Forgotten(Compacted),

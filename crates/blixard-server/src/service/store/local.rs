@@ -48,7 +48,7 @@ impl OwnStore {
         Ok(CollectStoreResponse { paths, bytes, roots_left, uncounted: removed.is_none() })
     }
 
-    /// The given roots that exist on this node.
+    /// Which of the given GC roots exist on this node.
     async fn present(&self, roots: &BTreeSet<RootName>) -> Result<Vec<RootName>, Status> {
         let here = self.store.roots().await.map_err(|error| status::root(&error))?;
         Ok(here.into_iter().map(|(name, _)| name).filter(|name| roots.contains(name)).collect())

@@ -27,7 +27,7 @@ impl StoreApi {
         })
     }
 
-    /// Returns one result per node, in the given order.
+    /// Runs garbage collection on these nodes. Returns one result per node, in the given order.
     pub(super) async fn collect_on(
         &self,
         nodes: Vec<(NodeId, String)>,

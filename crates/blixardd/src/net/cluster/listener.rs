@@ -38,7 +38,7 @@ const MEMBERS_MAX: usize = 8192;
 const HANDSHAKES: Size = Size { all: 1024, each: 64 };
 /// Limits for unauthenticated connections. Joining is rare and takes a second.
 const UNAUTHENTICATED: Size = Size { all: 64, each: 16 };
-/// A handshake needs only two round trips.
+/// Timeout of a TLS handshake, which needs only two round trips.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum lifetime of an unauthenticated connection.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
@@ -49,7 +49,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 type TlsStream = tokio_rustls::server::TlsStream<TcpStream>;
 
-/// A listener's connections, split by authentication.
+/// The connections accepted from other machines, split into authenticated and unauthenticated.
 pub(crate) struct Incoming {
     pub(crate) members: ReceiverStream<io::Result<PeerConnection>>,
     pub(crate) unauthenticated: ReceiverStream<io::Result<PeerConnection>>,
@@ -200,7 +200,7 @@ pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Stat
     Ok(request)
 }
 
-/// Whether the caller's certificate is a server's.
+/// Whether the caller's certificate was issued to a node with the `server` role.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CertifiedServer(pub(super) bool);
 

@@ -23,7 +23,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::refusals::{REFUSED, RefusalDetector, Refusals};
 
-/// Connecting takes about a millisecond within a data centre.
+/// Timeout for connecting to another node, which takes about a millisecond within a data centre.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of connections for client streams, to all nodes together. This is a sixteenth of a listener's limit,
 /// because a host that cannot connect for heartbeats loses its lease.
@@ -90,7 +90,7 @@ impl Mesh {
             .connect_with_connector_lazy(connect)
     }
 
-    /// The Raft transport.
+    /// Creates the transport for Raft messages to other nodes.
     pub(crate) fn transport(&self) -> GrpcPeers {
         GrpcPeers::new(Channels::new(Arc::new(self.clone())))
     }

@@ -23,7 +23,7 @@ use crate::net::write_passthrough::writes_through;
 /// node was restored from a backup.
 const REJECTION_RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The nodes that rejected this node, and when.
+/// The nodes that rejected this node's certificate, and when.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     logged: AtomicBool,
@@ -69,7 +69,7 @@ pub(super) struct RefusalDetector<S> {
     pub(super) stream: S,
     pub(super) node: NodeId,
     pub(super) refusals: Arc<Refusals>,
-    /// Held by connections for client streams.
+    /// Counts a bulk transfer connection against its limit, until the connection is dropped.
     pub(super) _bulk_permit: Option<OwnedSemaphorePermit>,
 }
 

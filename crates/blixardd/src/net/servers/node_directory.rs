@@ -23,15 +23,15 @@ use crate::identity::NodeFile;
 /// The cache file in the data directory. Only nodes without the `server` role have it.
 const FILE: &str = "directory.json";
 
-/// The format version.
+/// The format version of the file that caches the list of the cluster's nodes.
 const VERSION: u32 = 1;
 
-/// Why the cache file cannot be read or written.
+/// Why the cached list of the cluster's nodes cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NodeDirectoryError {
-    #[error("cannot {step} {}", .path.display())]
+    #[error("cannot {step} the cached node list {}", .path.display())]
     Step {
-        /// The operation that failed.
+        /// The file operation that failed, as a verb phrase for the error message.
         step: &'static str,
         path: PathBuf,
         #[source]
@@ -46,7 +46,7 @@ struct OnDisk {
     directory: Directory,
 }
 
-/// The cached directory. Clones share it.
+/// This node's cached list of the cluster's nodes. Clones share it.
 #[derive(Debug, Clone)]
 pub(crate) struct NodeDirectoryCache(Arc<Inner>);
 
@@ -59,7 +59,7 @@ struct Inner {
     there: watch::Sender<bool>,
 }
 
-/// Empty until the first directory arrives.
+/// The cached list of the cluster's nodes, which is empty until a server has sent one.
 #[derive(Debug, Default)]
 struct Known {
     directory: Option<Directory>,
@@ -72,7 +72,7 @@ impl NodeDirectoryCache {
         data_dir.join(FILE).exists()
     }
 
-    /// Loads the cache file, if there is one.
+    /// Loads the cached list of the cluster's nodes from its file, if there is one.
     pub(crate) fn open(data_dir: &Path, member: &NodeFile) -> Result<Self, NodeDirectoryError> {
         let path = data_dir.join(FILE);
         let kept = file::read::<OnDisk>(&path, VERSION).map_err(step("read", &path))?;
@@ -88,7 +88,7 @@ impl NodeDirectoryCache {
         inspect(&self.0.known.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The directory's digest. Empty if there is no directory.
+    /// The digest of the cached list of nodes, or empty if there is no list yet.
     pub(super) fn digest(&self) -> Vec<u8> {
         self.inspect(|known| known.digest.clone())
     }
@@ -135,12 +135,12 @@ impl NodeDirectoryCache {
         written
     }
 
-    /// A node's directory entry.
+    /// A node's entry in the cached list of the cluster's nodes.
     pub(super) fn listed(&self, node: NodeId) -> Option<Listed> {
         self.inspect(|known| known.directory.as_ref()?.nodes.get(&node).cloned())
     }
 
-    /// Waits until a directory is available.
+    /// Waits until a list of the cluster's nodes is available.
     pub(crate) async fn await_list(&self) {
         // This cannot fail, because `self` owns the sender.
         let _ = self.0.there.subscribe().wait_for(|there| *there).await;

@@ -31,7 +31,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     lab.wait_for_paths(1)?;
     target.run(&["dd", "if=/dev/zero", "of=/nix/store/.filler", "bs=1M"])?;
     let printed = lab.fetched()?;
-    ensure!(printed.contains("not fetched: cannot import it into the Nix store"), "{printed}");
+    ensure!(printed.contains("not fetched: cannot import the closure into the Nix store"), "{printed}");
     ensure!(printed.contains("No space left"), "the cause is not named: {printed}");
     lab.check_absent()?;
 

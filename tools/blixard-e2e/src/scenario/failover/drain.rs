@@ -164,13 +164,13 @@ fn vms_of_lost_host_move(trio: &Trio) -> anyhow::Result<()> {
     let refused = queried.run(&["blixard", "node", "lost", host.name()])?.refused()?;
     ensure!(refused.contains("--confirm"), "{refused}");
     let refused = queried.run(&["blixard", "node", "lost", host.name(), "--confirm"])?.refused()?;
-    ensure!(refused.contains("it is still reachable"), "{refused}");
+    ensure!(refused.contains("the host is still reachable"), "{refused}");
     ensure!(refused.contains("`blixard node drain`") && refused.contains("--force"), "{refused}");
     ensure!(trio.run_of(vm)? == before, "a rejected command affected the VM");
     let declared = trio.watch.now();
     let printed = queried.run_ok(&["blixard", "node", "lost", host.name(), "--confirm", "--force"])?;
     ensure!(
-        printed.contains("declared lost") && printed.contains("warning: it is still reachable"),
+        printed.contains("declared lost") && printed.contains("warning: the host is still reachable"),
         "{printed}"
     );
     let after = trio.await_elsewhere(vm, host.name())?;

@@ -10,7 +10,7 @@ use super::cluster::{FaultLevel, MACHINES, Model, SECOND, hello, node_id, node_i
 use super::event::{Event, Message, Step};
 use super::raft::{Output, Payload, Raft, RaftMessage};
 use crate::fencing::assignment::{AssignmentSet, assignments_of};
-use crate::fencing::grant::{Grant, GrantContent, Heartbeat, Pace};
+use crate::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings};
 use crate::fencing::{GrantDenied, LeaderLeases};
 use crate::ports::BootMillis;
 use crate::scheduler;
@@ -288,7 +288,7 @@ impl Model {
         let content = if held.is_some() { GrantContent::Unchanged } else { GrantContent::Whole(set.clone()) };
         leading.granted.insert(to, ((incarnation, revision), set));
         let term = stamp.term;
-        let pace = Pace::of(&state.fencing.timings);
+        let pace = HostTimings::of(&state.fencing.timings);
         let grant = Grant { n: heartbeat.n, term, incarnation, revision, lease_ms, pace, content };
         let (daemon, delay) = (heartbeat.daemon, self.task());
         self.step(node, delay, Step::SendGrant { node: to, daemon, grant: grant.into() });

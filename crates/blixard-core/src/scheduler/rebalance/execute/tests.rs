@@ -34,16 +34,16 @@ fn moved(name: &str, epoch: u64) -> Command {
     Command::MoveVm { vm: vm(name), epoch: Epoch(epoch) }
 }
 
-fn due(names: &[&str]) -> Next {
-    Next::Moves(names.iter().map(|name| (vm(name), Epoch(1))).collect())
+fn due(names: &[&str]) -> RebalanceStep {
+    RebalanceStep::Moves(names.iter().map(|name| (vm(name), Epoch(1))).collect())
 }
 
 /// The next step once all requested standby copies exist.
-fn copied(cluster: &Cluster) -> Next {
+fn copied(cluster: &Cluster) -> RebalanceStep {
     let mut cluster = cluster.clone();
     loop {
         match next(&cluster.state) {
-            Next::Copies(copies) => {
+            RebalanceStep::Copies(copies) => {
                 for copy in &copies {
                     cluster.copy(copy, None);
                 }
@@ -93,9 +93,9 @@ fn next_move_waits_for_previous_to_be_healthy() {
     begin(&mut cluster, &["a", "b", "c"], 1);
     assert_eq!(copied(&cluster), due(&["a"]));
     cluster.ok(moved("a", 1));
-    assert_eq!(copied(&cluster), Next::Wait);
+    assert_eq!(copied(&cluster), RebalanceStep::Wait);
     starts_elsewhere(&mut cluster, "a");
-    assert_eq!(copied(&cluster), Next::Wait, "it is not healthy yet");
+    assert_eq!(copied(&cluster), RebalanceStep::Wait, "it is not healthy yet");
     cluster.ok(report(2, "a", 2, running(1, HealthStatus::Healthy)));
     assert_eq!(copied(&cluster), due(&["b"]));
     cluster.ok(moved("b", 1));
@@ -103,7 +103,7 @@ fn next_move_waits_for_previous_to_be_healthy() {
     cluster.ok(report(2, "b", 2, running(1, HealthStatus::Healthy)));
     cluster.ok(moved("c", 1));
     assert_eq!(cluster.state.rebalancing, None, "the last move was made");
-    assert_eq!(copied(&cluster), Next::Wait);
+    assert_eq!(copied(&cluster), RebalanceStep::Wait);
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn parallel_moves_respect_limit() {
     cluster.ok(moved("a", 1));
     assert_eq!(copied(&cluster), due(&["b"]));
     cluster.ok(moved("b", 1));
-    assert_eq!(copied(&cluster), Next::Wait);
+    assert_eq!(copied(&cluster), RebalanceStep::Wait);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn rebalance_ends_when_all_moves_are_obsolete() {
     cluster.ok(desired("a", Desired::Stopped));
     cluster.ok(report(1, "b", 1, VmReport::Stopped));
     cluster.ok(place("b", 2, 2));
-    assert_eq!(copied(&cluster), Next::End);
+    assert_eq!(copied(&cluster), RebalanceStep::End);
     assert_eq!(
         cluster.apply(moved("b", 1)).unwrap_err().to_string(),
         "VM default/b is not at epoch 1 on node 2"
@@ -139,7 +139,7 @@ fn move_without_destination_is_skipped() {
     begin(&mut cluster, &["a"], 1);
     let cordon = FenceCommand::SetEligibility { node: NodeId(2), eligibility: Eligibility::Cordoned };
     cluster.ok(Command::Fence(cordon));
-    assert_eq!(copied(&cluster), Next::End, "it would only be restarted");
+    assert_eq!(copied(&cluster), RebalanceStep::End, "it would only be restarted");
 }
 
 #[test]
@@ -205,7 +205,7 @@ fn stuck_vm_does_not_block_rebalance() {
     cluster.deploy("a", "a", Spec { volumes, ..spec(100) });
     cluster.ok(place("a", 2, 2));
     cluster.ok(report(2, "a", 2, running(2, HealthStatus::Pending)));
-    assert_eq!(copied(&cluster), Next::Wait);
+    assert_eq!(copied(&cluster), RebalanceStep::Wait);
     cluster.ok(report(2, "a", 2, VmReport::Stopped));
     assert_eq!(copied(&cluster), due(&["b"]));
 }
@@ -214,16 +214,16 @@ fn stuck_vm_does_not_block_rebalance() {
 fn move_waits_for_prefetch_and_skips_failed_one() {
     let mut cluster = cluster();
     begin(&mut cluster, &["a", "b"], 1);
-    let Next::Copies(copies) = next(&cluster.state) else { panic!("{:?}", next(&cluster.state)) };
+    let RebalanceStep::Copies(copies) = next(&cluster.state) else { panic!("{:?}", next(&cluster.state)) };
     let asked: Vec<_> = copies.iter().map(|copy| (copy.vm.clone(), copy.node)).collect();
     assert_eq!(asked, [(vm("a"), Some(NodeId(2)))], "one at a time");
     cluster.ok(crate::fixture::standby("a", 1, Some(2)));
-    assert_eq!(next(&cluster.state), Next::Wait);
+    assert_eq!(next(&cluster.state), RebalanceStep::Wait);
     cluster.copy(&copies[0], Some("its disk is full"));
-    let Next::Copies(copies) = next(&cluster.state) else { panic!("{:?}", next(&cluster.state)) };
+    let RebalanceStep::Copies(copies) = next(&cluster.state) else { panic!("{:?}", next(&cluster.state)) };
     assert_eq!(copies[0].vm, vm("b"));
     cluster.copy(&copies[0], Some("its disk is full"));
-    assert_eq!(next(&cluster.state), Next::End);
+    assert_eq!(next(&cluster.state), RebalanceStep::End);
     cluster.copy(&copies[0], None);
     assert_eq!(next(&cluster.state), due(&["b"]));
 }
@@ -239,7 +239,7 @@ fn rebalance_picks_emptiest_host_over_standby() {
     let copy = |node| StandbyChange { vm: vm("a"), epoch: Epoch(1), node: Some(NodeId(node)) };
     cluster.copy(&copy(2), None);
     begin(&mut cluster, &["a"], 1);
-    assert_eq!(next(&cluster.state), Next::Copies(vec![copy(3)]));
+    assert_eq!(next(&cluster.state), RebalanceStep::Copies(vec![copy(3)]));
     cluster.copy(&copy(3), None);
     cluster.ok(moved("a", 1));
     cluster.ok(report(1, "a", 1, VmReport::Stopped));

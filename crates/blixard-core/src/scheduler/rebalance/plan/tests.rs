@@ -10,7 +10,7 @@ use super::*;
 use crate::fixture::{Cluster, facts, place, report, running, session, spec, volume};
 use crate::ports::UnixMillis;
 use crate::scheduler;
-use crate::scheduler::rebalance::execute::{Next, next};
+use crate::scheduler::rebalance::execute::{RebalanceStep, next};
 use crate::state_machine::command::{Command, FenceCommand, PlacementCommand};
 use crate::state_machine::state::VmReport;
 
@@ -159,13 +159,13 @@ fn carry_out(cluster: &mut Cluster, moves: &[Move]) -> Vec<(VmId, NodeId)> {
     let mut went = Vec::new();
     loop {
         let due = match next(&cluster.state) {
-            Next::Wait => return went,
-            Next::End => {
+            RebalanceStep::Wait => return went,
+            RebalanceStep::End => {
                 cluster.ok(Command::Placement(PlacementCommand::EndRebalance));
                 return went;
             }
-            Next::Moves(due) => due,
-            Next::Copies(copies) => {
+            RebalanceStep::Moves(due) => due,
+            RebalanceStep::Copies(copies) => {
                 for copy in &copies {
                     cluster.copy(copy, None);
                 }

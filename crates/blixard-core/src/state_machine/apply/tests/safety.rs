@@ -148,7 +148,8 @@ fn command(op: &Op, state: &ClusterState, before: Option<&Command>) -> Option<Co
         Op::Raw(command) => Some((**command).clone()),
         Op::ForgetLeaving => {
             let empty = |id: &NodeId| state.vms.values().all(|vm| vm.run.host() != Some(*id));
-            let leaving = |(id, node): &(&NodeId, &Node)| node.departure != Departure::Stays && empty(id);
+            let leaving =
+                |(id, node): &(&NodeId, &Node)| node.departure != Departure::NotRequested && empty(id);
             let (&node, _) = state.nodes.iter().find(leaving)?;
             Some(Command::Membership(MembershipCommand::ForgetNode { node }))
         }

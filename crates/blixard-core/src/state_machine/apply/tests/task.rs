@@ -6,7 +6,7 @@ use blixard_types::{Epoch, GenerationNumber, NodeId, Spec};
 use crate::deploy::rollout::{Stage, stages};
 use crate::fixture::{Cluster, desired, failed, lost, place, report, restart, running, spec, vm};
 use crate::ports::UnixMillis;
-use crate::scheduler::drain::{self, Stays};
+use crate::scheduler::drain::{self, DrainBlocker};
 use crate::scheduler::{self, WaitingOn};
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Command, FenceCommand, Outcome};
@@ -138,7 +138,7 @@ fn drain_waits_for_task_until_deadline() {
     let eligibility = Eligibility::Draining { max_parallel: 1, deadline: Some(UnixMillis(5000)) };
     cluster.ok(Command::Fence(FenceCommand::SetEligibility { node: NodeId(1), eligibility }));
     let before = drain::plan(&cluster.state, UnixMillis(0));
-    assert_eq!((before.moves, before.staying), (vec![], [(vm("job"), Stays::Task)].into()));
+    assert_eq!((before.moves, before.staying), (vec![], [(vm("job"), DrainBlocker::Task)].into()));
     assert_eq!(drain::plan(&cluster.state, UnixMillis(5000)).moves, [(vm("job"), Epoch(1))]);
     cluster.ok(report(1, "job", 1, succeeded(1)));
     assert_eq!(drain::plan(&cluster.state, UnixMillis(5000)).moves, []);

@@ -12,9 +12,9 @@ use tokio::sync::oneshot;
 /// Maximum numbers of connections.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Size {
-    /// In total.
+    /// Maximum number of connections in total.
     pub(super) all: usize,
-    /// Per address.
+    /// Maximum number of connections from one IP address.
     pub(super) each: usize,
 }
 
@@ -31,7 +31,7 @@ struct Taken {
     slots: BTreeMap<u64, (IpAddr, oneshot::Sender<()>)>,
 }
 
-/// A connection's slot, which is released on drop.
+/// A connection's share of the connection limit, released on drop.
 #[derive(Debug)]
 pub(super) struct Slot {
     number: u64,
@@ -52,7 +52,7 @@ impl ConnectionLimit {
         Self { size, taken: Arc::default() }
     }
 
-    /// Allocates a slot for a connection from `from`.
+    /// Counts a new connection from `from` against the connection limit.
     pub(super) fn enter(&self, from: IpAddr) -> (Slot, Eviction) {
         let from = address_group(from);
         let mut taken = lock(&self.taken);
@@ -86,7 +86,7 @@ impl Taken {
 }
 
 impl Slot {
-    /// Waits until the slot is evicted.
+    /// Waits until this connection is evicted to make way for a newer one.
     pub(super) async fn evicted(&mut self) {
         let _ = (&mut self.evicted).await;
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Minimum interval between identical messages.
+/// Minimum interval between identical log messages.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
 /// Maximum number of distinct messages per interval. Further messages are dropped.
 const KEPT: usize = 256;
