@@ -12,7 +12,7 @@ use blixard_types::{PathRecord, Sha256Hash, StorePath};
 const HASH_DIGITS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("invalid output of `nix-store --dump-db`, record {record}: {problem}")]
+#[error("invalid store path record {record}: {problem}")]
 pub(crate) struct DumpError {
     record: usize,
     problem: Problem,

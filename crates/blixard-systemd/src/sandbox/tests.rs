@@ -35,14 +35,23 @@ fn unit_results_map_to_exits_and_limits() {
     assert_eq!(describe_result("exit-code", 1), "Exited(1)");
     assert_eq!(describe_result("signal", 6), "Killed(6)");
     assert_eq!(describe_result("core-dump", 11), "Killed(11)");
-    assert_eq!(describe_result("timeout", 9), "it took longer than 60 s");
-    assert_eq!(describe_result("oom-kill", 9), "it needed more than 512 MiB of memory");
-    assert_eq!(describe_result("exit-code", 203), "/usr/bin/nix cannot be executed");
+    assert_eq!(describe_result("timeout", 9), "the sandboxed program was stopped: it took longer than 60 s");
+    assert_eq!(
+        describe_result("oom-kill", 9),
+        "the sandboxed program was stopped: it needed more than 512 MiB of memory"
+    );
+    assert_eq!(
+        describe_result("exit-code", 203),
+        "cannot start the sandboxed program: /usr/bin/nix cannot be executed"
+    );
     assert_eq!(
         describe_result("exit-code", 226),
-        "systemd could not prepare /usr/bin/nix: exit status 226, see systemd.exec(5)"
+        "cannot start the sandboxed program: systemd could not prepare /usr/bin/nix: exit status 226, see systemd.exec(5)"
     );
-    assert_eq!(describe_result("resources", 0), "its unit ended with `resources`");
+    assert_eq!(
+        describe_result("resources", 0),
+        "cannot start the sandboxed program: its unit ended with `resources`"
+    );
 }
 
 fn written(program: &SandboxedProgram, options: &SandboxOptions) -> String {
