@@ -178,11 +178,15 @@ const LINE_MAX: usize = 1000;
 /// Sanitizes an error's text, which may come from Nix or a daemon. Continuation lines are indented, so that a newline
 /// in a quoted value cannot start what looks like another error or hint.
 fn printable(error: &dyn Error) -> String {
-    let format = |(index, line): (usize, String)| {
+    let format = |index: usize, line: &str| {
         let indent = if index == 0 || line.is_empty() || line.starts_with(' ') { "" } else { "  " };
-        format!("{indent}{}", excerpt(&line, LINE_MAX))
+        format!("{indent}{}", excerpt(line, LINE_MAX))
     };
-    lines(&error.to_string()).enumerate().map(format).collect::<Vec<_>>().join("\n")
+    lines(&error.to_string())
+        .enumerate()
+        .map(|(index, line)| format(index, &line))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -88,12 +88,11 @@ pub(super) async fn call_all<T: Send + 'static>(
 ) -> Result<Vec<Result<T, Status>>, Failure> {
     let mut queued = targets.iter().zip(calls).enumerate();
     let mut running = JoinSet::new();
-    // For each call in flight, its VM and the last progress line.
     let mut waiting = BTreeMap::new();
     let mut results = BTreeMap::new();
     loop {
         for (index, (target, call)) in queued.by_ref().take(PARALLEL_MAX - running.len()) {
-            waiting.insert(index, (&target.id, String::new()));
+            waiting.insert(index, Waiting { id: &target.id, last_line: String::new() });
             running.spawn(async move { (index, call.await) });
         }
         let joined = tokio::select! {
@@ -108,9 +107,16 @@ pub(super) async fn call_all<T: Send + 'static>(
     }
 }
 
-async fn report_progress(session: &mut Session<'_, '_>, waiting: &mut BTreeMap<usize, (&VmId, String)>) {
+/// A call in flight.
+struct Waiting<'a> {
+    id: &'a VmId,
+    /// The progress line that was printed last.
+    last_line: String,
+}
+
+async fn report_progress(session: &mut Session<'_, '_>, waiting: &mut BTreeMap<usize, Waiting<'_>>) {
     tokio::time::sleep(session.poll_interval).await;
-    for (id, last_line) in waiting.values_mut() {
+    for Waiting { id, last_line } in waiting.values_mut() {
         // Progress is optional. If there is a real problem, the waiting call reports it.
         let Ok(vm) = vm::get(session, id, true).await else { continue };
         let line = Vm::from(vm).progress();

@@ -86,11 +86,11 @@ impl<const N: usize> Table<N> {
     /// Sizes the visible columns.
     fn layout(&self, max_width: Option<usize>) -> Vec<Column> {
         let visible = self.heading.into_iter().enumerate().filter(|(_, name)| !self.hidden.contains(name));
-        let column = |(index, heading): (usize, &'static str)| {
+        let column = |index: usize, heading: &'static str| {
             let cells = self.rows.iter().filter_map(|row| row.get(index)).map(|cell| cell.chars().count());
             Column { index, heading, width: cells.fold(heading.len(), usize::max), gap: GAP }
         };
-        let mut columns: Vec<Column> = visible.map(column).collect();
+        let mut columns: Vec<Column> = visible.map(|(index, heading)| column(index, heading)).collect();
         if let Some(max_width) = max_width.filter(|max_width| total_width(&columns) > *max_width) {
             shrink(&mut columns, max_width);
         }

@@ -239,11 +239,11 @@ async fn events_are_filtered_by_vm_and_node() {
 
 #[tokio::test]
 async fn incomplete_revision_is_not_printed() {
-    let event = |(revision, vm): (u64, &str)| {
+    let event = |revision: u64, vm: &str| {
         let event = Event { revision, kind: "deleted".to_owned(), vm: vm.to_owned(), ..Event::default() };
         WatchResponse { answer: Some(Answer::Event(event)), incarnation: 1 }
     };
-    let watched = [(1, "shop/a"), (1, "shop/b"), (2, "shop/c")].map(event).into();
+    let watched = vec![event(1, "shop/a"), event(1, "shop/b"), event(2, "shop/c")];
     let daemon = Daemon::start(Script { watched, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("watch").await, @"
     1 1970-01-01T00:00:00Z deleted shop/a

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Event, Planned, StageReached};
+use blixard_proto::v1::deploy_event::{Accepted, BuildLog, Building, Event, Planned, StageReached};
 use blixard_proto::v1::{DeployedVm, Stage, VmChange};
 use blixard_types::derivation_name;
 
@@ -22,8 +22,7 @@ pub(super) struct Progress {
     planned: Option<Planned>,
     unlisted: Vec<Unlisted>,
     last_line: String,
-    /// Finished and expected builds.
-    built: (u64, u64),
+    builds: Building,
     /// The derivation whose build started last.
     current: String,
 }
@@ -48,7 +47,7 @@ impl Progress {
             planned: None,
             unlisted: Vec::new(),
             last_line: String::new(),
-            built: (0, 0),
+            builds: Building::default(),
             current: String::new(),
         }
     }
@@ -78,7 +77,7 @@ impl Progress {
                 self.transient(reporter, format!("using the cached evaluation of {}", self.source));
             }
             Event::Building(building) => {
-                self.built = (building.done, building.expected);
+                self.builds = building;
                 self.building(reporter);
             }
             Event::BuildStarted(started) => {
@@ -131,7 +130,7 @@ impl Progress {
     }
 
     fn building(&self, reporter: &mut Reporter<'_>) {
-        let (done, expected) = self.built;
+        let Building { done, expected } = self.builds;
 
         let current = match self.current.as_str() {
             // No build is running once all have finished.
