@@ -94,3 +94,16 @@ async fn deploy_accepts_several_vms_of_one_flake() {
     assert_eq!(blixard(&daemon.socket(), &nix.nix(), "deploy .#a #b .#a").await.code, 0);
     assert!(daemon.calls().contains(r#"deploy ["a", "b"]"#));
 }
+
+#[tokio::test]
+async fn mixed_references_error_gives_both_commands() {
+    let daemon = daemon();
+    insta::assert_snapshot!(daemon.blixard("deploy .#a .#nixosConfigurations.b .#c").await, @"
+    --- stderr
+    error: cannot combine `#NAME` with `#nixosConfigurations.NAME` in one deployment
+    hint: run `blixard deploy .#a .#c`, then `blixard deploy .#nixosConfigurations.b`
+    --- exit 2
+    ");
+    let ran = daemon.blixard("deploy .?dir=x#a .?dir=x#nixosConfigurations.b").await;
+    assert!(ran.err.contains("`blixard deploy '.?dir=x'#a`"), "{ran}");
+}
