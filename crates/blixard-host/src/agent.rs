@@ -13,6 +13,8 @@ mod messages;
 mod observe;
 mod sleep_inhibitor;
 mod sweep;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -116,4 +116,18 @@ mod tests {
         cluster.ok(desired("web", Desired::Stopped));
         assert_eq!(intent(&cluster), Intent::Stop);
     }
+
+    #[test]
+    fn forced_stop_during_restart_leaves_vm_stopped() {
+        use crate::fencing::assignment::{Intent, assignments_of};
+        let mut cluster = started();
+        cluster.ok(restart("web"));
+        cluster.ok(crate::state_machine::command::Command::KillVm { vm: vm("web") });
+        let assigned = assignments_of(&cluster.state, blixard_types::NodeId(1));
+        assert_eq!(assigned.assignments[&vm("web")].intent, Intent::Kill);
+        // The graceful shutdown timed out before the host received the forced stop.
+        cluster.ok(report(1, "web", 1, failed(0, &reason("timeout"))));
+        assert!(!cluster.vm("web").wanted());
+        assert_eq!((cluster.vm("web").run.host(), cluster.vm("web").tries()), (None, 0));
+    }
 }

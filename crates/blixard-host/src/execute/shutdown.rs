@@ -1,14 +1,16 @@
 //! The graceful shutdown of a guest, which a forced stop can cut short.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use blixard_core::host::reconcile::StopCause;
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::units::{GracefulStop, ShutdownOutcome};
+use blixard_types::unit::RunUnitName;
 use blixard_types::{VmId, chain};
 use tokio::sync::Notify;
 
-use super::{Done, describe, stop};
+use super::{ACTION_RETRY_DELAY, Done, describe, stop};
 use crate::Host;
 
 /// The arguments of [`shutdown`].
@@ -25,18 +27,11 @@ pub(crate) struct ShutdownOrder {
 pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done {
     let ShutdownOrder { ask, cause, since, force } = order;
     tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
-    let unit = ask.run.clone();
-    let mut graceful = host.units.shutdown(ask);
+    // The shutdown ends with the hypervisor. A kill does not cancel it, because it must still remove its own unit.
     let result = tokio::select! {
-        result = &mut graceful => result,
-        () = force.notified() => {
-            tracing::info!(%vm, "killing guest on request");
-            // The shutdown ends with the hypervisor, and must still remove its own unit. If this stop fails, the one
-            // below retries it.
-            tokio::join!(&mut graceful, host.units.stop(unit)).0
-        }
+        result = host.units.shutdown(ask) => result,
+        never = kill_on_request(&host, &vm, &force) => match never {},
     };
-    drop(graceful);
     let kill_cause = match result {
         Ok(ShutdownOutcome::Ended) => None,
         Ok(ShutdownOutcome::Runs { reason }) => Some(reason),
@@ -50,4 +45,15 @@ pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done
         cause
     };
     stop(host, vm, cause, since).await
+}
+
+/// Waits for a forced stop, and then stops the run unit. Retries until that succeeds.
+async fn kill_on_request(host: &Host, vm: &VmId, force: &Notify) -> Infallible {
+    force.notified().await;
+    tracing::info!(%vm, "killing guest on request");
+    while let Err(error) = host.units.stop(RunUnitName::of(vm)).await {
+        tracing::warn!(%vm, error = chain(&error), "cannot kill guest; retrying");
+        tokio::time::sleep(ACTION_RETRY_DELAY).await;
+    }
+    std::future::pending().await
 }

@@ -1,0 +1,122 @@
+//! Tests a forced stop that arrives during a graceful shutdown.
+
+use blixard_core::fencing::assignment::{Assignment, AssignmentSet};
+use blixard_core::fencing::grant::{Grant, GrantContent, HostTimings};
+use blixard_core::host::reconcile::{Ended, Exit};
+use blixard_core::ports::units::{
+    GracefulStop, ShutdownOutcome, TransientUnit, UnitChange, UnitError, UnitManager,
+};
+use blixard_core::ports::{BoxFuture, BoxStream};
+use blixard_fakes::units::{FakeUnits, Operation};
+use blixard_types::unit::{RunUnitName, StopUnitName};
+use blixard_types::{Incarnation, Revision};
+
+use super::*;
+use crate::execute::tests::idle_host;
+
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Units whose guest ignores shutdown requests. A shutdown lasts until the unit is stopped or the timeout expires.
+#[derive(Default)]
+struct HungGuest {
+    units: FakeUnits,
+    stopped: Notify,
+}
+
+impl UnitManager for HungGuest {
+    fn start(&self, unit: TransientUnit) -> BoxFuture<'_, Result<(), UnitError>> {
+        self.units.start(unit)
+    }
+
+    fn stop(&self, unit: RunUnitName) -> BoxFuture<'_, Result<(), UnitError>> {
+        Box::pin(async move { self.units.stop(unit).await.map(|()| self.stopped.notify_one()) })
+    }
+
+    fn shutdown(&self, _: GracefulStop) -> BoxFuture<'_, Result<ShutdownOutcome, UnitError>> {
+        Box::pin(async move {
+            let stopped = tokio::time::timeout(STOP_TIMEOUT, self.stopped.notified()).await;
+            Ok(if stopped.is_ok() {
+                ShutdownOutcome::Ended
+            } else {
+                ShutdownOutcome::Runs { reason: "timeout".to_owned() }
+            })
+        })
+    }
+
+    fn observe(&self) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
+        self.units.observe()
+    }
+
+    fn look(&self, vms: BTreeSet<VmId>) -> BoxFuture<'_, Result<Vec<ObservedUnit>, UnitError>> {
+        self.units.look(vms)
+    }
+
+    fn changes(&self) -> BoxStream<'static, UnitChange> {
+        self.units.changes()
+    }
+}
+
+fn graceful_shutdown(vm: &VmId) -> Action {
+    let ask = GracefulStop {
+        run: RunUnitName::of(vm),
+        name: StopUnitName::of(vm),
+        slice: String::new(),
+        account: None,
+        program: "/bin/shutdown".to_owned(),
+        environment: BTreeMap::new(),
+        working_directory: String::new(),
+        runtime_directory: String::new(),
+        main_pid: 1,
+        timeout_ms: 90_000,
+    };
+    let ended = Ended::failed(Epoch(1), GenerationNumber(0), "stopped on request".to_owned());
+    Action::Shutdown { ask: Box::new(ask), cause: StopCause::Ended(ended) }
+}
+
+/// Grants `intent` one second into a graceful shutdown. Returns the time until the VM has stopped, and its report.
+async fn shutdown_with(intent: Intent, guest: HungGuest) -> (Duration, Ended) {
+    let (dir, vm): (_, VmId) = (tempfile::tempdir().unwrap(), "web".parse().unwrap());
+    let host = Host { units: Arc::new(guest), ..idle_host(dir.path()) };
+    let mut agent = Agent::new(host, [].into(), Arc::default());
+    let (started, now) = (Instant::now(), agent.host.clock.boot());
+    agent.observation.made = true;
+    agent.begin(vm.clone(), graceful_shutdown(&vm), now);
+    assert!(tokio::time::timeout(Duration::from_secs(1), agent.work.join_next()).await.is_err());
+
+    let assignments = [(vm, Assignment { epoch: Epoch(1), intent })].into();
+    let grant = Grant {
+        n: agent.gate.next_heartbeat(now),
+        term: 1,
+        incarnation: Incarnation(1),
+        revision: Revision(1),
+        lease_ms: None,
+        pace: HostTimings::default(),
+        content: GrantContent::Whole(AssignmentSet { assignments, ..AssignmentSet::default() }),
+    };
+    agent.gate.take(grant, now).unwrap();
+    agent.plan();
+    assert_eq!(agent.work.len(), 1, "a second action runs beside the shutdown");
+    let done = agent.work.join_next().await.unwrap().unwrap();
+    let Done::Ended { ended, .. } = done else { panic!("{done:?}") };
+    (started.elapsed(), ended)
+}
+
+#[tokio::test(start_paused = true)]
+async fn forced_stop_interrupts_graceful_shutdown() {
+    let (elapsed, ended) = shutdown_with(Intent::Kill, HungGuest::default()).await;
+    assert_eq!((elapsed.as_secs(), ended.reason.as_str()), (1, "stopped on request"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn repeated_graceful_stop_waits_for_timeout() {
+    let (elapsed, ended) = shutdown_with(Intent::Stop, HungGuest::default()).await;
+    assert_eq!((elapsed, ended.exit), (STOP_TIMEOUT, Exit::Killed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_kill_is_retried_before_shutdown_timeout() {
+    let guest = HungGuest::default();
+    guest.units.fail_next(Operation::Stop, UnitError::Unreachable { reason: "bus closed".to_owned() });
+    let (elapsed, _) = shutdown_with(Intent::Kill, guest).await;
+    assert_eq!(elapsed.as_secs(), 2);
+}
