@@ -1,4 +1,4 @@
-use blixard_core::ports::nix::BuildError;
+use blixard_core::ports::nix::{BuildError, NixProgress};
 
 use super::{failure, settings};
 use crate::cli::BuildLimits;
@@ -84,4 +84,36 @@ fn enospc_near_end_of_log_is_no_space() {
 fn enospc_earlier_in_log_is_ordinary_failure() {
     let reported = with_line("test passed: No space left on device", 5);
     assert!(reported.contains("failed with exit code 3"), "{reported}");
+}
+
+/// Checks that only `log_tail` contains the log, because the daemon appends it and a `nix log` hint to the message.
+fn assert_log_tail_is_reported_once(recorded: &str) {
+    let mut nix_log = Interpreter::default();
+    let progress = recorded.lines().filter_map(|line| nix_log.line(Line::Whole(line.as_bytes())));
+    // Build logs are printed only with `--print-build-logs`.
+    let printed: Vec<_> = progress.filter(|event| !matches!(event, NixProgress::BuildLog { .. })).collect();
+    let error = failure(&nix_log).unwrap();
+    let BuildError::Failed { log_tail, .. } = &error else { panic!("{error:?}") };
+    let (last, output) = (log_tail.last().unwrap(), format!("{printed:?}\n{error}\n{}", log_tail.join("\n")));
+    assert_eq!(output.matches(last.as_str()).count(), 1, "{output}");
+    assert!(!output.contains("nix log"), "{output}");
+}
+
+#[test]
+fn log_tail_is_reported_once() {
+    assert_log_tail_is_reported_once(include_str!("../internal_json/recorded/2.26.3/build-failed.log"));
+    assert_log_tail_is_reported_once(include_str!("../internal_json/recorded/2.34.8/build-failed.log"));
+}
+
+#[test]
+fn log_tail_quoted_by_nix_is_removed_from_message() {
+    let recorded = include_str!("../internal_json/recorded/2.26.3/build-failed.log");
+    let end = r#"failed with exit code 3"}"#;
+    assert!(recorded.contains(end));
+    for heading in ["last", "Last"] {
+        let quoted = format!(
+            r#"failed with exit code 3;\n{heading} 1 log lines:\n> line 39\nFor full logs, run:\n  nix log x"}}"#
+        );
+        assert_log_tail_is_reported_once(&recorded.replace(end, &quoted));
+    }
 }
