@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     fn line(at: u64, text: &str) -> LogLine {
-        LogLine { at: UnixMillis(at), text: text.to_owned() }
+        LogLine { at: UnixMillis(at), text: text.to_owned(), run_id: None }
     }
 
     #[test]

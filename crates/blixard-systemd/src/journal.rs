@@ -48,7 +48,7 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     let lines = query.tail.map_or_else(|| "all".to_owned(), |count| count.to_string());
     let mut arguments = vec![
         "--output=json".to_owned(),
-        "--output-fields=MESSAGE".to_owned(),
+        "--output-fields=MESSAGE,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID".to_owned(),
         // Otherwise a field above 4 KiB is shown as null.
         "--all".to_owned(),
         "--no-pager".to_owned(),

@@ -24,6 +24,7 @@ struct State {
 #[derive(Debug, Default)]
 struct Console {
     lines: Vec<LogLine>,
+    restarts: u32,
     // Unbounded, but limited by what a test prints.
     followers: Vec<mpsc::UnboundedSender<LogLine>>,
 }
@@ -36,12 +37,16 @@ impl FakeJournal {
 
     /// Appends a line to a unit's console.
     pub fn print(&self, unit: &RunUnitName, at: UnixMillis, text: &str) {
-        let text = text.to_owned();
-        let line = LogLine { at, text };
         let mut state = self.state();
         let console = state.consoles.entry(unit.clone()).or_default();
+        let line = LogLine { at, text: text.to_owned(), run_id: Some(format!("run-{}", console.restarts)) };
         console.followers.retain(|follower| follower.send(line.clone()).is_ok());
         console.lines.push(line);
+    }
+
+    /// Gives the unit's next lines a new run ID.
+    pub fn restart(&self, unit: &RunUnitName) {
+        self.state().consoles.entry(unit.clone()).or_default().restarts += 1;
     }
 
     /// Makes the next read fail.

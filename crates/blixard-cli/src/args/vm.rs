@@ -57,6 +57,8 @@ pub(crate) enum VmCommand {
         vm: VmArg,
     },
     /// Stop and delete VMs. Their volumes and files are kept unless `--volumes` is given.
+    ///
+    /// The command prints the host and the path of the files that it keeps.
     #[command(
         visible_alias = "rm",
         alias = "remove",
@@ -64,6 +66,9 @@ pub(crate) enum VmCommand {
     )]
     Delete(DeleteArgs),
     /// Print a guest's console.
+    ///
+    /// The output includes the lines that the VM's earlier hosts still have. A marker line shows each restart and each
+    /// move to another host.
     #[command(after_help = "Example:\n  blixard vm logs -n 50 -f hello")]
     Logs(LogsArgs),
     /// Follow a guest's console (read-only) until interrupted.
@@ -162,7 +167,7 @@ pub(crate) struct LogsArgs {
     /// Follow new output until interrupted or a task ends, even if the VM moves to another host.
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Start with the last N lines.
+    /// Start with the last N lines. Markers are not counted.
     #[arg(short = 'n', long, visible_alias = "tail", value_name = "N")]
     pub(crate) lines: Option<u32>,
     /// Only print lines newer than a duration (10m) or a UTC time (2026-01-31T12:00:00Z).

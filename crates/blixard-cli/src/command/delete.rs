@@ -3,16 +3,16 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use blixard_proto::v1::DeleteVmRequest;
+use blixard_proto::v1::{DeleteVmRequest, DeleteVmResponse};
 use blixard_types::VmId;
 
 use super::targets::{self, Target};
 use super::{Session, millis, request_id, unconfirmed, vm, volume, waiting_call};
 use crate::args::vm::DeleteArgs;
 use crate::error::{ErrorKind, Failure};
-use crate::output::json::{self, Deleted, Vm, WouldDelete};
+use crate::output::json::{self, Deleted, Vm, VolumeFile, WouldDelete};
 use crate::output::volume::Volume;
-use crate::output::{Format, text};
+use crate::output::{Format, one_line, text};
 
 pub(super) async fn run(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), Failure> {
     if args.dry_run {
@@ -47,12 +47,7 @@ async fn delete(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), 
     let (mut deleted, mut failures) = (Vec::new(), Vec::new());
     for (target, result) in targets.iter().zip(results) {
         match result.map(tonic::Response::into_inner) {
-            Ok(response) => deleted.push(Deleted {
-                vm: target.id.to_string(),
-                gone: response.gone,
-                kept_on: json::some(response.kept_on),
-                kept_volumes: volumes_of(&kept, &target.id).map(|volume| volume.volume.clone()).collect(),
-            }),
+            Ok(response) => deleted.push(outcome(&target.id, response, &kept)),
             Err(status) => failures.push(status.into()),
         }
     }
@@ -74,15 +69,37 @@ async fn delete(session: &mut Session<'_, '_>, args: &DeleteArgs) -> Result<(), 
     Failure::all(failures).and(written)
 }
 
-fn report_kept(session: &mut Session<'_, '_>, deleted: &Deleted) {
-    if let Some(node) = &deleted.kept_on {
-        session
-            .reporter
-            .line(format_args!("kept on {node}: any files in vms/{} of the state directory", deleted.vm));
+fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted {
+    let DeleteVmResponse { gone, kept_on, state_dirs } = response;
+    let file = |volume: &Volume| VolumeFile {
+        volume: volume.volume.clone(),
+        node: volume.node.clone(),
+        image: volume.image.clone(),
+        path: state_dirs.get(&volume.node).map(|dir| format!("{dir}/{}", volume.image)),
+    };
+    Deleted {
+        vm: vm.to_string(),
+        gone,
+        kept_directory: state_dirs.get(&kept_on).cloned(),
+        kept_on: json::some(kept_on),
+        kept_volumes: volumes_of(volumes, vm).map(|volume| volume.volume.clone()).collect(),
+        kept_volume_files: volumes_of(volumes, vm).map(file).collect(),
     }
-    for volume in &deleted.kept_volumes {
+}
+
+/// Prints the kept files. The path is relative if their host is unreachable or runs an older version.
+fn report_kept(session: &mut Session<'_, '_>, deleted: &Deleted) {
+    let vm = &deleted.vm;
+    if let Some(node) = &deleted.kept_on {
+        let dir =
+            deleted.kept_directory.clone().unwrap_or_else(|| format!("vms/{vm} of the state directory"));
+        session.reporter.line(format_args!("kept on {node}: any files in {}", one_line(&dir)));
+    }
+    for VolumeFile { volume, node, image, path } in &deleted.kept_volume_files {
+        let path = path.clone().unwrap_or_else(|| format!("vms/{vm}/{image} of the state directory"));
         session.reporter.line(format_args!(
-            "kept volume {volume}; delete it with `blixard volume delete {volume} --confirm`"
+            "kept volume {volume} on {node}: {}; delete it with `blixard volume delete {volume} --confirm`",
+            one_line(&path)
         ));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use blixard_proto::v1::{LogLine, LogsRequest};
+use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::VmId;
 
 use super::{Session, vm};
@@ -10,7 +10,7 @@ use crate::args::vm::{LogsArgs, VmArg};
 use crate::error::Failure;
 use crate::output::json::{self, Vm};
 use crate::output::style::has_colour;
-use crate::output::{Format, sanitize, spec, utc};
+use crate::output::{Format, one_line, sanitize, spec, utc};
 
 /// Lines of history that `vm console` shows: the height of a standard terminal.
 const SCREEN: u32 = 24;
@@ -25,9 +25,44 @@ enum Ending {
     Finished,
 }
 
+/// The host and the run of the lines printed last. A field is empty while it is unknown.
+#[derive(Default)]
+struct CurrentRun {
+    node: String,
+    run_id: String,
+}
+
+impl CurrentRun {
+    /// Returns a marker if `line` is the first of another host or run.
+    fn marker_before(&mut self, line: &LogLine) -> Option<String> {
+        let mut change = None;
+        if !line.node.is_empty() && line.node != self.node {
+            // A notice from the server already reports the move.
+            if !self.node.is_empty() && line.kind() != LogLineKind::Notice {
+                change = Some(format!("moved from {} to {}", one_line(&self.node), one_line(&line.node)));
+            }
+            *self = Self { node: line.node.clone(), run_id: String::new() };
+        }
+        if !line.run_id.is_empty() && line.run_id != self.run_id {
+            if !self.run_id.is_empty() {
+                change = Some("restarted".to_owned());
+            }
+            self.run_id.clone_from(&line.run_id);
+        }
+        change.map(|change| format!("-- {change} at {} --", utc(line.at_ms)))
+    }
+}
+
 pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Result<(), Failure> {
     let since_ms = args.since.map(|since| since.at_ms((session.out.now_ms)()));
-    let request = LogsRequest { vm: args.vm.vm.to_string(), tail: args.lines, follow: args.follow, since_ms };
+    let request = LogsRequest {
+        vm: args.vm.vm.to_string(),
+        tail: args.lines,
+        follow: args.follow,
+        since_ms,
+        earlier_hosts: true,
+    };
+    let mut run = CurrentRun::default();
     let mut lines = session.vms().logs(request).await?.into_inner();
     let mut ending = if args.follow { Ending::NotYet } else { Ending::Never };
     loop {
@@ -35,8 +70,14 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &LogsArgs) -> Resul
             biased;
             line = lines.message() => {
                 let Some(line) = line? else { return Ok(()) };
+                if line.kind() == LogLineKind::Warning {
+                    session.out.flush()?;
+                    session.reporter.warning(one_line(&line.text));
                 // An older host ignores `since_ms`.
-                if line.at_ms >= since_ms.unwrap_or_default() {
+                } else if line.at_ms >= since_ms.unwrap_or_default() {
+                    if let Some(text) = run.marker_before(&line).filter(|_| session.format != Format::Json) {
+                        write(session, args, &LogLine { at_ms: line.at_ms, text, ..LogLine::default() })?;
+                    }
                     write(session, args, &line)?;
                 }
                 if args.follow {
@@ -71,9 +112,10 @@ pub(super) async fn console(session: &mut Session<'_, '_>, vm: VmArg) -> Result<
 }
 
 fn write(session: &mut Session<'_, '_>, args: &LogsArgs, line: &LogLine) -> Result<(), Failure> {
-    let LogLine { at_ms, text } = line;
+    let LogLine { at_ms, text, node, run_id, .. } = line;
     if session.format == Format::Json {
-        return json::write_line(session.out, &json::LogLine { at_ms: *at_ms, text });
+        let (node, run_id) = (json::some(node.clone()), json::some(run_id.clone()));
+        return json::write_line(session.out, &json::LogLine { at_ms: *at_ms, text, node, run_id });
     }
     if args.timestamps {
         write!(session.out, "{} ", utc(*at_ms))?;

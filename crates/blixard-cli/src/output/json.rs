@@ -186,6 +186,21 @@ pub(crate) struct Deleted {
     pub(crate) kept_on: Option<String>,
     /// The volumes that remain after the deletion.
     pub(crate) kept_volumes: Vec<String>,
+    /// The VM's state directory on `kept_on`; null if that node did not report it.
+    pub(crate) kept_directory: Option<String>,
+    /// The location of each of `kept_volumes`.
+    pub(crate) kept_volume_files: Vec<VolumeFile>,
+}
+
+/// The disk image of a volume.
+#[derive(Debug, Serialize)]
+pub(crate) struct VolumeFile {
+    pub(crate) volume: String,
+    pub(crate) node: String,
+    /// Relative to the VM's state directory.
+    pub(crate) image: String,
+    /// The absolute path; null if the node did not report its state directory.
+    pub(crate) path: Option<String>,
 }
 
 /// `vm delete --dry-run`.
@@ -217,6 +232,10 @@ pub(crate) struct LogLine<'a> {
     /// Milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
     pub(crate) text: &'a str,
+    /// The host that stored the line; null with an older daemon.
+    pub(crate) node: Option<String>,
+    /// Changes at every start of the VM; null if unknown, or if the line is not the hypervisor's output.
+    pub(crate) run_id: Option<String>,
 }
 
 /// `node list`.

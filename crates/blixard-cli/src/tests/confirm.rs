@@ -10,6 +10,7 @@ fn daemon() -> Daemon {
         volume: volume.to_owned(),
         node: "a".to_owned(),
         size_mib,
+        image: "data.img".to_owned(),
         ..Volume::default()
     };
     let forgotten = ForgottenVolume {
@@ -55,7 +56,7 @@ async fn deleting_vm_with_volumes_requires_confirm() {
           "instance": 0,
           "life": 0,
           "sizeMib": 4096,
-          "image": "",
+          "image": "data.img",
           "wanted": false,
           "inUse": false,
           "hostLost": false
@@ -110,7 +111,34 @@ async fn vm_delete_names_kept_volumes() {
     --- stderr
     waiting up to 1m 30s for default/db to be deleted
     kept on a: any files in vms/default/db of the state directory
-    kept volume default/db:data; delete it with `blixard volume delete default/db:data --confirm`
+    kept volume default/db:data on a: vms/default/db/data.img of the state directory; delete it with `blixard volume delete default/db:data --confirm`
     --- exit 0
     ");
+}
+
+#[tokio::test]
+async fn vm_delete_prints_host_and_full_paths() {
+    let volume = |name: &str, node: &str| Volume {
+        volume: format!("default/db:{name}"),
+        node: node.to_owned(),
+        image: format!("{name}.img"),
+        ..Volume::default()
+    };
+    let state_dirs = [("a", "/var/lib/blixard/vms/default/db"), ("b", "/srv/vms/default/db")];
+    let daemon = Daemon::start(Script {
+        vms: vec![vm("default/db", VmStatus::Healthy)],
+        volumes: vec![volume("data", "a"), volume("old", "b")],
+        state_dirs: state_dirs.map(|(node, dir)| (node.to_owned(), dir.to_owned())).into(),
+        gone: true,
+        ..Script::default()
+    });
+    let ran = daemon.blixard("vm rm db --no-wait -o json").await;
+    insta::assert_snapshot!(ran.err, @"
+    kept on a: any files in /var/lib/blixard/vms/default/db
+    kept volume default/db:data on a: /var/lib/blixard/vms/default/db/data.img; delete it with `blixard volume delete default/db:data --confirm`
+    kept volume default/db:old on b: /srv/vms/default/db/old.img; delete it with `blixard volume delete default/db:old --confirm`
+    ");
+    let json: serde_json::Value = serde_json::from_str(&ran.out).unwrap();
+    assert_eq!(json["keptDirectory"], "/var/lib/blixard/vms/default/db");
+    assert_eq!(json["keptVolumeFiles"][1]["path"], "/srv/vms/default/db/old.img");
 }

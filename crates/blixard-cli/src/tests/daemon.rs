@@ -51,6 +51,7 @@ pub(super) struct Script {
     pub(super) changed: Option<Result<Vm, Status>>,
     pub(super) gone: bool,
     pub(super) tokens: Vec<v1::TokenInfo>,
+    pub(super) state_dirs: std::collections::BTreeMap<String, String>,
     pub(super) log: Vec<Result<LogLine, Status>>,
     /// Whether log lines continue indefinitely after `log`.
     pub(super) endless: bool,
@@ -201,7 +202,11 @@ impl VmService for Services {
         self.record(format!("delete {} {files}wait {} ms, id of {id} bytes", request.vm, request.wait_ms));
         let host = self.vm(&request.vm)?.node;
         let kept_on = if request.discard_files { String::new() } else { host };
-        Ok(Response::new(DeleteVmResponse { gone: self.script.gone, kept_on }))
+        Ok(Response::new(DeleteVmResponse {
+            gone: self.script.gone,
+            kept_on,
+            state_dirs: self.script.state_dirs.clone(),
+        }))
     }
 
     type LogsStream = Streamed<LogLine>;
@@ -211,6 +216,7 @@ impl VmService for Services {
         if let Some(since_ms) = request.since_ms {
             self.record(format!("since {since_ms}"));
         }
+        assert!(request.earlier_hosts);
         self.record(format!("logs {} tail {:?} follow {}", request.vm, request.tail, request.follow));
         let lines = stream::iter(self.script.log.clone());
         if self.script.hang {
@@ -219,7 +225,8 @@ impl VmService for Services {
         if !self.script.endless {
             return Ok(Response::new(lines.boxed()));
         }
-        let more = stream::repeat_with(|| Ok(LogLine { at_ms: 0, text: "tick".to_owned() }));
+        let more =
+            stream::repeat_with(|| Ok(LogLine { at_ms: 0, text: "tick".to_owned(), ..LogLine::default() }));
         Ok(Response::new(lines.chain(more).boxed()))
     }
 }

@@ -67,7 +67,7 @@ async fn vm_show_summarizes_spec() {
 
 #[tokio::test]
 async fn timestamps_flag_prefixes_log_lines() {
-    let log = vec![Ok(LogLine { at_ms: 1_700_000_000_000, text: "hello".to_owned() })];
+    let log = vec![Ok(LogLine { at_ms: 1_700_000_000_000, text: "hello".to_owned(), ..LogLine::default() })];
     let daemon = Daemon::start(Script { log, ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm logs -t web").await, @"
     2023-11-14T22:13:20Z hello

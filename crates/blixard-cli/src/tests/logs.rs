@@ -3,7 +3,7 @@
 use blixard_proto::v1::{Vm, VmStatus};
 use std::io::{self, Write};
 
-use blixard_proto::v1::LogLine;
+use blixard_proto::v1::{LogLine, LogLineKind};
 use tonic::Status;
 
 use super::daemon::{Daemon, Script};
@@ -11,7 +11,7 @@ use super::daemon::{Daemon, Script};
 use crate::run::run;
 
 fn lines() -> Vec<Result<LogLine, Status>> {
-    let line = |at_ms, text: &str| Ok(LogLine { at_ms, text: text.to_owned() });
+    let line = |at_ms, text: &str| Ok(LogLine { at_ms, text: text.to_owned(), ..LogLine::default() });
     vec![line(1, "[    0.000000] Linux"), line(2, ""), line(3, "\u{1b}[32mhello login: ")]
 }
 
@@ -32,9 +32,9 @@ async fn logs_pass_tail_and_follow_to_daemon() {
 async fn json_logs_print_one_object_per_line() {
     let daemon = Daemon::start(Script { log: lines(), ..Script::default() });
     insta::assert_snapshot!(daemon.blixard("vm logs hello -o json").await, @r#"
-    {"atMs":1,"text":"[    0.000000] Linux"}
-    {"atMs":2,"text":""}
-    {"atMs":3,"text":"\u001b[32mhello login: "}
+    {"atMs":1,"text":"[    0.000000] Linux","node":null,"runId":null}
+    {"atMs":2,"text":"","node":null,"runId":null}
+    {"atMs":3,"text":"\u001b[32mhello login: ","node":null,"runId":null}
     --- exit 0
     "#);
 }
@@ -98,7 +98,11 @@ async fn closed_pipe_ends_logs_successfully() {
 
 #[tokio::test]
 async fn piped_logs_have_no_escape_sequences() {
-    let log = vec![Ok(LogLine { at_ms: 0, text: "\u{1b}c\u{1b}[2J\u{1b}[32mSeaBIOS".to_owned() })];
+    let log = vec![Ok(LogLine {
+        at_ms: 0,
+        text: "\u{1b}c\u{1b}[2J\u{1b}[32mSeaBIOS".to_owned(),
+        ..LogLine::default()
+    })];
     let daemon = Daemon::start(Script { log, ..Script::default() });
     assert_eq!(daemon.blixard("logs hello --tail 5").await.out, "SeaBIOS\n");
     assert_eq!(daemon.calls(), "logs default/hello tail Some(5) follow false");
@@ -115,9 +119,75 @@ async fn following_ends_when_task_has_no_retries_left() {
 
 #[tokio::test]
 async fn since_is_sent_and_applied_locally() {
-    let line = |age_ms, text: &str| Ok(LogLine { at_ms: super::NOW_MS - age_ms, text: text.to_owned() });
+    let line = |age_ms, text: &str| {
+        Ok(LogLine { at_ms: super::NOW_MS - age_ms, text: text.to_owned(), ..LogLine::default() })
+    };
     let daemon =
         Daemon::start(Script { log: vec![line(60_001, "old"), line(60_000, "new")], ..Script::default() });
     assert_eq!(daemon.blixard("vm logs hello --since 1m").await.out, "new\n");
     assert!(daemon.calls().starts_with(&format!("since {}\n", super::NOW_MS - 60_000)));
+}
+
+fn line_of(node: &str, run_id: &str, at_s: u64, text: &str) -> LogLine {
+    let (node, run_id) = (node.to_owned(), run_id.to_owned());
+    LogLine { at_ms: at_s * 1000, text: text.to_owned(), node, run_id, ..LogLine::default() }
+}
+
+fn daemon_with(lines: Vec<LogLine>) -> Daemon {
+    Daemon::start(Script { log: lines.into_iter().map(Ok).collect(), ..Script::default() })
+}
+
+/// A VM that restarted on `a` and then moved to `b`.
+fn restarted_and_moved() -> Daemon {
+    daemon_with(vec![
+        LogLine { kind: LogLineKind::Warning.into(), ..line_of("", "", 0, "cannot read c") },
+        line_of("a", "r1", 1, "one"),
+        line_of("a", "", 2, "virtiofsd"),
+        line_of("a", "r1", 3, "two"),
+        line_of("a", "r2", 4, "three"),
+        line_of("b", "r3", 5, "four"),
+    ])
+}
+
+#[tokio::test]
+async fn restarts_and_moves_are_marked() {
+    insta::assert_snapshot!(restarted_and_moved().blixard("vm logs web").await, @"
+    one
+    virtiofsd
+    two
+    -- restarted at 1970-01-01T00:00:04Z --
+    three
+    -- moved from a to b at 1970-01-01T00:00:05Z --
+    four
+    --- stderr
+    warning: cannot read c
+    --- exit 0
+    ");
+}
+
+#[tokio::test]
+async fn json_has_keys_instead_of_markers() {
+    insta::assert_snapshot!(restarted_and_moved().blixard("vm logs web -o json").await, @r#"
+    {"atMs":1000,"text":"one","node":"a","runId":"r1"}
+    {"atMs":2000,"text":"virtiofsd","node":"a","runId":null}
+    {"atMs":3000,"text":"two","node":"a","runId":"r1"}
+    {"atMs":4000,"text":"three","node":"a","runId":"r2"}
+    {"atMs":5000,"text":"four","node":"b","runId":"r3"}
+    --- stderr
+    warning: cannot read c
+    --- exit 0
+    "#);
+}
+
+#[tokio::test]
+async fn since_hides_markers_but_not_warnings() {
+    let ran = restarted_and_moved().blixard("vm logs web --since 1970-01-01T00:00:05Z").await;
+    assert_eq!((ran.out.as_str(), ran.err.as_str()), ("four\n", "warning: cannot read c\n"));
+}
+
+#[tokio::test]
+async fn followed_move_is_marked_once() {
+    let notice = LogLine { kind: LogLineKind::Notice.into(), ..line_of("b", "", 2, "-- web moved to b --") };
+    let daemon = daemon_with(vec![line_of("a", "r1", 1, "one"), notice, line_of("b", "r2", 3, "two")]);
+    assert_eq!(daemon.blixard("vm logs web").await.out, "one\n-- web moved to b --\ntwo\n");
 }

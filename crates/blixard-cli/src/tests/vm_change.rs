@@ -104,7 +104,9 @@ async fn delete_reports_whether_vm_is_gone() {
       "vm": "default/hello",
       "gone": true,
       "keptOn": "a",
-      "keptVolumes": []
+      "keptVolumes": [],
+      "keptDirectory": null,
+      "keptVolumeFiles": []
     }
     --- stderr
     waiting up to 1m 30s for default/hello to be deleted

@@ -10,6 +10,9 @@ pub struct LogLine {
     pub at: UnixMillis,
     /// The line without its terminator. Invalid UTF-8 is replaced.
     pub text: String,
+    /// The invocation ID of the run unit, which changes at every start. `None` for the output of virtiofsd, and if the
+    /// journal did not record it.
+    pub run_id: Option<String>,
 }
 
 /// Selects which lines of a guest's console log to return.

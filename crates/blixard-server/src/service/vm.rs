@@ -1,6 +1,10 @@
 //! `VmService`: list, start, stop, restart, delete, consoles.
 
 mod follow;
+mod history;
+mod kept_files;
+#[cfg(test)]
+mod test_hosts;
 
 use std::sync::Arc;
 
@@ -44,10 +48,13 @@ impl VmApi {
         request: LogsRequest,
     ) -> Result<ResponseStream<LogLine>, Status> {
         let name = self.server.replica.read(|state| state.name_of(host));
+        let node = name.clone();
         let failed = move |status: Status| no_console(&vm, &name, status);
         let mut console = self.consoles.of(host).await.map_err(&failed)?;
         let lines = console.lines(request).await.map_err(&failed)?.into_inner();
-        Ok(Box::pin(lines.map(move |line| line.map_err(&failed))))
+        Ok(Box::pin(
+            lines.map(move |line| line.map(|line| LogLine { node: node.clone(), ..line }).map_err(&failed)),
+        ))
     }
 
     fn view(&self, id: &VmId) -> Result<Vm, Status> {
@@ -198,11 +205,14 @@ impl VmService for VmApi {
         let id = RequestId(random_id("request_id", &request.request_id)?);
         let files = if request.discard_files { Files::Discard } else { Files::Keep };
         let kept_on = self.server.replica.read(|state| kept_on(state, &vm, files));
+        let hosts = self.server.replica.read(|state| kept_files::hosts(state, &vm, files));
         let command = Command::DeleteVm { vm: vm.clone(), files, source: None, base_revision: None };
         self.server.ask_for(id, by, command).await?;
-        self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm)).await?;
+        let deleted = self.server.wait(request.wait_ms, |state| !state.vms.contains_key(&vm));
+        let (deleted, state_dirs) = tokio::join!(deleted, self.state_dirs(&vm, hosts));
+        deleted?;
         let gone = self.server.replica.read(|state| !state.vms.contains_key(&vm));
-        Ok(Response::new(DeleteVmResponse { gone, kept_on }))
+        Ok(Response::new(DeleteVmResponse { gone, kept_on, state_dirs }))
     }
 
     type LogsStream = ResponseStream<LogLine>;
@@ -216,7 +226,7 @@ impl VmService for VmApi {
             Ok::<_, Status>(vm.last_host)
         })?;
         let host = host.ok_or_else(|| Status::failed_precondition(format!("VM {vm} has never run")))?;
-        let console = self.console_on(host, vm.clone(), request.clone()).await?;
+        let console = self.console_with_history(host, &vm, &request).await?;
         if !request.follow {
             return Ok(Response::new(console));
         }
@@ -233,6 +243,7 @@ mod tests {
     use blixard_proto::hint::hint_of;
     use blixard_proto::v1::console_service_client::ConsoleServiceClient;
     use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
+    use blixard_proto::v1::{LogLineKind, StateDirRequest, StateDirResponse};
     use futures_util::future::BoxFuture;
     use tokio_stream::wrappers::TcpListenerStream;
     use tonic::transport::{Channel, Endpoint};
@@ -274,10 +285,13 @@ mod tests {
         let request = LogsRequest { vm: vm.to_string(), follow: true, ..LogsRequest::default() };
         let mut lines = answers(8, move |outgoing| api.follow(vm, NodeId(HOST), console, request, outgoing));
         assert!(tokio::time::timeout(Duration::from_millis(250), lines.next()).await.is_err());
-        journal.try_send(Ok(LogLine { at_ms: 1, text: "last line".to_owned() })).unwrap();
+        journal
+            .try_send(Ok(LogLine { at_ms: 1, text: "last line".to_owned(), ..LogLine::default() }))
+            .unwrap();
         assert_eq!(lines.next().await.unwrap().unwrap().text, "last line");
         let moved = lines.next().await.unwrap().unwrap();
         assert_eq!(moved.text, "-- default/web moved to n2 --");
+        assert_eq!((moved.kind(), moved.node.as_str()), (LogLineKind::Notice, "n2"));
         let ended = lines.next().await.unwrap().unwrap_err();
         assert!(ended.message().starts_with("cannot read the console of default/web: host n2"), "{ended}");
     }
@@ -328,8 +342,12 @@ mod tests {
         type LinesStream = ResponseStream<LogLine>;
 
         async fn lines(&self, _: Request<LogsRequest>) -> Result<Response<Self::LinesStream>, Status> {
-            let line = LogLine { at_ms: 2, text: "next line".to_owned() };
+            let line = LogLine { at_ms: 2, text: "next line".to_owned(), ..LogLine::default() };
             Ok(Response::new(Box::pin(futures_util::stream::iter([Ok(line)]))))
+        }
+
+        async fn state_dir(&self, _: Request<StateDirRequest>) -> Result<Response<StateDirResponse>, Status> {
+            Err(Status::unimplemented("not used by this test"))
         }
     }
 

@@ -4,6 +4,7 @@
 
 use blixard_core::ports::UnixMillis;
 use blixard_core::ports::journal::LogLine;
+use blixard_types::unit::RunUnitName;
 use serde::Deserialize;
 
 #[derive(Deserialize)]
@@ -12,6 +13,10 @@ struct Entry {
     microseconds: String,
     #[serde(rename = "MESSAGE")]
     message: Message,
+    #[serde(rename = "_SYSTEMD_UNIT")]
+    unit: Option<String>,
+    #[serde(rename = "_SYSTEMD_INVOCATION_ID")]
+    invocation_id: Option<String>,
 }
 
 /// A field's value.
@@ -34,7 +39,10 @@ pub(super) fn parse(entry: &[u8]) -> Option<LogLine> {
         Message::Omitted(()) => String::new(),
     };
     let microseconds: u64 = entry.microseconds.parse().ok()?;
+    // virtiofsd has its own invocation ID, and its lines are interleaved with the console.
+    let is_run_unit = entry.unit.as_deref().and_then(RunUnitName::vm).is_some();
     Some(LogLine {
+        run_id: entry.invocation_id.filter(|_| is_run_unit),
         at: UnixMillis(microseconds / 1000),
         // A serial console ends lines with CRLF.
         text: text.trim_end_matches('\r').to_owned(),
@@ -54,7 +62,10 @@ mod tests {
     #[test]
     fn timestamp_is_converted_to_milliseconds() {
         let line = parse(br#"{"MESSAGE":"up","__REALTIME_TIMESTAMP":"1700000000123456"}"#);
-        assert_eq!(line, Some(LogLine { at: UnixMillis(1_700_000_000_123), text: "up".to_owned() }));
+        assert_eq!(
+            line,
+            Some(LogLine { at: UnixMillis(1_700_000_000_123), text: "up".to_owned(), run_id: None })
+        );
     }
 
     #[test]
@@ -78,5 +89,17 @@ mod tests {
         for entry in ["", "{}", "no json", r#"{"__REALTIME_TIMESTAMP":"1","MESSAGE":{}}"#] {
             assert_eq!(parse(entry.as_bytes()), None, "{entry}");
         }
+    }
+
+    #[test]
+    fn only_run_unit_provides_run_id() {
+        let run_id = |unit: &str| {
+            let entry = serde_json::json!({
+                "__REALTIME_TIMESTAMP": "1", "MESSAGE": "up", "_SYSTEMD_UNIT": unit, "_SYSTEMD_INVOCATION_ID": "ab12",
+            });
+            parse(entry.to_string().as_bytes()).unwrap().run_id
+        };
+        assert_eq!(run_id("blixard-vm-default-web-run.service").as_deref(), Some("ab12"));
+        assert_eq!(run_id("blixard-vm-default-web-fs.service"), None);
     }
 }

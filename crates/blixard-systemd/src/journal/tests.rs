@@ -35,7 +35,7 @@ fn query_matches_only_trusted_fields() {
     let followed = LogQuery { tail: Some(20), follow: true, since: None };
     insta::assert_snapshot!(arguments(&unit(), followed).join("\n"), @r"
     --output=json
-    --output-fields=MESSAGE
+    --output-fields=MESSAGE,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID
     --all
     --no-pager
     --quiet

@@ -1,5 +1,6 @@
 //! A server's API listeners: the local socket, and TLS for nodes and unauthenticated peers.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_closure::ClosureServer;
@@ -30,6 +31,7 @@ pub(super) struct SocketServices {
     pub(super) stores: StoreService,
     pub(super) local_api: Arc<LocalApi>,
     pub(super) agent: Option<Host>,
+    pub(super) state_dir: PathBuf,
 }
 
 /// Serves root and the members of `api.group` on the local socket.
@@ -38,7 +40,7 @@ pub(super) async fn local(
     listener: tokio::net::UnixListener,
     access: SocketAccess,
 ) -> Result<(), RunError> {
-    let SocketServices { services, stores, local_api, agent } = served;
+    let SocketServices { services, stores, local_api, agent, state_dir } = served;
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
     tonic::transport::Server::builder()
@@ -52,7 +54,7 @@ pub(super) async fn local(
         .add_service(host)
         .add_service(LocalServiceServer::from_arc(local_api))
         .add_service(import::service(agent))
-        .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
+        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir))
         .serve_with_incoming(incoming(listener))
         .await?;
     Ok(())
@@ -62,12 +64,13 @@ pub(super) async fn local(
 pub(super) struct Apis {
     pub(super) services: Services,
     pub(super) stores: StoreService,
+    pub(super) state_dir: PathBuf,
 }
 
 /// Serves other nodes once this node has a certificate.
 pub(super) async fn cluster(
     server: Server,
-    Apis { services, stores }: Apis,
+    Apis { services, stores, state_dir }: Apis,
     closures: ClosureServer,
     raft: RaftNode,
     listen: Option<NodeAddress>,
@@ -99,7 +102,7 @@ pub(super) async fn cluster(
         .add_service(closures.service())
         .add_service(stores)
         .add_service(consensus)
-        .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
+        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir))
         .serve_with_incoming(members);
     let unauthenticated = for_unauthenticated(services.join).serve_with_incoming(unauthenticated);
     tokio::select! {

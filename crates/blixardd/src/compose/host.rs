@@ -1,5 +1,6 @@
 //! A host without the `server` role. It holds no log, runs its assigned VMs, and forwards API calls to a server.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use blixard_closure::{ClosureServer, FileSigner};
@@ -123,6 +124,7 @@ async fn local(
 struct PeerServices {
     closures: ClosureServer,
     store: StoreServiceServer<HostStoreApi>,
+    state_dir: PathBuf,
 }
 
 impl PeerServices {
@@ -135,7 +137,11 @@ impl PeerServices {
         let (limits, clock) = (config.transfer.serve(), Arc::clone(clock));
         let closures = ClosureServer::new(nix.clone(), clock, limits, cluster::caller);
         let node_directory = node_directory.clone();
-        Self { closures, store: host_store_service(nix.clone(), move |node| node_directory.is_server(node)) }
+        Self {
+            closures,
+            store: host_store_service(nix.clone(), move |node| node_directory.is_server(node)),
+            state_dir: config.host.state_dir.clone(),
+        }
     }
 }
 
@@ -162,7 +168,7 @@ async fn peers(
         .layer(InterceptorLayer::new(calling_node))
         .add_service(services.closures.service())
         .add_service(services.store)
-        .add_service(console::service(Arc::new(Journalctl::new("journalctl"))))
+        .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &services.state_dir))
         .serve_with_incoming(members);
     // Only servers accept join requests.
     let unauthenticated = unauthenticated.for_each(|connection| async { drop(connection) });

@@ -106,6 +106,7 @@ async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) ->
         stores: stores.clone(),
         local_api,
         agent: host.clone(),
+        state_dir: config.host.state_dir.clone(),
     };
     parts.spawn(api::local(served, listener, socket_access));
     let serve = config.transfer.serve();
@@ -113,7 +114,7 @@ async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) ->
     let listen_on = config.cluster.listen.clone();
     parts.spawn(api::cluster(
         server.clone(),
-        api::Apis { services: made, stores },
+        api::Apis { services: made, stores, state_dir: config.host.state_dir.clone() },
         closures,
         raft.clone(),
         listen_on,

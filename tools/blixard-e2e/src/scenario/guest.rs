@@ -64,11 +64,21 @@ impl Guest<'_> {
         self.console_count(&format!("blixard-guest {} down", self.name))
     }
 
-    /// Returns the boot IDs on the console, oldest first.
+    /// Returns the objects of `vm logs -o json`.
+    pub(super) fn console_json(self) -> anyhow::Result<Vec<Value>> {
+        let lines = self.host.run_ok(&["blixard", "vm", "logs", "-o", "json", self.name])?;
+        lines.lines().map(|line| serde_json::from_str(line).context("a log line is invalid JSON")).collect()
+    }
+
+    /// Returns the boot IDs from the VM's current host, oldest first.
     pub(super) fn boots(self) -> anyhow::Result<Vec<String>> {
         let printed = format!("blixard-guest {} generation ", self.name);
-        let console = self.console()?;
-        let lines = console.lines().filter_map(|line| line.split_once(&printed)?.1.split_once(" boot "));
+        let (console, shown) = (self.console_json()?, self.shown()?);
+        // Older versions omit `node`, and return only the current host's lines.
+        let is_current =
+            |line: &&Value| field(line, "node").is_null() || field(line, "node") == field(&shown, "node");
+        let texts = console.iter().filter(is_current).filter_map(|line| field(line, "text").as_str());
+        let lines = texts.filter_map(|line| line.split_once(&printed)?.1.split_once(" boot "));
         Ok(lines.map(|(_, boot)| boot.trim().to_owned()).collect())
     }
 

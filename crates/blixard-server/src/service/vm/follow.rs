@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use blixard_proto::v1::{LogLine, LogsRequest};
+use blixard_proto::v1::{LogLine, LogLineKind, LogsRequest};
 use blixard_types::{NodeId, VmId};
 use futures_util::StreamExt as _;
 use tokio::sync::mpsc;
@@ -64,7 +64,7 @@ impl VmApi {
             } else {
                 format!("-- {vm} moved to {name} --")
             };
-            self.send_notice(&outgoing, what).await?;
+            self.send_notice(&outgoing, host, what).await?;
             console = next?;
         }
     }
@@ -86,13 +86,14 @@ impl VmApi {
             self.server.replica.read(|state| (state.name_of(host), state.fencing.heartbeat_timeout_ms()));
         self.send_notice(
             outgoing,
+            host,
             format!("-- {name} is not responding; waiting for it to return or for {vm} to move --"),
         )
         .await?;
         let wait_limit = Duration::from_millis(heartbeat_timeout_ms) + PLACEMENT_TIMEOUT;
         let resumed = async {
             loop {
-                let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), follow: false, since_ms: None };
+                let probe = LogsRequest { vm: vm.to_string(), tail: Some(0), ..LogsRequest::default() };
                 tokio::select! {
                     biased;
                     next = self.moved(vm, host, changes) => return next,
@@ -122,11 +123,18 @@ impl VmApi {
     }
 
     /// Inserts a notice between the console lines.
-    async fn send_notice(&self, outgoing: &mpsc::Sender<LogLine>, text: String) -> Result<(), Status> {
-        send(outgoing, LogLine { at_ms: self.server.clock.wall().0, text }).await
+    async fn send_notice(
+        &self,
+        outgoing: &mpsc::Sender<LogLine>,
+        host: NodeId,
+        text: String,
+    ) -> Result<(), Status> {
+        let node = self.server.replica.read(|state| state.name_of(host));
+        let (at_ms, kind) = (self.server.clock.wall().0, LogLineKind::Notice.into());
+        send(outgoing, LogLine { at_ms, text, node, kind, ..LogLine::default() }).await
     }
 }
 
-async fn send(outgoing: &mpsc::Sender<LogLine>, line: LogLine) -> Result<(), Status> {
+pub(super) async fn send(outgoing: &mpsc::Sender<LogLine>, line: LogLine) -> Result<(), Status> {
     outgoing.send(line).await.map_err(|_| Status::cancelled("the caller disconnected"))
 }

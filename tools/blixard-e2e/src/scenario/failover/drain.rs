@@ -28,6 +28,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     cordoned_host_restarts_own_guests(first, &before)?;
     uncordon_all(&trio)?;
     drain_moves_guests_sequentially(&trio, first, second)?;
+    logs_span_restart_and_move(Guest { host: second, name: VMS[0] }, first)?;
     unplaceable_vm_stays_until_deadline(&trio, second)?;
     vms_of_lost_host_move(&trio)?;
     trio.check_never_twice()
@@ -118,6 +119,38 @@ fn drain_moves_guests_sequentially(trio: &Trio, host: &Host, queried: &Host) -> 
     };
     ensure!(at("phase-reached", "healthy", 0)? < at("move-requested", "", 1)?, "{events:?}");
     ensure!(at("move-requested", "", 0)? < at("stopped", "", 0)?, "{events:?}");
+    Ok(())
+}
+
+/// The guest was restarted on `drained`, and has then moved.
+fn logs_span_restart_and_move(guest: Guest<'_>, drained: &Host) -> anyhow::Result<()> {
+    let shown = guest.await_status("healthy")?;
+    let node = field(&shown, "node").as_str().context("the VM has no host")?;
+    let boot = format!("blixard-guest {} generation ", guest.name);
+    let moved = format!("-- moved from {} to {node} at ", drained.name());
+    // The new host may also have boots from before `gather`, so only a boot after the marker counts.
+    let console = wait::until("a boot after the move marker", super::LIMIT, || {
+        let console = guest.console()?;
+        let booted = console.rsplit_once(&moved).is_some_and(|(_, after)| after.contains(&boot));
+        Ok(if booted { Seen::Done(console) } else { Seen::Instead(console) })
+    })?;
+    let (before, _) = console.rsplit_once(&moved).context("no move marker")?;
+    let (first_run, last_run) =
+        before.rsplit_once("-- restarted at ").with_context(|| format!("no restart marker: {console}"))?;
+    ensure!(first_run.contains(&boot) && last_run.contains(&boot), "an earlier boot is missing: {console}");
+
+    let objects = guest.console_json()?;
+    ensure!(objects.iter().map(|line| field(line, "atMs").as_u64()).is_sorted(), "not in order: {objects:?}");
+    let contains =
+        |line: &Value, words: &str| field(line, "text").as_str().is_some_and(|text| text.contains(words));
+    ensure!(!objects.iter().any(|line| contains(line, &moved)), "the JSON has a marker: {objects:?}");
+    let boots: Vec<&Value> = objects.iter().filter(|line| contains(line, &boot)).collect();
+    let [.., first, restarted, last] = boots.as_slice() else { anyhow::bail!("too few boots: {boots:?}") };
+    ensure!(field(restarted, "node") == drained.name() && field(last, "node") == node, "{boots:?}");
+    ensure!(field(first, "runId") != field(restarted, "runId"), "{boots:?}");
+
+    let tail = guest.host.run_ok(&["blixard", "vm", "logs", "-n", "1", guest.name])?;
+    ensure!(tail.lines().count() == 1, "`-n 1` must count the lines of all hosts: {tail}");
     Ok(())
 }
 

@@ -7,7 +7,9 @@ use blixard_core::ports::{BoxFuture, BoxStream};
 use blixard_host::ServerAccess as _;
 use blixard_proto::v1::console_service_server::{ConsoleService, ConsoleServiceServer};
 use blixard_proto::v1::host_service_server::{HostService, HostServiceServer};
-use blixard_proto::v1::{HostMessage, LogLine, LogsRequest, ServerMessage};
+use blixard_proto::v1::{
+    HostMessage, LogLine, LogsRequest, ServerMessage, StateDirRequest, StateDirResponse,
+};
 use blixard_server::ConsoleAccess as _;
 use blixard_types::{LogPosition, NodeAddress};
 use futures_util::stream;
@@ -42,9 +44,13 @@ impl ConsoleService for Leader {
         let emitted = Arc::clone(&self.emitted);
         let lines = stream::iter(0..2 * LINES).map(move |_| {
             emitted.add_permits(1);
-            Ok(LogLine { at_ms: 1, text: "x".repeat(LINE_BYTES) })
+            Ok(LogLine { at_ms: 1, text: "x".repeat(LINE_BYTES), ..LogLine::default() })
         });
         Ok(Response::new(Box::pin(lines)))
+    }
+
+    async fn state_dir(&self, _: Request<StateDirRequest>) -> Result<Response<StateDirResponse>, Status> {
+        Err(Status::unimplemented("not used by this test"))
     }
 }
 
