@@ -5,7 +5,11 @@ let
   pkgs = inputs.nixpkgs.legacyPackages.x86_64-linux;
 
   configuration =
-    (node { settings.builder.cores = 3; }).config.environment.etc."blixard/blixardd.toml".source;
+    (node {
+      settings.builder.cores = 3;
+      settings.builder.timeout_s = "1h30m";
+      settings.host.disk_mib = "100GiB";
+    }).config.environment.etc."blixard/blixardd.toml".source;
 
   worker =
     script:

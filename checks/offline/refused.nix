@@ -188,6 +188,17 @@ in
   # Invalid guest settings.
   no-memory = of (guest [ ]) "blixard.vm.memory";
   memory-of-text = ofGuest { memory = "512"; } "blixard.vm.memory";
+  memory-in-hours = ofGuest {
+    memory = "1h";
+  } "blixard.vm.memory: invalid value \"1h\", expected a whole number of MiB, or a size such as \"4GiB\"";
+  memory-overflow = ofGuest { memory = "99999999999999999999TiB"; } "blixard.vm.memory: invalid value";
+  volume-size-in-hours = ofGuest {
+    volumes = [ (volume // { sizeMib = "1h"; }) ];
+  } "blixard.vm.volumes: sizeMib of data: invalid value";
+  duration-without-unit = ofGuest {
+    stopTimeoutMs = "90";
+  } "blixard.vm.stopTimeoutMs' is not of type `duration such as \"90s\"";
+  duration-out-of-range = ofGuest { stopTimeoutMs = 3600001; } "blixard.vm.stopTimeoutMs";
   too-many-vcpus = ofGuest { vcpus = 2000; } "blixard.vm.resources.vcpus";
   hypervisor = ofGuest { hypervisor = "xen"; } "blixard.vm.hypervisor";
   tenant = ofGuest { tenant = "../etc"; } "blixard.vm.tenant";
@@ -230,6 +241,7 @@ in
     volumes = [ (volume // { kind = "shared"; }) ];
   } "blixard.vm.placement.onPartition: a VM that keeps running";
   two-gigabytes = ofGuest { memory = 2048; } "blixard.vm.memory: QEMU hangs";
+  two-gigabytes-with-unit = ofGuest { memory = "2GiB"; } "blixard.vm.memory: QEMU hangs";
   device-for-another-hypervisor = ofGuest {
     hypervisor = "firecracker";
     devices = [ "0000:01:00.0" ];

@@ -190,6 +190,40 @@ lib.mapAttrs (_: plain) {
   "database.spec.json" = text (profile "database" { database.address = "10.0.0.3"; });
   "worker.spec.json" = text (profile "worker" { worker.script = "true"; });
   "builder.spec.json" = text (profile "builder" { builder.authorizedKeys = [ "ssh-ed25519 AAAA" ]; });
+  # A Rust test compares these results with those of its own parser.
+  "sizes.json" = text (
+    lib.genAttrs [
+      "0B"
+      "1b"
+      "01GiB"
+      "0.5GiB"
+      "1.1 gib"
+      "1.048576MB"
+      "1025Ki"
+      "512M"
+      "512MiB"
+      "2G"
+      "3TB"
+      "1TiB"
+      "1PiB"
+    ] ((import (blixard + "/modules/units.nix") { inherit lib; }).toMebibytes "size")
+  );
+  "units.spec.json" = text (spec [
+    {
+      blixard.vm = {
+        memory = "1.5GiB";
+        resources.overheadMib = "1GiB";
+        stopTimeoutMs = "1m30s";
+        volumes = [
+          {
+            name = "data";
+            sizeMib = "10GiB";
+            mountPoint = "/data";
+          }
+        ];
+      };
+    }
+  ]);
   "whole.spec.json" = text (spec [
     {
       blixard.vm = {

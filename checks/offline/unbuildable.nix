@@ -10,5 +10,6 @@ in
 {
   misspelt-key = case { cluster.advertize = "alpha:7440"; } "cluster.advertize";
   misspelt-table = case { evalution.time_limit_s = 5; } "evalution";
+  invalid-duration = case { builder.timeout_s = "4GiB"; } "builder.timeout_s: invalid value \"4GiB\"";
   invalid-value = case { storage.data_dir = "blixard"; } "storage.data_dir: blixard is not an absolute path";
 }

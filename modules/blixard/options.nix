@@ -7,6 +7,7 @@
 }:
 let
   inherit (lib) mkOption types;
+  inherit (import ../units.nix { inherit lib; }) duration size;
   cfg = config.services.blixard;
   inherit (cfg) bridge;
   toml = pkgs.formats.toml { };
@@ -99,7 +100,7 @@ in
           listen = "[::]:7440";
           advertise = "alpha.example.org:7440";
         };
-        evaluation.memory_max_mib = 8192;
+        evaluation.memory_max_mib = "8GiB";
       };
       description = "blixardd.toml. Unset keys have the defaults that docs/reference/blixardd.toml shows. An unknown key or an invalid value fails the build of the system, unless it is cross-compiled.";
       type = types.submodule {
@@ -136,11 +137,11 @@ in
               defaultText = lib.literalExpression "config.services.blixard.fencing.profile";
               description = "Preset that supplies the lease timings that are not set individually.";
             };
-            heartbeat_ms = key types.ints.positive "Interval between a host's heartbeats, in milliseconds.";
-            lease_ms = key types.ints.positive "How long a host may run its VMs after its last acknowledged heartbeat, in milliseconds.";
-            grace_ms = key types.ints.positive "Time allowed for the kernel to kill all VMs after the lease expires, in milliseconds.";
-            silence_ms = key types.ints.positive "Heartbeat timeout after which a host is declared lost and its VMs start elsewhere, in milliseconds.";
-            tick_ms = key types.ints.positive "Interval at which the leader checks for heartbeat timeouts, in milliseconds.";
+            heartbeat_ms = key (duration types.ints.positive) "Interval between a host's heartbeats, in milliseconds.";
+            lease_ms = key (duration types.ints.positive) "How long a host may run its VMs after its last acknowledged heartbeat, in milliseconds.";
+            grace_ms = key (duration types.ints.positive) "Time allowed for the kernel to kill all VMs after the lease expires, in milliseconds.";
+            silence_ms = key (duration types.ints.positive) "Heartbeat timeout after which a host is declared lost and its VMs start elsewhere, in milliseconds.";
+            tick_ms = key (duration types.ints.positive) "Interval at which the leader checks for heartbeat timeouts, in milliseconds.";
           };
           cluster = table {
             listen = key types.str "Address to listen on for other nodes, such as `[::]:7440`. If null, the node accepts no cluster connections.";
@@ -161,10 +162,10 @@ in
             };
           };
           transfer = table {
-            fetch_bytes_per_s = key types.ints.positive "Limit on closure downloads from all nodes together, in bytes per second. Unlimited if null.";
-            send_bytes_per_s = key types.ints.positive "Limit on closure uploads to all nodes together, in bytes per second. Unlimited if null.";
+            fetch_bytes_per_s = key (duration types.ints.positive) "Limit on closure downloads from all nodes together, in bytes per second. Unlimited if null.";
+            send_bytes_per_s = key (duration types.ints.positive) "Limit on closure uploads to all nodes together, in bytes per second. Unlimited if null.";
             peers_max = key (types.ints.between 1 16) "Maximum number of nodes that one closure is fetched from in parallel.";
-            memory_max_mib = key (types.ints.between 2 4096) "Memory for closure data in flight, in MiB. Each peer needs at least 2.";
+            memory_max_mib = key (size (types.ints.between 2 4096)) "Memory for closure data in flight, in MiB. Each peer needs at least 2.";
             uploads_max = key (types.ints.between 1 256) "Maximum number of concurrent uploads to other nodes. Further ones wait.";
             uploads_per_node_max = key (types.ints.between 1 256) "Maximum number of concurrent uploads to one node.";
           };
@@ -177,7 +178,7 @@ in
             state_dir = key types.str "Absolute path of the directory for volumes and other persistent files of VMs.";
             runtime_dir = key types.str "Directory for the sockets of VMs, under /run.";
             cpu_overcommit = key types.ints.positive "Maximum number of vCPUs per CPU.";
-            disk_mib = key types.ints.unsigned "Disk space for volumes, in MiB. If null, the size of the file system of `state_dir`, less a reserve of 5 % or at least 2 GiB.";
+            disk_mib = key (size types.ints.unsigned) "Disk space for volumes, in MiB. If null, the size of the file system of `state_dir`, less a reserve of 5 % or at least 2 GiB.";
             tenants = key (types.listOf types.str) "Tenants whose VMs this host accepts. All tenants if null or empty.";
             hypervisors = key (types.listOf hypervisor) "Hypervisors that this host accepts. All if null or empty. Blixard cannot run guests under `crosvm` yet.";
             shared_volumes = mkOption {
@@ -267,22 +268,22 @@ in
             };
           };
           sources = table {
-            upload_max_mib = key types.ints.positive "Maximum size of an uploaded source tree, in MiB.";
-            fetch_time_limit_s = key types.ints.positive "Timeout for fetching the inputs of one flake, in seconds.";
+            upload_max_mib = key (size types.ints.positive) "Maximum size of an uploaded source tree, in MiB.";
+            fetch_time_limit_s = key (duration types.ints.positive) "Timeout for fetching the inputs of one flake, in seconds.";
             nix_conf_file = key types.str "Absolute path of a nix.conf for fetching inputs, for example with `access-tokens`. Give it as a string. Only root needs to read the file.";
           };
           evaluation = table {
-            time_limit_s = key types.ints.positive "Timeout for one evaluation, in seconds.";
-            output_max_mib = key types.ints.positive "Maximum output of one evaluation, in MiB.";
+            time_limit_s = key (duration types.ints.positive) "Timeout for one evaluation, in seconds.";
+            output_max_mib = key (size types.ints.positive) "Maximum output of one evaluation, in MiB.";
             user = key types.str "System user that evaluates flakes. If null, each evaluation gets a dynamic user.";
-            memory_max_mib = key types.ints.positive "Memory limit of one evaluation, in MiB.";
+            memory_max_mib = key (size types.ints.positive) "Memory limit of one evaluation, in MiB.";
             allow_network = key types.bool "Whether evaluation may use the network, for `builtins.fetchGit` and the like. False if null.";
             allow_import_from_derivation = key types.bool "Whether a flake may build derivations while it is evaluated (import from derivation). True if null.";
           };
           builder = table {
-            timeout_s = key types.ints.unsigned "Timeout for building one derivation, in seconds. 0 disables it.";
-            max_silent_s = key types.ints.unsigned "Timeout for a build that prints nothing, in seconds. 0 disables it.";
-            log_max_mib = key types.ints.positive "Maximum size of all build logs of one deployment, in MiB.";
+            timeout_s = key (duration types.ints.unsigned) "Timeout for building one derivation, in seconds. 0 disables it.";
+            max_silent_s = key (duration types.ints.unsigned) "Timeout for a build that prints nothing, in seconds. 0 disables it.";
+            log_max_mib = key (size types.ints.positive) "Maximum size of all build logs of one deployment, in MiB.";
             max_jobs = key types.ints.positive "Maximum number of concurrent builds.";
             cores = key types.ints.positive "Number of cores that each build may use.";
           };

@@ -3,6 +3,10 @@
 let
   inherit (lib) mkOption types;
   schema = import ./schema.nix { inherit lib; };
+  units = import ../units.nix { inherit lib; };
+
+  # microvm.nix needs the memory and the volume sizes as numbers. Other strings reach the spec unchanged.
+  inMebibytes = name: option: option // { apply = units.toMebibytes name; };
 
   # A list of the spec whose items have additional or fewer options in a guest.
   item =
@@ -40,6 +44,9 @@ in
       "canShutdown"
     ]
     // {
+      resources = schema.options.resources // {
+        memoryMib = inMebibytes "blixard.vm.resources.memoryMib" schema.options.resources.memoryMib;
+      };
       interfaces = item "interfaces" { };
       volumes = mkOption {
         inherit (schema.root.properties.volumes) description;
@@ -50,6 +57,7 @@ in
             {
               options = schema.itemOptions "volumes" // {
                 inherit mountPoint;
+                sizeMib = inMebibytes "blixard.vm.volumes: sizeMib of ${config.name}" (schema.itemOptions "volumes").sizeMib;
               };
               config.image = lib.mkDefault "${config.name}.img";
               config.fsType = lib.mkDefault "ext4";
@@ -66,7 +74,8 @@ in
       };
 
       memory = mkOption {
-        type = types.ints.positive;
+        type = units.size types.ints.positive;
+        apply = units.toMebibytes "blixard.vm.memory";
         description = "Memory of the guest in MiB. Short for `resources.memoryMib`.";
       };
       vcpus = mkOption {

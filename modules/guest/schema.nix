@@ -1,8 +1,9 @@
-# Options from the JSON schema of a spec, which is generated from the Rust types: name, type, limits, default and
-# description of each are the same by construction.
+# Generates options from the JSON schema of the spec, so that their names, types, limits, defaults and descriptions match
+# the Rust types.
 { lib }:
 let
   inherit (lib) mkOption types;
+  units = import ../units.nix { inherit lib; };
   root = lib.importJSON ../../docs/reference/spec-v1.schema.json;
   definition = ref: root."$defs".${lib.removePrefix "#/$defs/" ref};
 
@@ -14,6 +15,13 @@ let
   isNull = schema: (schema.type or null) == "null";
   # A string enum is a choice of constants. A tagged union has a `kind` in each choice.
   isWord = schema: schema ? const;
+  # A duration or a size is a choice between a number and a string with a unit.
+  isQuantity =
+    choices:
+    lib.catAttrs "type" choices == [
+      "integer"
+      "string"
+    ];
 
   typeOf =
     unresolved:
@@ -28,6 +36,8 @@ let
       types.enum (map (choice: choice.const) choices)
     else if lib.any isNull choices then
       types.nullOr (typeOf (builtins.head real))
+    else if isQuantity choices then
+      units.orString (lib.last choices).title (typeOf (builtins.head choices))
     else if choices != [ ] then
       types.oneOf (map tagged choices)
     else if lib.isList schema.type then

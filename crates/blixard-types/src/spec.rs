@@ -1,8 +1,8 @@
 //! The VM spec (schema 1): everything that a flake output declares about a VM, apart from its closure.
 //!
 //! This module defines the fields, their defaults and limits, and the JSON schema. Keys are camelCase. Sizes are whole
-//! MiB and durations whole milliseconds, as the key's suffix shows. Unknown keys are rejected, so that a typo never
-//! silently selects a default.
+//! MiB and durations whole milliseconds, as the key's suffix shows. Both may also be written as a string with a unit.
+//! Unknown keys are rejected, so that a typo never silently selects a default.
 
 mod account;
 mod claim;
@@ -11,6 +11,7 @@ mod health;
 mod parse;
 mod placement;
 mod share;
+mod units;
 
 use std::collections::BTreeMap;
 
@@ -24,6 +25,7 @@ pub use health::{Check, Health};
 pub use parse::{SpecError, SpecProblem};
 pub use placement::{Constraint, ConstraintOperator, LABEL_NODE, LABEL_VM, OnPartition, Placement, Strategy};
 pub use share::{Share, ShareProtocol, is_plain_directory};
+pub use units::Unit;
 
 use crate::{Sha256Hash, TenantName, VolumeName};
 
@@ -58,8 +60,8 @@ pub struct Spec {
     #[serde(default)]
     pub can_shutdown: bool,
     /// How long to wait for a graceful shutdown before the VM is killed, in milliseconds.
-    #[serde(default = "default_stop_timeout")]
-    #[schemars(range(max = 3_600_000))]
+    #[serde(default = "default_stop_timeout", deserialize_with = "units::milliseconds")]
+    #[schemars(range(max = 3_600_000), transform = units::or_duration)]
     pub stop_timeout_ms: u64,
     /// When the VM counts as healthy.
     #[serde(default)]
@@ -125,12 +127,13 @@ pub struct Resources {
     #[schemars(range(min = 1, max = 1024))]
     pub vcpus: u32,
     /// Guest memory in MiB.
-    #[schemars(range(min = 16, max = 16_777_216))]
+    #[serde(deserialize_with = "units::mebibytes")]
+    #[schemars(range(min = 16, max = 16_777_216), transform = units::or_size)]
     pub memory_mib: u64,
     /// Memory for the hypervisor in addition to the guest's, in MiB. NixOS guests that are emulated or have more than
     /// 16 GiB get a higher default.
-    #[serde(default = "default_overhead")]
-    #[schemars(range(max = 65_536))]
+    #[serde(default = "default_overhead", deserialize_with = "units::mebibytes")]
+    #[schemars(range(max = 65_536), transform = units::or_size)]
     pub overhead_mib: u64,
 }
 
@@ -172,14 +175,16 @@ pub enum KvmUse {
 pub struct Restart {
     /// Delay before each restart in milliseconds, at least 1000. For a task, it doubles with each consecutive failure,
     /// up to five minutes.
-    #[schemars(range(min = 1000, max = 3_600_000))]
+    #[serde(deserialize_with = "units::milliseconds")]
+    #[schemars(range(min = 1000, max = 3_600_000), transform = units::or_duration)]
     pub delay_ms: u64,
     /// Maximum number of starts within `withinMs`, after which the VM counts as failed. For a task, the maximum number
     /// of failed attempts, with no time window. Runs that were stopped or lost their host do not count.
     #[schemars(range(min = 1, max = 1000))]
     pub burst: u32,
     /// The window in which starts are counted, in milliseconds.
-    #[schemars(range(min = 1000, max = 86_400_000))]
+    #[serde(deserialize_with = "units::milliseconds")]
+    #[schemars(range(min = 1000, max = 86_400_000), transform = units::or_duration)]
     pub within_ms: u64,
 }
 

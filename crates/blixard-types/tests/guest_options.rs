@@ -8,6 +8,7 @@ mod guest_options {
     use std::path::PathBuf;
 
     use blixard_types::Spec;
+    use blixard_types::spec::Unit;
     use serde_json::{Map, Value, json};
 
     /// Spec keys that are derived from the runner, and so are not options.
@@ -15,8 +16,10 @@ mod guest_options {
         ["schema", "notify", "canShutdown", "interfaces[].multiQueue", "shares[].socket"];
 
     /// Options that are shorthands for others, or that have no spec key.
-    const OF_THE_MODULE: [&str; 8] = [
+    const OF_THE_MODULE: [&str; 10] = [
         "memory",
+        "memory/0",
+        "memory/1",
         "vcpus",
         "task",
         "spec",
@@ -221,6 +224,23 @@ mod guest_options {
             }
         }
         assert!(specs >= 6, "there are only {specs} specs in {}", snapshots().display());
+    }
+
+    #[test]
+    fn nix_and_rust_convert_sizes_equally() {
+        let sizes: BTreeMap<String, u64> = serde_json::from_value(read("sizes.json")).unwrap();
+        assert!(sizes.len() > 10, "{sizes:?}");
+        for (text, mebibytes) in sizes {
+            assert_eq!(Unit::Mebibytes.parse(&text), Some(mebibytes), "{text}");
+        }
+    }
+
+    #[test]
+    fn guest_options_accept_units() {
+        let Spec { resources, stop_timeout_ms, volumes, .. } =
+            Spec::from_json(&read("units.spec.json")).unwrap();
+        assert_eq!((resources.memory_mib, resources.overhead_mib), (1536, 1024));
+        assert_eq!((stop_timeout_ms, volumes[0].size_mib), (90_000, 10_240));
     }
 
     #[test]

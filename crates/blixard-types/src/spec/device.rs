@@ -3,8 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::SpecError;
 use super::parse::{duplicate, rule_broken};
+use super::{SpecError, units};
 use crate::VolumeName;
 
 /// A network interface. Its settings are built into the runner.
@@ -49,7 +49,8 @@ pub struct Volume {
     /// The image file, relative to the VM's state directory.
     pub image: String,
     /// The size in MiB.
-    #[schemars(range(min = 1, max = 1_073_741_824))]
+    #[serde(deserialize_with = "units::mebibytes")]
+    #[schemars(range(min = 1, max = 1_073_741_824), transform = units::or_size)]
     pub size_mib: u64,
     /// Where the data lives, and whether it outlasts a placement.
     #[serde(default)]

@@ -3,16 +3,20 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::units;
+
 /// When a VM counts as healthy. Within `deadlineMs` of its start, it must send READY (if its runner notifies) or stay
 /// up for `activeForMs`, and pass all checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Health {
     /// How long the VM must stay up if its runner does not notify, in milliseconds.
-    #[schemars(range(max = 3_600_000))]
+    #[serde(deserialize_with = "units::milliseconds")]
+    #[schemars(range(max = 3_600_000), transform = units::or_duration)]
     pub active_for_ms: u64,
     /// How long after its start the VM must be healthy, in milliseconds.
-    #[schemars(range(min = 1000, max = 86_400_000))]
+    #[serde(deserialize_with = "units::milliseconds")]
+    #[schemars(range(min = 1000, max = 86_400_000), transform = units::or_duration)]
     pub deadline_ms: u64,
     /// Additional checks that must pass.
     pub checks: Vec<Check>,

@@ -97,7 +97,7 @@ fn invalid_value_is_reported_with_key_and_rule() {
     resources.memoryMib = 18446744073709551615
         resources.memoryMib: 18446744073709551615 is out of range, expected 16 to 16777216
     resources.memoryMib = "128"
-        resources.memoryMib: invalid type: string "128", expected u64
+        resources.memoryMib: invalid value: string "128", expected a whole number of MiB, or a size such as "4GiB"
     resources.memoryMb = 128
         resources.memoryMb: unknown field `memoryMb`, expected one of `vcpus`, `memoryMib`, `overheadMib`
     tenant = "../etc"
