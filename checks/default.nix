@@ -1,4 +1,4 @@
-# `nix flake check`: what can be known without running, and a NixOS VM test for each directory in `nixos/`.
+# `nix flake check`: static checks, and a NixOS VM test for each directory in `nixos/`.
 {
   pkgs,
   self,
@@ -14,7 +14,7 @@ let
     pkgs.testers.runNixOSTest {
       imports = [ (./nixos + "/${name}") ];
       inherit name;
-      # An hour is little where the machines are emulated.
+      # The default of one hour is too short for emulated machines.
       globalTimeout = 2 * 60 * 60;
       testScript = builtins.readFile (./nixos + "/${name}/test.py");
       _module.args = {
@@ -26,7 +26,7 @@ let
       };
     };
 
-  # What must be true of the source alone.
+  # A check that needs only the source tree.
   ofSource =
     name: tools: script:
     pkgs.runCommand "blixard-${name}" { nativeBuildInputs = tools; } ''
@@ -50,7 +50,7 @@ let
       app = outputs.apps.${system}.deploy;
       evaluated = map (one: builtins.unsafeDiscardStringContext one.drvPath) derivations;
     in
-    # The check only evaluates. Its attribute `built` builds the machines, the microVMs and the app.
+    # The check only evaluates. Its attribute `built` builds the machines, the VMs and the app.
     lib.nameValuePair "template-${name}" (
       pkgs.writeText label (lib.concatLines (evaluated ++ [ app.type ]))
       // {
@@ -88,7 +88,7 @@ in
   options-documentation = self.packages.${system}.docs;
   nix-format = ofSource "nix-format" [ pkgs.nixfmt ] "nixfmt --check $(find . -name '*.nix')";
   rust-format = ofSource "rust-format" [ pkgs.rustfmt ] "rustfmt --check $(find . -name '*.rs')";
-  # Each flake among the fixtures is given a `self`, whether it needs that or not.
+  # Nix passes `self` to every flake, so the fixtures must accept it even if they do not use it.
   nix-dead-code = ofSource "nix-dead-code" [ pkgs.deadnix ] ''
     deadnix --fail flake.nix crates modules nix templates vm-profiles
     deadnix --fail --no-lambda-pattern-names checks

@@ -1,4 +1,4 @@
-# A machine of the VM tests.
+# Settings shared by all test machines.
 { lib, ... }:
 {
   services.blixard = {
@@ -7,10 +7,10 @@
       enable = true;
       addresses = [ "10.79.0.1/24" ];
     };
-    # The machine reads nixpkgs through its hypervisor, file by file.
-    settings.evaluation.time_limit_s = 1200;
+    # Evaluation is slow, because the machine reads nixpkgs from a shared file system.
+    settings.evaluation.time_limit_s = "20min";
   };
-  # Limits of memory are what Blixard gives its units: one that is reached ends the unit, not the machine of the test.
+  # NixOS tests panic on OOM by default. A unit that reaches its memory limit must be killed without a panic.
   boot.kernel.sysctl."vm.panic_on_oom" = 0;
   nix.settings = {
     experimental-features = [

@@ -1,4 +1,4 @@
-# Three machines: founded, joined, deployed to and switched; one dies, and its guest runs on another.
+# Forms a cluster of three machines and deploys a guest. Its host is then switched to a new configuration, and crashed.
 {
   blixard,
   infra,
@@ -8,7 +8,8 @@
 let
   node =
     {
-      founds ? false,
+      hasGuest ? false,
+      hasTokenFile ? false,
     }:
     { config, ... }:
     {
@@ -22,29 +23,29 @@ let
           listen = "[::]:7440";
           advertise = "${config.networking.hostName}:7440";
         };
-        join.tokenFile = lib.mkIf (!founds) "/run/blixard-token";
+        join.tokenFile = lib.mkIf hasTokenFile "/run/blixard-token";
       };
-      # Those that join wait for their token.
-      systemd.services.blixardd.wantedBy = lib.mkIf (!founds) (lib.mkForce [ ]);
+      # The test starts the daemon after it has written the token file.
+      systemd.services.blixardd.wantedBy = lib.mkIf hasTokenFile (lib.mkForce [ ]);
       specialisation.labelled.configuration.services.blixard.settings.node.labels.switched = "yes";
       virtualisation = {
-        # Only the builder has the guest. The others must import it, onto their disks.
-        additionalPaths = lib.optionals founds (
+        # Only the builder has the guest's closure. The other nodes must import it to their disks.
+        additionalPaths = lib.optionals hasGuest (
           infra.sources ++ infra.runners { hello = blixard.vmProfiles.minimal; }
         );
         writableStoreUseTmpfs = false;
-        memorySize = if founds then 4096 else 3072;
+        memorySize = if hasGuest then 4096 else 3072;
       };
     };
 in
 {
   nodes = {
     alpha = {
-      imports = [ (node { founds = true; }) ];
+      imports = [ (node { hasGuest = true; }) ];
       environment.etc."infra/flake.nix".source =
         "${infra.flake "{ hello = blixard.vmProfiles.minimal; }"}/flake.nix";
     };
-    beta = node { };
+    beta = node { hasTokenFile = true; };
     gamma = node { };
   };
 }

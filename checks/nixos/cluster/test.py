@@ -9,22 +9,46 @@ def main_pid(node, unit):
     return node.succeed(f"systemctl show --value --property=MainPID {unit}")
 
 
+def create_token():
+    return alpha.succeed("blixard cluster token create").strip()
+
+
+def await_ready_nodes(count):
+    alpha.wait_until_succeeds(f"blixard node list -o json | grep -c '\"ready\"' | grep -q {count}", timeout=120)
+
+
 alpha.wait_for_unit("blixardd.service")
 
-with subtest("two machines join the first"):
+with subtest("a machine joins with a token file"):
     alpha.succeed("blixard cluster init")
-    for node in [beta, gamma]:
-        token = alpha.succeed("blixard cluster token create").strip()
-        node.succeed(f"install -m 600 /dev/null /run/blixard-token && echo '{token}' > /run/blixard-token")
-        node.succeed("systemctl start blixardd.service")
-    alpha.wait_until_succeeds("blixard node list -o json | grep -c '\"ready\"' | grep -q 3", timeout=120)
+    token = create_token()
+    beta.succeed(f"install -m 600 /dev/null /run/blixard-token && echo '{token}' > /run/blixard-token")
+    beta.succeed("systemctl start blixardd.service")
+    await_ready_nodes(2)
 
-with subtest("a guest is deployed from the first and runs on one of them"):
+with subtest("a revoked token is rejected"):
+    token = create_token()
+    assert alpha.succeed(f"blixard cluster token revoke '{token}'").endswith(": revoked\n")
+    gamma.wait_for_unit("blixardd.service")
+    assert "the cluster rejected this node" in gamma.fail(f"blixard cluster join '{token}' 2>&1")
+
+with subtest("a running machine joins with cluster join"):
+    assert gamma.succeed(f"blixard cluster join '{create_token()}'").startswith("gamma: joined cluster ")
+    await_ready_nodes(3)
+
+with subtest("the token list names the nodes that have joined"):
+    tokens = json.loads(alpha.succeed("blixard cluster token list -o json"))["tokens"]
+    assert sorted(entry["usedBy"] for entry in tokens if entry["status"] == "used") == ["beta", "gamma"], tokens
+
+with subtest("doctor reaches all servers"):
+    gamma.wait_until_succeeds("blixard doctor | grep '^ok  *peers  *3 servers reachable'", timeout=120)
+
+with subtest("a guest is deployed from the first node"):
     alpha.succeed("mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/ && nix flake lock /root/infra")
     alpha.succeed("blixard deploy /root/infra", timeout=1200)
     host = next(node for node in [alpha, beta, gamma] if node.name == vm(alpha)["node"])
 
-with subtest("any of them tells the same"):
+with subtest("all nodes report the same host"):
     assert vm(beta)["node"] == vm(gamma)["node"] == host.name
 
 with subtest("a second machine imports the guest's closure"):
@@ -38,10 +62,15 @@ with subtest("a switch of its host restarts the daemon, but not the guest"):
     host.wait_until_succeeds("blixard node list -o json | grep '\"switched\"'", timeout=120)
     assert main_pid(host, unit) == guest
 
-with subtest("its host dies, and it runs on another"):
+with subtest("the guest fails over when its host crashes"):
     others = [node for node in [alpha, beta, gamma] if node is not host]
     host.crash()
     others[0].wait_until_succeeds(
         f"blixard vm show -o json hello | grep -q '\"healthy\"' && ! blixard vm show -o json hello | grep -q '\"node\": *\"{host.name}\"'",
         timeout=600,
     )
+
+with subtest("vm stop --force stops the guest"):
+    host = next(node for node in others if node.name == vm(others[0])["node"])
+    assert others[0].succeed("blixard vm stop --force hello") == "default/hello: stopped\n"
+    host.fail(f"systemctl is-active {unit}")

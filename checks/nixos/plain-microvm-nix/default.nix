@@ -1,4 +1,4 @@
-# A flake that was written for microvm.nix and knows nothing of Blixard.
+# Deploys a plain microvm.nix flake, which does not refer to Blixard.
 {
   blixard,
   infra,
@@ -38,7 +38,7 @@ let
       };
     }
   '';
-  # The same outside, so that it is in the machine's store.
+  # The same guest, built in advance so that its closure is in the test machine's store.
   web = nixpkgs.lib.nixosSystem {
     inherit (pkgs.stdenv.hostPlatform) system;
     modules = [

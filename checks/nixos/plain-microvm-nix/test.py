@@ -17,6 +17,6 @@ with subtest("its tap is on the bridge, and the guest answers"):
     machine.succeed("ip link show dev vm-web | grep 'master br-blixard'")
     machine.wait_until_succeeds("curl --fail http://10.79.0.2/ | grep migrated", timeout=600)
 
-with subtest("it is asked to shut down"):
+with subtest("the guest shuts down gracefully"):
     assert "killed" not in machine.succeed("blixard vm stop web 2>&1", timeout=300)
     machine.fail("test -e /sys/class/net/vm-web")

@@ -1,4 +1,4 @@
-# Each profile boots and is healthy, alone on a machine; those that serve something answer there.
+# Boots each profile in turn, and checks that it becomes healthy and that its service responds.
 {
   blixard,
   infra,
@@ -7,7 +7,7 @@
   ...
 }:
 let
-  # Other systems cannot report the result of a task, and refuse it.
+  # Only x86_64 guests can report the result of a task, so tasks fail to evaluate elsewhere.
   withTasks = lib.optionalAttrs pkgs.stdenv.hostPlatform.isx86_64;
   settings = {
     minimal = "{ imports = [ blixard.vmProfiles.minimal ]; }";

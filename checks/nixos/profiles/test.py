@@ -5,7 +5,7 @@ for profile in ["minimal", "web", "database", "builder"]:
     with subtest(f"{profile} boots and is healthy"):
         machine.succeed(f"blixard deploy /root/infra#{profile}", timeout=1200)
         machine.succeed(f"blixard vm show -o json {profile} | grep -q '\"healthy\"'")
-        # A guest hears that it should shut down once it has booted.
+        # A guest ignores shutdown requests until it has booted.
         machine.wait_until_succeeds(f"blixard vm logs {profile} | grep '<<< Welcome to'", timeout=600)
 
     if profile == "web":
@@ -16,11 +16,11 @@ for profile in ["minimal", "web", "database", "builder"]:
         with subtest("PostgreSQL listens on the bridge"):
             machine.wait_for_open_port(5432, "10.79.0.3")
 
-    with subtest(f"{profile} shuts down when it is asked to"):
+    with subtest(f"{profile} shuts down gracefully"):
         machine.succeed(f"blixard vm stop {profile}", timeout=300)
 
 if machine.succeed("uname -m").strip() == "x86_64":
-    with subtest("worker boots, does what it should, and has succeeded"):
+    with subtest("worker runs its script and succeeds"):
         machine.succeed("blixard deploy /root/infra#worker", timeout=1200)
         machine.wait_until_succeeds("blixard vm show -o json worker | grep -q '\"succeeded\"'", timeout=600)
         assert "the work is done" in machine.succeed("blixard vm logs worker")

@@ -1,4 +1,4 @@
-# One machine: the module is on, a flake is deployed, its guest answers.
+# Deploys a flake on one machine, and runs the everyday commands against it.
 { blixard, infra, ... }:
 let
   web = {
@@ -11,6 +11,19 @@ let
         mac = "02:00:00:00:00:02";
       }
     ];
+    blixard.vm.memory = "0.5GiB";
+    blixard.vm.stopTimeoutMs = "1m30s";
+    blixard.vm.labels.app = "web";
+  };
+  # A second VM for the commands that take several. No node matches its constraint, so it never boots.
+  spare = {
+    imports = [ blixard.vmProfiles.minimal ];
+    blixard.vm.placement.constraints = [
+      {
+        label = "gpu";
+        operator = "exists";
+      }
+    ];
   };
 in
 {
@@ -19,13 +32,20 @@ in
       ../host.nix
       blixard.nixosModules.blixard
     ];
-    virtualisation.additionalPaths = infra.sources ++ infra.runners { inherit web; };
+    virtualisation.additionalPaths = infra.sources ++ infra.runners { inherit web spare; };
     environment.etc."infra/flake.nix".source = "${infra.flake ''
       {
         web = {
           imports = [ blixard.vmProfiles.web ];
           blixard.profiles.web.address = "10.79.0.2";
           blixard.vm.interfaces = [ { kind = "tap"; id = "vm-web"; mac = "02:00:00:00:00:02"; } ];
+          blixard.vm.memory = "0.5GiB";
+          blixard.vm.stopTimeoutMs = "1m30s";
+          blixard.vm.labels.app = "web";
+        };
+        spare = {
+          imports = [ blixard.vmProfiles.minimal ];
+          blixard.vm.placement.constraints = [ { label = "gpu"; operator = "exists"; } ];
         };
       }
     ''}/flake.nix";

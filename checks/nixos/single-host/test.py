@@ -1,18 +1,58 @@
+import json
+
+
+def query(command):
+    return json.loads(machine.succeed(f"blixard {command} -o json"))
+
+
 machine.wait_for_unit("blixardd.service")
 
 with subtest("the daemon is ready and its socket is for root and its group"):
     machine.succeed("blixard status")
     assert machine.succeed("stat -c '%U:%G %a' /run/blixard/blixardd.sock").strip() == "root:blixard 660"
 
-with subtest("the configuration of the module is one that the daemon takes"):
+with subtest("the daemon accepts the module's configuration"):
     machine.succeed("blixardd --config /etc/blixard/blixardd.toml --check-config")
+
+with subtest("doctor finds no failure"):
+    report = query("doctor")
+    passed = {check["name"] for check in report["checks"] if check["status"] == "ok"}
+    assert report["ok"] and passed >= {"nix", "systemd", "daemon", "peers"}, report
 
 with subtest("a flake is deployed and its guest is healthy"):
     machine.succeed("mkdir /root/infra && cp -L /etc/infra/flake.nix /root/infra/ && nix flake lock /root/infra")
-    machine.succeed("blixard deploy /root/infra", timeout=1200)
+    machine.succeed("blixard deploy /root/infra#web", timeout=1200)
 
 with subtest("the guest answers over the bridge"):
     machine.succeed("curl --fail http://10.79.0.2/healthz | grep healthy")
+
+with subtest("durations and sizes with units are stored as numbers"):
+    spec = query("vm show web")["spec"]
+    assert (spec["stopTimeoutMs"], spec["resources"]["memoryMib"]) == (90000, 512), spec
+
+with subtest("node show lists the node's VMs"):
+    node = query("node show machine")
+    assert [vm["vm"] for vm in node["placedVms"]] == ["default/web"], node
+
+with subtest("vm logs --since leaves out older lines"):
+    machine.wait_until_succeeds("blixard vm logs web --since 1h30m | grep '<<< Welcome to'", timeout=600)
+    assert machine.succeed("blixard vm logs web --since 2100-01-01T00:00:00Z") == ""
+
+with subtest("an error is JSON on standard error"):
+    status, output = machine.execute("blixard vm show missing -o json 2>&1 >/dev/null")
+    error = json.loads(output)["error"]
+    assert (status, error["exitCode"], error["kind"]) == (5, 5, "not-found"), output
+    assert error["message"] == "VM default/missing not found", output
+
+with subtest("a selector affects only the VMs that match"):
+    # No node is eligible for this VM, so it stays pending.
+    assert machine.execute("blixard deploy /root/infra#spare", timeout=1200)[0] == 8
+    assert machine.succeed("blixard vm list -q -l app=web") == "default/web\n"
+    assert machine.succeed("blixard vm stop -l '!app'") == "default/spare: stopped\n"
+
+with subtest("a typo in one of several names changes nothing"):
+    assert machine.execute("blixard vm stop web missing")[0] == 5
+    assert query("vm show web")["desired"] == "running"
 
 with subtest("an impure deployment is refused, and a failed evaluation has a trace"):
     assert "pure mode" in machine.fail("blixard deploy /root/infra --impure 2>&1")
@@ -26,7 +66,7 @@ with subtest("a restart of the daemon does not touch the guest"):
     machine.wait_until_succeeds("blixard vm list | grep -w healthy", timeout=120)
     assert machine.succeed(f"systemctl show --value --property=MainPID {unit}") == before
 
-with subtest("deleting it leaves no unit and no tap"):
-    machine.succeed("blixard vm delete web")
+with subtest("deleting both VMs in one command leaves no unit and no tap"):
+    assert machine.succeed("blixard vm delete web spare") == "default/web: deleted\ndefault/spare: deleted\n"
     machine.fail("test -e /sys/class/net/vm-web")
     machine.fail("systemctl is-active blixard-vm-default-web-run.service")

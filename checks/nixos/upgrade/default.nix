@@ -1,4 +1,4 @@
-# A new generation of a guest, one that is not healthy and is taken back, and a daemon that is restarted under running guests.
+# Updates a guest, rolls back an unhealthy generation, and restarts the daemon while the guest runs.
 { blixard, infra, ... }:
 let
   version = text: health: ''

@@ -12,23 +12,23 @@ def generation():
 
 machine.wait_for_unit("blixardd.service")
 
-with subtest("a first generation"):
+with subtest("the first deployment creates generation 1"):
     assert deploy("one") == 0
     assert generation() == 1
 
-with subtest("an unchanged flake makes no other"):
+with subtest("an unchanged flake creates no generation"):
     assert deploy("one") == 0
     assert generation() == 1
 
-with subtest("a changed guest makes a second one"):
+with subtest("a changed guest creates generation 2"):
     assert deploy("two") == 0
     assert generation() == 2
 
-with subtest("one that is not healthy is told of, and the one before runs again"):
+with subtest("an unhealthy generation fails the deployment and is rolled back"):
     assert deploy("three") != 0
     machine.wait_until_succeeds("blixard vm show -o json app | grep -q '\"runningGeneration\": *2'", timeout=900)
 
-with subtest("a daemon that is restarted adopts what runs"):
+with subtest("a restarted daemon adopts the running guest"):
     unit = "blixard-vm-default-app-run.service"
     before = machine.succeed(f"systemctl show --value --property=MainPID {unit}")
     machine.succeed("systemctl restart blixardd.service")
