@@ -10,9 +10,9 @@ in
 
   options.blixard.profiles.builder = {
     sizeMib = lib.mkOption {
-      type = lib.types.ints.positive;
+      type = (import ../modules/units.nix { inherit lib; }).size lib.types.ints.positive;
       default = 20480;
-      description = "The size of the volume in MiB.";
+      description = "The size of the volume.";
     };
     authorizedKeys = lib.mkOption {
       type = lib.types.listOf lib.types.str;

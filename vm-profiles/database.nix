@@ -14,9 +14,9 @@ in
 
   options.blixard.profiles.database = {
     sizeMib = lib.mkOption {
-      type = lib.types.ints.positive;
+      type = (import ../modules/units.nix { inherit lib; }).size lib.types.ints.positive;
       default = 4096;
-      description = "The size of the volume in MiB.";
+      description = "The size of the volume.";
     };
     address = lib.mkOption {
       type = lib.types.nullOr lib.types.str;

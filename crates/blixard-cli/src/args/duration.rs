@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 pub(super) fn duration(text: &str) -> Result<Duration, String> {
+    // humantime 2.4 panics if the terms add up to exactly 2^64 seconds.
+    let is_huge = |number: &str| number.matches(char::is_numeric).count() > 10;
+    if text.len() > 64 || text.split(char::is_alphabetic).any(is_huge) {
+        return Err("the duration is too long".to_owned());
+    }
     match humantime::parse_duration(text.strip_prefix('+').unwrap_or(text)) {
         // The daemon takes milliseconds, and zero often means "no limit" or "do not wait".
         Ok(duration) if duration.as_millis() == 0 => Err("the duration must be at least 1ms".to_owned()),
@@ -27,7 +32,9 @@ mod tests {
 
     #[test]
     fn invalid_durations_are_rejected() {
-        for text in ["", "10", "m", "-1m", "0", "0s", "5ns", "99999999999999999d"] {
+        for text in
+            ["", "10", "m", "-1m", "0", "0s", "5ns", "99999999999999999d", "18446744073709551615s 1000ms"]
+        {
             assert!(duration(text).is_err(), "{text}");
         }
     }

@@ -7,7 +7,7 @@ use std::io::{self, Read};
 use super::Order;
 use crate::nar::parse::Piece;
 
-/// Maximum payload size, enough for a record with 60,000 references.
+/// Maximum size of one message to the importer. It fits the metadata of a store path that refers to 60,000 others.
 const FRAME_MAX: usize = 4 << 20;
 const HEADER: usize = 6;
 

@@ -85,7 +85,8 @@ impl HostLease {
         before
     }
 
-    /// Records that no lease watchdog responds. A host whose grants have no deadline runs without one.
+    /// Records that the lease watchdog failed to confirm the grant. VMs may then start only if the grant has no deadline
+    /// to enforce.
     pub fn not_held(&mut self) {
         self.lease_status = match self.term {
             LeaseDeadline::Endless => LeaseStatus::Leaseless,

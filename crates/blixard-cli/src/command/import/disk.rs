@@ -47,15 +47,15 @@ const SIGNATURES: [(usize, &[u8], Format); 13] = [
 enum Problem {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it is neither a regular file nor a block device")]
+    #[error("the source is neither a regular file nor a block device")]
     NotADisk,
-    #[error("its format is {}, not raw", match .0 { Format::Image(name) | Format::Packed(name) => name })]
+    #[error("the disk's format is {}, not raw", match .0 { Format::Image(name) | Format::Packed(name) => name })]
     NotRaw(Format),
-    #[error("it has {0} bytes, but a raw disk consists of {SECTOR}-byte sectors")]
+    #[error("the disk has {0} bytes, but a raw disk consists of {SECTOR}-byte sectors")]
     Size(u64),
     #[error("another process has locked it, probably a running hypervisor")]
     Locked,
-    #[error("it changed while it was read")]
+    #[error("the disk changed while it was read")]
     Changed,
 }
 
@@ -244,13 +244,13 @@ mod tests {
     #[test]
     fn input_that_is_not_a_raw_disk_is_refused() {
         let problem = |size, writes: &[(u64, &[u8])]| problem_of(file_with(size, writes).path());
-        assert_eq!(problem(1024, &[(0, b"QFI\xfb\0\0\0\x03")]), "its format is qcow2, not raw");
-        assert_eq!(problem(1024, &[(64, b"\x7f\x10\xda\xbe")]), "its format is vdi, not raw");
-        assert_eq!(problem(20, &[(0, b"\x28\xb5\x2f\xfd")]), "its format is zstd, not raw");
-        assert_eq!(problem(0, &[]), "it has 0 bytes, but a raw disk consists of 512-byte sectors");
-        assert_eq!(problem(513, &[]), "it has 513 bytes, but a raw disk consists of 512-byte sectors");
+        assert_eq!(problem(1024, &[(0, b"QFI\xfb\0\0\0\x03")]), "the disk's format is qcow2, not raw");
+        assert_eq!(problem(1024, &[(64, b"\x7f\x10\xda\xbe")]), "the disk's format is vdi, not raw");
+        assert_eq!(problem(20, &[(0, b"\x28\xb5\x2f\xfd")]), "the disk's format is zstd, not raw");
+        assert_eq!(problem(0, &[]), "the disk has 0 bytes, but a raw disk consists of 512-byte sectors");
+        assert_eq!(problem(513, &[]), "the disk has 513 bytes, but a raw disk consists of 512-byte sectors");
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(problem_of(directory.path()), "it is neither a regular file nor a block device");
+        assert_eq!(problem_of(directory.path()), "the source is neither a regular file nor a block device");
     }
 
     #[test]

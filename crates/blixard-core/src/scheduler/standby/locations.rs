@@ -17,7 +17,7 @@ pub struct ClosureLocations {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NoStandbyReason {
     /// No reachable node has the VM's closure.
-    #[error("no reachable node has it; run `blixard deploy` to rebuild it")]
+    #[error("no reachable node has the VM's closure; run `blixard deploy` to rebuild it")]
     NoCopy,
     /// This host is prefetching the VM's closure.
     #[error("{0} is fetching a copy")]
@@ -26,7 +26,7 @@ pub enum NoStandbyReason {
     #[error("{host} cannot fetch a copy: {last_error}")]
     FetchFailed { host: String, last_error: String },
     /// The VM cannot fail over, because its volumes pin it to one host.
-    #[error("its volumes pin it to one host")]
+    #[error("the VM's volumes pin it to one host")]
     Volumes,
     /// The VM is a task (it runs to completion), and tasks get no standby host.
     #[error("tasks get no standby copy")]
@@ -35,7 +35,7 @@ pub enum NoStandbyReason {
     #[error("`placement.onPartition` keeps it on its host")]
     KeptInPartition,
     /// The VM gets a standby host only once it is healthy.
-    #[error("a standby copy is made once it is running")]
+    #[error("the VM's closure is copied to a standby host once the VM is running")]
     NotYet,
     /// The cluster has only one node, so no other can keep a copy of the closure.
     #[error("no other node")]

@@ -302,7 +302,7 @@ fn vm_needs_host_that_allows_its_shares() {
     n5: Points { preference: 0, affinity: 0, anti_affinity: 0, history: 0 }, 1000 free
     n1: does not allow sharing /srv/work: add it to the host's `shared_directories`
     n2: does not allow sharing /srv/work: add it to the host's `shared_directories`
-    n3: shares /srv/work read-only: set `readOnly` on the share, or `writable` on the host
+    n3: allows VMs only to read /srv/work, but the VM's share is writable: set `readOnly` on the share, or `writable` in the host's `shared_directories`
     n4: has no virtiofsd, which the VM's shares require
     ");
     cluster.deploy("db", "a", shares("/etc"));

@@ -46,7 +46,10 @@ pub enum NoShare {
     #[error("does not allow sharing {directory}: add it to the host's `shared_directories`")]
     NotNamed { directory: String },
     /// The share is writable, but the host only allows reading.
-    #[error("shares {directory} read-only: set `readOnly` on the share, or `writable` on the host")]
+    #[error(
+        "allows VMs only to read {directory}, but the VM's share is writable: set `readOnly` on the share, or \
+         `writable` in the host's `shared_directories`"
+    )]
     NotWritable { directory: String },
     /// The share uses virtiofs, and the host has no virtiofsd.
     #[error("has no virtiofsd, which the VM's shares require")]
