@@ -125,7 +125,7 @@ async fn dispatch(session: &mut Session<'_, '_>, command: Command) -> Result<(),
         Command::Watch(filter) => events::watch(session, &filter).await,
         Command::Gc(args) => gc::run(session, &args).await,
         Command::Status => status::run(session).await,
-        // Handled by `run`.
+        // These commands never get here, because `run` handles them itself.
         Command::Deploy(_)
         | Command::Doctor { .. }
         | Command::Version
@@ -156,7 +156,7 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
         }
         ClusterCommand::Token(TokenCommand::List) => token::list(session).await,
         ClusterCommand::Token(TokenCommand::Revoke { token }) => token::revoke(session, &token).await,
-        // Handled by `run`.
+        // `cluster join` never gets here, because `run` handles it itself.
         ClusterCommand::Join { .. } => Ok(()),
         ClusterCommand::Status { digest } => cluster::status(session, digest).await,
         ClusterCommand::Preemption { to } => placement::preemption(session, to).await,
@@ -197,12 +197,12 @@ fn unconfirmed() -> Failure {
     Failure::new(ErrorKind::Refused, error).hint("run again with `--confirm`")
 }
 
-/// A request that the daemon answers immediately.
+/// Builds a gRPC request that the daemon answers immediately.
 fn call<T>(message: T) -> tonic::Request<T> {
     waiting_call(message, Duration::ZERO)
 }
 
-/// A request that the daemon may hold for up to `wait`.
+/// Builds a gRPC request that the daemon may hold for up to `wait`.
 fn waiting_call<T>(message: T, wait: Duration) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(wait.saturating_add(TIMEOUT));

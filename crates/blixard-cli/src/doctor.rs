@@ -19,9 +19,9 @@ use crate::output::units::size;
 const SYSTEMD_MIN: u32 = 257;
 /// The oldest Nix whose flake metadata is understood.
 const NIX_MIN: (u32, u32) = (2, 18);
-/// Below this, even a small closure does not fit.
+/// Minimum free disk space in bytes. Below this, even a small closure does not fit.
 const FREE_BYTES_MIN: u64 = 1 << 30;
-/// Below this, a few NixOS closures fill the disk.
+/// Free disk space in bytes that causes a warning. Below this, a few NixOS closures fill the disk.
 const FREE_BYTES_LOW: u64 = 5 << 30;
 
 /// Facts about this machine.
@@ -61,7 +61,7 @@ pub(crate) struct Check {
     pub(crate) name: &'static str,
     pub(crate) status: Status,
     pub(crate) detail: String,
-    /// Present if the status is a warning or a failure.
+    /// Advice on fixing the problem. Present if the check's result is a warning or a failure.
     pub(crate) fix: Option<String>,
 }
 
@@ -91,7 +91,7 @@ pub(crate) fn check_machine(machine: &Machine) -> Vec<Check> {
     checks
 }
 
-/// Never fails: servers and emulated guests need no KVM.
+/// Checks access to /dev/kvm. This check never fails, because servers and emulated guests need no KVM.
 fn kvm(opened: Result<(), io::ErrorKind>) -> Check {
     match opened {
         Ok(()) => Check::ok("kvm", "/dev/kvm is usable"),

@@ -53,7 +53,7 @@ impl ErrorKind {
     pub(crate) const fn exit_code(self) -> u8 {
         match self {
             Self::Internal => 1,
-            // clap uses the same code.
+            // clap uses the same exit code for usage errors.
             Self::Usage => 2,
             Self::Unreachable => 3,
             Self::Permission => 4,
@@ -261,7 +261,7 @@ const fn kind_of(code: Code) -> ErrorKind {
 
 const DAEMON_LOG: &str = "check the daemon's log: `journalctl -u blixardd`";
 
-/// The hint for a status that carries none.
+/// The default hint for a gRPC error that the daemon sent without one.
 const fn own_hint(code: Code) -> Option<&'static str> {
     match code {
         Code::Unimplemented => {

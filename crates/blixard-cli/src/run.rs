@@ -20,12 +20,12 @@ const SUCCESS: u8 = 0;
 /// Inspects this machine for `blixard doctor`, given the daemon's state directory.
 pub(crate) type Probe = fn(PathBuf) -> Pin<Box<dyn Future<Output = Machine>>>;
 
-/// The process around a command.
+/// The parts of the process that a command uses, such as its streams and clock. Tests replace them.
 pub(crate) struct Environment<'a> {
     pub(crate) input: Box<dyn Read>,
-    /// For results.
+    /// Standard output, for results.
     pub(crate) out: &'a mut dyn Write,
-    /// For progress, warnings and errors.
+    /// Standard error, for progress, warnings and errors.
     pub(crate) err: &'a mut dyn Write,
     pub(crate) out_terminal: Option<Terminal>,
     pub(crate) err_terminal: Option<Terminal>,
@@ -53,7 +53,8 @@ pub(crate) async fn run(args: impl IntoIterator<Item = OsString>, mut environmen
     let format = cli.output().into();
     match command::run(cli, environment).await {
         Ok(()) => SUCCESS,
-        // The reader has all that it wants, as in `blixard vm logs web | head`.
+        // The program that reads standard output closed the pipe early, which is not an error, as in
+        // `blixard vm logs web | head`.
         Err(failure) if failure.is_closed_pipe() => SUCCESS,
         Err(failure) => report(&failure, format, environment),
     }

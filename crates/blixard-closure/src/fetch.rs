@@ -48,7 +48,7 @@ pub struct Fetcher {
     clock: Arc<dyn Clock>,
     limits: FetchLimits,
     pace: Option<Arc<Mutex<RateLimiter>>>,
-    /// Serializes imports, because two of them would both create the paths that they share.
+    /// Serializes closure imports, because two of them would both create the store paths that they share.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -102,9 +102,9 @@ pub(crate) enum Order<'a> {
     Closure(&'a [u8]),
     /// One path record of the closure, as text.
     Record(&'a [u8]),
-    /// All records were sent. Requests the list of missing paths.
+    /// All of the closure's path records were sent. Requests the list of paths that the Nix store lacks.
     Check,
-    /// Starts the path with this manifest index on the stream.
+    /// Starts importing the store path that has this index in the closure's manifest.
     Begin(u32),
     /// A piece of the current path's NAR.
     Piece(Piece<'a>),
@@ -112,7 +112,7 @@ pub(crate) enum Order<'a> {
     End,
     /// Discards the store path that is being imported.
     Abort,
-    /// Registers the paths. All of them must have been imported.
+    /// Registers the closure's store paths in the Nix database. All of them must have been imported.
     Register,
 }
 

@@ -12,7 +12,7 @@ use blixard_core::ports::signer::Signer;
 use blixard_core::state_machine::signature::NodeKey;
 use ed25519_dalek::{Signer as _, SigningKey};
 
-/// File name, relative to the data directory.
+/// Name of the signing key's file, relative to the data directory.
 const FILE: &str = "signing-key";
 
 /// The signing key could not be loaded.
@@ -32,7 +32,7 @@ pub enum SignerError {
 pub struct FileSigner(SigningKey);
 
 impl FileSigner {
-    /// Reads the key, or creates it if the file does not exist. An invalid key is never replaced.
+    /// Reads the node's signing key, or creates it if the file does not exist. An invalid key is never replaced.
     pub fn open(data_dir: &Path, entropy: &dyn Entropy) -> Result<Self, SignerError> {
         let file = data_dir.join(FILE);
         let failed = |cause| SignerError::File { file: file.clone(), cause };
@@ -45,7 +45,8 @@ impl FileSigner {
     }
 }
 
-/// Makes the key durable before its first use, so that signatures remain verifiable after a crash.
+/// Creates the signing key and makes it durable before its first use, so that signatures remain verifiable after a
+/// crash.
 fn make(file: &Path, entropy: &dyn Entropy) -> io::Result<Vec<u8>> {
     let secret = [entropy.id(), entropy.id()].concat();
     let mut out = AtomicWriteFile::options().preserve_mode(false).mode(0o600).open(file)?;

@@ -23,7 +23,7 @@ pub struct FetchLimits {
     pub bytes_per_s: Option<u64>,
     /// Number of peers that one closure is fetched from concurrently.
     pub peers: usize,
-    /// Total bytes buffered for all peers.
+    /// Total bytes buffered for all peers during a closure fetch.
     pub memory: u64,
 }
 
@@ -36,9 +36,9 @@ impl Default for FetchLimits {
 impl FetchLimits {
     /// Minimum memory per peer. A quarter of it must hold a batch of frames, a piece and a chunk.
     pub const MEMORY_MIN: u64 = 2 << 20;
-    /// Maximum number of peers. Each needs a thread, and more would not be faster.
+    /// Maximum number of peers per closure fetch. Each needs a thread, and more would not be faster.
     pub const PEERS_MAX: usize = 16;
-    /// Minimum rate: one chunk per stall timeout.
+    /// Lowest allowed download rate limit, in bytes per second: one chunk per stall timeout.
     pub const BYTES_PER_S_MIN: u64 = CHUNK as u64 / STALLED_AFTER.as_secs() + 1;
 
     fn share(&self) -> u64 {
@@ -60,7 +60,7 @@ impl FetchLimits {
 /// Limits for serving closures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServeLimits {
-    /// Maximum number of concurrent uploads. Further callers wait.
+    /// Maximum number of concurrent closure uploads. Further callers wait.
     pub uploads: usize,
     /// Maximum number of concurrent uploads to one node.
     pub uploads_per_node: usize,

@@ -28,7 +28,7 @@ use packer::{Packer, Work};
 
 /// Number of cached manifests. A host requests a manifest first and its paths afterwards.
 const MANIFESTS_KEPT: usize = 16;
-/// Messages queued for the network: 1 MiB of chunks per caller.
+/// Number of NAR messages queued for the network: 1 MiB of chunks per caller.
 const PARTS_QUEUED: usize = 4;
 
 /// Returns the calling node from the request extensions that authentication has set.

@@ -4,10 +4,10 @@
 /// the stack limit is the usual 8 MiB, and 128 KiB for one argument.
 pub(crate) const ARGUMENT_BUDGET: usize = 96 * 1024;
 
-/// Bytes that the kernel counts per argument in addition to its text: the pointer and the NUL.
+/// Bytes that the kernel counts per command-line argument in addition to its text: the pointer and the NUL.
 const ARGUMENT_OVERHEAD: usize = 9;
 
-/// Splits `items` into consecutive batches within the budget. An oversized item gets its own batch.
+/// Splits `items` into consecutive batches that each fit on one command line. An oversized item gets its own batch.
 pub(crate) fn batches<T>(items: &[T], text: impl Fn(&T) -> &str) -> Vec<&[T]> {
     let mut runs = Vec::new();
     let mut rest = items;

@@ -131,7 +131,7 @@ fn command_error(error: NixCommandError) -> BuildError {
     }
 }
 
-/// Verifies that the outputs are in the store.
+/// Verifies that the build's outputs are in the Nix store.
 async fn check_outputs(
     queries: StoreQueries<'_>,
     command: &NixCommand,

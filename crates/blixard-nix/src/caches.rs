@@ -34,7 +34,8 @@ impl Default for Caches {
 }
 
 impl Caches {
-    /// Reads the settings. Falls back to Nix's default, so that the command that needs them reports a broken Nix.
+    /// Reads the machine's binary cache settings from Nix. Falls back to Nix's default, so that the command that needs
+    /// them reports a broken Nix.
     pub(crate) async fn of_machine(nix: &Path) -> Self {
         let command = NixCommand::new(nix, "config show")
             .args(["config", "show", "--json"])

@@ -108,10 +108,10 @@ impl Default for BuildLimits {
     }
 }
 
-/// A build client holds the whole derivation graph in memory.
+/// Memory limit in bytes of the Nix client that requests builds. It holds the whole derivation graph in memory.
 const CLIENT_MEMORY_MAX: u64 = 2 << 30;
 
-/// Threads of a Nix process and of the fetchers that it starts, such as `git`.
+/// Maximum number of threads of a Nix process and of the fetchers that it starts, such as `git`.
 const CLIENT_TASKS_MAX: u64 = 128;
 
 impl Default for NixCliOptions {
@@ -154,7 +154,8 @@ impl NixCli {
             stderr_max: options.evaluation.output_max,
         };
         let client = Limits {
-            // Nix enforces a timeout per derivation, and the number of derivations is unknown.
+            // The build as a whole has no time limit: Nix enforces a timeout per derivation, and the number of
+            // derivations is unknown.
             time_ms: u64::MAX,
             memory_max: CLIENT_MEMORY_MAX,
             tasks_max: CLIENT_TASKS_MAX,
@@ -223,7 +224,7 @@ impl FlakeEvaluator for NixCli {
             let call = self.flake_call(source).await?;
             let progress = evaluate::filtered(progress, call.caches.clone());
             let mut fetcher = Fetcher::new(&self.nix, &self.fetching, self.queries());
-            // Each input is fetched at most once, so the loop ends.
+            // Each flake input is fetched at most once, so the loop ends.
             let mut unfetched = call.inputs.clone();
             loop {
                 let evaluation = Evaluation::new(&self.nix, &self.evaluation, &call);
@@ -286,7 +287,7 @@ impl NixStore for NixCli {
     fn add_roots(&self, roots: Vec<(RootName, StorePath)>) -> BoxFuture<'_, Result<(), RootError>> {
         Box::pin(async move {
             let paths: Vec<StorePath> = roots.iter().map(|(_, path)| path.clone()).collect();
-            // An error that affects all roots is reported for the first.
+            // An error that affects all GC roots is reported under the name of the first one.
             let first = roots.first().map(|(name, _)| name.0.clone()).unwrap_or_default();
             let refused = |cause| self.roots.error("add", &first, cause);
             let gone = hold::first_gone(self.queries(), paths.clone()).await.map_err(refused)?;

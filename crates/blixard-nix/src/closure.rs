@@ -50,7 +50,8 @@ async fn records(queries: StoreQueries<'_>, roots: &[StorePath]) -> Result<Vec<P
     Ok(records)
 }
 
-/// Classifies a failed query. A root may be missing, or may have been garbage-collected in the meantime.
+/// Classifies a failed closure query. A closure's root path may be missing, or may have been garbage-collected in the
+/// meantime.
 async fn classify_error(
     queries: StoreQueries<'_>,
     roots: Vec<StorePath>,

@@ -62,7 +62,7 @@ impl NixCommand {
         self
     }
 
-    /// Runs the command through nix-daemon, if it is listening. The garbage collector removes roots whose targets it
+    /// Runs the command through nix-daemon, if it is listening. The garbage collector removes GC roots whose targets it
     /// cannot see, and a sandboxed service cannot see home directories.
     pub(crate) fn by_daemon(mut self) -> Self {
         self.by_daemon = UnixStream::connect(DAEMON_SOCKET).is_ok();

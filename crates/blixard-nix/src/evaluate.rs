@@ -33,17 +33,17 @@ pub(crate) use messages::filtered;
 /// Maximum number of failing VMs to report. A few are enough to show a shared error.
 const CULPRITS_MAX: usize = 5;
 
-/// Timeout for finding the failing VMs. The evaluation has already failed by then.
+/// Timeout for finding out which VMs make a flake's evaluation fail. The evaluation has already failed by then.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Evaluates the selected VMs of one source.
+/// Evaluates the selected VMs of one flake.
 #[derive(Debug)]
 pub(crate) struct Evaluation<'a> {
     nix: &'a Path,
     cell: &'a SandboxProfile,
     call: &'a FlakeCall,
-    /// The names of all configurations, if the flake can list them. Set by the process that evaluates all VMs, or else
-    /// by a separate one.
+    /// The names of the flake's `nixosConfigurations`, if the flake can list them. Set by the process that evaluates
+    /// all VMs, or else by a separate one.
     configurations: OnceCell<Option<Vec<String>>>,
 }
 
@@ -61,7 +61,7 @@ enum Failure {
     Flake(Interpreter),
     /// The command failed for a reason unrelated to the flake.
     Command(NixCommandError),
-    /// The builder lacks an input or disk space.
+    /// The builder lacks a flake input or disk space.
     Builder(EvaluateError),
 }
 
@@ -219,7 +219,7 @@ impl<'a> Evaluation<'a> {
                 Err(Stopped::Error(EvaluateError::MemoryLimit { mib, .. })) if part.len() == 1 => {
                     return Err(too_large(mib, part.first()));
                 }
-                // Guests of one flake are similar, so keep the smaller size for later batches.
+                // Guests of one flake are similar, so keep the smaller batch size for later batches.
                 Err(Stopped::Error(EvaluateError::MemoryLimit { .. })) => most = part.len().div_ceil(2),
                 evaluated => {
                     vms.extend(evaluated?);
@@ -240,7 +240,7 @@ impl<'a> Evaluation<'a> {
             Ok(json) => {
                 let Evaluated { vms, configurations } = printed::vms(&json)?;
                 if configurations.is_some() {
-                    // An earlier value is identical.
+                    // If the configuration names are already set, they are identical, so the error can be ignored.
                     let _ = self.configurations.set(configurations);
                 }
                 Ok(vms)
@@ -262,7 +262,7 @@ impl<'a> Evaluation<'a> {
             return error;
         }
         if found.culprits.is_empty() {
-            // Each VM succeeds alone or timed out, so report the error of the joint evaluation.
+            // Each VM either evaluates successfully alone or timed out, so report the error of the joint evaluation.
             found = Search {
                 culprits: Culprit::new(None, nix_log, self.call).into_iter().collect(),
                 unchecked: 0,

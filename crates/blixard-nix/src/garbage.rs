@@ -12,7 +12,8 @@ use blixard_types::StorePath;
 use crate::batches::batches;
 use crate::query::StoreQueries;
 
-/// nix-daemon needs a moment to end a build after its client is gone. Together these allow five seconds.
+/// nix-daemon needs a moment to end a build after its client is gone. This many attempts to delete its partial outputs,
+/// with the delay between them, allow five seconds.
 const CLEANUP_ATTEMPTS: u32 = 20;
 const CLEANUP_PAUSE: Duration = Duration::from_millis(250);
 
@@ -36,7 +37,7 @@ pub(crate) async fn remove_unfinished(
     let exists = |path: &str| Path::new(path).symlink_metadata().is_ok();
     let mut result = Ok(());
     for _ in 0..CLEANUP_ATTEMPTS {
-        // Checked first: Nix moves the outputs out of a sandbox before it removes the sandbox.
+        // Check for the build's sandbox first: Nix moves the outputs out of a sandbox before it removes the sandbox.
         let sandbox_exists = drvs.iter().any(|drv| exists(&format!("{drv}.chroot")));
         let present = outputs.iter().filter(|path| exists(path.as_str())).cloned().collect();
         result = Ok(());
@@ -51,7 +52,7 @@ pub(crate) async fn remove_unfinished(
     result
 }
 
-/// Measures the paths that would be dead without the given roots.
+/// Measures the store paths that would be garbage without the given GC roots.
 pub(crate) async fn dead(
     queries: StoreQueries<'_>,
     dir: &Path,
@@ -78,7 +79,7 @@ async fn requisites(
     let mut paths: Vec<StorePath> = roots.into_iter().map(|(_, path)| path).collect();
     paths.sort();
     paths.dedup();
-    // A root can point to a missing path.
+    // A GC root can point to a store path that does not exist.
     let missing = queries.missing(paths.clone()).await?;
     paths.retain(|path| !missing.contains(path));
     let mut needed = BTreeSet::new();

@@ -24,7 +24,8 @@ pub(crate) async fn first_gone(
     Ok(queries.missing(paths).await.map_err(io::Error::other)?.into_iter().next())
 }
 
-/// Registers the paths with a running collector and checks that they are still valid, using one process per batch.
+/// Registers the store paths with a running garbage collector and checks that they are still valid, using one process
+/// per batch.
 pub(crate) async fn hold(nix: &Path, paths: &[StorePath]) -> io::Result<()> {
     for batch in batches(paths, StorePath::as_str) {
         hold_batch(nix, batch).await?;

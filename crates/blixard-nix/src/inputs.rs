@@ -42,7 +42,7 @@ pub(crate) struct LockedInput {
 
 impl LockedInput {
     fn parse(name: &str, node: &Value) -> Option<Self> {
-        // A relative input is part of its parent's tree.
+        // A flake input with a relative path is part of its parent flake's source tree.
         if node.get("parent").is_some() {
             return None;
         }
@@ -140,7 +140,7 @@ fn check_readable(conf: &Path) -> Result<(), EvaluateError> {
     Err(EvaluateError::Fetch { message: format!("the builder cannot read {}: {reason}", conf.display()) })
 }
 
-/// Fetches inputs for one evaluation, within one time limit for all of them.
+/// Fetches flake inputs for one evaluation, within one time limit for all of them.
 pub(crate) struct Fetcher<'a> {
     nix: &'a Path,
     cell: &'a SandboxProfile,
@@ -153,7 +153,7 @@ impl<'a> Fetcher<'a> {
         Self { nix, cell, queries, time_left: Duration::from_millis(cell.limits.time_ms) }
     }
 
-    /// Puts the input into the store, from a binary cache or from its origin.
+    /// Puts a flake input into the Nix store, from a binary cache or from its origin.
     pub(crate) async fn fetch(
         &mut self,
         input: &LockedInput,
@@ -184,8 +184,8 @@ impl<'a> Fetcher<'a> {
         if self.queries.has(&input.path).await? { Ok(()) } else { Err(input.missing(output.stderr_tail())) }
     }
 
-    /// Ignores the exit status, because the store shows whether the command worked. Warnings are not passed on either: a
-    /// failure is normal for a private input.
+    /// Runs a Nix command that fetches a flake input. Ignores the exit status, because the store shows whether the
+    /// command worked. Warnings are not passed on either: a failure is normal for a private input.
     async fn run(&self, verb: &str, arguments: &[&str]) -> Result<Interpreter, EvaluateError> {
         let command = NixCommand::new(self.nix, verb)
             .args([verb])

@@ -38,7 +38,7 @@ const LEVEL_WARN: u64 = 1;
 const FAULTS_MAX: usize = 64;
 /// Number of most recent non-JSON lines to keep.
 const STRAYS_MAX: usize = 25;
-/// Maximum number of tracked activities. A build can emit its own.
+/// Maximum number of tracked Nix activities, such as builds and downloads. A build can emit its own.
 const ACTIVITIES_MAX: usize = 10_000;
 
 /// An error that Nix reported.
@@ -46,7 +46,7 @@ const ACTIVITIES_MAX: usize = 10_000;
 pub(crate) struct Fault {
     /// Nix's error message, without terminal colour codes and stack trace.
     pub(crate) message: String,
-    /// The whole error with its stack frames, without colours.
+    /// Nix's whole error with its stack frames, without colours.
     pub(crate) trace: String,
     /// The derivation that the error names, if any.
     pub(crate) drv: Option<StorePath>,

@@ -10,7 +10,7 @@ const COMPONENT_MAX: usize = 255;
 /// Maximum number of path components in a GC root's name.
 pub(crate) const DEPTH_MAX: usize = 8;
 
-/// A root name, split into its directories and its file name.
+/// A GC root's name, split into its directories and its file name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RootFile {
     pub(crate) dirs: Vec<String>,
@@ -30,7 +30,8 @@ impl RootFile {
     }
 }
 
-/// Allows lower-case letters, digits, `-`, `_` and `.`. A leading `.` is reserved for temporary files.
+/// Whether `part` is a valid component of a GC root's name. Allows lower-case letters, digits, `-`, `_` and `.`. A
+/// leading `.` is reserved for temporary files.
 pub(crate) fn is_component(part: &str) -> bool {
     let allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     (1..=COMPONENT_MAX).contains(&part.len()) && !part.starts_with('.') && part.bytes().all(allowed)

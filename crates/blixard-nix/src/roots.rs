@@ -15,8 +15,8 @@ use blixard_types::StorePath;
 
 use crate::root_name::{DEPTH_MAX, RootFile, is_component};
 
-/// The roots directory. Changes are serialized, so that removing an empty subdirectory cannot race with creating a root
-/// in it.
+/// The directory of Blixard's GC roots. Changes are serialized, so that removing an empty subdirectory cannot race with
+/// creating a root in it.
 #[derive(Debug, Clone)]
 pub(crate) struct RootsDir {
     dir: PathBuf,
@@ -34,7 +34,7 @@ impl RootsDir {
         Self { dir, changing: Arc::default() }
     }
 
-    /// Creates or replaces the symlinks, and syncs each directory once.
+    /// Creates or replaces the symlinks of these GC roots, and syncs each directory once.
     pub(crate) async fn add(&self, roots: Vec<(RootName, StorePath)>) -> Result<(), RootError> {
         let Self { dir, changing } = self.clone();
         let added = blocking(move || {
@@ -45,7 +45,8 @@ impl RootsDir {
         added.map_err(|(name, cause)| self.error("add", &name, cause))
     }
 
-    /// Adds a root for `path`. It counts as shared only if `holder` points to `path` both before and after.
+    /// Adds a GC root for `path`. It counts as shared only if the existing root `holder` points to `path` both before
+    /// and after.
     pub(crate) async fn share(
         &self,
         name: RootName,
@@ -119,7 +120,7 @@ fn share(dir: &Path, root: &RootFile, path: &StorePath, holder: &RootFile) -> io
         return Ok(Sharing::NotHeld);
     }
     if root == holder {
-        // The root is already durable, but a dangling one protects nothing.
+        // The GC root is already durable, but a dangling one protects nothing.
         return Ok(if path.as_path().try_exists()? { Sharing::Shared } else { Sharing::NotHeld });
     }
     sync(&add(dir, root, path)?)?;
@@ -134,7 +135,7 @@ fn leads_to(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<bool> {
     Ok(is_link(&link)? && target(&link)?.as_ref() == Some(path))
 }
 
-/// Creates the symlink and returns its directory, which the caller must sync.
+/// Creates a GC root's symlink and returns its directory, which the caller must sync.
 fn add(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
     make_base(dir)?;
     let mut within = dir.to_owned();
@@ -211,7 +212,7 @@ fn target(link: &Path) -> io::Result<Option<StorePath>> {
     }
 }
 
-/// The operator chooses this directory, so its parents may be symlinks.
+/// Creates the GC roots directory. The operator chooses it, so its parents may be symlinks.
 fn make_base(dir: &Path) -> io::Result<()> {
     if !dir.try_exists()? {
         fs::create_dir_all(dir)?;

@@ -36,7 +36,7 @@ pub(crate) struct SpoolRoot {
     /// Measures the file system that contains a directory.
     space: SpaceOf,
     taken: AtomicU64,
-    /// Total spooled bytes that are not yet in the store.
+    /// Total bytes of uploads that are on disk but not yet in the Nix store.
     pending_bytes: AtomicU64,
     /// Set once the uploads of a previous daemon have been removed.
     swept: OnceCell<()>,
@@ -81,7 +81,7 @@ impl SpoolRoot {
         TakeError::Spool { path: source.path().clone(), dir, cause }
     }
 
-    /// Copies the path from its spool directory into the store.
+    /// Copies an uploaded source from its spool directory into the Nix store.
     async fn register(&self, source: &ContentSource, spool: &Path) -> Result<(), NixCommandError> {
         let cache = format!("file://{}", spool.display());
         let command = NixCommand::new(&self.nix, "copy")
@@ -116,7 +116,7 @@ impl Spool {
         Ok(Self { root, dir, bytes: 0 })
     }
 
-    /// Accounts for more bytes and returns the total of all uploads.
+    /// Adds `bytes` to this upload's size, and returns the total of all uploads.
     fn count(&mut self, bytes: u64) -> u64 {
         self.bytes = self.bytes.saturating_add(bytes);
         self.root.pending_bytes.fetch_add(bytes, Ordering::Relaxed).saturating_add(bytes)

@@ -19,7 +19,7 @@ pub(crate) struct Gone(mpsc::Receiver<Infallible>);
 
 /// Creates an `Alive` guard, and a waiter that completes when all clones of it are dropped.
 pub(crate) fn watch() -> (Alive, Gone) {
-    // Nothing is ever sent.
+    // Nothing is ever sent: the channel only signals, by closing, that all guards are dropped.
     let (sender, receiver) = mpsc::channel(1);
     (Alive { _sender: sender }, Gone(receiver))
 }

@@ -12,7 +12,8 @@ use tokio::task::JoinSet;
 
 /// The most entries that openraft puts into one append. Further callers wait.
 const BATCH_MAX: usize = 4096;
-/// How long a batch may delay the next one. After that batches overlap, as with servers that are far apart.
+/// How long a batch of Raft proposals may delay the next one. After that batches overlap, as with servers that are far
+/// apart.
 const BATCH_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// Batches proposals of type `P`, which have outcomes of type `O`.
@@ -57,7 +58,7 @@ async fn run<P, O: Send + 'static, S>(
             let mut outcomes = pin!(outcomes);
             for caller in callers {
                 let Some(outcome) = outcomes.next().await else { break };
-                // The caller may have been cancelled.
+                // Ignore a failed send: the caller that made the proposal may have been cancelled.
                 caller.send(outcome).ok();
             }
             drop(going);

@@ -14,7 +14,7 @@ use crate::machine::Machine;
 use crate::options::RaftOptions;
 use crate::types::{LogId, TypeConfig};
 
-/// Enough for one checkpoint and the purge after the previous one.
+/// Capacity of the queue of log compaction requests. Enough for one checkpoint and the purge after the previous one.
 const QUEUE_CAPACITY: usize = 4;
 
 /// A request to compact the Raft log.
@@ -28,7 +28,8 @@ pub(crate) enum Due {
     },
 }
 
-/// Counts the bytes applied since the last checkpoint, and requests one at the limit.
+/// Counts the bytes applied since the last checkpoint, and requests a new checkpoint when they reach the configured
+/// limit.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     limit: u64,
@@ -58,7 +59,7 @@ impl Compaction {
         self.bytes += bytes as u64;
         if self.bytes >= self.limit {
             self.bytes = 0;
-            // If the queue is full, a request is already pending.
+            // If the queue is full, a compaction request is already pending.
             self.purge.requests.try_send(Due::Checkpoint).ok();
         }
     }
@@ -79,7 +80,7 @@ impl Purge {
         let end = covered.index + 1;
         let begin = self.engine.last_within(end.saturating_sub(self.keep_entries)..end, self.keep_bytes);
         if let Some(upto) = begin.checked_sub(1) {
-            // If the queue is full, the next purge covers this one.
+            // If the queue is full, the next log purge also removes these entries.
             self.requests.try_send(Due::Purge { upto, covered }).ok();
         }
     }

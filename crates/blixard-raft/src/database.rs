@@ -9,7 +9,8 @@ use redb::{BackendError, Builder, Database, ReadOnlyDatabase, StorageBackend};
 
 use crate::disk::DiskFile;
 
-/// The cache only needs to hold inner tree pages, because the newest entries and the state are in memory anyway.
+/// Size of redb's page cache in bytes. The cache only needs to hold inner tree pages, because the newest entries and
+/// the state are in memory anyway.
 const CACHE_BYTES: usize = 4 << 20;
 
 /// Why a database cannot be used.
@@ -23,7 +24,7 @@ pub enum DatabaseError {
     /// A newer release of Blixard wrote the database file.
     #[error("the database has format version {found}, this program reads {supported}")]
     Newer { found: u8, supported: u8 },
-    /// The format is too old, or an earlier operation failed.
+    /// The database's format is too old, or an earlier operation on it failed.
     #[error("{0}")]
     Unusable(String),
 }

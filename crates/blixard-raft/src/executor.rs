@@ -13,10 +13,10 @@ use tokio::task::{JoinError, spawn_blocking};
 /// Which async runtime a Raft node's tasks run on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Place {
-    /// On the caller's runtime and clock, as a simulation requires.
+    /// The Raft node's tasks run on the caller's runtime and clock, as a simulation requires.
     #[default]
     Caller,
-    /// On a dedicated thread, where switching between tasks is cheaper than between threads.
+    /// The Raft node's tasks run on a dedicated thread, where switching between tasks is cheaper than between threads.
     OwnThread,
 }
 

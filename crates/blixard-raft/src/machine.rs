@@ -32,7 +32,8 @@ pub(crate) struct Machine {
     pub(crate) stop: StopCause,
     pub(crate) offload: Offload,
     pub(crate) compaction: Compaction,
-    /// Must be the last field, so that it is dropped last.
+    /// A guard that signals when the state machine has been dropped. Must be the last field, so that it is dropped
+    /// last.
     pub(crate) alive: Alive,
 }
 
@@ -124,7 +125,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let install = move || {
             let state = body.read().map_err(|e| stop.fail(&e))?;
             replicated.restore(&state).map_err(|e| stop.fail(&e))?;
-            // Free the received file's space for the checkpoint.
+            // Free the disk space of the received snapshot file before the checkpoint is written.
             drop(body);
             checkpoints.save(saved_meta, &state).map_err(|e| stop.fail(&e))?;
             drop(alive);
@@ -143,10 +144,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// A state that was captured, to be encoded and written off the apply path.
+/// A captured copy of the replicated state, to be written as a checkpoint without delaying new log entries.
 pub(crate) struct CheckpointBuilder {
     meta: SnapshotMeta,
-    /// In a mutex because openraft wants the builder `Sync`, which the closure need not be.
+    /// The closure that encodes the captured state. It is in a mutex because openraft wants the builder `Sync`, which
+    /// the closure need not be.
     captured: Mutex<Option<Checkpoint>>,
     checkpoints: Arc<CheckpointStore>,
     stop: StopCause,

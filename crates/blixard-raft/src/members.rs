@@ -25,7 +25,7 @@ const TRANSFER_LAG: u64 = 1_000;
 /// be written to two disks.
 const TRANSFER_TIMEOUTS: u32 = 10;
 
-/// How long a change waits for the previous one to commit, in maximum election timeouts.
+/// How long a membership change waits for the previous one to commit, in maximum election timeouts.
 const SETTLE_TIMEOUTS: u32 = 5;
 
 type WriteError = RaftError<TypeConfig, ClientWriteError<TypeConfig>>;
@@ -85,7 +85,7 @@ impl RaftNode {
         let me = BTreeMap::from([(self.number(), self.peer().clone())]);
         match self.raft().initialize(me).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            // Cannot happen, because this node is in the set.
+            // Cannot happen, because this node is in the initial set of members.
             Err(RaftError::APIError(InitializeError::NotInMembers(error))) => {
                 Err(MembershipError::Stopped { reason: error.to_string() })
             }
@@ -97,7 +97,7 @@ impl RaftNode {
 
     async fn change(&self, change: ChangeMembers<u64, Peer>, retain: Retain) -> Result<(), MembershipError> {
         let limit = self.longest_timeout() * SETTLE_TIMEOUTS;
-        // Ignore a timeout here. openraft rejects the change if the previous one is still pending.
+        // Ignore a timeout here. openraft rejects a membership change if the previous one is still pending.
         drop(tokio::time::timeout(limit, self.last_change_committed()).await);
         match self.raft().change_membership(change, retain == Retain::Yes).await {
             Ok(_) => Ok(()),
@@ -105,8 +105,8 @@ impl RaftNode {
         }
     }
 
-    /// Waits until the last change is committed or this node is not the leader. A new leader cannot change membership
-    /// right away.
+    /// Waits until the last membership change is committed or this node is not the leader. A new leader cannot change
+    /// membership right away.
     async fn last_change_committed(&self) {
         let mut metrics = self.status_source().metrics;
         loop {
@@ -135,7 +135,8 @@ impl RaftNode {
                 ChangeMembershipError::LearnerNotFound(error) => {
                     MembershipError::NotAMember { node: node_id(error.node_id) }
                 }
-                // These cannot result from the requests made here. `OutcomeUnknown` is always a safe answer.
+                // These openraft errors cannot result from the requests made here. `OutcomeUnknown` is always a safe
+                // answer.
                 ChangeMembershipError::UnsupportedMembershipTransition(_)
                 | ChangeMembershipError::NodeMetadataChanged(_) => MembershipError::OutcomeUnknown,
             },
@@ -155,7 +156,7 @@ impl RaftNode {
         match role(&raft_status, node) {
             Some(MemberRole::Voter) => self.change(ChangeMembers::RemoveVoters(one), Retain::No).await,
             Some(MemberRole::Learner) => self.change(ChangeMembers::RemoveNodes(one), Retain::No).await,
-            // Only the leader can be sure that there is nothing to remove.
+            // Only the leader can be sure that the node is not a member, so that there is nothing to remove.
             None if raft_status.leads() => Ok(()),
             None => Err(MembershipError::NotLeader { leader: raft_status.leader }),
         }
@@ -207,8 +208,8 @@ impl RaftNode {
         let stopped = |fatal| MembershipError::Stopped { reason: self.stopped(&fatal).reason };
         self.raft().trigger().transfer_leader(to.0).await.map_err(stopped)?;
         let limit = self.longest_timeout() * TRANSFER_TIMEOUTS;
-        // During a transfer, openraft accepts no writes and sends no heartbeats. If the target does not take over, the
-        // others soon hold an election.
+        // During a leadership transfer, openraft accepts no writes and sends no heartbeats. If the target does not take
+        // over, the others soon hold an election.
         tokio::time::timeout(limit, self.taken_over(to)).await.unwrap_or_else(|_| {
             let reason = format!("it did not become leader within {} ms", limit.as_millis());
             Err(MembershipError::NotTakenOver { node: to, reason })

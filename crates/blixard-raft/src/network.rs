@@ -35,7 +35,8 @@ use crate::wire::{self, Message, Route};
 /// Bounds of the exponential backoff for an unreachable peer.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
-/// Long, because each attempt reads and hashes the whole state, and a full disk tends to stay full.
+/// Delay before sending a snapshot again after a peer rejected it. It is long, because each attempt reads and hashes
+/// the whole state, and a full disk tends to stay full.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 type Answers<'s> = BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>;
@@ -108,7 +109,7 @@ impl PeerClient {
         }
     }
 
-    /// Sends a heartbeat as a separate call, so that it does not queue behind entries.
+    /// Sends a heartbeat as a separate call, so that it does not queue behind log entries.
     async fn beat(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -213,13 +214,13 @@ impl PendingAppends {
                     let reason = format!("it did not acknowledge entries within {:?}", self.limit);
                     return Some(Err(PeerError::Broken { node: self.peer, reason }));
                 }
-                // Any outstanding request was sent during this interval, so wait another one.
+                // Any unanswered append request was sent during this timeout interval, so wait for another interval.
                 Err(_) => {}
             }
         }
     }
 
-    /// The responses. The stream ends after the first error or timeout.
+    /// The peer's responses to append requests. The stream ends after the first error or timeout.
     fn with_timeout(self) -> Incoming {
         let next = |pending_appends: Option<Self>| async move {
             let mut pending_appends = pending_appends?;

@@ -44,7 +44,7 @@ pub use recover::ForceSingleVoterError;
 /// Timeout of a read's quorum round. openraft's default is the leader lease of a few heartbeats. Busy servers exceed
 /// that, and then all hosts lose their streams and reconnect at once.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for the stop reason after a proposal was dropped.
+/// How long to wait for the reason why the Raft node stopped, after it dropped a proposal.
 const STOP_REASON_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A Raft node. Clones are cheap and share the node.
@@ -210,7 +210,7 @@ impl RaftNode {
             return Err(ProposeError::TooLarge { size, limit: MAX_COMMAND_BYTES });
         }
         let Some(Ok(outcome)) = self.0.proposals.propose(Cmd(command.into())).await else {
-            // The entry may be in the log, and be applied after a restart.
+            // The proposed entry may be in the log, and be applied after a restart.
             return Err(self.unanswered().await);
         };
         match outcome {
@@ -218,7 +218,8 @@ impl RaftNode {
             Err(ClientWriteError::ForwardToLeader(to)) => {
                 Err(ProposeError::NotLeader { leader: to.leader_id.map(node_id) })
             }
-            // The last two cannot result from the requests made here. `OutcomeUnknown` is always a safe answer.
+            // The last two of these errors cannot result from the requests made here. `OutcomeUnknown` is always a safe
+            // answer.
             Err(
                 ClientWriteError::LogEntryDiscarded(_)
                 | ClientWriteError::ChangeMembershipError(_)

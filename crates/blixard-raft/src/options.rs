@@ -20,10 +20,12 @@ use crate::types::Peer;
 /// The maximum command size. The log carries references, not content.
 pub const MAX_COMMAND_BYTES: usize = blixard_core::state_machine::command::COMMAND_MAX_BYTES;
 
-/// A checkpoint writes the whole state, which may be tens of megabytes. At 24,000 writes per second, an interval of
-/// 10,000 entries would mean more than two checkpoints per second.
+/// Default number of log entries between checkpoints. A checkpoint writes the whole state, which may be tens of
+/// megabytes. At 24,000 writes per second, an interval of 10,000 entries would mean more than two checkpoints per
+/// second.
 const CHECKPOINT_EVERY: u64 = 50_000;
-/// 50,000 typical entries are half this size, and 50,000 of the largest are 1,500 times this size.
+/// Default bytes of applied commands between checkpoints. 50,000 typical entries are half this size, and 50,000 of the
+/// largest are 1,500 times this size.
 const CHECKPOINT_BYTES: u64 = 32 * 1024 * 1024;
 
 /// The options of a Raft node.
@@ -43,7 +45,7 @@ pub struct RaftOptions {
     pub wal_sectors: u32,
     /// Take a checkpoint after this many committed entries, which bounds the startup time.
     pub checkpoint_every: u64,
-    /// Also take one after this many bytes of applied commands, which bounds the log's size.
+    /// Also take a checkpoint after this many bytes of applied commands, which bounds the log's size.
     pub checkpoint_bytes: u64,
     /// Number of entries kept before a checkpoint, so that a slightly lagging follower does not need a snapshot.
     pub keep_entries: u64,
@@ -55,7 +57,8 @@ pub struct RaftOptions {
     pub answer_limit: Duration,
     /// Which async runtime the Raft node's tasks run on.
     pub place: Place,
-    /// Deliberately unsafe. Only simulations set it, to show that they detect the resulting divergence.
+    /// Whether a restarted leader resumes its term without an election. Deliberately unsafe. Only simulations set it,
+    /// to show that they detect the resulting divergence.
     #[doc(hidden)]
     pub restore_leadership: bool,
 }
@@ -104,7 +107,7 @@ impl RaftOptions {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.checkpoint_every.max(1)),
             // openraft counts entries regardless of size and could keep gigabytes, so `compaction` purges instead.
             max_in_snapshot_log_to_keep: u64::MAX,
-            // The default of 200 ms delays a peer that is already back.
+            // The default of 200 ms delays reconnecting to a peer that is reachable again.
             backoff: "50ms".to_owned(),
             ..Config::default()
         }

@@ -16,7 +16,7 @@ use openraft::vote::RaftLeaderId;
 use crate::json;
 use crate::types::{Cmd, Entry, LogId, Vote, log_id};
 
-/// The only record version that this binary reads and writes.
+/// The only format version of Raft log records that this binary reads and writes.
 const VERSION: u8 = 2;
 const CHECK_BYTES: usize = 4;
 const HEAD_BYTES: usize = 2;

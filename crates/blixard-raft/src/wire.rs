@@ -21,7 +21,7 @@ use openraft::raft::{
 
 use crate::types::{Cmd, Entry, LogId, TypeConfig, Vote, log_id, node_id};
 
-/// The only message version that this binary sends and reads.
+/// The only Raft message version that this binary sends and reads.
 const VERSION: u8 = 1;
 
 const BLANK: u8 = 0;

@@ -34,7 +34,7 @@ pub async fn found_cluster(server: &Server, name: &NodeName, roles: &Roles) -> R
     }
     let (node, name, roles) = (server.node, name.clone(), roles.clone());
     if server.replica.read(|state| state.nodes.contains_key(&node)) {
-        // A name conflict does not prevent serving. `announce` logs it.
+        // If another node has this node's name, the server still runs. `announce` logs it.
         introduce(server, &proposer, &Introduction { node, name, roles, address: None }).await?;
     } else {
         proposer.propose(proposer.fresh_request(), Command::RegisterNode { node, name, roles }).await?;
@@ -108,7 +108,7 @@ async fn announce_version(server: &Server) -> Result<(), ProposeFailure> {
 
 /// Delay before this node retries announcing itself to the cluster.
 const ANNOUNCE_RETRY_DELAY: Duration = Duration::from_secs(2);
-/// Delay before checking again whether a name has become free.
+/// Delay before checking again whether another node still has this node's configured name.
 const NAME_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Updates this node's record to the configured name, roles and address. Retries while another node has the name.
@@ -138,7 +138,7 @@ pub async fn announce(server: Server, name: NodeName, roles: Roles) {
     }
 }
 
-/// Makes one announcement. Returns the name conflict, if there is one.
+/// Makes one attempt to update this node's record in the cluster state. Returns the name conflict, if there is one.
 async fn attempt(
     server: &Server,
     name: &NodeName,

@@ -7,7 +7,7 @@ use blixard_core::ports::consensus::Consensus;
 use blixard_types::NodeId;
 use futures_util::StreamExt as _;
 
-/// Waits until the log knows a leader other than `lost`. Never returns once the log has stopped.
+/// Waits until the local Raft node knows a leader other than `lost`. Never returns once the log has stopped.
 pub async fn leader_other_than(log: &dyn Consensus, lost: Option<NodeId>) -> NodeId {
     let mut raft_statuses = log.raft_statuses();
     while let Some(raft_status) = raft_statuses.next().await {

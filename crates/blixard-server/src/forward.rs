@@ -42,7 +42,7 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay before retrying to forward a request to the leader. It is short compared with an election.
 const FORWARD_RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// A handle to the replicated log that forwards requests to the leader.
+/// A handle to the Raft log that forwards requests to the leader.
 pub struct Forwarding {
     log: SharedConsensus,
     peers: Arc<dyn PeerChannels>,

@@ -22,10 +22,11 @@ use crate::{Server, status};
 /// How often a node checks whether its certificate needs renewal. The clock may have been corrected since it was
 /// issued, and joining nodes reject a certificate that is not currently valid.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_mins(1);
-/// Used when a new certificate is already stale. This node's clock or the issuer's is wrong, so an early retry would
-/// not help.
+/// Delay before the next renewal if a new certificate already needs renewing. This node's clock or the issuer's is
+/// wrong, so an early retry would not help.
 const CLOCK_SKEW_RETRY_DELAY: Duration = Duration::from_hours(1);
-/// Delay after a failed renewal. It is short because a node that was off for a long time may have no valid certificate.
+/// Delay after a failed certificate renewal. It is short because a node that was off for a long time may have no valid
+/// certificate.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// Keys and certificates of this node.

@@ -23,7 +23,7 @@ use futures_util::{FutureExt, StreamExt};
 use crate::Server;
 
 /// Placements planned and proposed in one batch. Large enough to fill a group commit, and small enough to keep planning
-/// short, because it blocks log entries and grants.
+/// short, because it blocks log entries and lease renewals.
 const PLACEMENTS_PER_ROUND: usize = 64;
 
 /// Runs the tasks of the cluster's leader, until the Raft node stops.
@@ -76,11 +76,11 @@ async fn place(server: &Server, planner: &mut Planner) -> Option<Duration> {
     rebalance(server).await;
     preempt(server).await;
     let again_at = plan.again_at.into_iter().chain(drained).min();
-    // Add a millisecond, so that the planner sees the instant as past.
+    // Add a millisecond, so that the planner sees the time that it asked for as past.
     again_at.map(|at| Duration::from_millis(at.since(now) + 1))
 }
 
-/// Proposes moves away from draining hosts. Returns when to plan again.
+/// Proposes VM moves away from draining hosts. Returns when to plan again.
 async fn drain(server: &Server) -> Option<UnixMillis> {
     let now = server.clock.wall();
     let plan = server.replica.read(|state| drain::plan(state, now));

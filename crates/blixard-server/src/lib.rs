@@ -47,7 +47,7 @@ pub struct Server {
     /// The version of this binary.
     pub version: &'static str,
     pub replica: Arc<Replica>,
-    /// The log, with writes and reads forwarded to the leader.
+    /// The Raft log, with writes and reads forwarded to the leader.
     pub consensus: SharedConsensus,
     /// This server's Raft log, which does not forward requests to the leader.
     pub log: SharedConsensus,
@@ -58,7 +58,7 @@ pub struct Server {
     pub keyring: Arc<Keyring>,
     /// The advertised address. `None` if this node does not listen for peers.
     pub address: Option<NodeAddress>,
-    /// The disk that holds the log.
+    /// The disk that holds the Raft log.
     pub disk: Arc<dyn Disk>,
     pub clock: Arc<dyn Clock>,
     pub entropy: Arc<dyn Entropy>,

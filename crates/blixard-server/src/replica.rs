@@ -43,13 +43,13 @@ struct CheckpointFile {
     state: ClusterState,
 }
 
-/// The part of an undecodable checkpoint that is needed to explain the failure.
+/// The part of an undecodable checkpoint of the cluster state that is needed to explain the failure.
 #[derive(Deserialize)]
 struct Head {
     state: StateHead,
 }
 
-/// Decoded separately, because other format versions may have any other fields.
+/// A checkpoint's format version. It is decoded separately, because other format versions may have any other fields.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,
@@ -100,7 +100,7 @@ impl Replica {
         (state.applied.revision(), digest::of(&state))
     }
 
-    /// Subscribes to the newest periodic digest, which should be equal on all servers.
+    /// Subscribes to the newest periodic digest of the cluster state, which should be equal on all servers.
     #[must_use]
     pub fn digests(&self) -> watch::Receiver<Option<StateDigest>> {
         self.digests.newest()
@@ -113,7 +113,7 @@ impl Replica {
         look(&self.state.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// A host's assignments. `state` must be this replica's state, borrowed from `read`.
+    /// The VMs that are assigned to a host. `state` must be this replica's state, borrowed from `read`.
     pub(crate) fn assignments(&self, state: &ClusterState, host: NodeId) -> Arc<AssignmentSet> {
         self.assigned.of(state, host)
     }

@@ -20,7 +20,7 @@ use crate::{Replica, Server};
 /// Delay before retrying a linearizable read without a quorum.
 const QUORUM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// All retries of a call arrive within this time.
+/// The time within which all retries of a proposal reach the leader.
 const RETRY_WINDOW: Duration = Duration::from_secs(38);
 
 /// Work that has GC roots but is not in the state yet: deployments being built, and uploaded sources.
@@ -86,7 +86,7 @@ impl BuildsInFlight {
             }
         }
         tasks.spawn(async move {
-            // The caller may have disconnected.
+            // Ignore a failed send: the caller that waits for the result may have disconnected.
             let _ = sender.send(work.await);
         });
         outcome
@@ -98,7 +98,7 @@ impl BuildsInFlight {
 }
 
 impl BuildGuard {
-    /// Keeps the roots of a deployment with an unknown outcome until it is either in the state or can no longer be
+    /// Keeps the GC roots of a deployment with an unknown outcome until it is either in the state or can no longer be
     /// committed. Proposals that were in flight when the quorum returned arrive within `RETRY_WINDOW`.
     pub(crate) fn linger(self, log: SharedConsensus) {
         let builds = self.builds.clone();
@@ -135,7 +135,7 @@ impl Drop for UploadGuard {
 /// Removes unneeded GC roots after each state change and after each deployment, including rejected ones.
 pub async fn run(server: Server, builds: BuildsInFlight) {
     let Some(builder) = &server.builder else { return };
-    // A lagging replica would remove roots that are still needed.
+    // A lagging replica would remove GC roots that are still needed.
     catch_up(server.consensus.as_ref()).await;
     let mut changes = server.replica.changes();
     let mut seen = None;
@@ -146,7 +146,7 @@ pub async fn run(server: Server, builds: BuildsInFlight) {
         }
         tokio::select! {
             biased;
-            // The results of a rejected deployment are unneeded, although the state has not changed.
+            // The build results of a rejected deployment are unneeded, although the state has not changed.
             () = builds.0.ended.notified() => seen = None,
             changed = changes.changed() => if changed.is_err() {
                 return;
@@ -166,7 +166,7 @@ fn needed_builds(replica: &Replica) -> BTreeSet<Build> {
     replica.read(|state| state.vms.iter().flat_map(builds_of).collect())
 }
 
-/// Removes unneeded roots. Returns the needed builds if nothing was in flight.
+/// Removes unneeded GC roots. Returns the needed builds if no deployment or upload was in progress.
 async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight) -> Option<BTreeSet<Build>> {
     let roots = match store.roots().await {
         Ok(roots) => roots,
@@ -190,7 +190,7 @@ async fn sweep(store: &dyn NixStore, replica: &Replica, builds: &BuildsInFlight)
     in_flight.is_empty().then_some(needed)
 }
 
-/// Whether a root belongs to the builder and is no longer needed. Other roots belong to the host agent.
+/// Whether a GC root belongs to the builder and is no longer needed. Other roots belong to the host agent.
 fn is_leftover(name: &RootName, needed: &BTreeSet<Build>, in_flight: &Work) -> bool {
     if let Some(upload) = upload_of(name) {
         return !in_flight.uploads.contains(&upload);

@@ -93,8 +93,8 @@ pub fn services(server: &Server, builds: BuildsInFlight, consoles: Arc<dyn Conso
     }
 }
 
-/// Upper bound for the wait of a call, long enough for any drain. Waiting is cheap, and a call ends when its caller
-/// disconnects.
+/// Upper bound for how long an API call may wait for a result, long enough for any node drain. Waiting is cheap, and a
+/// call ends when its caller disconnects.
 const WAIT_MAX: Duration = Duration::from_hours(30 * 24);
 
 /// How often a waiting call checks that this server still has a quorum.
@@ -108,7 +108,7 @@ impl Server {
     /// Fails if this server loses its quorum or stops.
     async fn wait(&self, wait_ms: u64, arrived: impl Fn(&ClusterState) -> bool) -> Result<(), Status> {
         if wait_ms == 0 {
-            // The caller's command was just applied here, so the state is recent enough.
+            // The caller's command was just applied here, so this server's copy of the cluster state is recent enough.
             return Ok(());
         }
         let mut changes = self.replica.changes();
@@ -148,7 +148,8 @@ impl Server {
     }
 }
 
-/// Rewords a failed wait, so that the caller knows that the command is already in the log.
+/// Rewords the error of a call that failed while waiting for its command to take effect, so that the caller knows that
+/// the command is already in the log.
 fn progress_unknown(status: &Status) -> Status {
     let text = format!("the request was accepted, but its progress is unknown: {}", status.message());
     Status::with_metadata(status.code(), text, status.metadata().clone())
@@ -165,7 +166,7 @@ where
     let (failed, failure) = oneshot::channel();
     let work = work(sender).map(|done| {
         if let Err(error) = done {
-            // The reader may be gone.
+            // Ignore a failed send: the client may have dropped the response stream.
             let _ = failed.send(Err(error));
         }
     });

@@ -26,16 +26,17 @@ use crate::{Builder, Server, status};
 /// Maximum number of sources per upload: the flake itself and its inputs that are local to the caller.
 const SOURCES_MAX: usize = 1000;
 
-/// How long to wait for the caller's next message.
+/// How long to wait for the next message of a client's upload.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How long to wait for the first chunk. The caller first copies the wanted local inputs into its own store.
+/// How long to wait for the first chunk of an upload. The caller first copies the wanted local inputs into its own
+/// store.
 const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// Responses buffered for the caller. There is one for the offer and one per source, and they are read in turn.
 pub(crate) const ANSWERS_QUEUED: usize = 8;
 
-/// Receives the missing sources, and keeps all offered sources until the caller ends the call.
+/// Receives the flake sources that the builder lacks, and keeps all offered sources until the caller ends the call.
 pub(crate) async fn run(
     server: &Server,
     in_flight: &BuildsInFlight,
@@ -59,7 +60,7 @@ pub(crate) async fn run(
         take(builder, source, &mut parts).await?;
         answer(answers, Event::Taken(Taken { path })).await;
     }
-    // Hold the roots until the caller closes the stream.
+    // Hold the uploaded sources' GC roots until the caller closes the stream.
     match parts.stream.next().await.transpose()? {
         None => Ok(()),
         Some(_) => Err(Status::invalid_argument("unexpected message after the last source")),
@@ -148,7 +149,7 @@ impl<S: Stream<Item = Result<UploadRequest, Status>> + Unpin> Parts<S> {
     }
 }
 
-/// A disconnected caller is not an error: dropping the call cancels the work.
+/// Sends a response to the uploading client. A disconnected caller is not an error: dropping the call cancels the work.
 async fn answer(answers: &mpsc::Sender<UploadResponse>, event: Event) {
     let _ = answers.send(UploadResponse { event: Some(event) }).await;
 }

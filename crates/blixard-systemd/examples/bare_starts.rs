@@ -28,7 +28,7 @@ mod device_groups;
 /// Parent of the units' directories, with one subdirectory per tenant.
 const HOMES: &str = "/var/lib/blixard-bare";
 
-/// Matches the adapter's limit on concurrent calls.
+/// Maximum number of concurrent D-Bus calls, the same as in the daemon's systemd adapter.
 const CALLS_AT_ONCE: usize = 64;
 
 #[tokio::main]

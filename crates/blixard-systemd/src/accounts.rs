@@ -25,7 +25,8 @@ use serde_json::json;
 
 use crate::directory;
 
-/// User name of the first UID in the range. Tools that allocate UIDs for containers then see the range as taken.
+/// User name of the first UID in the range for VM accounts. Tools that allocate UIDs for containers then see the range
+/// as taken.
 const BLOCK_NAME: &str = "blixard-vms";
 
 /// Accounts for the VMs below one state directory. Clones share a lock.
@@ -47,7 +48,7 @@ impl UserRecords {
         Self { vms_dir, records, look_up, alone: Arc::default() }
     }
 
-    /// Checks that this host resolves user records. The record for the first UID stays, and reserves the range.
+    /// Checks that this host resolves systemd user records. The record for the first UID stays, and reserves the range.
     pub fn check(&self) -> Result<(), AccountError> {
         self.record(BLOCK_NAME, OwnNumber::BLOCK, Path::new("/"), "Blixard VM accounts")
     }
@@ -74,7 +75,7 @@ impl UserRecords {
         let state_dir = self.state_dir(vm);
         let number = self.number(vm, &state_dir)?;
         let (account, uid) = (number.account(), number.uid());
-        // The directory itself is chowned last, so its owner implies the owner of its contents.
+        // The VM's state directory itself is chowned last, so its owner implies the owner of its contents.
         directory::hand_over(&state_dir, (uid, uid)).map_err(refused("change the owner of", &state_dir))?;
         self.record(&account.user, uid, &state_dir, &format!("Blixard VM {vm}"))?;
         Ok(account)
@@ -129,10 +130,10 @@ impl UserRecords {
         Err(AccountError::NotFound { reason })
     }
 
-    /// Writes one record under its name, and links it under its number.
+    /// Writes one user or group record under its name, and links it under its UID or GID.
     fn write(&self, kind: &str, name: &str, uid: u32, text: &str) -> Result<(), AccountError> {
         let path = self.records.join(format!("{name}.{kind}"));
-        // World-readable, regardless of the daemon's umask.
+        // Make the user or group record world-readable, regardless of the daemon's umask.
         fs::write(&path, text)
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)))
             .map_err(refused("write", &path))?;
@@ -182,8 +183,8 @@ fn look_up(name: &str) -> Result<Option<u32>, Error> {
     retry_lookup(|| Ok(User::from_name(name)?.map(|user| user.uid.as_raw())))
 }
 
-/// On NixOS, only nscd resolves user records. After failing to reach it once, for example during a restart, glibc skips
-/// it for the next 100 lookups (`NSS_NSCD_RETRY`).
+/// Retries a user lookup. On NixOS, only nscd resolves user records. After failing to reach it once, for example during
+/// a restart, glibc skips it for the next 100 lookups (`NSS_NSCD_RETRY`).
 fn retry_lookup(mut ask: impl FnMut() -> Result<Option<u32>, Error>) -> Result<Option<u32>, Error> {
     for _ in 0..=100 {
         if let Some(found) = ask()? {

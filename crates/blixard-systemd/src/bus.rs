@@ -34,15 +34,15 @@ use crate::error::CallError;
 pub(crate) use link::{Companion, JobEnd, JobPath, Link};
 use signal::Signal;
 
-/// A reader that lags by more changes gets one [`UnitChange::Any`] instead. A start causes about ten, so this covers a
-/// burst of 100 starts.
+/// Number of unit changes buffered for each subscriber. A subscriber that lags by more changes gets one
+/// [`UnitChange::Any`] instead. A unit start causes about ten, so this covers a burst of 100 starts.
 const CHANGES_KEPT: usize = 1024;
 
-/// Same as sd-bus. PID 1 can be busy or stopped for seconds.
+/// Timeout of a D-Bus call, the same as in sd-bus. PID 1 can be busy or stopped for seconds.
 const CALL_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Timeout of one connection attempt. While systemd reconnects to the bus, a call can go unanswered although a retry
-/// would succeed immediately.
+/// Timeout of one attempt to connect to the system bus. While systemd reconnects to the bus, a call can go unanswered
+/// although a retry would succeed immediately.
 const OPEN_LIMIT: Duration = Duration::from_secs(5);
 
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -58,7 +58,7 @@ pub(crate) struct Bus {
 }
 
 impl Bus {
-    /// Connects for the first time and starts the background task.
+    /// Connects to the system bus for the first time and starts the background task.
     pub(crate) async fn connect() -> Result<Self, CallError> {
         let opened = Opened::open().await?;
         let (changes, _) = broadcast::channel(CHANGES_KEPT);
@@ -81,7 +81,7 @@ impl Bus {
     /// hung one.
     pub(crate) async fn link_soon(&self) -> Result<Link, UnitError> {
         let mut link = self.link.clone();
-        // `link` below reports a timeout.
+        // If no connection appears in time, the call of `link` below returns the error.
         let _ = tokio::time::timeout(CALL_TIMEOUT, link.wait_for(Option::is_some)).await;
         self.link()
     }
@@ -92,7 +92,7 @@ impl Bus {
     }
 }
 
-/// A connection on which systemd's signals arrive.
+/// A D-Bus connection on which systemd's signals arrive.
 struct Opened {
     link: Link,
     messages: MessageStream,
@@ -111,14 +111,14 @@ impl Opened {
     }
 }
 
-/// Runs a call while draining the message stream, which could otherwise block the reply.
+/// Runs a D-Bus call while draining the message stream, which could otherwise block the reply.
 async fn reading<T>(messages: &mut MessageStream, call: impl Future<Output = T>) -> T {
     tokio::pin!(call);
     loop {
         tokio::select! {
             biased;
             result = &mut call => return result,
-            // There are no waiters yet. If the stream ends, the call fails.
+            // No task waits for a systemd job yet, so signals can be discarded. If the stream ends, the call fails.
             Some(_) = messages.next() => {}
         }
     }
@@ -184,7 +184,7 @@ impl Reconnector {
     }
 
     fn emit(&self, change: UnitChange) {
-        // Fails only if there are no subscribers.
+        // Sending fails only if nothing has subscribed to unit changes.
         let _ = self.changes.send(change);
     }
 }
@@ -201,7 +201,7 @@ async fn reopened() -> Opened {
     }
 }
 
-/// Called when systemd reappears under a new unique bus name.
+/// Subscribes to systemd's signals again after it reappears under a new unique bus name.
 async fn subscribe_again(link: Link, changes: broadcast::Sender<UnitChange>) {
     if let Err(error) = link.subscribe().await {
         tracing::warn!(?error, "cannot resubscribe after systemd was re-executed");

@@ -10,11 +10,13 @@ use blixard_core::ports::backoff::Backoff;
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// SIGKILL takes milliseconds, and a guest's memory is freed at about 5 GiB/s.
+/// Shortest delay between checks whether a cgroup is empty. SIGKILL takes milliseconds, and a guest's memory is freed
+/// at about 5 GiB/s.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Negligible, because a graceful stop takes at least a second.
+/// Delay between checks whether a process has exited. It is negligible, because a graceful stop takes at least a
+/// second.
 const LEFT_PAUSE: Duration = Duration::from_millis(25);
 
 /// `ENODEV`: the cgroup went away while its file was open.

@@ -10,7 +10,7 @@ use blixard_core::ports::units::{Credential, SEALED, UnitError};
 
 use crate::settings::Setting;
 
-/// systemd keeps each unit's credentials in a subdirectory of this.
+/// systemd keeps each unit's credentials in a subdirectory of this directory.
 pub(crate) const STORE: &str = "/run/credentials";
 /// systemd's size limit for a credential.
 const SIZE_MAX: u64 = 1 << 20;
@@ -58,7 +58,7 @@ async fn find_one(Credential { name, file }: &Credential) -> Result<Found, UnitE
     Err(UnitError::NoCredential { name: name.clone(), file: file.clone() })
 }
 
-/// Returns the settings that load the credentials and mount them at the path that runners expect.
+/// Returns the systemd unit settings that load a VM's credentials and mount them at the path that runners expect.
 pub(crate) fn settings(unit: &str, found: &[Found]) -> Vec<Setting> {
     if found.is_empty() {
         return Vec::new();
@@ -68,7 +68,7 @@ pub(crate) fn settings(unit: &str, found: &[Found]) -> Vec<Setting> {
         chosen.map(|one| (one.name.clone(), one.file.clone())).collect::<Vec<(String, String)>>()
     };
     let loads = [("LoadCredential", of(Form::Plain)), ("LoadCredentialEncrypted", of(Form::Sealed))];
-    // systemd keeps both in one list, which an empty array for either clears.
+    // systemd keeps plain and encrypted credentials in one list, which an empty array for either clears.
     let loads = loads.into_iter().filter(|(_, files)| !files.is_empty());
     let loads = loads.map(|(name, files)| -> Setting { (name, files.into()) });
     let shown = (format!("{STORE}/{unit}"), CREDENTIALS_DIR.to_owned(), false, MS_REC);

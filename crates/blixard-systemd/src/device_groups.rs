@@ -10,10 +10,11 @@ use blixard_types::spec::OwnNumber;
 
 use crate::settings::Setting;
 
-/// Group read and write permission.
+/// The file mode bits for group read and write permission.
 const GROUP_MAY_USE: u32 = 0o060;
 
-/// Returns the setting for a per-VM account. An account named in the spec keeps the groups configured on the host.
+/// Returns the supplementary groups that a per-VM account needs for its devices, as a unit setting. An account named in
+/// the spec keeps the groups configured on the host.
 pub(crate) async fn settings(unit: &TransientUnit) -> Option<Setting> {
     unit.account.as_ref().and_then(OwnNumber::of)?;
     let known = tokio::fs::read_to_string("/etc/group").await.unwrap_or_default();

@@ -25,7 +25,7 @@ pub(crate) async fn shutdown(link: &Link, ask: &GracefulStop) -> Result<Shutdown
     let Some(group) = unit.and_then(|unit| unit.control_group()) else { return Ok(ShutdownOutcome::Ended) };
     let group = cgroup::directory(&group);
     let owner = ask.account.as_ref().map(ids).transpose()?;
-    // Killed on drop, when the guest has exited or the timeout has expired.
+    // The shutdown program is killed on drop, when the guest has exited or the timeout has expired.
     let _child = match command(ask, owner).spawn() {
         Ok(child) => child,
         Err(error) => return Ok(ShutdownOutcome::Runs { reason: format!("{}: {error}", ask.program) }),

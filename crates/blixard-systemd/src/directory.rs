@@ -10,7 +10,7 @@ use std::path::Path;
 use blixard_core::ports::units::UnitError;
 use blixard_types::spec::Account;
 
-/// Mode of parent directories: others may traverse but not list them.
+/// File mode of the directories above a VM's directory: others may traverse but not list them.
 const PASSAGE: u32 = 0o711;
 const PRIVATE: u32 = 0o700;
 
@@ -55,7 +55,7 @@ fn own_ids() -> Result<(u32, u32), Error> {
     Ok((own.uid(), own.gid()))
 }
 
-/// Modes are set explicitly, because the daemon's umask may clear bits.
+/// Creates a directory for a VM. Modes are set explicitly, because the daemon's umask may clear bits.
 fn make(path: &Path) -> Result<(), Error> {
     if path.is_dir() {
         return Ok(());
@@ -64,7 +64,7 @@ fn make(path: &Path) -> Result<(), Error> {
     for directory in missing.into_iter().rev() {
         let mode = if directory == path { PRIVATE } else { PASSAGE };
         match fs::DirBuilder::new().mode(PRIVATE).create(directory) {
-            // Another VM of the tenant is starting concurrently.
+            // Another VM of the tenant is starting concurrently, and has just created the directory.
             Err(error) if error.kind() == ErrorKind::AlreadyExists && directory.is_dir() => {}
             made => made?,
         }
@@ -90,7 +90,7 @@ fn chown_tree(path: &Path, owner: (u32, u32)) -> Result<(), Error> {
 
 /// Returns an account's UID and GID.
 pub(crate) fn ids(account: &Account) -> Result<(u32, u32), UnitError> {
-    // An unreadable file is treated as empty.
+    // An unreadable /etc/passwd or /etc/group is treated as empty.
     let [users, groups] =
         ["/etc/passwd", "/etc/group"].map(|file| fs::read_to_string(file).unwrap_or_default());
     Ok(account.numbers(&users, &groups)?)

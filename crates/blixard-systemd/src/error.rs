@@ -7,7 +7,7 @@ const NO_SUCH_JOB: &str = "org.freedesktop.systemd1.NoSuchJob";
 const UNIT_EXISTS: &str = "org.freedesktop.systemd1.UnitExists";
 const ALREADY_SUBSCRIBED: &str = "org.freedesktop.systemd1.AlreadySubscribed";
 
-/// Errors from the bus itself: the call was not delivered, or not answered.
+/// Names of the errors that come from D-Bus itself, not from systemd: the call was not delivered, or not answered.
 const UNREACHABLE_ERRORS: [&str; 7] = [
     "org.freedesktop.DBus.Error.Disconnected",
     "org.freedesktop.DBus.Error.NameHasNoOwner",

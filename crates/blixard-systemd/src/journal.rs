@@ -12,8 +12,8 @@ use futures_util::stream;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
-/// Longer entries are dropped. journald splits output lines at 48 KiB, and each byte takes at most five characters in
-/// JSON.
+/// Maximum length of a journal entry in bytes. Longer entries are dropped. journald splits output lines at 48 KiB, and
+/// each byte takes at most five characters in JSON.
 const ENTRY_MAX: usize = 1 << 20;
 
 /// Maximum bytes of `journalctl`'s standard error to quote in an error.
@@ -26,7 +26,7 @@ pub struct Journalctl {
 }
 
 impl Journalctl {
-    /// `program` is a path, or a name to look up in `PATH`.
+    /// Creates a journal reader. `program` is the `journalctl` to run: a path, or a name to look up in `PATH`.
     pub fn new(program: impl Into<PathBuf>) -> Self {
         Self { program: program.into() }
     }
@@ -49,7 +49,7 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     let mut arguments = vec![
         "--output=json".to_owned(),
         "--output-fields=MESSAGE,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID".to_owned(),
-        // Otherwise a field above 4 KiB is shown as null.
+        // Without `--all`, journalctl shows a field above 4 KiB as null.
         "--all".to_owned(),
         "--no-pager".to_owned(),
         "--quiet".to_owned(),
@@ -61,7 +61,7 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     if query.follow {
         arguments.push("--follow".to_owned());
     }
-    // Matches on one field are alternatives.
+    // journalctl combines several matches on the same field with OR.
     arguments.push(format!("_SYSTEMD_UNIT={unit}"));
     arguments.extend(FilesUnitName::beside(unit).map(|files| format!("_SYSTEMD_UNIT={files}")));
     arguments.push("_TRANSPORT=stdout".to_owned());
@@ -75,10 +75,10 @@ struct Reading {
     errors: ChildStderr,
 }
 
-/// The next entry of the output.
+/// The next journal entry in the output of `journalctl`.
 enum Next {
     Line(LogLine),
-    /// The entry is too long or is not an output line.
+    /// The journal entry is too long, or is not a line of the VM's output.
     Skipped,
     End,
 }
@@ -101,7 +101,7 @@ impl Reading {
         Ok(Self { child, output: BufReader::new(output), errors })
     }
 
-    /// Returns the next stream item. An error ends the stream.
+    /// Returns the next console line from `journalctl`. An error ends the stream.
     async fn step(reading: Option<Self>) -> Option<(Result<LogLine, JournalError>, Option<Self>)> {
         let mut reading = reading?;
         loop {
@@ -141,7 +141,7 @@ impl Reading {
         }
     }
 
-    /// Waits for the child and checks its exit status.
+    /// Waits for the `journalctl` process to exit and checks its exit status.
     async fn check_exit(&mut self) -> Result<(), JournalError> {
         let mut message = Vec::new();
         let mut errors = (&mut self.errors).take(STDERR_MAX);

@@ -25,10 +25,10 @@ use crate::bus::Bus;
 use crate::error::CallError;
 use crate::manager::Systemd;
 
-/// Confirmation timeout for a running lease watchdog, which has real-time priority.
+/// How long a running lease watchdog may take to confirm a new deadline. It has real-time priority.
 const CONFIRM_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Confirmation timeout for a new lease watchdog. Its unit times out after 3 s.
+/// How long a newly started lease watchdog may take to confirm its first deadline. Its unit times out after 3 s.
 const START_TIMEOUT: Duration = Duration::from_millis(2500);
 
 const POLL_MIN: Duration = Duration::from_millis(1);
@@ -50,7 +50,7 @@ impl SystemdWatchdog {
     async fn begin(&self, until: Until) -> Result<LeaseName, WatchdogError> {
         let failed = |reason: String| WatchdogError::Start { unit: LEASE_UNIT, reason };
         let link = self.bus.link().map_err(|error| failed(error.to_string()))?;
-        // Do not wait for the job: it only completes after the first deadline has arrived.
+        // Do not wait for the start job: it only completes after the lease watchdog has received its first deadline.
         match link.start(LEASE_UNIT).await {
             Ok(_) => {}
             Err(CallError::NoSuchUnit) => return Err(WatchdogError::NotInstalled { unit: LEASE_UNIT }),
@@ -87,7 +87,7 @@ enum Delivery {
     NoListener,
 }
 
-/// Never blocks, because a stopped lease watchdog does not drain its queue.
+/// Sends a deadline to the lease watchdog. Never blocks, because a stopped lease watchdog does not drain its queue.
 fn send_deadline(socket: &Path, until: Until) -> Result<Delivery, WatchdogError> {
     let sent = UnixDatagram::unbound().and_then(|from| {
         from.set_nonblocking(true)?;
@@ -108,7 +108,7 @@ async fn confirmed(status: &Path, until: Until, limit: Duration) -> Result<Lease
         let mut backoff = Backoff::new(POLL_MIN, POLL_MAX);
         loop {
             let text = tokio::fs::read_to_string(status).await.unwrap_or_default();
-            // An unparsable file means that no lease watchdog is running yet.
+            // An unparsable status file means that no lease watchdog is running yet.
             if let Ok(WatchdogStatus { lease, until: held }) = text.parse()
                 && covers(held, until)
             {
@@ -120,7 +120,7 @@ async fn confirmed(status: &Path, until: Until, limit: Duration) -> Result<Lease
     tokio::time::timeout(limit, look).await.map_err(|_| WatchdogError::Unheard { until })
 }
 
-/// Whether the confirmed deadline `held` satisfies `order`.
+/// Whether the deadline `held`, which the lease watchdog confirmed, satisfies the requested deadline `order`.
 fn covers(held: Until, order: Until) -> bool {
     match (held, order) {
         (Until::Endless, Until::Endless) => true,

@@ -28,7 +28,8 @@ const READS_AT_ONCE: usize = 8;
 #[derive(Debug)]
 pub struct Systemd {
     bus: Arc<Bus>,
-    /// Foreign units that have been logged, to avoid a warning on every observation.
+    /// Units that are named like VM units but that Blixard did not create, and that have been logged, to avoid a
+    /// warning on every observation.
     foreign_units: Mutex<BTreeSet<String>>,
 }
 
@@ -51,7 +52,7 @@ impl Systemd {
     }
 
     fn is_new(&self, unit_name: &str) -> bool {
-        // A panic cannot leave the set inconsistent.
+        // A panic cannot leave the set of logged unit names inconsistent.
         self.foreign_units.lock().unwrap_or_else(PoisonError::into_inner).insert(unit_name.to_owned())
     }
 
@@ -85,8 +86,8 @@ impl Systemd {
         let one = |vm: VmId| {
             let link = &link;
             async move {
-                // Look up by name. Reading a missing unit's path loads it, and unloading it signals a change, which
-                // would trigger another read in an endless loop.
+                // Look the unit up by name, not by object path. Reading a missing unit's path loads it, and unloading
+                // it signals a change, which would trigger another read in an endless loop.
                 Ok(link.unit(RunUnitName::of(&vm).as_str()).await?.map(|unit| unit.observed(vm)))
             }
         };

@@ -30,8 +30,8 @@ const ACTIVE_STATE: &str = "ActiveState";
 pub(crate) struct UnitProperties(HashMap<&'static str, OwnedValue>);
 
 impl UnitProperties {
-    /// The properties to read, with their interfaces. The load and active states are read first and last, to detect a
-    /// change in between.
+    /// The unit properties to read, with their D-Bus interfaces. The load and active states are read first and last, to
+    /// detect a change in between.
     pub(crate) const READ: [(&'static str, &'static str); 14] = [
         (UNIT, LOAD_STATE),
         (UNIT, ACTIVE_STATE),
@@ -49,14 +49,15 @@ impl UnitProperties {
         (UNIT, LOAD_STATE),
     ];
 
-    /// Whether the state changed during the read. "Inactive" from before a start and "no job" from after it would make
-    /// a newly started unit look ended.
+    /// Whether the unit's state changed while its properties were read. "Inactive" from before a start and "no job"
+    /// from after it would make a newly started unit look ended.
     pub(crate) fn is_torn(read: &[(&'static str, OwnedValue)]) -> bool {
         let mut states = read.iter().filter(|(name, _)| *name == ACTIVE_STATE);
         states.next() != states.next_back()
     }
 
-    /// Returns `None` unless the unit was loaded throughout the read. systemd answers for any name, with `not-found`.
+    /// Collects a unit's properties. Returns `None` unless the unit was loaded throughout the read. systemd answers for
+    /// any name, with `not-found`.
     pub(crate) fn new(read: Vec<(&'static str, OwnedValue)>) -> Option<Self> {
         let is = |value: &OwnedValue, text| <&str>::try_from(value).is_ok_and(|is| is == text);
         let loaded = read.iter().all(|(name, value)| *name != LOAD_STATE || is(value, "loaded"));
@@ -121,7 +122,8 @@ impl UnitProperties {
         self.get("TimeoutStopUSec")
     }
 
-    /// systemd resets the code to 0 at each start. Other codes than `CLD_EXITED` mean that a signal ended the process.
+    /// How the unit's main process last exited. systemd resets the code to 0 at each start. Other codes than
+    /// `CLD_EXITED` mean that a signal ended the process.
     fn last_exit(&self) -> Option<ProcessExit> {
         let status = self.get("ExecMainStatus")?;
         match self.get::<i32>("ExecMainCode")? {
@@ -135,7 +137,7 @@ impl UnitProperties {
         self.get::<(u32, OwnedObjectPath)>("Job").is_some_and(|(id, _)| id != 0)
     }
 
-    /// systemd is between an exit and the pause before the next start.
+    /// Whether the unit's process has exited and systemd is about to begin the pause before restarting it.
     fn restarts_next(&self) -> bool {
         self.text("SubState").is_some_and(|state| state.ends_with("-before-auto-restart"))
     }

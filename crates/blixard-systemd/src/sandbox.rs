@@ -37,11 +37,11 @@ const SLICE: &str = "blixardbuild.slice";
 /// Prefix of sandbox unit names.
 const PREFIX: &str = "blixard-confined-";
 
-/// How long to wait for EOF on the pipes after all processes have exited.
+/// How long to wait for EOF on a sandboxed program's output pipes after all its processes have exited.
 const DRAIN_LIMIT: Duration = Duration::from_secs(30);
 
-/// Attempts to run a program when the bus is lost. With the connection and call timeouts, this tolerates an outage of
-/// two minutes.
+/// Number of attempts to run a sandboxed program if the D-Bus connection is lost. With the connection and call
+/// timeouts, this tolerates an outage of two minutes.
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -80,7 +80,7 @@ impl From<SandboxError> for RunError {
 /// Options that apply to all sandboxed programs of a daemon.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SandboxOptions {
-    /// The system user. If `None`, each unit gets a dynamic user.
+    /// The system user that sandboxed programs run as. If `None`, each unit gets a dynamic user.
     pub user: Option<String>,
     /// Absolute paths of the daemon's own directories, which the program cannot access. They need not exist.
     pub hidden: Vec<PathBuf>,
@@ -97,7 +97,8 @@ pub struct SystemdSandbox {
 }
 
 impl SystemdSandbox {
-    /// Shares the connection of `systemd`. Units left by a previous daemon are stopped in the background.
+    /// Creates a sandbox that shares the D-Bus connection of `systemd`. Units left by a previous daemon are stopped in
+    /// the background.
     #[must_use]
     pub fn new(systemd: &Systemd, options: SandboxOptions) -> Self {
         let bus = systemd.bus();
@@ -105,8 +106,8 @@ impl SystemdSandbox {
         Self { bus, options, memory: MemoryController::detect(), janitor, started: AtomicU64::new(0) }
     }
 
-    /// Runs the program, and retries in a new unit if the bus is lost, because the first unit's result is then
-    /// unavailable.
+    /// Runs the sandboxed program, and retries in a new unit if the D-Bus connection is lost, because the first unit's
+    /// result is then unavailable.
     async fn run_with_retries(
         &self,
         program: SandboxedProgram,
@@ -118,7 +119,7 @@ impl SystemdSandbox {
                 Err(RunError::Bus(reason)) if attempt < ATTEMPTS => {
                     tracing::warn!(purpose = program.purpose, reason, "systemd is unreachable; retrying");
                     attempt += 1;
-                    // The loss of the connection may not have been detected yet.
+                    // Pause before retrying, because the loss of the D-Bus connection may not have been detected yet.
                     tokio::time::sleep(PAUSE).await;
                 }
                 ended => return ended.map_err(RunError::into_sandbox_error),
@@ -135,10 +136,10 @@ impl SystemdSandbox {
         let name = self.unit_name(program.purpose);
         let (streams, ends) = streams::pipes()
             .map_err(|cause| SandboxError::Start { reason: format!("cannot create a pipe: {cause}") })?;
-        // Ensures that the unit does not outlive this call.
+        // Ensures that the sandbox unit does not outlive this call.
         let guard = self.janitor.guard(&name);
         let mut ticket = link.expect_job(&name);
-        // Once `settings` is dropped, only the unit holds the write ends.
+        // Once `settings` is dropped, only the unit holds the write ends of the output pipes.
         let settings = properties::properties(&name, program, &self.options, self.memory, ends);
         let job = link.start_transient(&name, &settings, &[]).await?;
         drop(settings);
@@ -169,7 +170,7 @@ impl Sandbox for SystemdSandbox {
     }
 }
 
-/// Reads both streams until the unit has ended and both are closed.
+/// Reads the sandboxed program's stdout and stderr until its unit has ended and both are closed.
 async fn follow<F: Future<Output = Result<(), CallError>>>(
     ended: impl Future<Output = Result<Outcome, CallError>>,
     streams: Streams,
@@ -186,7 +187,7 @@ async fn follow<F: Future<Output = Result<(), CallError>>>(
             outcome = &mut ended => break outcome?,
         }
     };
-    // systemd may hold the write ends until the reference is released.
+    // systemd may hold the write ends of the output pipes until the reference to the unit is released.
     unreference().await?;
     let stdout = match stdout {
         Some(stdout) => stdout,

@@ -11,7 +11,8 @@ use zbus::zvariant::Value;
 /// One property of a systemd unit: its name and its value.
 pub(crate) type Setting = (&'static str, Value<'static>);
 
-/// Stopping a unit fences the VM, so it kills immediately. A graceful shutdown is requested separately, beforehand.
+/// The signal that stops a VM's unit. Stopping a unit fences the VM, so it kills immediately. A graceful shutdown is
+/// requested separately, beforehand.
 const SIGKILL: i32 = 9;
 
 /// Memory limit of a shutdown program, typically a shell with socat or curl.
@@ -28,8 +29,9 @@ const CALLS: [&str; 5] =
 /// A filtered system call fails with this error instead of killing the program.
 const EPERM: i32 = 1;
 
-/// Lets runner scripts find `rm`, `mv`, `cat` and `sleep`, which systemd's default `PATH` lacks on NixOS. The daemon's
-/// own `PATH` is unsuitable, because its store paths may be garbage-collected while a VM runs.
+/// The `PATH` of VM units. It lets runner scripts find `rm`, `mv`, `cat` and `sleep`, which systemd's default `PATH`
+/// lacks on NixOS. The daemon's own `PATH` is unsuitable, because its store paths may be garbage-collected while a VM
+/// runs.
 pub(crate) const PATH: &str = "/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 const ROOT: &str = "root";
@@ -96,7 +98,7 @@ fn program(unit: &TransientUnit) -> Result<Vec<Setting>, BadUnit> {
     Ok(all)
 }
 
-/// Without an account, the program runs as root in its sandbox.
+/// The unit settings that select the user. Without an account, the program runs as root in its sandbox.
 fn account(account: Option<&Account>) -> Vec<Setting> {
     let Some(Account { user, group }) = account else { return Vec::new() };
     vec![("User", user.clone().into()), ("Group", group.clone().into())]
@@ -111,7 +113,7 @@ pub(crate) fn execution(
 ) -> Vec<Setting> {
     // `ExecStart` would have systemd replace `$NAME` in the arguments.
     let flags = vec!["no-env-expand".to_owned()];
-    // The last duplicate wins, so the unit can override `PATH`.
+    // If an environment variable is set twice, the last value wins, so the unit can override `PATH`.
     let own = environment.iter().map(|(name, value)| format!("{name}={value}"));
     let environment: Vec<String> = std::iter::once(format!("PATH={PATH}")).chain(own).collect();
     vec![
@@ -144,7 +146,8 @@ fn below_run(directory: &str) -> Result<String, BadUnit> {
         .ok_or_else(|| BadUnit::RuntimeDirectory(directory.to_owned()))
 }
 
-/// With `BindsTo`, the unit stops with the other unit and is not restarted (systemd.unit(5)).
+/// The unit's dependencies on other units. With `BindsTo`, the unit stops with the other unit and is not restarted
+/// (systemd.unit(5)).
 pub(crate) fn order(unit: &TransientUnit) -> Vec<Setting> {
     let list = |unit: &str| Value::from(vec![unit.to_owned()]);
     let bound = unit.bound_to.map(|other| [("BindsTo", list(other)), ("After", list(other))]);
@@ -167,7 +170,8 @@ pub(crate) fn lifecycle(unit: &TransientUnit) -> Vec<Setting> {
     settings
 }
 
-/// A failed unit that is never restarted stays loaded, so that the daemon can observe its result (systemd.unit(5)).
+/// The unit's `CollectMode`. A failed unit that is never restarted stays loaded, so that the daemon can observe its
+/// result (systemd.unit(5)).
 fn collect_mode(policy: RestartPolicy) -> &'static str {
     match policy {
         RestartPolicy::Never => "inactive",
@@ -197,22 +201,22 @@ fn limits(unit: &TransientUnit) -> Vec<Setting> {
         ("LimitMEMLOCK", UNLIMITED.into()),
         // A hypervisor opens about ten files per disk and CPU. microvm.nix's units use the same limit.
         ("LimitNOFILE", (1_u64 << 20).into()),
-        // `closed` has null, zero, full, random, urandom, tty, ptmx and pts: what a console needs.
+        // The device policy `closed` allows null, zero, full, random, urandom, tty, ptmx and pts: what a console needs.
         ("DevicePolicy", "closed".into()),
         ("DeviceAllow", devices.into()),
     ]);
     all
 }
 
-/// Each unit of a VM gets the VM's full limits. A guest page is charged to the process that touches it first, and
-/// virtiofsd performs the guest's file operations.
+/// The unit's resource limits. Each unit of a VM gets the VM's full limits. A guest page is charged to the process that
+/// touches it first, and virtiofsd performs the guest's file operations.
 pub(crate) fn resources(unit: &TransientUnit) -> Vec<Setting> {
     vec![
         ("MemoryMax", unit.memory_max.into()),
         ("TasksMax", unit.tasks_max.into()),
         // The OOM killer must kill the whole VM, not a part of it.
         ("OOMPolicy", "kill".into()),
-        // systemd ignores these two if the CPU controller is not delegated.
+        // systemd ignores the two CPU settings below if the CPU controller is not delegated.
         ("CPUQuotaPerSecUSec", unit.cpu_quota.into()),
         ("CPUWeight", unit.cpu_weight.into()),
     ]

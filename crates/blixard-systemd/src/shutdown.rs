@@ -63,13 +63,13 @@ async fn run(link: &Link, ask: &GracefulStop, group: &Path) -> Result<ShutdownOu
     Ok(ShutdownOutcome::Ended)
 }
 
-/// Runs the shutdown program. The inner error describes its failure.
+/// Runs the program that asks a guest to shut down. The inner error describes its failure.
 async fn order(link: &Link, ask: &GracefulStop) -> Result<Result<(), String>, CallError> {
     let name = ask.name.as_str();
     let mut ticket = link.expect_job(name);
     let job = match make_job(link, name, &stop_settings(ask), &[]).await {
         Ok(job) => job,
-        // A previous daemon has already requested the shutdown.
+        // A previous daemon has already requested the guest's shutdown.
         Err(CallError::UnitExists { .. }) => return Ok(Ok(())),
         Err(error) => return Err(error),
     };

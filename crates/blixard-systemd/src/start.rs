@@ -27,13 +27,13 @@ const ACTION: &str = "start";
 /// The result string of a successful systemd job.
 pub(crate) const DONE: &str = "done";
 
-/// The result of a job that did not run because a dependency failed.
+/// The result of a systemd job that did not run because a dependency failed.
 const DEPENDENCY: &str = "dependency";
 
-/// Added to the unit's own timeouts, because systemd may be busy with other jobs.
+/// Extra time to wait for a start job beyond the unit's own timeouts, because systemd may be busy with other jobs.
 pub(crate) const JOB_MARGIN: Duration = Duration::from_secs(30);
 
-/// Starts a unit and waits for its job.
+/// Starts a VM's systemd unit and waits for its start job to end.
 pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitError> {
     let name = unit.name.as_str();
     let refused = |reason: String| UnitError::Refused { action: ACTION, unit: name.to_owned(), reason };
@@ -64,11 +64,12 @@ pub(crate) async fn start(bus: &Bus, unit: &TransientUnit) -> Result<(), UnitErr
     if result == DONE {
         return Ok(());
     }
-    // Otherwise the restart policy would keep retrying a unit that the caller considers not started.
+    // Stop the unit after a failed start. Otherwise its restart policy would keep retrying a unit that the caller
+    // considers not started.
     if let Err(error) = stop::stop(&link, name).await {
         tracing::warn!(unit = name, %error, "cannot stop the unit after a failed start");
     }
-    // With `dependency`, the virtiofsd unit failed and the run unit never started.
+    // If the job's result is `dependency`, the virtiofsd unit failed and the run unit never started.
     let failed =
         unit.files.as_ref().filter(|_| result == DEPENDENCY).map_or(name, |files| files.name.as_str());
     Err(UnitError::Job { action: ACTION, unit: failed.to_owned(), result })
@@ -100,7 +101,7 @@ async fn has_ended(link: &Link, name: &str) -> Result<bool, CallError> {
     Ok(unit.is_none_or(|unit| matches!(unit.state(), UnitState::Ended { .. })))
 }
 
-/// Creates the start job and waits for its result.
+/// Creates the systemd job that starts the unit, and waits for its result.
 async fn run_job(
     link: &Link,
     name: &str,
@@ -120,7 +121,7 @@ async fn run_job(
     }
 }
 
-/// Creates the start job, first unloading an ended unit of the same name if needed.
+/// Creates the systemd job that starts the unit, first unloading an ended unit of the same name if needed.
 pub(crate) async fn make_job(
     link: &Link,
     name: &str,

@@ -63,7 +63,7 @@ pub(crate) async fn stop(link: &Link, name: &str) -> Result<(), UnitError> {
 /// so this also waits for the cgroup to empty.
 pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), UnitError> {
     stop(link, unit.as_str()).await?;
-    // systemd stops these automatically, but an explicit stop can be awaited.
+    // systemd stops the VM's auxiliary units automatically, but an explicit stop can be awaited.
     if let Some(files) = FilesUnitName::beside(unit) {
         stop(link, files.as_str()).await?;
     }
@@ -78,7 +78,7 @@ pub(crate) async fn stop_run(link: &Link, unit: &RunUnitName) -> Result<(), Unit
     timeout(JOB_MARGIN, emptied).await.map_err(failed)
 }
 
-/// systemd kills twice, and applies the unit's stop timeout each time.
+/// How long stopping this unit may take. systemd kills twice, and applies the unit's stop timeout each time.
 fn limit(unit: &UnitProperties) -> Duration {
     let own = Duration::from_micros(unit.stop_timeout_us().unwrap_or_default());
     own.saturating_mul(2).saturating_add(JOB_MARGIN)

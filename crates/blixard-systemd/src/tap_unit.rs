@@ -17,7 +17,8 @@ const ENV: &str = "/usr/bin/env";
 /// The bit of the Linux capability `CAP_NET_ADMIN`. See capabilities(7).
 const NET_ADMIN: u64 = 1 << 12;
 
-/// Timeout per tap. The kernel removes interfaces sequentially, and fencing stops all VMs at once.
+/// Timeout for removing one tap interface. The kernel removes interfaces sequentially, and fencing stops all VMs at
+/// once.
 const REMOVAL_LIMIT_MS: u64 = 30_000;
 
 /// Returns the dependencies of a VM's hypervisor unit on the unit that owns its tap interfaces.
@@ -42,7 +43,7 @@ fn settings(unit: &TransientUnit) -> Vec<Setting> {
     };
     vec![
         ("Description", format!("Tap interfaces of {}", unit.name).into()),
-        // Outside `blixard.slice`, or fencing would kill the cleanup.
+        // Run this unit outside `blixard.slice`, or fencing would kill the cleanup.
         ("Slice", "system.slice".into()),
         ("Type", "oneshot".into()),
         ("RemainAfterExit", true.into()),

@@ -6,7 +6,7 @@
 /// The prefix of the D-Bus object paths of all systemd units.
 pub(crate) const UNITS: &str = "/org/freedesktop/systemd1/unit";
 
-/// Returns `None` if `path` is not a unit's object path.
+/// Returns the name of the unit at a D-Bus object path, or `None` if `path` is not a unit's object path.
 pub(crate) fn unit_at(path: &str) -> Option<String> {
     let label = path.strip_prefix(UNITS)?.strip_prefix('/')?;
     let mut name = Vec::with_capacity(label.len());

@@ -11,7 +11,8 @@ use blixard_core::ports::units::{FilesUnit, RestartPolicy, TransientUnit};
 
 use crate::settings::{BadUnit, Setting, execution, lifecycle, order, resources, restart};
 
-/// virtiofsd keeps a descriptor for every file that the guest has looked up (`virtiofsd --rlimit-nofile`).
+/// The open file limit of virtiofsd, which keeps a descriptor for every file that the guest has looked up
+/// (`virtiofsd --rlimit-nofile`).
 const OPEN_FILES: u64 = 1 << 20;
 
 /// The capabilities that virtiofsd needs to act as any file owner, change its root and drop the rest (capabilities(7)).
@@ -35,7 +36,7 @@ pub(crate) fn ties(unit: &TransientUnit) -> Vec<Setting> {
     let Some(files) = &unit.files else { return Vec::new() };
     let needs = match unit.restart {
         RestartPolicy::Always { .. } => "Requires",
-        // virtiofsd would not be restarted, so stop the task with it.
+        // The virtiofsd of a task VM is never restarted, so the VM must stop when virtiofsd does.
         RestartPolicy::Never => "BindsTo",
     };
     [needs, "After"].map(|word| (word, vec![files.name.to_string()].into())).into()
@@ -48,10 +49,10 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
     let mut all = execution(description, unit.slice.clone(), path, files.argv.clone(), &unit.environment);
     all.extend(order(unit));
     all.extend(lifecycle(unit).into_iter().filter(|(name, _)| !matches!(*name, "Type" | "NotifyAccess")));
-    // Only the run unit's exit needs to stay observable.
+    // Omit `RemainAfterExit`: only the exit of the hypervisor's unit needs to stay observable.
     all.extend(restart(unit.restart).into_iter().filter(|(name, _)| *name != "RemainAfterExit"));
     all.extend(resources(unit));
-    // With `-`, a missing directory is reported by the program instead of failing the namespace setup.
+    // With the prefix `-`, a missing directory is reported by the program instead of failing the namespace setup.
     let writable = files.writable.iter().map(|directory| format!("-{directory}"));
     let writable = std::iter::once(unit.working_directory.clone()).chain(writable);
     let capabilities = CAPABILITIES.iter().fold(0_u64, |all, capability| all | 1 << capability);
@@ -65,7 +66,7 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
         ("NotifyAccess", "main".into()),
         ("StopWhenUnneeded", true.into()),
         ("WorkingDirectory", unit.working_directory.clone().into()),
-        // The VM's directory restricts access to the socket, so the hypervisor can connect under any account.
+        // The VM's directory restricts access to virtiofsd's socket, so the hypervisor can connect under any account.
         ("UMask", 0_u32.into()),
         ("LimitNOFILE", OPEN_FILES.into()),
         ("DevicePolicy", "closed".into()),
@@ -81,7 +82,7 @@ pub(crate) fn settings(unit: &TransientUnit, files: &FilesUnit) -> Result<Vec<Se
         ("ProtectControlGroups", true.into()),
         // A guest must not create setuid programs on the host.
         ("RestrictSUIDSGID", (!has_own_filter).into()),
-        // The filter only covers native system calls.
+        // Allow only native system calls, because the system call filter covers no others.
         ("SystemCallArchitectures", vec!["native".to_owned()].into()),
     ]);
     Ok(all)

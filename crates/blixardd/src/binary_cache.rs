@@ -20,7 +20,8 @@ use crate::config::{self, Config};
 
 /// The public key file in the data directory. Clients add its contents to `trusted-public-keys`.
 const PUBLIC_KEY: &str = "cache-key.pub";
-/// Short, so that the cache starts soon after the operator fixes the problem.
+/// Delay before retrying to start the binary cache. It is short, so that the cache starts soon after the operator fixes
+/// the problem.
 const START_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Why the node's Nix binary cache cannot start.
@@ -71,7 +72,7 @@ impl BinaryCache {
         Some(Self { listen, config, key_name, public_key, store, signer, retry_delay })
     }
 
-    /// Serves the cache, retrying until it starts. Never returns.
+    /// Serves the binary cache, retrying until it starts. Never returns.
     pub(crate) async fn serve(self) {
         let mut last_logged = String::new();
         loop {

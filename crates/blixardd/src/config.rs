@@ -91,7 +91,7 @@ pub(crate) struct Host {
     pub(crate) disk_mib: Option<u64>,
     /// The tenants whose VMs may run here. Empty means all.
     pub(crate) tenants: BTreeSet<TenantName>,
-    /// The allowed hypervisors. Empty means all.
+    /// The hypervisors that VMs on this host may use. Empty means all.
     pub(crate) hypervisors: BTreeSet<Hypervisor>,
     /// Volumes that several hosts can access, by name.
     pub(crate) shared_volumes: BTreeMap<VolumeName, SharedVolume>,
@@ -115,7 +115,7 @@ pub(crate) struct Host {
 pub(crate) struct SharedVolume {
     /// Absolute path of the file or block device.
     pub(crate) path: PathBuf,
-    /// Whether the storage rejects writes from a lost host.
+    /// Whether the shared volume's storage rejects writes from a lost host.
     #[serde(default)]
     pub(crate) fenced: bool,
 }

@@ -69,7 +69,7 @@ fn mark(machine: Machine) -> Result<(), DrainError> {
 }
 
 fn shut_down() -> Result<(), DrainError> {
-    // Write the marker before any guest exits, so that the agent does not treat the exit as a failure.
+    // Write the shutdown marker file before any guest exits, so that the agent does not treat the exit as a failure.
     mark(Machine::GoesDown)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.map_err(DrainError::Runtime)?.block_on(stop_all())

@@ -77,7 +77,7 @@ pub(crate) fn gauge(config: &Config) -> Option<Arc<dyn DiskGauge>> {
     measured.then(|| -> Arc<dyn DiskGauge> { Arc::new(FileSystem(config.host.state_dir.clone())) })
 }
 
-/// Measures the file system that holds this directory.
+/// Measures the capacity for volumes on the file system that holds this directory.
 struct FileSystem(PathBuf);
 
 impl DiskGauge for FileSystem {

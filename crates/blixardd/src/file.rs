@@ -33,7 +33,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
         .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "the file is not UTF-8 text"))
 }
 
-/// Reads the file if it exists and has this format version.
+/// Reads a JSON file if it exists and has this format version.
 pub(crate) fn read<T: DeserializeOwned>(path: &Path, version: u32) -> io::Result<Option<T>> {
     /// Only the file's format version. It is parsed first, because another version may have other fields.
     #[derive(Deserialize)]
@@ -57,7 +57,7 @@ pub(crate) fn read<T: DeserializeOwned>(path: &Path, version: u32) -> io::Result
     }
 }
 
-/// Writes the file atomically and durably.
+/// Writes a JSON file atomically and durably.
 pub(crate) fn write(path: &Path, content: &impl Serialize) -> io::Result<()> {
     let mut file = AtomicWriteFile::options().preserve_mode(false).mode(0o600).open(path)?;
     file.write_all(&serde_json::to_vec_pretty(content)?)?;

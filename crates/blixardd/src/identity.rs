@@ -20,7 +20,7 @@ pub(crate) struct NodeFile {
     pub(crate) version: u32,
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterId,
-    /// The servers at the time of writing, used for the first connection.
+    /// The cluster's servers when `node.json` was written, used for the first connection.
     pub(crate) servers: Vec<(NodeId, NodeAddress)>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) enum IdentityError {
         #[source]
         cause: io::Error,
     },
-    /// The node was told to join, but its own cluster is in use.
+    /// The node was told to join a cluster, but its own single-node cluster is in use.
     #[error(
         "cannot join: this node already has its own cluster, with VMs, volumes or other nodes. To discard \
          that cluster, start blixardd without the token (`cluster.join_file` in its configuration, \
@@ -68,30 +68,31 @@ pub(crate) enum IdentityError {
          Alternatively, and after `blixard cluster init`, stop its VMs and blixardd and move {} away", .0.display()
     )]
     InUse(PathBuf),
-    /// VMs of another cluster are running.
+    /// VMs of another cluster are running on this machine.
     #[error(
-        "{} has no record of these running VMs: {}. Check that its disk is mounted. To start from scratch, \
-         stop the VMs first: systemctl stop 'blixard-vm-*-run.service'", .data_dir.display(), .guests.join(", ")
+        "the data directory {} has no record of these running VMs: {}. Check that its disk is mounted. To start from \
+         scratch, stop the VMs first: systemctl stop 'blixard-vm-*-run.service'",
+        .data_dir.display(), .guests.join(", ")
     )]
     Guests { guests: Vec<String>, data_dir: PathBuf },
-    /// GC roots of another cluster exist.
+    /// GC roots of another cluster exist on this machine.
     #[error(
         "{} holds GC roots of VMs that {} has no record of. Check that the data directory's disk is \
          mounted. To start from scratch, remove the roots first: rm -r {0}", .roots.display(), .data_dir.display()
     )]
     Roots { roots: PathBuf, data_dir: PathBuf },
-    /// Volumes of another cluster exist.
+    /// Volumes of another cluster exist on this machine.
     #[error(
         "{} lists volumes that {} has no record of. Check that the data directory's disk is mounted. To \
          start from scratch, first move away {0} and the images in {}", .register.display(), .data_dir.display(), .images.display()
     )]
     Volumes {
-        /// The directory of volume records.
+        /// The directory in which the host records its volumes.
         register: PathBuf,
         images: PathBuf,
         data_dir: PathBuf,
     },
-    /// Keys exist without the log of their cluster.
+    /// TLS keys exist on this machine without the Raft log of their cluster.
     #[error(
         "{} holds the keys of a cluster whose log is not in {}. Check that the data directory's disk is \
          mounted. If a join was interrupted, start blixardd with the token again. To create a new cluster, \
@@ -99,19 +100,19 @@ pub(crate) enum IdentityError {
         .keys.display(), .data_dir.display()
     )]
     Keys { keys: PathBuf, data_dir: PathBuf },
-    /// The log is missing, and with it this server's votes and acknowledgements.
+    /// The Raft log is missing, and with it this server's votes and acknowledgements.
     #[error(
         "this server's log is missing from {}. Check that its disk is mounted. {}",
         .data_dir.display(), lost_log_hint(*.node, .data_dir)
     )]
     LogLost { node: NodeId, data_dir: PathBuf },
-    /// The certificate names another node, usually after an incomplete restore.
+    /// This node's certificate names another node, usually after an incomplete restore.
     #[error(
         "the certificate in {}/pki belongs to node {certified}, but `node.json` is missing or differs, \
          which would make this node {node}; restore `node.json` from the same backup as `pki`", .data_dir.display()
     )]
     OtherNode { node: NodeId, certified: NodeId, data_dir: PathBuf },
-    /// The certificate cannot be read.
+    /// This node's certificate cannot be read.
     #[error(transparent)]
     Certificate(#[from] FileError),
     /// The node has neither a cluster nor the `server` role.
@@ -201,7 +202,7 @@ pub(crate) fn prepare_data_dir(path: &Path) -> Result<(), IdentityError> {
     made.map_err(|cause| IdentityError::DataDir { path: path.to_owned(), cause })
 }
 
-/// The configured name, or the first label of the host name.
+/// The node's name: the configured one, or the first label of the host name.
 pub(crate) fn node_name(configured: Option<NodeName>) -> Result<NodeName, IdentityError> {
     if let Some(name) = configured {
         return Ok(name);

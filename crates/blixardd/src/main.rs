@@ -96,7 +96,7 @@ fn main() -> ExitCode {
         Ok(Next::Exit) => ExitCode::SUCCESS,
         Ok(Next::Restart) => {
             drop(runtime);
-            // If this fails, systemd restarts the daemon.
+            // If the daemon cannot re-execute itself, systemd restarts the daemon.
             fail(&restart(), 1)
         }
         Err(error) => fail(&error, if error.is_final() { EXIT_CONFIG } else { 1 }),

@@ -11,7 +11,7 @@ pub(crate) fn ready() {
 
 /// Extends the unit's stop timeout to `time` from now.
 pub(crate) fn needs(time: Duration) {
-    // The library's variant holds only 71 minutes.
+    // Format the message here, because the library's own timeout message holds at most 71 minutes.
     send(NotifyState::Custom(&format!("EXTEND_TIMEOUT_USEC={}", time.as_micros())));
 }
 

@@ -37,8 +37,8 @@ pub(crate) struct KernelEntropy;
 impl Entropy for KernelEntropy {
     fn id(&self) -> [u8; 16] {
         let mut id = [0; 16];
-        // A read of 16 bytes from an initialised pool is never short (getrandom(2)). Before that the call blocks and
-        // may be interrupted, so retry.
+        // A read of 16 bytes from the kernel's initialised entropy pool is never short (getrandom(2)). Before that the
+        // call blocks and may be interrupted, so retry.
         while getrandom(&mut id, GetRandomFlags::empty()).is_err() {}
         id
     }

@@ -87,7 +87,8 @@ fn outcome(vm: &VmId, response: DeleteVmResponse, volumes: &[Volume]) -> Deleted
     }
 }
 
-/// Prints the kept files. The path is relative if their host is unreachable or runs an older version.
+/// Prints the files that remain after a VM is deleted. The path is relative if their host is unreachable or runs an
+/// older version.
 fn report_kept(session: &mut Session<'_, '_>, deleted: &Deleted) {
     let vm = &deleted.vm;
     if let Some(node) = &deleted.kept_on {

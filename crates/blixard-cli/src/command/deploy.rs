@@ -114,7 +114,7 @@ async fn deploy(
     request: DeployRequest,
     progress: &mut Progress,
 ) -> Result<bool, Failure> {
-    // The builder keeps the uploads while their calls are open.
+    // The builder keeps uploaded sources for as long as their `Upload` calls are open.
     let mut held = vec![upload::upload_flake(session, flake).await?];
     // Only inputs of the lock file are sent, and each of them once.
     let mut unsent: Vec<&Input> = flake.inputs.iter().collect();

@@ -15,18 +15,18 @@ use crate::output::node::PlannedMove;
 use crate::output::units::duration;
 use crate::output::{Format, cell, count, spec};
 
-/// How long the command waits without a deadline.
+/// How long `node drain` waits if the drain has no deadline.
 const WAIT: Duration = Duration::from_mins(30);
-/// Additional wait after the deadline, for the guests to shut down.
+/// Additional wait after a drain's deadline, for the guests to shut down.
 const AFTER_DEADLINE: Duration = Duration::from_mins(5);
-/// Consecutive polls in which no VM can move before the command stops. A host may be ineligible only briefly.
+/// Consecutive polls in which no VM can move before `node drain` stops waiting. A host may be ineligible only briefly.
 const BLOCKED_POLLS: u32 = 5;
 
-/// Why the command stopped waiting.
+/// Why `node drain` stopped waiting for the node's VMs to move.
 #[derive(Clone, Copy)]
 enum End {
     Empty,
-    /// None of the remaining VMs can move, and there is no deadline.
+    /// None of the remaining VMs can move, and the drain has no deadline.
     Blocked,
     TimedOut,
     /// The node is no longer draining, and has this state instead.
@@ -68,7 +68,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Resul
                 format!("the drain was cancelled: {name} is now {state}"),
             ));
         }
-        // The request has the same ID, so it changes nothing and only returns the current reasons.
+        // Repeating the drain request with the same ID changes nothing, and returns why the remaining VMs cannot move.
         End::Blocked | End::TimedOut => session.cluster().set_admission(call(request)).await?.into_inner(),
     };
     let (left, is_draining) = (result.vms, result.state() == NodeState::Draining);
@@ -90,7 +90,7 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: DrainArgs) -> Resul
 struct Progress<'a> {
     node: &'a str,
     has_deadline: bool,
-    /// The last status line of each VM that was on the node.
+    /// The last status line of each VM that was on the draining node.
     lines: BTreeMap<String, String>,
     blocked_polls: u32,
 }
@@ -141,7 +141,7 @@ impl Progress<'_> {
     async fn is_blocked(&self, session: &Session<'_, '_>, vms: &[Vm]) -> Result<bool, Failure> {
         let mut is_any_left = false;
         for vm in vms.iter().filter(|vm| vm.occupies(self.node)) {
-            // A task leaves when it finishes.
+            // A task VM leaves the draining node when it finishes.
             let is_leaving = matches!(vm.status, "stopping" | "deleting") || spec::is_task(&vm.spec);
             if is_leaving || plan(session, vm, self.node).await?.to.is_some() {
                 return Ok(false);

@@ -11,7 +11,7 @@ use crate::error::{ErrorKind, Failure};
 use crate::output::cluster::{self, Event, EventLine};
 use crate::output::{Format, json};
 
-/// Before the first event of any incarnation.
+/// The position in the event stream before the cluster's first event, in any incarnation.
 const BEGINNING: After = After { incarnation: 0, revision: 0 };
 
 /// `blixard events`: starts at the oldest stored event by default.
@@ -33,7 +33,7 @@ struct Printer<'a> {
     filter: &'a EventFilter,
     follow: bool,
     since_ms: u64,
-    /// Whether any event has named the filter's node.
+    /// Whether any event has named the node that the user filters events by.
     has_seen_node: bool,
 }
 
@@ -106,7 +106,8 @@ impl<'a> Printer<'a> {
         Ok(None)
     }
 
-    /// Fails if the filter's node does not exist. A removed node still counts while it has events.
+    /// Fails if the node that the user filters events by does not exist. A removed node still counts while it has
+    /// events.
     async fn check_node(&mut self, session: &Session<'_, '_>) -> Result<(), Failure> {
         if let Some(name) = self.filter.node.as_ref().filter(|_| !self.has_seen_node) {
             node::find(session, name, true).await?;

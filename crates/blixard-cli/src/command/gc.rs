@@ -15,13 +15,13 @@ use crate::output::{Format, NOTHING, count, json, one_line, or_nothing};
 /// Garbage collection scans the whole store, which is slow if the store is large.
 const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(30);
 
-/// What was removed, or would be in a dry run.
+/// What `blixard gc` removed, or would remove in a dry run.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Collected {
     dry_run: bool,
     forgotten: Vec<Forgotten>,
-    /// Total of all stores.
+    /// Number of garbage store paths, summed over all nodes.
     paths: u64,
     bytes: u64,
     stores: Vec<Store>,
@@ -40,12 +40,12 @@ struct Forgotten {
 #[serde(rename_all = "camelCase")]
 struct Store {
     node: String,
-    /// Null if the paths could not be counted.
+    /// Number of garbage paths in this node's Nix store; null if they could not be counted.
     paths: Option<u64>,
     bytes: Option<u64>,
     /// GC roots of deleted generations that still exist.
     roots_left: u64,
-    /// Why the collection failed; null if it succeeded.
+    /// Why garbage collection on this node failed; null if it succeeded.
     failed: Option<String>,
 }
 
@@ -117,7 +117,7 @@ fn note(store: &Store) -> String {
     }
 }
 
-/// The error for stores that were not collected, or only partly.
+/// The error for Nix stores whose garbage collection failed or was incomplete.
 fn failure(collected: &Collected) -> Option<Failure> {
     let failed: Vec<_> = collected.stores.iter().filter(|store| store.failed.is_some()).collect();
     if let [first, others @ ..] = failed.as_slice() {

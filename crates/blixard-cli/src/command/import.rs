@@ -17,7 +17,7 @@ use crate::output::{Format, json};
 use disk::Disk;
 use target::Cluster;
 
-/// Messages queued for the daemon, of at most 1 MiB each.
+/// Number of disk import messages queued for the daemon, of at most 1 MiB each.
 const PARTS_QUEUED: usize = 4;
 
 pub(super) async fn run(session: &mut Session<'_, '_>, args: &ImportVolumeArgs) -> Result<(), Failure> {
@@ -65,7 +65,8 @@ async fn upload(session: &mut Session<'_, '_>, header: Header, disk: Disk) -> Re
     let (sender, parts) = mpsc::channel(PARTS_QUEUED);
     let mut client = session.imports();
     let sending = send(&mut session.reporter, header, disk, sender);
-    // The first error ends both. The daemon discards a disk whose end it did not receive.
+    // The first error ends both sending the disk and waiting for the response. The daemon discards a disk whose end it
+    // did not receive.
     let stored = async { Ok::<_, Failure>(client.import(ReceiverStream::new(parts)).await?) };
     let (data_bytes, stored) = tokio::try_join!(biased; sending, stored)?;
     Ok((stored.into_inner().path, data_bytes))

@@ -12,12 +12,13 @@ use crate::output::units::duration;
 use crate::output::{Format, json};
 
 const TOKEN_BYTES_MAX: u64 = 1 << 20;
-/// The daemon tries each server in the token for up to 20 s.
+/// How long to wait for a cluster to admit this node. The daemon tries each server in the join token for up to 20 s.
 const ADMISSION_WAIT: Duration = Duration::from_mins(3);
-/// For the daemon to restart and catch up with the Raft log.
+/// How long `cluster join` waits for the daemon to restart and catch up with the Raft log.
 const RESTART_WAIT: Duration = Duration::from_mins(2);
 
-/// Returns the argument, or standard input if it is `-`. That keeps the secret out of the process list.
+/// Returns the join token: the argument, or standard input if the argument is `-`. Standard input keeps the secret out
+/// of the process list.
 pub(super) fn read_token(argument: String, input: &mut dyn Read) -> Result<String, Failure> {
     if argument != "-" {
         return Ok(argument);

@@ -15,17 +15,17 @@ use crate::output::{Format, one_line, sanitize, spec, utc};
 /// Lines of history that `vm console` shows: the height of a standard terminal.
 const SCREEN: u32 = 24;
 
-/// What is known about the end of a followed console.
+/// Whether the console output that `vm logs` follows is expected to end.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ending {
-    /// A service, which is followed until the user interrupts.
+    /// The VM is a service, so its console is followed until the user interrupts.
     Never,
     NotYet,
-    /// A finished task, whose last lines may still be in flight.
+    /// The VM is a finished task, whose last console lines may still be in flight.
     Finished,
 }
 
-/// The host and the run of the lines printed last. A field is empty while it is unknown.
+/// The host and the run of the VM that produced the console lines printed last. A field is empty while it is unknown.
 #[derive(Default)]
 struct CurrentRun {
     node: String,
@@ -33,11 +33,11 @@ struct CurrentRun {
 }
 
 impl CurrentRun {
-    /// Returns a marker if `line` is the first of another host or run.
+    /// Returns a separator to print if `line` is the first console line from another host or another run of the VM.
     fn marker_before(&mut self, line: &LogLine) -> Option<String> {
         let mut change = None;
         if !line.node.is_empty() && line.node != self.node {
-            // A notice from the server already reports the move.
+            // A notice from the server already reports that the VM has moved to another host.
             if !self.node.is_empty() && line.kind() != LogLineKind::Notice {
                 change = Some(format!("moved from {} to {}", one_line(&self.node), one_line(&line.node)));
             }

@@ -24,7 +24,7 @@ impl<'a> Reporter<'a> {
         Self { to, terminal, status_line: String::new(), quiet: false }
     }
 
-    /// A reporter that prints only warnings.
+    /// A progress reporter that prints only warnings.
     pub(super) fn quiet(to: &'a mut dyn Write) -> Self {
         Self { to, terminal: None, status_line: String::new(), quiet: true }
     }
@@ -34,7 +34,7 @@ impl<'a> Reporter<'a> {
         self.terminal.is_some()
     }
 
-    /// Prints a permanent line.
+    /// Prints a progress line that stays on the screen, unlike the status line.
     pub(super) fn line(&mut self, line: impl Display) {
         if !self.quiet {
             self.print(line);

@@ -20,7 +20,8 @@ pub(super) async fn run(session: &mut Session<'_, '_>) -> Result<(), Failure> {
     let mut status =
         Status::from(session.cluster().status(call(StatusRequest::default())).await?.into_inner());
     note_stale(session, &status.node, status.stale.as_deref());
-    // Stale reads work without a quorum. If they fail anyway, the totals are still worth showing.
+    // A stale read of the node list works without a quorum. If it fails anyway, the cluster's totals are still worth
+    // showing.
     for node in node::read_all(session, true).await.iter().flat_map(|list| &list.nodes) {
         *status.nodes_by_state.entry(node.state).or_default() += 1;
     }

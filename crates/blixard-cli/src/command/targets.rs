@@ -16,9 +16,9 @@ use crate::output::json::{self, Vm};
 use crate::output::units::duration;
 use crate::output::{Out, count, spec};
 
-/// How long a stop may take, in addition to the VM's own stop timeout.
+/// How long stopping a VM may take, in addition to the VM's own stop timeout.
 const STOP_WAIT: Duration = Duration::from_mins(1);
-/// Calls in flight at a time. Each holds an HTTP/2 stream while it waits.
+/// Maximum number of per-VM calls in flight. Each holds an HTTP/2 stream while it waits.
 const PARALLEL_MAX: usize = 32;
 
 pub(super) struct Target {
@@ -38,7 +38,8 @@ impl Target {
     }
 }
 
-/// Finds the VMs of a command. Several names are all looked up first, so that a typo in one of them changes nothing.
+/// Finds the VMs that a command acts on. Several names are all looked up first, so that a typo in one of them changes
+/// nothing.
 pub(super) async fn resolve(
     session: &Session<'_, '_>,
     args: &ChangeArgs,
@@ -107,7 +108,7 @@ pub(super) async fn call_all<T: Send + 'static>(
     }
 }
 
-/// A call in flight.
+/// A call for one VM that is in flight, and whose progress is being reported.
 struct Waiting<'a> {
     id: &'a VmId,
     /// The progress line that was printed last.

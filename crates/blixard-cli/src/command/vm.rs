@@ -28,7 +28,7 @@ pub(super) async fn read_all(
 async fn read_filtered(session: &Session<'_, '_>, args: &ListArgs) -> Result<Vms, Failure> {
     let mut list = read_all(session, args.tenant.as_ref(), args.stale.stale).await?;
     if let Some(name) = &args.node {
-        // If no VM names the node, it is either an ID, an empty node or a typo.
+        // If no VM is on the node given as a filter, that value is either an ID, an empty node or a typo.
         let is_known = list.vms.iter().any(|vm| vm.node.as_ref() == Some(name));
         let name =
             if is_known { name.clone() } else { node::find(session, name, args.stale.stale).await?.node };

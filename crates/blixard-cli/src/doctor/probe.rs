@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::{Disk, Machine};
 
-/// A broken machine is the usual reason to run `doctor`, so a program may hang.
+/// Timeout for each program that `doctor` runs. A broken machine is the usual reason to run `doctor`, so a program may
+/// hang.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const NIX_DAEMON_SOCKET: &str = "/nix/var/nix/daemon-socket/socket";
 
@@ -21,10 +22,10 @@ pub(crate) async fn machine(state_dir: PathBuf) -> Machine {
     Machine {
         kvm: File::options().read(true).write(true).open("/dev/kvm").map(drop).map_err(|error| error.kind()),
         nix_version,
-        // Debian hides the socket from users outside the group `nix-users`.
+        // Debian hides nix-daemon's socket from users outside the group `nix-users`.
         has_nix_daemon_socket: fs::exists(NIX_DAEMON_SOCKET)
             .unwrap_or_else(|error| error.kind() == io::ErrorKind::PermissionDenied),
-        // The test of sd_booted(3).
+        // As in sd_booted(3), systemd is the init system if this directory exists.
         systemd_version: Path::new("/run/systemd/system")
             .is_dir()
             .then(|| systemd_version.unwrap_or_default()),
@@ -34,7 +35,8 @@ pub(crate) async fn machine(state_dir: PathBuf) -> Machine {
     }
 }
 
-/// Before installation the directory does not exist, so its nearest ancestor is measured.
+/// Measures the free disk space for a directory. Before installation the directory does not exist, so its nearest
+/// ancestor is measured.
 fn disk(path: PathBuf) -> Disk {
     let usage = path.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok());
     Disk { free_bytes: usage.map(|usage| usage.f_bavail.saturating_mul(usage.f_frsize)), path }

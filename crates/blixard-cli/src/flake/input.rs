@@ -8,16 +8,16 @@ use serde_json::{Map, Value};
 /// Keys of a lock entry that describe the tree without being needed to fetch it. The NAR hash alone verifies the result.
 const DESCRIPTIVE_KEYS: [&str; 5] = ["dir", "lastModified", "revCount", "dirtyRev", "dirtyShortRev"];
 
-/// A locked input that has its own store path.
+/// A locked flake input that has its own store path.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Input {
-    /// Its key in the lock file.
+    /// The input's key in `flake.lock`.
     pub(crate) name: String,
     pub(crate) path: StorePath,
     pub(crate) nar_hash: Sha256Hash,
-    /// Whether it is a path on this machine, which the builder can never fetch.
+    /// Whether the flake input is a path on this machine, which the builder can never fetch.
     pub(crate) is_local: bool,
-    /// A Nix expression that fetches it.
+    /// A Nix expression that fetches the flake input.
     pub(super) fetch: String,
 }
 
@@ -30,7 +30,7 @@ pub(super) fn inputs(locks: &Value) -> Vec<Input> {
 }
 
 fn input(name: &str, node: &Value) -> Option<Input> {
-    // A relative input is part of its parent's tree.
+    // A flake input with a relative path is part of its parent flake's source tree.
     if node.get("parent").is_some() {
         return None;
     }

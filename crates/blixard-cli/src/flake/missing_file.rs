@@ -43,7 +43,7 @@ pub(crate) fn missing_file_hint(error: &str, flake: &LockedFlake) -> Option<Stri
     })
 }
 
-/// The path below the source that an error of Nix reports as missing.
+/// The path, relative to the flake's source, that a Nix error reports as missing.
 fn missing_file<'a>(error: &'a str, source: &str) -> Option<&'a str> {
     let mut lines =
         error.lines().filter(|line| line.contains("does not exist") || line.contains("No such file"));

@@ -31,7 +31,7 @@ const FEATURES: [&str; 2] = ["--extra-experimental-features", "nix-command flake
 /// The Nix programs, and the store that they use.
 #[derive(Debug, Clone)]
 pub(crate) struct Nix {
-    /// Directory of the programs; `None` searches `PATH`.
+    /// Directory of the Nix programs; `None` searches `PATH`.
     dir: Option<PathBuf>,
     /// Root of a private store; `None` uses the system store.
     store: Option<PathBuf>,
@@ -56,20 +56,20 @@ pub(crate) struct LockedFlake {
     pub(crate) inputs: Vec<Input>,
     /// Warnings from Nix, such as a dirty tree or an outdated lock file.
     pub(crate) warnings: String,
-    /// References that may yield the source: the one that the user gave, and the locked one, which differs if the flake
-    /// itself enables submodules or LFS.
+    /// Flake references from which Nix may fetch the flake's source: the one that the user gave, and the locked one,
+    /// which differs if the flake itself enables submodules or LFS.
     references: Vec<String>,
-    /// Uses the store that contains the source.
+    /// The Nix commands, set to use the store that contains the flake's source.
     pub(crate) nix: Nix,
 }
 
 impl LockedFlake {
-    /// Whether its lock file lacks inputs, or is missing.
+    /// Whether the flake's lock file lacks inputs, or is missing.
     pub(crate) fn is_incomplete(&self) -> bool {
         reports_incomplete_lock(&self.warnings)
     }
 
-    /// Copies the source to the store if it is missing. Since 2.35, Nix locks a flake without copying it.
+    /// Copies the flake's source to the Nix store if it is missing. Since 2.35, Nix locks a flake without copying it.
     pub(crate) fn realise(&self) -> Result<(), LockError> {
         let path = self.source.path.as_str();
         if self.nix.run("nix-store", &["--check-validity", "--print-invalid", path])?.stdout.is_empty() {
@@ -194,7 +194,8 @@ fn is_daemon_denied(error: &LockError) -> bool {
     matches!(error, LockError::Failed { stderr, .. } if reports_daemon_denied(stderr))
 }
 
-/// Nix 2.26 has the path in single quotes, 2.34 in double ones.
+/// Whether Nix's error output says that access to nix-daemon's socket was denied. Nix 2.26 has the path in single
+/// quotes, 2.34 in double ones.
 fn reports_daemon_denied(stderr: &str) -> bool {
     stderr.replace('"', "'").contains("daemon-socket/socket': Permission denied")
 }
@@ -288,7 +289,8 @@ impl Nix {
         }
     }
 
-    /// Puts an input into the store. Like Nix, it prefers the store and the binary caches to the input's origin.
+    /// Puts a flake input into the Nix store. Like Nix, it prefers the store and the binary caches to the input's
+    /// origin.
     pub(crate) fn realise(&self, input: &Input) -> Result<(), LockError> {
         if self.run("nix-store", &["--realise", input.path.as_str()]).is_ok() {
             return Ok(());
@@ -327,10 +329,10 @@ impl Nix {
         Ok(Dump { child, command: command_text("nix", &words) })
     }
 
-    /// Empties the private store, if one was used. Its contents have been uploaded.
+    /// Empties the user's private Nix store, if one was used. Its contents have been uploaded.
     pub(crate) fn forget(&self) {
         if self.store.is_some() {
-            // Leftovers are harmless, and are collected next time.
+            // Paths left in the private Nix store are harmless, and are collected next time.
             let _ = self.run("nix-store", &["--gc"]);
         }
     }
@@ -366,7 +368,7 @@ pub(crate) struct Dump {
 }
 
 impl Dump {
-    /// The next chunk, or `None` after a successful end.
+    /// The next chunk of the NAR, or `None` after a successful end.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, LockError> {
         let failed = |source| LockError::Read { command: self.command.clone(), source };
         let mut bytes = BytesMut::with_capacity(CHUNK);

@@ -5,11 +5,12 @@ use blixard_types::{Sha256Hash, StorePath};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// Query keys that change between commits, or that only affect how the flake is fetched.
+/// Query keys of a flake URL that change between commits, or that only affect how the flake is fetched.
 const VOLATILE_KEYS: [&str; 8] =
     ["rev", "ref", "narHash", "lastModified", "revCount", "dirtyRev", "shallow", "allRefs"];
 
-/// Query keys that identify the flake or its contents. Any other key is specific to the server, and may hold a token.
+/// Query keys of a flake URL that identify the flake or its contents. Any other key is specific to the server, and may
+/// hold a token.
 const STABLE_KEYS: [&str; 11] = [
     "dir",
     "exportIgnore",
@@ -24,7 +25,7 @@ const STABLE_KEYS: [&str; 11] = [
     DIGEST,
 ];
 
-/// The key under which the server-specific keys are hashed.
+/// The query key in a flake ID whose value is a hash of the URL's server-specific parameters.
 const DIGEST: &str = "others";
 
 /// The part of `nix flake metadata --json` that is needed (Nix 2.18 to 2.35).
@@ -34,9 +35,9 @@ pub(super) struct Metadata {
     original_url: String,
     /// `original_url` with registry names looked up.
     resolved_url: Option<String>,
-    /// The locked URL.
+    /// The flake's URL, locked to a revision.
     url: Option<String>,
-    /// Store path of the tree. Determinate Nix omits it with `lazy-trees`.
+    /// Store path of the flake's source tree. Determinate Nix omits it with `lazy-trees`.
     pub(super) path: Option<String>,
     pub(super) locked: Locked,
     /// The lock file, as it is or as Nix would write it.
@@ -96,7 +97,7 @@ pub(super) fn source_id(url: &str) -> String {
     let (place, query) = url.split_once('?').unwrap_or((url, ""));
     let (scheme, rest) = place.split_once(':').unwrap_or(("", place));
     let rest = match scheme {
-        // owner/repo/branch-or-revision
+        // These URLs have the form owner/repo/branch-or-revision. The ID keeps only the owner and the repository.
         "github" | "gitlab" | "sourcehut" => rest.split('/').take(2).collect::<Vec<_>>().join("/"),
         _ => without_secret(scheme, rest),
     };
@@ -125,7 +126,7 @@ fn stable_query(query: &str) -> Vec<String> {
     let mut kept: Vec<String> = known.iter().map(|(key, value)| format!("{key}={value}")).collect();
     if !others.is_empty() {
         others.sort_unstable();
-        // Truncated, so that a token cannot be recovered from it.
+        // The hash is truncated, so that an access token in the URL cannot be recovered from it.
         let [a, b, c, d, ..] = Sha256Hash::of(format!("{others:?}").as_bytes()).0;
         kept.push(format!("{DIGEST}={:08x}", u32::from_be_bytes([a, b, c, d])));
     }
@@ -133,7 +134,7 @@ fn stable_query(query: &str) -> Vec<String> {
     kept
 }
 
-/// Removes the password. Over HTTP it also removes the user name, which is often a token.
+/// Removes the password from a flake URL. Over HTTP it also removes the user name, which is often a token.
 fn without_secret(scheme: &str, rest: &str) -> String {
     let Some(authority_on) = rest.strip_prefix("//") else {
         return rest.to_owned();

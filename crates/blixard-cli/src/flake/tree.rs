@@ -15,7 +15,7 @@ pub(crate) fn local_tree(source_id: &str) -> Option<PathBuf> {
 /// Formats a position as `file:line:column`.
 pub(crate) fn position_text(position: &SourcePosition, tree: Option<&Path>) -> String {
     let SourcePosition { file, line, column } = position;
-    // A file outside the source has an absolute path, which `join` keeps.
+    // A file outside the flake's source has an absolute path, which `join` keeps.
     let file = tree.map_or_else(|| file.into(), |tree| tree.join(file));
     format!("{}:{line}:{column}", file.display())
 }

@@ -13,7 +13,7 @@ use super::table::Table;
 use super::units::utc;
 use super::{one_line, or_nothing};
 
-/// `cluster init`.
+/// The JSON output of `blixard cluster init`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Initialized {
@@ -23,41 +23,41 @@ pub(crate) struct Initialized {
     pub(crate) address: String,
 }
 
-/// `node remove`.
+/// The JSON output of `blixard node remove`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Removal {
     pub(crate) node: String,
     pub(crate) gone: bool,
-    /// What the removal is waiting for.
+    /// What the node's removal is waiting for.
     pub(crate) waiting_on: Option<String>,
 }
 
-/// `cluster status`.
+/// The JSON output of `blixard cluster status`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Cluster {
     pub(crate) cluster_id: String,
-    /// Null before `cluster init`.
+    /// Fingerprint of the cluster's CA certificate; null before `cluster init`.
     pub(crate) authority: Option<String>,
     pub(crate) answered_by: String,
-    /// Why this may be out of date; null if a quorum confirmed it.
+    /// Why this status may be out of date; null if a quorum confirmed it.
     pub(crate) stale: Option<String>,
     pub(crate) term: u64,
-    /// Null while there is no leader.
+    /// Name of the Raft leader; null while there is no leader.
     pub(crate) leader: Option<String>,
     pub(crate) leader_id: Option<u64>,
     pub(crate) members: Vec<Member>,
 }
 
-/// A server.
+/// One server in the output of `cluster status`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Member {
     pub(crate) node: String,
     pub(crate) node_id: u64,
     pub(crate) address: String,
-    /// `leader`, `voter` or `learner`.
+    /// The server's Raft role: `leader`, `voter` or `learner`.
     pub(crate) role: &'static str,
     /// Why the server is unreachable; null if it responded.
     pub(crate) unreachable: Option<String>,
@@ -65,17 +65,17 @@ pub(crate) struct Member {
     pub(crate) term: Option<u64>,
     pub(crate) last_log_index: Option<u64>,
     pub(crate) applied_index: Option<u64>,
-    /// Applied entries behind the most advanced server.
+    /// Number of applied Raft log entries by which this server is behind the most advanced server.
     pub(crate) lag: Option<u64>,
     pub(crate) snapshot_index: Option<u64>,
     pub(crate) log_bytes: Option<u64>,
     pub(crate) checkpoint_bytes: Option<u64>,
     pub(crate) free_bytes: Option<u64>,
-    /// SHA-256 of its state at `appliedIndex`, 64 hex digits, with `--digest`.
+    /// SHA-256 of the server's copy of the cluster state at `appliedIndex`, 64 hex digits, with `--digest`.
     pub(crate) digest: Option<String>,
 }
 
-/// `events`, `watch`.
+/// The JSON output of `blixard events`, `watch`.
 #[derive(Debug, Serialize)]
 pub(crate) struct EventLine {
     /// The value of `--after` that resumes after this event.
@@ -93,7 +93,7 @@ pub(crate) struct Event {
     pub(crate) at_ms: u64,
     pub(crate) event: String,
     pub(crate) vm: Option<String>,
-    /// Null if the node's name is no longer known.
+    /// The node that the event concerns; null if its name is no longer known.
     pub(crate) node: Option<String>,
     pub(crate) node_id: Option<u64>,
     pub(crate) epoch: Option<u64>,

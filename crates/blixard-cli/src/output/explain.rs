@@ -11,10 +11,10 @@ use super::json::some;
 use super::table::Table;
 use super::{one_line, or_nothing, vm_status};
 
-/// Status of a finished task, which is not scheduled again.
+/// Status of a task VM that has finished, which is not scheduled again.
 const DONE: &str = "succeeded";
 
-/// `vm explain`.
+/// The JSON output of `blixard vm explain`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Explanation {
@@ -25,9 +25,9 @@ pub(crate) struct Explanation {
     waiting_on: Option<String>,
     /// The node that the scheduler would choose now.
     best: Option<String>,
-    /// Eligible nodes first, by descending score.
+    /// The scheduler's result for each node: eligible nodes first, by descending score.
     nodes: Vec<Verdict>,
-    /// The last change that a user requested.
+    /// The last change to the VM that a user requested.
     last_change: Option<Event>,
     /// Older name of `lastChange`.
     asked: Option<Event>,
@@ -41,7 +41,7 @@ struct Verdict {
     node_id: u64,
     /// Why the node is not eligible; null if it is.
     refusal: Option<String>,
-    /// Null if the node is not eligible.
+    /// The node's scheduling score for the VM; null if the node is not eligible.
     score: Option<Score>,
     /// Older name of `score`.
     merit: Option<Score>,
@@ -52,15 +52,15 @@ struct Verdict {
 #[serde(rename_all = "camelCase")]
 struct Score {
     points: i32,
-    /// For preferred host labels.
+    /// Points for host labels that the VM prefers.
     preference: i32,
-    /// For satisfied affinities.
+    /// Points for the VM's affinities that the node satisfies.
     affinity: i32,
-    /// For anti-affinities to VMs on the node.
+    /// Points for the VM's anti-affinities to VMs on the node.
     anti_affinity: i32,
-    /// For the outcome of the VM's last run on the node.
+    /// Points for the outcome of the VM's last run on the node.
     history: i32,
-    /// Not counting this VM.
+    /// The node's free memory in MiB, not counting the VM that is being explained.
     free_memory_mib: u64,
     /// The node has the VM's closure, so it wins over nodes with only a slightly higher score.
     has_closure: bool,

@@ -10,7 +10,7 @@ use serde::Serialize;
 pub(crate) struct NodeFacts {
     pub(crate) cpus: u32,
     pub(crate) memory_mib: u64,
-    /// Space for volumes; null if unknown.
+    /// The node's disk space for volumes, in MiB; null if unknown.
     pub(crate) disk_mib: Option<u64>,
     /// Nix system, such as x86_64-linux.
     pub(crate) system: String,
@@ -18,11 +18,11 @@ pub(crate) struct NodeFacts {
     /// Installed hypervisors. A runner includes its own.
     pub(crate) hypervisors: Vec<String>,
     pub(crate) kernel: String,
-    /// Null if Nix is not installed.
+    /// The node's Nix version; null if Nix is not installed.
     pub(crate) nix_version: Option<String>,
     /// Version of the daemon.
     pub(crate) version: String,
-    /// Null if an older daemon does not report it.
+    /// Which VMs the host accepts; null if an older daemon does not report it.
     pub(crate) policy: Option<HostPolicy>,
     /// Older name of `policy`.
     pub(crate) terms: Option<HostPolicy>,

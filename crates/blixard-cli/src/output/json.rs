@@ -30,13 +30,13 @@ pub(crate) fn write_line(out: &mut dyn Write, value: &impl Serialize) -> Result<
     Ok(writeln!(out)?)
 }
 
-/// The state of the cluster that a list was read from.
+/// The revision of the cluster state that a list was read from.
 #[derive(Debug, Serialize)]
 pub(crate) struct ReadAt {
     revision: u64,
     /// The cluster incarnation of the revision. It grows with each recovery.
     incarnation: u64,
-    /// Both, in the form that `--after` accepts.
+    /// The incarnation and the revision, in the form that `--after` accepts.
     after: String,
 }
 
@@ -46,7 +46,7 @@ impl ReadAt {
     }
 }
 
-/// `vm list`.
+/// The JSON output of `blixard vm list`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Vms {
     pub(crate) vms: Vec<Vm>,
@@ -58,17 +58,17 @@ pub(crate) struct Vms {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Vm {
-    /// `tenant/name`.
+    /// The VM's ID, as `tenant/name`.
     pub(crate) vm: String,
-    /// One of `VM_STATUSES`.
+    /// The VM's status: one of `VM_STATUSES`.
     pub(crate) status: &'static str,
-    /// running or stopped.
+    /// The VM's desired state: running or stopped.
     pub(crate) desired: &'static str,
-    /// The current node, or the last one.
+    /// The node that the VM is on, or the last one that it ran on.
     pub(crate) node: Option<String>,
-    /// How often the VM has been placed.
+    /// How often the VM has been placed on a host.
     pub(crate) epoch: u64,
-    /// The target generation.
+    /// The number of the generation (deployed version) that the VM should run.
     pub(crate) generation: u64,
     pub(crate) running_generation: Option<u64>,
     /// Why the VM is pending, failed or unhealthy.
@@ -83,19 +83,19 @@ pub(crate) struct Vm {
     pub(crate) exit_status: Option<i32>,
     /// Consecutive failed starts.
     pub(crate) failures: u32,
-    /// Number of start and stop requests.
+    /// Number of start and stop requests for the VM.
     pub(crate) desired_state_requests: u64,
     /// Older name of `desiredStateRequests`.
     pub(crate) wishes: u64,
-    /// The nodes that have the target closure, the VM's own host first.
+    /// The nodes that have the Nix closure of the VM's target generation, the VM's own host first.
     pub(crate) closure_on: Vec<String>,
-    /// Why fewer than two nodes have the closure.
+    /// Why fewer than two nodes have the VM's closure.
     pub(crate) no_standby_reason: Option<String>,
     /// Older name of `noStandbyReason`.
     pub(crate) closure_alone: Option<String>,
-    /// Oldest first.
+    /// The VM's retained generations, oldest first.
     pub(crate) generations: Vec<Generation>,
-    /// See docs/reference/spec-v1.schema.json.
+    /// The VM's spec. See docs/reference/spec-v1.schema.json.
     pub(crate) spec: Value,
 }
 
@@ -120,11 +120,11 @@ impl Vm {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Generation {
     pub(crate) number: u64,
-    /// ID of the deployment that created it, 32 hex digits.
+    /// ID of the deployment that created this generation of the VM, 32 hex digits.
     pub(crate) deployment: String,
-    /// Milliseconds since the Unix epoch.
+    /// When the generation was deployed, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
-    /// The principal that deployed it.
+    /// The principal that deployed this generation of the VM.
     pub(crate) by: Option<String>,
     pub(crate) drv: String,
     pub(crate) closure: Option<Closure>,
@@ -141,9 +141,9 @@ pub(crate) struct History {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PastGeneration {
-    /// Whether this is the running generation.
+    /// Whether the VM is running this generation.
     pub(crate) runs: bool,
-    /// Whether this is the target generation.
+    /// Whether this is the generation that the VM should run.
     pub(crate) target: bool,
     #[serde(flatten)]
     pub(crate) generation: Generation,
@@ -164,27 +164,27 @@ impl From<Vm> for History {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Closure {
-    /// Store path of the runner.
+    /// Store path of the runner, the package that starts the VM.
     pub(crate) root: String,
-    /// `sha256-<base64>`.
+    /// NAR hash of the closure's root path, as `sha256-<base64>`.
     pub(crate) nar_hash: Option<String>,
-    /// `sha256-<base64>`.
+    /// Digest of the whole closure, as `sha256-<base64>`.
     pub(crate) closure_digest: Option<String>,
     pub(crate) path_count: u64,
-    /// Bytes of all NARs.
+    /// Total NAR size of the closure's store paths, in bytes.
     pub(crate) nar_size: u64,
 }
 
-/// `vm delete`.
+/// The JSON output of `blixard vm delete`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Deleted {
     pub(crate) vm: String,
-    /// False while the VM is still stopping.
+    /// Whether the VM's deletion is complete; false while it is still stopping.
     pub(crate) gone: bool,
     /// The node that keeps the VM's files; null if they are deleted too, or if the VM has never run.
     pub(crate) kept_on: Option<String>,
-    /// The volumes that remain after the deletion.
+    /// The volumes that remain after the VM is deleted.
     pub(crate) kept_volumes: Vec<String>,
     /// The VM's state directory on `kept_on`; null if that node did not report it.
     pub(crate) kept_directory: Option<String>,
@@ -197,13 +197,13 @@ pub(crate) struct Deleted {
 pub(crate) struct VolumeFile {
     pub(crate) volume: String,
     pub(crate) node: String,
-    /// Relative to the VM's state directory.
+    /// Path of the volume's disk image, relative to the VM's state directory.
     pub(crate) image: String,
-    /// The absolute path; null if the node did not report its state directory.
+    /// Absolute path of the volume's disk image; null if the node did not report its state directory.
     pub(crate) path: Option<String>,
 }
 
-/// `vm delete --dry-run`.
+/// The JSON output of `blixard vm delete --dry-run`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct WouldDelete<'a> {
@@ -212,7 +212,7 @@ pub(crate) struct WouldDelete<'a> {
     stops_on: Option<&'a str>,
     /// The generations that would be deleted, with their GC roots.
     generations: Vec<u64>,
-    /// Whether its volumes and files would be deleted.
+    /// Whether the VM's volumes and files would be deleted.
     volumes: bool,
     removed_volumes: &'a [Volume],
 }
@@ -229,16 +229,17 @@ impl<'a> WouldDelete<'a> {
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct LogLine<'a> {
-    /// Milliseconds since the Unix epoch.
+    /// When the console line was logged, in milliseconds since the Unix epoch.
     pub(crate) at_ms: u64,
     pub(crate) text: &'a str,
     /// The host that stored the line; null with an older daemon.
     pub(crate) node: Option<String>,
-    /// Changes at every start of the VM; null if unknown, or if the line is not the hypervisor's output.
+    /// ID of the VM's run, which changes at every start; null if unknown, or if the line is not the hypervisor's
+    /// output.
     pub(crate) run_id: Option<String>,
 }
 
-/// `node list`.
+/// The JSON output of `blixard node list`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Nodes {
     pub(crate) nodes: Vec<Node>,
@@ -252,19 +253,19 @@ pub(crate) struct Nodes {
 pub(crate) struct Node {
     pub(crate) node: String,
     pub(crate) node_id: u64,
-    /// server, host, builder.
+    /// The node's roles: server, host, builder.
     pub(crate) roles: Vec<&'static str>,
-    /// joining, ready, cordoned, draining, lost or leaving.
+    /// The node's state: joining, ready, cordoned, draining, lost or leaving.
     pub(crate) state: &'static str,
     /// Number of VMs placed on the node.
     pub(crate) vms: u64,
     pub(crate) used_vcpus: u64,
     pub(crate) used_memory_mib: u64,
-    /// Volumes at their full size.
+    /// Disk space in MiB taken by the node's volumes, each counted at its full size.
     pub(crate) used_disk_mib: u64,
-    /// Null until the node's daemon has reported.
+    /// The node's hardware and software; null until the node's daemon has reported.
     pub(crate) facts: Option<NodeFacts>,
-    /// The address at which other nodes reach it; null if it does not listen.
+    /// The address at which other nodes reach this node; null if it does not listen.
     pub(crate) address: Option<String>,
     /// `leader`, `voter` or `learner`; null if the node is not a Raft member.
     pub(crate) raft_role: Option<&'static str>,
@@ -279,7 +280,7 @@ impl Node {
     }
 }
 
-/// `node show`.
+/// The JSON output of `blixard node show`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct NodeDetails {
@@ -288,24 +289,24 @@ pub(crate) struct NodeDetails {
     pub(crate) placed_vms: Vec<Vm>,
 }
 
-/// `status`.
+/// The JSON output of `blixard status`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Status {
-    /// 32 hex digits.
+    /// The cluster's ID, as 32 hex digits.
     pub(crate) cluster_id: String,
     pub(crate) incarnation: u64,
     /// The node that responded.
     pub(crate) node: String,
     pub(crate) node_id: u64,
-    /// Why this may be out of date; null if a quorum confirmed it.
+    /// Why this status may be out of date; null if a quorum confirmed it.
     pub(crate) stale: Option<String>,
     /// Whether the node that responded has been removed from the cluster.
     pub(crate) removed: bool,
     /// Version of the daemon.
     pub(crate) version: String,
     pub(crate) term: u64,
-    /// Null while there is no leader.
+    /// Name of the Raft leader; null while there is no leader.
     pub(crate) leader: Option<String>,
     pub(crate) leader_id: Option<u64>,
     pub(crate) voters: Vec<String>,
@@ -320,10 +321,10 @@ pub(crate) struct Status {
     pub(crate) vms_by_status: BTreeMap<&'static str, u64>,
 }
 
-/// `deploy`.
+/// The JSON output of `blixard deploy`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Deployment {
-    /// 32 hex digits.
+    /// The deployment's ID, as 32 hex digits.
     pub(crate) deployment: String,
     /// Whether every VM reached its desired state.
     pub(crate) good: bool,
@@ -337,12 +338,12 @@ pub(crate) struct Deployment {
 pub(crate) struct DeployedVm {
     pub(crate) vm: String,
     pub(crate) generation: u64,
-    /// added, changed, unchanged.
+    /// How the deployment changed the VM: added, changed, unchanged.
     pub(crate) change: &'static str,
-    /// healthy, stopped, failed or superseded; null if no status was reported.
+    /// The VM's final rollout stage: healthy, stopped, failed or superseded; null if no status was reported.
     pub(crate) stage: Option<&'static str>,
     pub(crate) node: Option<String>,
-    /// Why it failed.
+    /// Why the VM's rollout failed.
     pub(crate) detail: Option<String>,
 }
 
@@ -378,7 +379,7 @@ impl From<v1::Vm> for Vm {
             no_standby_reason: some(vm.closure_alone.clone()),
             closure_alone: some(vm.closure_alone),
             generations: vm.generations.into_iter().map(Generation::from).collect(),
-            // Invalid JSON is shown as a string.
+            // A spec that is not valid JSON is shown as a string.
             spec: match vm.spec.as_str() {
                 "" => Value::Null,
                 text => serde_json::from_str(text).unwrap_or_else(|_| Value::from(text)),

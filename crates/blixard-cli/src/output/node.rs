@@ -8,12 +8,12 @@ use serde::Serialize;
 use super::Out;
 use super::{count, node_state, one_line};
 
-/// `node cordon`, `node uncordon`, `node drain`.
+/// The JSON output of `blixard node cordon`, `node uncordon`, `node drain`.
 #[derive(Debug, Serialize)]
 #[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 pub(crate) struct Eligibility {
     node: String,
-    /// ready, cordoned, draining, lost, leaving, joining.
+    /// The node's state: ready, cordoned, draining, lost, leaving, joining.
     state: &'static str,
     /// Whether the node accepts new VMs: `eligible` or `ineligible`.
     eligibility: &'static str,
@@ -29,11 +29,11 @@ struct StuckVm {
     reason: String,
 }
 
-/// `node lost`.
+/// The JSON output of `blixard node lost`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Lost {
     node: String,
-    /// False in a dry run.
+    /// Whether the node was declared lost; false in a dry run.
     declared: bool,
     /// Number of VMs to be rescheduled.
     vms: u64,
@@ -68,7 +68,7 @@ impl Lost {
 #[derive(Debug, Serialize)]
 pub(crate) struct PlannedMove {
     pub(crate) vm: String,
-    /// The best other host now; null if the VM cannot move.
+    /// The host that the scheduler would move the VM to now; null if the VM cannot move.
     pub(crate) to: Option<String>,
     /// Why the VM cannot move.
     pub(crate) reason: Option<String>,

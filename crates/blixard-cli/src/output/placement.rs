@@ -9,15 +9,15 @@ use super::Out;
 use super::one_line;
 use super::table::Table;
 
-/// `rebalance`.
+/// The JSON output of `blixard rebalance`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Rebalance {
-    /// In execution order.
+    /// The VM moves of the rebalance, in execution order.
     moves: Vec<Move>,
     /// The hosts that accept VMs.
     hosts: Vec<Host>,
-    /// Moves that have not started, or whose VM is not healthy yet.
+    /// Number of VM moves that have not started, or whose VM is not healthy yet.
     unfinished: u64,
     /// VMs that an earlier rebalance is still moving, or has yet to move.
     under_way: u64,
@@ -33,7 +33,7 @@ struct Move {
     because: String,
 }
 
-/// A host's memory usage before and after the moves.
+/// A host's memory usage before and after a rebalance moves VMs.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Host {
@@ -42,7 +42,7 @@ struct Host {
     then_percent: f64,
 }
 
-/// `cluster preemption`.
+/// The JSON output of `blixard cluster preemption`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Preemption {

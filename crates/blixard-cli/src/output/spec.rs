@@ -42,7 +42,7 @@ pub(super) fn memory(spec: &Value) -> Option<String> {
     resource(spec, "memoryMib").map(|mib| format!("{mib} MiB"))
 }
 
-/// Formats and joins the elements of a list. Returns `None` if it is missing or empty.
+/// Formats and joins the elements of the list `key` of a VM's spec. Returns `None` if it is missing or empty.
 fn each(spec: &Value, key: &str, words: impl Fn(&Value) -> String) -> Option<String> {
     let all: Vec<String> = spec.get(key)?.as_array()?.iter().map(|one| one_line(&words(one))).collect();
     (!all.is_empty()).then(|| all.join(", "))

@@ -32,7 +32,7 @@ fn counts(out: &Out<'_>, total: u64, parts: &BTreeMap<&str, u64>) -> String {
     if parts.is_empty() { total.to_string() } else { format!("{total} ({})", parts.join(", ")) }
 }
 
-/// `node list`.
+/// Writes the text output of `blixard node list`.
 pub(crate) fn nodes(out: &mut Out<'_>, nodes: &[Node]) -> io::Result<()> {
     let mut table = Table::new([
         "NAME",
@@ -97,7 +97,7 @@ const fn yes_no(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
 }
 
-/// `node show`.
+/// Writes the text output of `blixard node show`.
 pub(crate) fn node(out: &mut Out<'_>, details: &NodeDetails) -> io::Result<()> {
     let node = &details.node;
     out.field("Name", &node.node)?;

@@ -34,7 +34,7 @@ pub(crate) fn has_colour(terminal: Option<Terminal>) -> bool {
 /// Standard output, and how to format text for it.
 pub(crate) struct Out<'a> {
     pub(crate) to: &'a mut dyn Write,
-    /// `None` for a pipe or a file.
+    /// The terminal that standard output is connected to; `None` for a pipe or a file.
     pub(crate) terminal: Option<Terminal>,
     /// Whether `-o wide` was given.
     pub(crate) wide: bool,

@@ -11,9 +11,9 @@ const GAP: usize = 3;
 const NARROW_GAP: usize = 2;
 /// Columns are not truncated below this width.
 const WIDTH_MIN: usize = 10;
-/// If less than this is left for free text, its long cells move to their own lines.
+/// If fewer characters than this are left for a table's free-text column, its long cells move to their own lines.
 const LAST_WIDTH_MIN: usize = 30;
-/// Last columns whose cells make sense without their heading.
+/// Headings of a table's last column, if its cells make sense without their heading.
 const FREE_TEXT_COLUMNS: [&str; 5] = ["REASON", "NOTE", "STATE", "RUNNER", "IMAGE"];
 /// Columns whose cells are coloured.
 const STATUS_COLUMNS: [&str; 2] = ["STATUS", "STATE"];
@@ -24,7 +24,7 @@ pub(crate) struct Table<const N: usize> {
     hidden: Vec<&'static str>,
 }
 
-/// A visible column.
+/// A visible column of a table.
 struct Column {
     index: usize,
     heading: &'static str,

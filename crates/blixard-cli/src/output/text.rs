@@ -43,12 +43,12 @@ pub(crate) fn vm_table(out: &Out<'_>, vms: &[Vm]) -> Table<10> {
     table
 }
 
-/// When the target generation was deployed.
+/// When the VM's target generation was deployed.
 fn deployed_at(vm: &Vm) -> Option<u64> {
     vm.generations.iter().find(|generation| generation.number == vm.generation).map(|target| target.at_ms)
 }
 
-/// The target generation, preceded by the running one if they differ.
+/// Formats the VM's target generation, preceded by the running one if they differ.
 fn generation(vm: &Vm) -> String {
     match vm.running_generation.filter(|running| *running != vm.generation) {
         Some(running) => format!("{running} -> {}", vm.generation),
@@ -56,7 +56,7 @@ fn generation(vm: &Vm) -> String {
     }
 }
 
-/// `vm show`.
+/// Writes the text output of `blixard vm show`.
 pub(crate) fn vm(out: &mut Out<'_>, vm: &Vm) -> io::Result<()> {
     out.field("Name", &vm.vm)?;
     out.field("Status", out.status(vm.status))?;
@@ -121,7 +121,7 @@ fn generations(out: &mut Out<'_>, generations: &[Generation]) -> io::Result<()> 
     table.write(out)
 }
 
-/// `vm history`.
+/// Writes the text output of `blixard vm history`.
 pub(crate) fn history(out: &mut Out<'_>, history: &History) -> io::Result<()> {
     let mut table = Table::new(["GENERATION", "STATE", "DEPLOYED", "BY", "DEPLOYMENT", "RUNNER"]);
     for past in &history.generations {
@@ -144,7 +144,7 @@ pub(crate) fn history(out: &mut Out<'_>, history: &History) -> io::Result<()> {
     table.write(out)
 }
 
-/// `vm delete --dry-run`.
+/// Writes the text output of `blixard vm delete --dry-run`.
 pub(crate) fn would_delete(out: &mut Out<'_>, vm: &Vm, volumes: bool, removed: &[Volume]) -> io::Result<()> {
     let name = &vm.vm;
     match (vm.running_generation, &vm.node) {

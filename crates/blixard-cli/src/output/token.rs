@@ -9,30 +9,30 @@ use super::json::some;
 use super::table::Table;
 use super::{Out, or_nothing, role, utc};
 
-/// `cluster token create`.
+/// The JSON output of `blixard cluster token create`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[expect(clippy::struct_field_names, reason = "field names are JSON keys")]
 pub(crate) struct Token {
     pub(crate) token: String,
-    /// Null if an older server does not report it.
+    /// The join token's ID; null if an older server does not report it.
     id: Option<String>,
     roles: Vec<&'static str>,
     expires_at_ms: u64,
 }
 
-/// `cluster token list`.
+/// The JSON output of `blixard cluster token list`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Tokens {
     pub(crate) tokens: Vec<TokenInfo>,
 }
 
-/// A token without its secret.
+/// A join token without its secret.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct TokenInfo {
     pub(crate) id: String,
-    /// `unused`, `used` or `expired`; `revoked` in the output of `cluster token revoke`.
+    /// The join token's status: `unused`, `used` or `expired`; `revoked` in the output of `cluster token revoke`.
     pub(crate) status: &'static str,
     pub(crate) roles: Vec<&'static str>,
     pub(crate) expires_at_ms: u64,

@@ -10,7 +10,7 @@ use super::json::ReadAt;
 use super::one_line;
 use super::table::Table;
 
-/// `volume list`.
+/// The JSON output of `blixard volume list`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Volumes {
@@ -26,7 +26,7 @@ pub(crate) struct Volumes {
 pub(crate) struct Volume {
     pub(crate) volume: String,
     pub(crate) node: String,
-    /// `reserved`, `created`, `deleting` or `abandoned`.
+    /// The volume's status: `reserved`, `created`, `deleting` or `abandoned`.
     pub(crate) status: &'static str,
     /// Older names of `status`: `promised`, `made`, `deleting` or `given-up`.
     pub(crate) state: &'static str,
@@ -35,7 +35,7 @@ pub(crate) struct Volume {
     /// Older name of `instance`.
     pub(crate) life: u64,
     pub(crate) size_mib: u64,
-    /// Relative to the VM's directory on that host.
+    /// Path of the disk image, relative to the VM's directory on the volume's host.
     pub(crate) image: String,
     /// Whether the VM's spec lists the volume.
     pub(crate) wanted: bool,
@@ -69,7 +69,7 @@ impl From<v1::Volume> for Volume {
     }
 }
 
-/// `volume delete`.
+/// The JSON output of `blixard volume delete`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Deletion {
@@ -80,20 +80,20 @@ pub(crate) struct Deletion {
     pub(crate) dry_run: bool,
 }
 
-/// `volume import`.
+/// The JSON output of `blixard volume import`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Imported {
     pub(crate) volume: String,
     pub(crate) node: String,
-    /// Where the disk is stored until the VM starts.
+    /// Where the imported disk is stored until the VM starts.
     pub(crate) path: String,
     pub(crate) size_bytes: u64,
-    /// The size without holes and blocks of zeros.
+    /// The imported disk's size in bytes, without holes and blocks of zeros.
     pub(crate) data_bytes: u64,
 }
 
-/// `volume forget`.
+/// The JSON output of `blixard volume forget`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Forgotten {
@@ -105,7 +105,7 @@ pub(crate) struct Forgotten {
 #[serde(rename_all = "camelCase")]
 struct ForgottenVolume {
     volume: String,
-    /// The host that still has the image.
+    /// The host that still has the forgotten volume's disk image.
     node: String,
     /// Disk space that the image uses until it is deleted; 0 for a shared volume.
     size_mib: u64,

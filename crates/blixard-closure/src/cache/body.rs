@@ -41,7 +41,7 @@ pub(super) fn packed(record: PathRecord, part: Part, permit: OwnedSemaphorePermi
         if let Err(error) = packed
             && window.left > 0
         {
-            // The client sees a truncated body.
+            // The client sees a packing error as a truncated response body.
             let _ = sender.blocking_send(Err(error));
         }
     }));

@@ -39,7 +39,7 @@ impl PathIndex {
     }
 
     async fn list(&self, roots: Vec<(RootName, StorePath)>) -> Result<Listed, String> {
-        // A root that is being added or removed may point to a path that is not in the store.
+        // A GC root that is being added or removed may point to a path that is not in the store.
         let mut targets: Vec<StorePath> = roots.iter().map(|(_, path)| path.clone()).collect();
         targets.sort();
         targets.dedup();

@@ -14,10 +14,11 @@ use tonic::Status;
 
 use super::PeerAccess;
 
-/// Number of attempts per peer, and the delay between them.
+/// Number of attempts per peer to fetch a closure's manifest, and the delay between them.
 const ROUNDS: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(500);
-/// A manifest has a few hundred kilobytes, so a peer that takes longer counts as failed.
+/// Timeout for fetching a closure's manifest. A manifest has a few hundred kilobytes, so a peer that takes longer
+/// counts as failed.
 const LIMIT: Duration = Duration::from_mins(1);
 
 /// Returns the manifest and the peers that sent no invalid data. Peers that failed to respond come last.

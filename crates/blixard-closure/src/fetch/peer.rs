@@ -39,7 +39,7 @@ pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
     }
 }
 
-/// The requested paths that have not arrived, and the bytes received of the first one.
+/// The store paths requested from a peer that have not arrived, and the bytes received of the first one.
 #[derive(Default)]
 struct Expected {
     paths: VecDeque<u32>,
@@ -81,7 +81,7 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     }
 }
 
-/// Avoids opening a stream while there is nothing to request.
+/// Waits until there is a store path to request, to avoid opening an idle stream to the peer.
 async fn wait_for_work(session: &Session, changes: &mut watch::Receiver<u64>) {
     while !session.transfer().has_work() {
         if changes.changed().await.is_err() {
@@ -129,7 +129,7 @@ async fn receive(
 }
 
 impl Expected {
-    /// Accepts a part if it belongs to the next expected path.
+    /// Accepts a part of a NAR from the peer if it belongs to the next expected store path.
     fn take(&mut self, session: &Session, part: NarPart) -> Result<Chunk, PeerFault> {
         let NarPart { path, data, last } = part;
         match self.paths.front() {
@@ -137,7 +137,7 @@ impl Expected {
             _ => return Err(PeerFault::Lied(format!("received a part of path {path} out of order"))),
         }
         if data.is_empty() && !last {
-            // A peer could send empty parts indefinitely.
+            // Reject an empty NAR part, because a peer could otherwise send them indefinitely.
             return Err(lied(session, path, "a part is empty"));
         }
         self.received += data.len() as u64;
@@ -164,7 +164,8 @@ fn ask(
         match session.transfer().ask(index) {
             NextRequest::Path(path) => {
                 expected.paths.push_back(path);
-                // The channel holds a whole window. If the stream has closed, the receiving side reports that.
+                // The channel has room for all outstanding path requests. If the stream has closed, the receiving side
+                // reports that.
                 let request = Some(fetch_request::Request::Want(path));
                 let _ = wants.try_send(FetchRequest { request });
             }

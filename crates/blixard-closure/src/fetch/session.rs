@@ -15,7 +15,7 @@ use crate::import::client::{FrameWriter, Import, Pipe};
 use crate::import::{Answer, Order};
 use crate::limits::FetchLimits;
 
-/// State shared by the tasks of a fetch.
+/// State shared by the tasks of one closure fetch.
 pub(super) struct Session {
     pub(super) closure: ClosureRef,
     pub(super) manifest: Arc<Manifest>,
@@ -25,7 +25,7 @@ pub(super) struct Session {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) pace: Option<Arc<Mutex<RateLimiter>>>,
     transfer: Mutex<Transfer>,
-    /// The importer's rejections that each peer's task has yet to handle.
+    /// For each peer, why the importer rejected its data, until the peer's task has handled the rejection.
     refusals: Mutex<BTreeMap<PeerIndex, String>>,
     /// Notified when `transfer` or `refusals` changes.
     changes: watch::Sender<u64>,
@@ -88,7 +88,7 @@ pub(super) async fn run(
     Ok(HeldClosure(Box::new(import)))
 }
 
-/// Returns the paths that the store lacks, or an error if they do not fit.
+/// Returns the closure's paths that the Nix store lacks, or an error if they do not fit on its disk.
 async fn missing(import: &mut Import, manifest: &Manifest) -> Result<Vec<(u32, u64)>, FetchError> {
     let (store, paths) = match import.answers.recv().await {
         Some(Answer::Missing { store, paths }) => (store, paths),
@@ -155,7 +155,7 @@ async fn register(import: &mut Import) -> Result<(), FetchError> {
     loop {
         match import.answers.recv().await {
             Some(Answer::Registered) => return Ok(()),
-            // A duplicate that was still in flight.
+            // The result for a duplicate of a store path that was still in flight.
             Some(Answer::Landed { .. } | Answer::Refused { .. }) => {}
             other => {
                 return Err(told.map_or_else(|_| unexpected(other.clone()), |()| unexpected(other.clone())));

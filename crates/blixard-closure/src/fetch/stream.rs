@@ -42,7 +42,7 @@ fn pump(stream: &mut NarStream, writer: &mut FrameWriter) -> io::Result<StreamEn
                 return Ok(StreamEnd::Malformed { path, reason: error.to_string() });
             }
         }
-        // Batch small paths, but flush as soon as the input is idle.
+        // Batch small store paths for the importer, but flush as soon as no data from the peer is waiting.
         if stream.is_idle() {
             writer.flush()?;
         }

@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use super::root::closure_line;
 use super::{Answer, Order, frame, record};
 
-/// Pipe capacity: the default maximum for unprivileged processes.
+/// Capacity in bytes of the pipe to the importer process: the default maximum for unprivileged processes.
 const PIPE_BYTES: usize = 1 << 20;
-/// Frames are written in batches of about this many bytes.
+/// Frames are written to the importer process in batches of about this many bytes.
 const RUN: usize = 256 << 10;
 /// Number of queued responses before the importer blocks.
 const ANSWERS_QUEUED: usize = 64;
@@ -35,7 +35,7 @@ pub(crate) struct Import {
 #[derive(Debug, Clone)]
 pub(crate) struct Pipe(Arc<Mutex<ChildStdin>>);
 
-/// Buffers one stream's frames, and writes them whole and in order.
+/// Buffers the frames of one peer stream, and writes them to the importer process whole and in order.
 #[derive(Debug)]
 pub(crate) struct FrameWriter {
     pipe: Pipe,
@@ -52,7 +52,7 @@ impl Import {
     ) -> io::Result<Self> {
         let (stdin, stdout, child) = start(command)?;
         let (sender, answers) = mpsc::channel(ANSWERS_QUEUED);
-        // The thread ends when the importer exits.
+        // The thread that reads the importer's responses ends when the importer exits.
         drop(
             std::thread::Builder::new()
                 .name("importer".to_owned())
@@ -79,7 +79,7 @@ fn start(command: &ImporterCommand) -> io::Result<(ChildStdin, ChildStdout, Chil
     let mut child =
         Command::new(program).args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let (stdin, stdout) = child.stdin.take().zip(child.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;
-    // A smaller pipe is only slower.
+    // Ignore a failure to enlarge the pipe: a smaller one is only slower.
     let _ = rustix::pipe::fcntl_setpipe_size(&stdin, PIPE_BYTES);
     Ok((stdin, stdout, child))
 }
@@ -90,7 +90,7 @@ fn read(stdout: ChildStdout, mut child: Child, answers: &mpsc::Sender<Answer>) {
         let answer = Answer::parse(&line).unwrap_or_else(|| Answer::Failed {
             reason: format!("invalid response from the importer: {line:?}"),
         });
-        // If the receiver is gone, the importer is about to exit too.
+        // If the receiver of the responses is gone, the importer is about to exit too.
         let _ = answers.blocking_send(answer);
     }
     let status = child.wait();

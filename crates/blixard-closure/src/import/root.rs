@@ -40,7 +40,7 @@ pub struct ImporterOptions {
     pub nix_daemon: PathBuf,
 }
 
-/// An import failed. No path was registered.
+/// A closure import failed. No store path was registered.
 #[derive(Debug, thiserror::Error)]
 pub enum ImporterError {
     #[error("the closure importer lost contact with the daemon")]
@@ -92,7 +92,7 @@ fn import(
     let step = "query the store for valid paths";
     let missing = registry::missing(&options.nix_store, &paths).map_err(ImporterError::store(step))?;
     let mut locks = Locks::take(&missing).map_err(ImporterError::store("lock the paths"))?;
-    // The previous lock holder may have created the path in the meantime.
+    // Check again: the process that held a store path's lock may have created that path in the meantime.
     let missing = registry::missing(&options.nix_store, &missing).map_err(ImporterError::store(step))?;
     let index = |path: &&StorePath| paths.binary_search(path).ok().and_then(|at| u32::try_from(at).ok());
     let missing: BTreeMap<u32, &PathRecord> = missing
@@ -109,7 +109,8 @@ fn import(
     places.clean_up();
     drop(locks);
     received?;
-    // The daemon closes the pipe only after it has created a permanent root.
+    // The daemon closes the pipe only after it has created a permanent GC root, so the temporary roots can be released
+    // now.
     drop(roots);
     Ok(())
 }

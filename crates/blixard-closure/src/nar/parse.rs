@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 /// Maximum file data per piece, in bytes.
 const DATA_MAX: usize = 128 << 10;
 
-/// A piece of a tree. The root's name is empty.
+/// One element of a parsed NAR: a part of the file tree that it contains. The root's name is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Piece<'a> {
     /// The start of a directory in a NAR.
@@ -24,7 +24,7 @@ pub(crate) enum Piece<'a> {
         executable: bool,
         size: u64,
     },
-    /// The next bytes of the file.
+    /// The next bytes of the current file in a NAR.
     Data(&'a [u8]),
     Symlink {
         name: &'a [u8],

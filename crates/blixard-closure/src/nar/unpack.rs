@@ -45,7 +45,7 @@ pub(crate) struct Unpacker<'a> {
 #[derive(Debug)]
 struct Dir {
     fd: OwnedFd,
-    /// The previous entry's name. The next must sort after it.
+    /// The name of the directory's previous entry. The next name must sort after it.
     last: Vec<u8>,
 }
 
@@ -168,7 +168,7 @@ impl<'a> Unpacker<'a> {
         Ok(())
     }
 
-    /// Checks that an entry with this name may come next.
+    /// Checks that a directory entry with this name may come next in the NAR.
     fn admit(&mut self, name: &[u8]) -> Result<(), UnpackError> {
         self.ensure_no_file()?;
         if self.complete {

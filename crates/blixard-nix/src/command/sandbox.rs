@@ -69,9 +69,9 @@ impl NixCommand {
         let output = ended.map_err(|error| self.sandbox_error(error))?;
         let status = match output.end {
             ProgramEnd::Exited(0) => ExitStatus::default(),
-            // A failed allocation is the cause, however the process ended.
+            // A failed allocation means that the memory limit was reached, however the process ended.
             _ if heap_is_full => return Err(self.limit(LimitReached::Memory(cell.limits.memory_max))),
-            // Encoded as by wait(2).
+            // Encode the exit code as a wait(2) status.
             ProgramEnd::Exited(code) => ExitStatus::from_raw(code << 8),
             ProgramEnd::Killed(signal) => ExitStatus::from_raw(signal),
         };
@@ -111,14 +111,15 @@ impl NixCommand {
     }
 }
 
-/// Nix rejects a home directory that another user owns, and creates a missing one. `own` looks up the daemon's
-/// variables.
+/// The environment variables of a sandboxed Nix client. Nix rejects a home directory that another user owns, and
+/// creates a missing one. `own` looks up the daemon's variables.
 fn environment(
     network: Network,
     limits: &Limits,
     own: impl Fn(&str) -> Option<String>,
 ) -> BTreeMap<String, String> {
-    // Below the cgroup limit, so that Nix can report the failure before it is killed.
+    // Keep Nix's heap limit below the cgroup's memory limit, so that Nix can report running out of memory before it is
+    // killed.
     let heap_max = limits.memory_max / 8 * 7;
     let mut environment = BTreeMap::from(
         [

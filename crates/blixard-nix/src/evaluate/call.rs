@@ -24,11 +24,11 @@ pub(super) const SUBSTITUTERS_TRACE: &str = "blixard-nix-config-substituters: ";
 #[derive(Debug)]
 pub(crate) struct FlakeCall {
     pub(crate) source: LockedSource,
-    /// The NAR hash of `source.lock`.
+    /// The NAR hash of the flake's separate lock file, `source.lock`.
     pub(crate) lock_hash: Option<Sha256Hash>,
     pub(crate) inputs: Vec<LockedInput>,
     pub(crate) limits: EvaluationLimits,
-    /// For import-from-derivation, like `caches`.
+    /// Limits for the builds that import-from-derivation starts during the evaluation.
     pub(crate) builds: BuildLimits,
     pub(crate) caches: Caches,
 }

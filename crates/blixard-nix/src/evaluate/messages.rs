@@ -11,7 +11,7 @@ use blixard_types::Sha256Hash;
 use super::call::SUBSTITUTERS_TRACE;
 use crate::caches::Caches;
 
-/// Distinct messages that are remembered. A flake can print millions.
+/// Maximum number of distinct Nix messages remembered to filter out repeats. A flake can print millions.
 const REMEMBERED_MAX: usize = 1000;
 
 /// Drops repeated messages, and turns the report of the flake's substituters into a warning.
@@ -34,7 +34,7 @@ pub(crate) fn filtered(progress: ProgressSink, caches: Caches) -> ProgressSink {
                 progress(NixProgress::Message { text });
             }
         }
-        // Nix reports this whenever it looks for a store path.
+        // Nix reports a count of zero builds whenever it looks for a store path.
         NixProgress::Builds { expected: 0, .. } => {}
         other => progress(other),
     })

@@ -18,16 +18,16 @@ pub(super) struct Culprit {
     restriction: Option<Restriction>,
 }
 
-/// The result of evaluating VMs one by one.
+/// The result of evaluating VMs one by one, to find those that fail.
 #[derive(Debug, Default)]
 pub(super) struct Search {
     pub(super) culprits: Vec<Culprit>,
-    /// VMs that the search did not reach.
+    /// Number of VMs that were not evaluated before the search for failing VMs ended.
     pub(super) unchecked: usize,
 }
 
 impl Culprit {
-    /// `None` if Nix reported no error.
+    /// Takes a VM's or the flake's evaluation error from Nix's log. `None` if Nix reported no error.
     pub(super) fn new(attribute: Option<String>, nix_log: &Interpreter, call: &FlakeCall) -> Option<Self> {
         let fault = nix_log.faults().last()?;
         Some(Self {
@@ -44,7 +44,7 @@ impl Culprit {
     }
 }
 
-/// The error for all culprits, with the position and the trace of the first.
+/// The error for all VMs that failed to evaluate, with the position and the trace of the first.
 pub(super) fn failed(Search { culprits, unchecked }: Search, nix_log: &Interpreter) -> EvaluateError {
     let of_vms = culprits.iter().filter_map(|one| Some((one.attribute.clone()?, one.message.clone())));
     let grouped = group_vm_errors(of_vms);
@@ -64,7 +64,7 @@ pub(super) fn failed(Search { culprits, unchecked }: Search, nix_log: &Interpret
     }
 }
 
-/// Nix has no error codes, so this matches its messages.
+/// The evaluation restriction that caused this error, if any. Nix has no error codes, so this matches its messages.
 fn restriction(fault: &Fault) -> Option<Restriction> {
     const FETCH_FRAMES: [&str; 3] =
         ["while fetching ", "while calling the 'fetch", "while calling the 'getFlake'"];

@@ -18,7 +18,7 @@ struct Printed<T> {
     missing: Vec<PrintedName>,
     /// The names of all configurations, if all VMs were requested.
     configurations: Option<Vec<String>>,
-    /// Empty if any VM is missing.
+    /// The evaluated VMs. Empty if any requested VM is missing.
     vms: Vec<T>,
 }
 
@@ -83,7 +83,7 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<Printed<T>, EvaluateError> 
 }
 
 impl PrintedVm {
-    /// Validates the fields. A flake can return any value in place of a path.
+    /// Validates the fields of an evaluated VM. A flake can return any value in place of a path.
     fn check(self) -> Result<EvaluatedVm, EvaluateError> {
         let Self { output, name: attribute, drv, out, system, spec } = self;
         let output = FlakeOutput::from(output);

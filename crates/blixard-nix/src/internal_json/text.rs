@@ -43,7 +43,7 @@ fn skip_escape(rest: &mut Chars<'_>) {
 fn skip_string(rest: &mut Chars<'_>) {
     let end = rest.find(|character| matches!(character, '\u{7}' | '\u{1b}'));
     if end == Some('\u{1b}') {
-        // The other half of ST.
+        // Skip the second character of the string terminator (ST), which is ESC and a backslash.
         rest.next();
     }
 }

@@ -48,7 +48,7 @@ impl Drop for Received {
         match files.remove(path) {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // The next start removes it.
+            // If the snapshot file cannot be removed now, the daemon's next start removes it.
             Err(error) => tracing::warn!(path = %path.display(), %error, "cannot remove a received snapshot"),
         }
     }

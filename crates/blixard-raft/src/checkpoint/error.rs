@@ -23,7 +23,7 @@ pub enum CheckpointError {
         source: io::Error,
     },
     /// Writing the checkpoint would leave too little space for the log.
-    #[error("the checkpoint {} needs {needed} bytes, but only {free} are free", path.display())]
+    #[error("the checkpoint {} needs {needed} bytes, but only {free} bytes are free", path.display())]
     DiskFull { path: PathBuf, needed: u64, free: u64 },
     #[error("cannot read the checkpoint {}", path.display())]
     Read {
@@ -38,7 +38,7 @@ pub enum CheckpointError {
         #[source]
         source: DatabaseError,
     },
-    #[error("{} is not a checkpoint", path.display())]
+    #[error("the file {} is not a checkpoint", path.display())]
     Foreign { path: PathBuf },
     /// The checkpoint's format version is not supported.
     #[error("the checkpoint {} has format version {found}, this program reads {VERSION}", path.display())]

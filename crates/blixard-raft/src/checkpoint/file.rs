@@ -13,11 +13,13 @@ use crate::files::Files;
 use crate::json;
 use crate::types::SnapshotMeta;
 
-/// One row: the format version, and a JSON header with the last log ID and the membership.
+/// The checkpoint's metadata table. It has one row: the format version, and a JSON header with the last log ID and the
+/// membership.
 const META: TableDefinition<'_, u8, &[u8]> = TableDefinition::new("meta");
 /// The database table that holds the replicated state, in numbered chunks.
 const STATE: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("state");
-/// redb rounds a row up to a power of two.
+/// Size in bytes of one stored chunk of the state. It is just below a power of two, because redb rounds a row up to a
+/// power of two.
 const PIECE_BYTES: usize = 256 * 1024 - 64;
 /// The file extension of a checkpoint that is still being written.
 pub(super) const TEMPORARY: &str = "tmp";
@@ -51,7 +53,8 @@ pub(super) fn write(
             .map_err(|source| CheckpointError::Database { path: path.to_owned(), source })?;
         file.sync().and_then(|()| files.rename(&temporary, path)).map_err(failed)
     };
-    // Free the space now. If that fails too, the next start removes the file.
+    // If the write fails, remove the temporary file now to free its space. If that fails too, the next start removes
+    // the file.
     write().inspect_err(|_| drop(files.remove(&temporary)))?;
     let synced = files.sync_directory(directory);
     synced.map_err(|source| CheckpointError::Directory { path: directory.to_owned(), source })

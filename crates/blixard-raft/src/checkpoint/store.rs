@@ -19,7 +19,7 @@ use crate::files::{Files, SharedFiles};
 use crate::offload::Offload;
 use crate::types::SnapshotMeta;
 
-/// The extension of a complete checkpoint.
+/// The file extension of a complete checkpoint.
 const EXTENSION: &str = "redb";
 
 /// Free space that a local checkpoint must leave. The log keeps growing meanwhile, and the server stops if it cannot.
@@ -121,7 +121,7 @@ impl CheckpointStore {
         CheckpointBody::received(Arc::clone(&self.files), self.offload.clone(), path)
     }
 
-    /// Notified when the current checkpoint is needed but cannot be read.
+    /// Returns a signal that is notified when the current checkpoint is needed but cannot be read.
     pub(crate) fn unreadable(&self) -> Arc<Notify> {
         Arc::clone(&self.unreadable)
     }
@@ -140,7 +140,7 @@ impl CheckpointStore {
         for found in self.files.list(&self.directory)? {
             match self.files.size(&found) {
                 Ok(bytes) => size += bytes,
-                // The file was replaced meanwhile.
+                // A newer checkpoint has replaced this file since the directory was listed.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -155,7 +155,7 @@ impl CheckpointStore {
             && before.path != snapshot.snapshot.path()
             && let Err(error) = self.files.remove(&before.path)
         {
-            // The next start removes it.
+            // If the old checkpoint cannot be removed now, the daemon's next start removes it.
             tracing::warn!(path = %before.path.display(), %error, "cannot remove an old checkpoint");
         }
         snapshot
@@ -186,7 +186,7 @@ impl CheckpointStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Current>> {
-        // The value is replaced atomically, so a poisoned lock is safe to use.
+        // The current checkpoint's record is replaced atomically, so a poisoned lock is safe to use.
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

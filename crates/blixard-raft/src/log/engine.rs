@@ -7,10 +7,10 @@ use std::ops::Range;
 
 use crate::database::DatabaseError;
 
-/// One change. The changes of a batch are applied in order.
+/// One change to the stored Raft log. The changes of a batch are applied in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Write {
-    /// Stores a record at an index, replacing any existing one.
+    /// Stores an encoded Raft log entry at an index, replacing any existing one.
     Put { index: u64, record: Vec<u8> },
     /// Removes the Raft log entry at this index and all later ones.
     TruncateFrom(u64),
@@ -23,7 +23,7 @@ pub(crate) enum Write {
 /// The kinds of metadata records that are stored with the Raft log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Slot {
-    /// The ID of the node that owns the log.
+    /// The ID of the node that owns the Raft log.
     Node,
     /// The last vote that this node cast or accepted in a Raft election.
     Vote,
@@ -38,7 +38,7 @@ impl Slot {
     #[cfg(test)]
     pub(crate) const ALL: [Self; 4] = [Self::Node, Self::Vote, Self::Committed, Self::Purged];
 
-    /// The slot's name, which is part of its record's checksum.
+    /// The name of this kind of metadata record, which is part of the record's checksum.
     pub(crate) const fn key(self) -> &'static str {
         match self {
             Self::Node => "node",
@@ -59,7 +59,7 @@ impl Slot {
     }
 }
 
-/// A failure of the engine. After any variant but `Read`, the engine accepts no more writes.
+/// A failure of the Raft log's storage engine. After any variant but `Read`, the engine accepts no more writes.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
     /// A change to the Raft log could not be written to disk.
@@ -76,14 +76,14 @@ pub(crate) trait LogEngine: Debug + Send + Sync + 'static {
     /// Applies the changes in order, durably. The batch is atomic, even after an error or a crash.
     fn commit(&self, writes: &[Write]) -> Result<(), EngineError>;
 
-    /// Reads at most `limit` records in the range, in index order.
+    /// Reads at most `limit` encoded Raft log entries in the range, in index order.
     fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError>;
 
     /// The first index of the longest suffix of `range` whose records total at most `bytes`.
     fn last_within(&self, range: Range<u64>, bytes: u64) -> u64 {
         let mut sum = 0;
         for index in range.clone().rev() {
-            // Keep entries that cannot be measured.
+            // An entry that cannot be read has an unknown size, so it is kept.
             let Some((_, record)) = self.read(index..index + 1, 1).ok().and_then(|mut one| one.pop()) else {
                 break;
             };

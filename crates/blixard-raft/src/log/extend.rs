@@ -20,7 +20,7 @@ impl FoundLog {
         self.ends.vote
     }
 
-    /// The last entry, or the last purged one if the log is empty.
+    /// The ID of the last Raft log entry, or the last purged one if the log is empty.
     pub(crate) fn last(&self) -> Option<LogId> {
         self.ends.last
     }

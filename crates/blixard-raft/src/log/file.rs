@@ -24,11 +24,13 @@ use crate::disk::DiskFile;
 
 pub(crate) use layout::newer_version;
 
-/// 512 KiB. About a thousand typical entries share one transaction, which takes a few milliseconds.
+/// Size of the write-ahead ring in sectors, which makes 512 KiB. About a thousand typical entries share one
+/// transaction, which takes a few milliseconds.
 pub(crate) const WAL_SECTORS: u32 = 1024;
 
-/// A file is compacted at startup only if it exceeds both this many ring sizes (32 MiB) and `SPARSE_FACTOR` times its
-/// contents. Compaction delays the daemon while its lease runs, which is worthwhile only after a large backlog.
+/// The Raft log file is compacted at startup only if it exceeds both this many ring sizes (32 MiB) and `SPARSE_FACTOR`
+/// times its contents. Compaction delays the daemon while its lease runs, which is worthwhile only after a large
+/// backlog.
 const SPARSE_FROM_RINGS: u64 = 64;
 const SPARSE_FACTOR: u64 = 8;
 
@@ -104,7 +106,7 @@ impl LogEngine for LogFile {
     fn read(&self, range: Range<u64>, limit: usize) -> Result<Vec<(u64, Vec<u8>)>, EngineError> {
         let end = range.end.min(NOTES);
         let range = range.start.min(end)..end;
-        // Read the ring first. Records that leave it meanwhile are then found in the table.
+        // Read the write-ahead ring first. Records that leave it meanwhile are then found in the database table.
         let copy = |(index, record): (&u64, &Bytes)| (*index, record.to_vec());
         let recent: Vec<_> = self.recent().range(range.clone()).take(limit).map(copy).collect();
         let mut found = BTreeMap::from_iter(self.table.read(range, limit)?);

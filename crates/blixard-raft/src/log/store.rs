@@ -21,7 +21,7 @@ use crate::stop::StopCause;
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use crate::wire;
 
-/// Records read per step. Each may be almost a mebibyte.
+/// Number of Raft log entries read from disk at a time. Each may be almost a mebibyte.
 const STEP_RECORDS: usize = 32;
 
 /// Size of one message to a follower, excluding its last entry. This is far more than a typical batch, and far below
@@ -89,7 +89,7 @@ impl FoundLog {
     }
 }
 
-/// Reads the log; cheap to clone.
+/// Reads the Raft log; cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct LogReader {
     tail: Arc<Tail>,
@@ -98,7 +98,7 @@ pub(crate) struct LogReader {
     _alive: Alive,
 }
 
-/// Reads and writes the log.
+/// Reads and writes the Raft log on behalf of openraft.
 #[derive(Debug)]
 pub(crate) struct LogStore {
     jobs: mpsc::Sender<Job>,
@@ -201,10 +201,10 @@ fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {
 }
 
 impl LogReader {
-    /// The entries of the range. Stops early after about `most` bytes from disk.
+    /// The Raft log entries in the range. Stops early after about `most` bytes from disk.
     fn entries(&self, range: Range<u64>, most: usize) -> Result<Vec<Entry>, io::Error> {
         loop {
-            // Read the tail first. Entries that leave it meanwhile are on disk.
+            // Read the in-memory cache of the newest entries first. Entries that leave it meanwhile are on disk.
             let Readable { on_disk, held, cuts } = self.tail.read(range.clone());
             if on_disk.is_empty() {
                 return Ok(held);
@@ -293,8 +293,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Written with the next batch, because it is not worth an fsync. After a crash, the node learns the commit index
-    /// again; see `RaftNode::recovered`.
+    /// Saves the commit index. It is written with the next batch of log writes, because it is not worth an fsync. After
+    /// a crash, the node learns the commit index again; see `RaftNode::recovered`.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         self.reader.tail.set_committed(committed);
         Ok(())
@@ -330,8 +330,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         Ok(())
     }
 
-    /// Written with the next batch. openraft purges only entries that a durable checkpoint covers, and repeats a purge
-    /// that a crash has undone.
+    /// Removes the log entries up to `upto`. The removal is written with the next batch of log writes. openraft purges
+    /// only entries that a durable checkpoint covers, and repeats a purge that a crash has undone.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         self.reader.tail.purge_to(upto);
         let record = record::encode_log_id(Slot::Purged.key(), &upto);

@@ -27,8 +27,8 @@ const NOTED: TableDefinition<'_, u64, Records> = TableDefinition::new("notes");
 const COMMITS: TableDefinition<'_, (), u64> = TableDefinition::new("commits");
 /// The first key for metadata records. No log index reaches it.
 pub(super) const NOTES: u64 = u64::MAX - 255;
-/// Maximum size of a run, which is always read whole. redb rounds a row up to a power of two, and this leaves space for
-/// the lengths.
+/// Maximum size of a run (consecutive log entries in one database row), which is always read whole. redb rounds a row
+/// up to a power of two, and this leaves space for the lengths.
 pub(super) const RUN_BYTES: usize = 62 * 1024;
 
 /// A [`Write`] to the Raft log, expressed as changes to keys of the database table.
@@ -155,7 +155,7 @@ fn change(rows: &mut Rows<'_>, notes: &mut Rows<'_>, mut changes: &[Change<'_>])
     Ok(())
 }
 
-/// The leading consecutive records that fit into one row, at least one.
+/// The leading consecutive log entries that fit into one database row, at least one.
 fn run_from<'w>(first: u64, changes: &[Change<'w>]) -> Vec<&'w [u8]> {
     let mut bytes = 0;
     let run = (first..).zip(changes).map_while(|(next, change)| {
@@ -167,7 +167,7 @@ fn run_from<'w>(first: u64, changes: &[Change<'w>]) -> Vec<&'w [u8]> {
 }
 
 fn forget(rows: &mut Rows<'_>, range: Range<u64>) -> Result<(), redb::Error> {
-    // Fast path for appends.
+    // Fast path for appends: no stored entry is in or after the range, so there is nothing to remove.
     if rows.range(range.start..)?.next().transpose()?.is_none() {
         return Ok(());
     }
@@ -176,7 +176,7 @@ fn forget(rows: &mut Rows<'_>, range: Range<u64>) -> Result<(), redb::Error> {
     Ok(rows.retain_in(range, |_, _| false)?)
 }
 
-/// Splits the run that contains both `index` and the previous entry, if there is one.
+/// Splits the database row that contains both the log entry `index` and the previous entry, if there is one.
 fn split_before(rows: &mut Rows<'_>, index: u64) -> Result<(), redb::Error> {
     let row = rows.range(index..)?.next().transpose()?;
     let copied = row.map(|(last, run)| (last.value(), run.value().into_iter().map(Vec::from).collect()));

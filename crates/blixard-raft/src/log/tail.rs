@@ -27,7 +27,7 @@ pub(crate) struct Ends {
     pub(crate) vote: Option<Vote>,
     pub(crate) committed: Option<LogId>,
     pub(crate) purged: Option<LogId>,
-    /// The last entry, or the last purged one when there is none.
+    /// The ID of the last Raft log entry, or the last purged one when there is none.
     pub(crate) last: Option<LogId>,
 }
 
@@ -37,14 +37,14 @@ struct Inner {
     /// The newest Raft log entries, cached in memory without gaps.
     held: BTreeMap<u64, Entry>,
     held_bytes: usize,
-    /// The index of the first entry. Earlier ones were purged or never existed.
+    /// The index of the first Raft log entry. Earlier ones were purged or never existed.
     first: u64,
     /// The index of the first Raft log entry that is not on disk yet.
     durable_end: u64,
     durable_commits: u64,
     /// Whether the commit index in `ends.committed` has yet to be written to disk.
     committed_is_new: bool,
-    /// The first index of a truncation in progress. Entries from there on are not readable.
+    /// The first index of a log truncation in progress. Entries from there on are not readable.
     truncating: Option<u64>,
     /// How many times the Raft log has been truncated or purged.
     cuts: u64,
@@ -186,7 +186,7 @@ impl Tail {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No code panics in the middle of an update, so a poisoned lock is safe to use.
+        // No code panics while it updates the cached log entries, so a poisoned lock is safe to use.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -20,7 +20,8 @@ pub(super) const SECTOR: usize = 512;
 const CHECK: usize = 4;
 const CONTENT: usize = SECTOR - CHECK - 16;
 
-/// The header that all sectors of a frame share. Laps count from 1, and the default value marks a blank sector.
+/// The header that all sectors of a write-ahead log frame share. Laps (passes through the ring buffer) count from 1,
+/// and the default value marks a blank sector.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Head {
     lap: u64,
@@ -37,7 +38,8 @@ pub(super) struct Wal {
 }
 
 impl Wal {
-    /// Opens the ring and returns the frames of `lap`. A torn last frame was never acknowledged, and is blanked.
+    /// Opens the write-ahead ring and returns the frames that were written in the pass `lap`. A torn last frame was
+    /// never acknowledged, and is blanked.
     pub(super) fn open(
         file: Box<dyn DiskFile>,
         sectors: u32,
@@ -94,7 +96,8 @@ impl Wal {
         self.file.sync()
     }
 
-    /// Starts the next lap. All frames so far, and the new lap number, must be durable elsewhere.
+    /// Starts the next lap (pass) through the write-ahead ring. All frames so far, and the new lap number, must be
+    /// durable elsewhere.
     pub(super) fn begin_lap(&mut self) {
         self.lap += 1;
         self.next = 0;
@@ -103,7 +106,7 @@ impl Wal {
 
 /// Erases sectors of the write-ahead log and syncs them.
 pub(super) fn blank(file: &dyn DiskFile, sectors: Range<u32>) -> io::Result<()> {
-    // Write them one by one. Linux caches a large write in large folios, which every later sync must walk.
+    // Write the sectors one by one. Linux caches a large write in large folios, which every later sync must walk.
     for number in sectors {
         file.write(offset(number), &encode(number, Head::default(), &[]))?;
     }

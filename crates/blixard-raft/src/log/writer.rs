@@ -19,21 +19,21 @@ use crate::record;
 use crate::stop::StopCause;
 use crate::types::TypeConfig;
 
-/// Queue capacity. openraft puts up to 4,096 entries into one append, so this is more than a second of the fastest
-/// disk. When the queue is full, openraft waits.
+/// Capacity of the Raft log writer's job queue. openraft puts up to 4,096 entries into one append, so this is more than
+/// a second of the fastest disk. When the queue is full, openraft waits.
 const QUEUE_JOBS: usize = 256;
 
 /// A request to the background writer of the Raft log.
 pub(crate) enum Job {
-    /// Entries up to `last`; the callback is called once they are durable.
+    /// Appends Raft log entries up to the index `last`; the callback is called once they are durable.
     Append { writes: Vec<Write>, last: u64, done: IOFlushed<TypeConfig> },
     /// A write to the Raft log whose caller waits until it is on disk.
     Wait { write: Write, done: oneshot::Sender<Result<(), io::Error>> },
-    /// Writes that are ordered with the others, but deferred until the next commit.
+    /// Raft log writes that are ordered with the others, but deferred until the next commit.
     Later(Vec<Write>),
 }
 
-/// The running writer. When the last sender is dropped, it writes what is queued and exits.
+/// The Raft log's running background writer. When the last sender is dropped, it writes what is queued and exits.
 #[derive(Debug)]
 pub(crate) enum WriterHandle {
     Thread(std::thread::JoinHandle<()>),
@@ -178,7 +178,7 @@ impl Writer {
                 }
                 done.io_completed(self.outcome());
             }
-            // The caller may have been cancelled.
+            // Ignore a failed send: the caller that requested the write may have been cancelled.
             Waiter::Write { done } => drop(done.send(self.outcome())),
         }
     }

@@ -175,7 +175,7 @@ pub(super) async fn open(
     let (raft, proposals) = match executor.run(start).await.map_err(OpenError::Task)? {
         Ok(started) => started,
         Err(fatal) => {
-            // Close the files before returning the error.
+            // Close the log and checkpoint files before returning the error.
             Teardown { gone, writer, executor }.wait().await;
             return Err(OpenError::Recover { reason: stop.or(&fatal) });
         }
@@ -252,7 +252,8 @@ impl OnDisk {
                     None => error.into(),
                 }
             })?;
-        // Only now, because the leftovers of a checkpoint may have filled the disk.
+        // Open the log's database only after the checkpoint directory was cleaned, because the leftovers of a
+        // checkpoint may have filled the disk.
         let log = LogFile::open(file, options.wal_sectors);
         let engine = Arc::new(log.map_err(|source| OpenError::Database { path, source })?);
         // Make the directory entries of the new file and directory durable.
@@ -287,7 +288,7 @@ impl Parts {
     ) -> Result<Self, OpenError> {
         let OnDisk { found, meta, checkpoints } = OnDisk::read(options, machine.as_ref(), disk)?;
         let (compaction, due) = Compaction::new(options, found.engine());
-        // A crash may have undone the last purge.
+        // A crash may have undone the last log purge, so request it again.
         compaction.purge().after(meta.last_log_id);
         let machine = Machine {
             replicated: machine,

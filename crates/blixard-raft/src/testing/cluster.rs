@@ -15,7 +15,8 @@ use tempfile::TempDir;
 use super::{Disk, Keep, Recorder, until};
 use crate::{ElectionTiming, Peer, RaftNode, RaftOptions};
 
-/// Long enough that a busy machine causes no spurious elections in tests that count terms.
+/// Election timing for test clusters. Long enough that a busy machine causes no spurious elections in tests that count
+/// terms.
 const TIMING: ElectionTiming = ElectionTiming {
     heartbeat: Duration::from_millis(50),
     timeout_min: Duration::from_millis(400),

@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use crate::DiskFile;
 
-/// The unit of atomic writes.
+/// Sector size of the simulated disk in bytes, which is the unit of atomic writes.
 const SECTOR: usize = 512;
 
 /// A simulated disk file for tests. Clones share its contents.
@@ -16,7 +16,7 @@ pub(crate) struct Disk(Arc<(Mutex<DiskContents>, Condvar)>);
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Keep {
     Nothing,
-    /// A random subset of their sectors, chosen by the seed.
+    /// A random subset of the unsynced sectors survives the crash, chosen by this seed.
     Some(u64),
 }
 
@@ -81,17 +81,17 @@ impl Disk {
         self.lock().writes
     }
 
-    /// Makes all further syncs fail.
+    /// Makes all further syncs of the simulated disk fail.
     pub(crate) fn break_down(&self) {
         self.lock().broken = true;
     }
 
-    /// Makes syncs succeed again.
+    /// Makes the simulated disk's syncs succeed again.
     pub(crate) fn repair(&self) {
         self.lock().broken = false;
     }
 
-    /// Makes writes beyond the current size fail.
+    /// Makes writes beyond the simulated disk's current size fail.
     pub(crate) fn fill_up(&self) {
         let mut contents = self.lock();
         contents.full_from = Some(contents.bytes.len());
@@ -151,7 +151,7 @@ impl DiskFile for Disk {
     fn sync(&self) -> Result<(), io::Error> {
         let mut contents = self.0.1.wait_while(self.lock(), |contents| contents.held).unwrap();
         if contents.broken {
-            // As on Linux, the writes stay readable, but no later sync persists them.
+            // As on Linux, after a failed sync the writes stay readable, but no later sync persists them.
             contents.unsynced.clear();
             return Err(io::Error::other("the disk is on fire"));
         }

@@ -28,7 +28,7 @@ pub(super) struct Defined {
 /// The GC roots of a deployment's runners on this node.
 #[derive(Default)]
 pub(super) struct Roots {
-    /// Runners without a root of this deployment, because their VMs are unchanged.
+    /// Runner packages that got no GC root from this deployment, because their VMs are unchanged.
     unrooted: Vec<(VmId, StorePath)>,
     /// The VMs whose runner packages have a GC root that belongs to this deployment.
     rooted: Vec<(VmId, StorePath)>,
@@ -104,7 +104,8 @@ impl Roots {
         let lost = self.rooted.into_iter().filter(|(vm, _)| !made(vm));
         let roots: Vec<_> = server.replica.read(|state| {
             let of = |vm: &VmId| Some(state.vms.get(vm)?.target_generation()?.deployment);
-            // Includes VMs that another builder deployed in between, and that now belong to this deployment.
+            // The late GC roots include VMs that another builder deployed in between, and that now belong to this
+            // deployment.
             let late = self.unrooted.into_iter().filter(|(vm, _)| made(vm) || of(vm) == Some(deployment));
             let late = late.map(|(vm, out)| (build_root(deployment, &vm), out));
             late.chain(lost.filter_map(|(vm, out)| Some((build_root(of(&vm)?, &vm), out)))).collect()

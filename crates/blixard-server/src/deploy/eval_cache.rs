@@ -21,13 +21,13 @@ use crate::{Builder, ProposeFailure, Server};
 /// A cached flake evaluation that a deployment can reuse.
 pub(super) struct Recalled {
     pub(super) vms: Vec<ValidatedVm>,
-    /// Runners that must be built. Their derivations are in the store.
+    /// The VMs' runner packages that must be built. Their derivations are in the store.
     pub(super) missing: BTreeSet<StorePath>,
     /// The names of the flake's `nixosConfigurations`, if all VMs were selected and the flake can list them.
     pub(super) configurations: Option<Vec<String>>,
 }
 
-/// The cache key, which covers every input of the evaluation.
+/// The evaluation cache key, which covers every input of the evaluation.
 pub(super) fn key(builder: &Builder, order: &DeployOrder) -> EvaluationKey {
     EvaluationKey::of(&order.source, &order.selection, builder.evaluator.fingerprint())
 }

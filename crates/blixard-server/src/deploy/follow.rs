@@ -17,20 +17,20 @@ use super::unresponsive_hosts::{StageSince, UnresponsiveHosts};
 use super::{Events, emit, send};
 use crate::Server;
 
-/// How long a VM may wait for a host before the deployment is reported as failed. Only the caller stops waiting: the VM
-/// stays in the state and is placed when there is capacity.
+/// How long a VM may wait to be placed on a host before the deployment is reported as failed. Only the caller stops
+/// waiting: the VM stays in the state and is placed when there is capacity.
 const PLACEMENT_TIMEOUT_MS: u64 = 10_000;
 /// Replaces `PLACEMENT_TIMEOUT_MS` while other VMs are stopping and freeing capacity. A VM has 30 s to shut down by
 /// default. This also bounds the wait if the stopping VM's host is dead.
 const CAPACITY_TIMEOUT_MS: u64 = 120_000;
 
-/// How often the timeouts are checked while the state does not change.
+/// How often a deployment's timeouts are checked while the cluster state does not change.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When each VM of a deployment started waiting, for the deployment's timeouts.
 #[derive(Default)]
 struct Waiting {
-    /// VMs waiting for a host.
+    /// The VMs that wait to be placed on a host, and since when.
     unplaced: BTreeMap<VmId, BootMillis>,
     /// VMs waiting for their host's next report.
     still: StageSince,
@@ -91,7 +91,7 @@ fn current(
     since: &mut Waiting,
 ) -> Vec<(VmId, Stage, DeployEvent)> {
     server.replica.read(|state| {
-        // Planning the whole cluster blocks log entries and grants, so plan only if a VM is unplaced.
+        // Planning the whole cluster blocks log entries and lease renewals, so plan only if a VM is unplaced.
         let is_unplaced = |vm: &Vm| vm.wanted() && vm.run.host().is_none();
         let some_wait = vms.iter().any(|one| state.vms.get(&one.vm).is_some_and(is_unplaced));
         let waiting = if some_wait { scheduler::plan(state, wall).waiting } else { BTreeMap::new() };

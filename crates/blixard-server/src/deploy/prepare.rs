@@ -22,7 +22,7 @@ use crate::{Builder, Server, status};
 /// VM definitions that are ready to propose, and the evaluation cache entry to store for them.
 pub(super) struct Prepared {
     pub(super) defined: Defined,
-    /// See [`Recalled::configurations`].
+    /// The names of the flake's `nixosConfigurations`, if known. See [`Recalled::configurations`].
     pub(super) configurations: Option<Vec<String>>,
     pub(super) memory: Option<CacheEvaluation>,
 }
@@ -77,7 +77,7 @@ pub(super) async fn root_inputs(
 /// because their names are not known in advance.
 async fn lost_a_derivation(store: &dyn NixStore, vms: &[ValidatedVm]) -> bool {
     let paths = vms.iter().flat_map(|vm| [vm.out.clone(), vm.drv.clone()]).collect();
-    // If the query fails, report the original build error.
+    // If the store query fails, report the original build error.
     let missing: BTreeSet<StorePath> = store.missing(paths).await.into_iter().flatten().collect();
     vms.iter().any(|vm| missing.contains(&vm.out) && missing.contains(&vm.drv))
 }
@@ -207,7 +207,7 @@ async fn build(
     }
     let roots = vms.iter().map(|vm| (build_root(deployment, &vm.vm), vm.out.clone())).collect();
     store.reserve_roots(roots).await.map_err(|error| status::root(&error))?;
-    // Paths may have been collected before their roots were added.
+    // Runners may have been garbage-collected before their GC roots were added.
     let outs = vms.iter().map(|vm| vm.out.clone()).collect();
     missing.extend(store.missing(outs).await.map_err(|error| status::nix_command(&error))?);
     emit(events, Event::Building(Building { done: 0, expected: missing.len() as u64 })).await;

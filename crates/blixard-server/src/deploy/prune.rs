@@ -45,7 +45,7 @@ fn skipped(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<Unliste
     })
 }
 
-/// The report for one unlisted VM, assuming that deletion succeeds.
+/// The report for one VM that the flake no longer defines, assuming that deletion succeeds.
 fn told(order: &DeployOrder, vm: &VmId, absence: Absence) -> UnlistedVm {
     let detail = match absence {
         Absence::Gone => "",
@@ -65,8 +65,9 @@ fn told(order: &DeployOrder, vm: &VmId, absence: Absence) -> UnlistedVm {
     }
 }
 
-/// Deletes the unlisted VMs if pruning was requested. A failed deletion does not affect the others or the deployment. A
-/// VM that was deployed after this deployment began is kept, because the evaluated commit may predate it.
+/// Deletes the VMs that the flake no longer defines, if pruning was requested. A failed deletion does not affect the
+/// others or the deployment. A VM that was deployed after this deployment began is kept, because the evaluated commit
+/// may predate it.
 pub(super) async fn run(
     server: &Server,
     order: &DeployOrder,
@@ -100,15 +101,15 @@ async fn remove(
     removed.map(drop).map_err(|failure| failure.to_string())
 }
 
-/// Reports the unlisted VMs to the caller, if there are any.
+/// Reports the VMs that the flake no longer defines to the caller, if there are any.
 pub(super) async fn emit(events: &Events, vms: Vec<UnlistedVm>) {
     if !vms.is_empty() {
         super::emit(events, Event::Unlisted(deploy_event::Unlisted { vms })).await;
     }
 }
 
-/// Returns the unlisted VMs. Those that may be NixOS configurations are usually intended, so they are included only
-/// when pruning.
+/// Returns the deployed VMs that the flake no longer defines. Those that may be NixOS configurations are usually
+/// intended, so they are included only when pruning.
 fn left(server: &Server, order: &DeployOrder, listed: &Listed) -> Vec<(VmId, Absence)> {
     if order.selection != Selection::All {
         return Vec::new();

@@ -28,7 +28,7 @@ const HOST_TIMEOUT_MS: u64 = 120_000;
 /// How long a host may be unresponsive before the caller is warned.
 const WARN_AFTER_MS: u64 = 30_000;
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// A probe takes about a millisecond within a data centre.
+/// Timeout for checking whether a host responds. A probe takes about a millisecond within a data centre.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The unresponsive hosts, and when each stopped responding.

@@ -98,7 +98,7 @@ impl LeaseManagerHandle {
         self.received.lock().unwrap_or_else(PoisonError::into_inner).get(&node).copied()
     }
 
-    /// Requests a grant for a heartbeat that arrived at `received`.
+    /// Requests a lease renewal for a heartbeat that arrived at `received`.
     pub(crate) async fn ask(&self, heartbeat: Heartbeat, received: BootMillis) -> Answer {
         let (reply, answer) = oneshot::channel();
         self.received.lock().unwrap_or_else(PoisonError::into_inner).insert(heartbeat.node, received);
@@ -121,10 +121,11 @@ struct LeaseManager {
     timings: Option<LeaseTimings>,
     leases: Option<LeaderLeases>,
     waiting: Vec<GrantRequest>,
-    /// At most one round is in flight. It cannot serve `waiting`, because it began earlier.
+    /// The quorum round in flight, if any. It cannot serve the heartbeats in `waiting`, because it began before they
+    /// arrived.
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
-    /// A round has failed since the last tick. The first round of a term is then not retried until the next tick,
-    /// because it may fail immediately, for example during a leadership transfer.
+    /// Whether a quorum round has failed since the last tick. The first round of a term is then not retried until the
+    /// next tick, because it may fail immediately, for example during a leadership transfer.
     round_failed: bool,
     duties: Duties,
     watch: ClockWatch,
@@ -197,13 +198,13 @@ impl LeaseManager {
         self.waiting.push(ask);
     }
 
-    /// Starts one round for all waiting heartbeats, or the first round of a new term.
+    /// Starts one quorum round for all waiting heartbeats, or the first round of a new term.
     fn begin_round(&mut self) {
         let Some(term) = self.leads() else {
             self.leases = None;
             let leader = self.server.log.raft_status().leader;
             for ask in self.waiting.drain(..) {
-                // The stream may have closed.
+                // Ignore a failed send: the host's heartbeat stream may have closed.
                 let _ = ask.reply.send(Err(LinearizeError::NotLeader { leader }.into()));
             }
             return;
@@ -222,7 +223,7 @@ impl LeaseManager {
 
     fn answer(&mut self, round: Round) {
         let Round { term, asks, outcome } = round;
-        // The round counts only if this server led the same term before and after it.
+        // The quorum round counts only if this server led the same term before and after it.
         let led = outcome.and_then(|()| {
             let raft_status = self.server.log.raft_status();
             let same = raft_status.leads() && raft_status.term == term;
@@ -273,8 +274,8 @@ impl LeaseManager {
         self.duties.set_times(&self.server, self.timings);
     }
 
-    /// Transfers leadership if the clock is slewed. Such a leader declares no host lost, so the VMs of a dead host
-    /// would stay down.
+    /// Transfers leadership if this server's clock is being slewed (sped up or slowed down). Such a leader declares no
+    /// host lost, so the VMs of a dead host would stay down.
     fn check_clock(&mut self) {
         let (boot, raw) = self.server.clock.boot_and_raw();
         let trust = self.watch.observe(boot, raw);

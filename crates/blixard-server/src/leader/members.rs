@@ -9,7 +9,8 @@ use blixard_core::state_machine::command::{Command, MembershipCommand};
 
 use crate::Server;
 
-/// Membership is polled, because a member can become unresponsive without any change of the state.
+/// How often the leader checks the Raft membership. It is polled, because a member can become unresponsive without any
+/// change of the state.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Keeps the Raft membership in line with the cluster's servers, until the future is dropped.
@@ -42,7 +43,7 @@ async fn take(server: &Server, step: MembershipStep) {
     let description = format!("{step:?}");
     match attempt(server, step).await {
         Ok(()) => tracing::info!(step = description, "changed Raft membership"),
-        // The next poll plans again.
+        // The membership change failed. The next poll plans it again.
         Err(reason) => {
             tracing::warn!(step = description, reason, "cannot change Raft membership; retrying");
         }

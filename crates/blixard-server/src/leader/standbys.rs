@@ -13,7 +13,8 @@ use futures_util::future::join_all;
 
 use crate::Server;
 
-/// Interval between scans. Standby copies are not urgent, and a scan blocks log entries.
+/// Interval between scans for VMs that need a standby host. Standby copies of closures are not urgent, and a scan
+/// blocks log entries.
 const SCAN_INTERVAL_MS: u64 = 1000;
 /// Maximum number of VMs whose standby host is decided in one scan.
 const BATCH_SIZE: usize = 64;
@@ -25,14 +26,15 @@ pub(super) struct StandbyScan {
     next_at: BootMillis,
     /// The next scan for VMs that need a standby host continues after this VM.
     after: Option<VmId>,
-    /// The revision at which no VM up to `after` needed a change.
+    /// The state revision at which no VM up to `after` needed a change of its standby host.
     quiet: Option<Revision>,
     /// The state revision at which no VM's standby host needed a change.
     settled: Option<Revision>,
 }
 
 impl StandbyScan {
-    /// Scans if a scan is due and the state has changed. Returns the delay until the next scan, if one is needed.
+    /// Assigns standby hosts to VMs if a scan is due and the cluster state has changed. Returns the delay until the
+    /// next scan, if one is needed.
     pub(super) async fn scan(&mut self, server: &Server, planner: &mut Planner) -> Option<Duration> {
         let revision = server.replica.read(|state| state.applied.revision());
         if self.settled == Some(revision) {

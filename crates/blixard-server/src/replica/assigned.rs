@@ -20,13 +20,13 @@ pub(super) struct Assigned(Mutex<Known>);
 #[derive(Debug, Default)]
 struct Known {
     index: Index,
-    /// Each host's newest set, and the revision for which it is known to be current.
+    /// Each host's newest set of VM assignments, and the state revision for which it is known to be current.
     sets: BTreeMap<NodeId, (Revision, Arc<AssignmentSet>)>,
     listeners: BTreeMap<NodeId, watch::Sender<Revision>>,
 }
 
 impl Assigned {
-    /// Returns a host's assignments. An unchanged set is returned as the same `Arc`.
+    /// Returns the set of VMs that are assigned to a host. An unchanged set is returned as the same `Arc`.
     pub(super) fn of(&self, state: &ClusterState, host: NodeId) -> Arc<AssignmentSet> {
         let mut known = self.known();
         let revision = state.applied.revision();
@@ -69,7 +69,7 @@ impl Assigned {
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        // A poisoned lock is safe to use: everything in it is recomputed from the state.
+        // A poisoned lock is safe to use: the cached assignments are recomputed from the cluster state.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -14,11 +14,11 @@ use blixard_core::state_machine::version::{StateMachineVersion, SupportedVersion
 use blixard_types::{LogPosition, Revision, Sha256Hash};
 use tokio::sync::watch;
 
-/// Entries between two digests. Each digest copies and hashes the state, which at this interval is a small fraction of
-/// the cost of the entries.
+/// Number of Raft log entries between two digests of the cluster state. Each digest copies and hashes the state, which
+/// at this interval is a small fraction of the cost of the entries.
 pub(super) const DIGEST_CHECK_INTERVAL: u64 = 4096;
 
-/// Number of digests kept. The leader proposes each digest long before the next is due.
+/// Number of cluster state digests kept. The leader proposes each digest long before the next is due.
 const DIGESTS_KEPT: usize = 8;
 
 /// The digests of one server's copy of the cluster state, used to detect divergence.

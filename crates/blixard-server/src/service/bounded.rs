@@ -40,7 +40,8 @@ where
     }
 }
 
-/// A call that fails before its first message has the status in the headers. Any other has it in the trailers.
+/// Shortens the gRPC status in a response. A call that fails before its first message has the status in the headers.
+/// Any other has it in the trailers.
 fn bound_response(mut response: Response<Body>) -> Response<Body> {
     bound_headers(response.headers_mut());
     response.map(|body| {

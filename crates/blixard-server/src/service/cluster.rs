@@ -28,8 +28,8 @@ pub(super) use change::find;
 use super::{ResponseStream, answers};
 use crate::Server;
 
-/// Responses buffered for a slow watcher. A watcher that falls behind the retained events gets an error. It never
-/// blocks anything else.
+/// Responses buffered for a slow client that watches cluster events. A watcher that falls behind the retained events
+/// gets an error. It never blocks anything else.
 const EVENTS_QUEUED: usize = 64;
 
 #[derive(Clone)]

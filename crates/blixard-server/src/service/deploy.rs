@@ -26,7 +26,8 @@ use crate::roots::BuildsInFlight;
 use crate::upload;
 use crate::{Server, status};
 
-/// Events buffered for a slow caller. Only build logs are dropped when the buffer is full.
+/// Number of deployment progress events buffered for a slow caller. Only build logs are dropped when the buffer is
+/// full.
 const EVENTS_QUEUED: usize = 1024;
 
 /// Timeout for probing another builder. A probe takes about a millisecond within a data centre.
@@ -76,7 +77,8 @@ impl DeployService for DeployApi {
         if self.server.builder.is_none() {
             let (name, channel) = self.remote_builder().await?;
             let failed = move |status: Status| builder_lost(&name, status);
-            // If the caller's stream fails, the forwarded stream just ends. The builder notices the missing end marker.
+            // If the caller's upload stream fails, the forwarded stream just ends. The builder notices the missing end
+            // marker.
             let parts = parts.filter_map(|part| std::future::ready(part.ok()));
             let answers = DeployServiceClient::new(channel).upload(parts).await.map_err(&failed)?;
             let answers = answers.into_inner().map(move |answer| answer.map_err(&failed));

@@ -26,8 +26,8 @@ use super::{ResponseStream, answers};
 use crate::leader::leases::{Granting, NotGranted};
 use crate::{ProposeFailure, Proposer, Server, status};
 
-/// Messages buffered for a host. A host has one open heartbeat and at most one report per VM, so this absorbs a burst.
-/// When the buffer is full, the stream waits and the host resends its heartbeat.
+/// Messages buffered for a host's stream. A host has one open heartbeat and at most one report per VM, so this absorbs
+/// a burst. When the buffer is full, the stream waits and the host resends its heartbeat.
 const MESSAGES_QUEUED: usize = 256;
 
 #[derive(Clone)]
@@ -137,7 +137,8 @@ enum Notified {
     Nothing,
     /// The host was notified that its assignments changed.
     News,
-    /// More changes followed the notification. The next grant may or may not include them.
+    /// The host's assignments changed again after it was notified. The next heartbeat reply may or may not include
+    /// them.
     MoreSince,
 }
 
@@ -178,7 +179,8 @@ async fn open_session(
     let opened = proposer.propose(proposer.fresh_request(), command).await;
     match opened {
         Ok(_) => Ok(hello),
-        // A dead daemon's hello arrived late and took the session. This daemon must restart to get a new one.
+        // The hello message of the host's previous daemon arrived late and took over the session. The current daemon
+        // must restart to get a new one.
         Err(ProposeFailure::Rejected(rejection @ Rejection::StaleSession { .. })) => {
             Err(Status::new(SESSION_TAKEN, rejection.to_string()))
         }
@@ -190,17 +192,18 @@ async fn open_session(
 /// too.
 async fn renew_session(proposer: Proposer, Hello { node, daemon, boot, facts }: Hello) {
     let command = Command::OpenSession { node, daemon, boot, facts };
-    // The host sends the change only once, so retry after `TooManyCalls`.
+    // The host sends its changed facts only once, so retry after `TooManyCalls`.
     if let Err(failure) = proposer.propose_with_retry(proposer.fresh_request(), command).await {
         tracing::warn!(%node, %failure, "cannot record the host's changed facts");
     }
 }
 
-/// Maps the lease manager's response. A temporary denial keeps the stream open, and the host retries.
+/// Converts the lease manager's decision about a heartbeat into the reply to the host. A temporary denial keeps the
+/// stream open, and the host retries.
 fn answered(answer: Result<Granting, NotGranted>) -> Result<Option<Granting>, Status> {
     match answer {
         Ok(granting) => Ok(Some(granting)),
-        // The host will reconnect and send a new hello.
+        // The host's session is stale. It will reconnect and send a new hello.
         Err(NotGranted::GrantDenied(GrantDenied::StaleSession { node })) => {
             Err(status::rejection(&Rejection::StaleSession { node }))
         }

@@ -122,7 +122,7 @@ impl PeerService for PeerApi {
         &self,
         request: Request<DirectoryRequest>,
     ) -> Result<Response<DirectoryResponse>, Status> {
-        // A stale directory would let a removed node connect.
+        // A stale list of the cluster's nodes would let a removed node connect.
         let current = self.server.consensus.linearize_by_lease().await;
         current.map_err(|error| status::linearize(&error))?;
         let (directory, digest) = directory_to(&self.server.replica.read(Directory::of));
@@ -172,7 +172,7 @@ pub(crate) async fn certify(
     issue(server, &outcome.map_err(|failure| status::propose(&failure))?, request)
 }
 
-/// Issues the certificate that `outcome` recorded.
+/// Issues the node certificate that the applied command with this `outcome` recorded in the cluster state.
 pub(super) fn issue(server: &Server, outcome: &Outcome, request: &SigningRequest) -> Result<Vec<u8>, Status> {
     let Outcome::Certified { node, serial, .. } = outcome else {
         return Err(Status::internal("the certificate was not recorded in the log"));

@@ -38,7 +38,8 @@ impl PlacementApi {
             self.propose(&request.request_id, by, PlacementCommand::EndRebalance).await?;
             return Ok(self.server.replica.read(|state| rebalance_view(state, &RebalancePlan::default())));
         }
-        // Planning for thousands of VMs is slow, so plan on a copy instead of blocking `apply`.
+        // Planning a rebalance for thousands of VMs is slow, so plan on a copy of the cluster state instead of blocking
+        // `apply`.
         let state = self.server.replica.read(ClusterState::clone);
         let planned = tokio::task::spawn_blocking(move || {
             let plan = plan::plan(&state);

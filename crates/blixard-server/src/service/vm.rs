@@ -30,7 +30,7 @@ use super::console::ConsoleAccess;
 use super::{ResponseStream, answers, version};
 use crate::{Server, status};
 
-/// Lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
+/// Number of lines buffered for a caller that follows a console. A full buffer applies backpressure to the host.
 const LINES_QUEUED: usize = 64;
 
 #[derive(Clone)]
@@ -71,7 +71,7 @@ fn unknown(vm: &VmId) -> Status {
     status::rejection(&blixard_core::state_machine::apply::Rejection::UnknownVm { vm: vm.clone() })
 }
 
-/// Passes on the host's own errors, and adds context to transport errors.
+/// Converts a failure to read a VM's console. Passes on the host's own errors, and adds context to transport errors.
 fn no_console(vm: &VmId, host: &str, status: Status) -> Status {
     if status::is_remote(&status) {
         return status;
@@ -80,7 +80,7 @@ fn no_console(vm: &VmId, host: &str, status: Status) -> Status {
     let text = format!("cannot read the console of {vm}: host {host} is unreachable: {reason}");
     let mut lost =
         with_hint(Status::unavailable(text), &format!("run `blixard vm show {vm}` to see the VM's status"));
-    // The source marks this as a transport error, which makes `follow` wait for the next host.
+    // Setting a source error marks this status as a transport error, which makes `follow` wait for the next host.
     lost.set_source(Arc::new(status));
     lost
 }
@@ -191,7 +191,7 @@ impl VmService for VmApi {
         let requested = self.server.replica.read(|state| state.applied.revision());
         let command = Command::RestartVm { vm: vm.clone() };
         self.server.ask_for(id, by, command).await?;
-        // The restart ends the current epoch, so wait for the next one.
+        // The restart ends the VM's current epoch (placement), so wait until it runs in a later one.
         let runs_again = |vm: &VmState| Some(vm.last_epoch) > before && vm.restart == Restart::No;
         let arrived = |vm: &VmState| !vm.wanted() || runs_again(vm) && settled(vm, Desired::Running);
         self.server.wait(request.wait_ms, |state| state.vms.get(&vm).is_none_or(arrived)).await?;

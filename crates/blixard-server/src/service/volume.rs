@@ -34,7 +34,7 @@ impl VolumeApi {
 
 fn forgotten(state: &ClusterState, vm: &VmId, name: VolumeName, node: NodeId) -> ForgottenVolume {
     let node = state.nodes.get(&node).map(|node| node.name.to_string()).unwrap_or_default();
-    // Shared volumes have no record.
+    // Shared volumes have no record in the cluster state.
     let record = state.volumes_of(vm).find(|(known, _)| **known == name);
     let (size_mib, instance) =
         record.map(|(_, record)| (record.size_mib, record.instance.0)).unwrap_or_default();
@@ -88,7 +88,7 @@ impl VolumeService for VolumeApi {
             VolumeCommand::Delete { volume: id.clone(), instance: Some(instance) },
         )
         .await?;
-        // Another instance with the same name does not count.
+        // The volume counts as deleted even if another instance of it has the same name.
         let gone = |state: &ClusterState| {
             state.images_of(&id.vm).all(|(name, volume)| *name != id.name || volume.instance != instance)
         };

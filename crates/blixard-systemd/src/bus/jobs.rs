@@ -31,12 +31,12 @@ pub(crate) enum JobEvent {
 /// A registration for the job events of one unit. Drop it to unregister.
 #[derive(Debug)]
 pub(crate) struct Ticket {
-    // Unbounded, but only holds the jobs of one unit that end during one call.
+    // Events about the unit's systemd jobs. The channel is unbounded, but only holds the jobs that end during one call.
     events: mpsc::UnboundedReceiver<WaiterEvent>,
 }
 
 impl Ticket {
-    /// Waits for an event that concerns the job at `path`.
+    /// Waits for an event that concerns the systemd job with the D-Bus object path `path`.
     pub(crate) async fn wait_for_job(&mut self, path: &str) -> JobEvent {
         loop {
             match self.events.recv().await {
@@ -55,7 +55,7 @@ struct Waiter {
     events: mpsc::UnboundedSender<WaiterEvent>,
 }
 
-/// All waiters of one connection; `None` once it is closed.
+/// The tasks that wait for systemd jobs to end on one D-Bus connection; `None` once the connection is closed.
 #[derive(Debug)]
 pub(crate) struct Jobs(Mutex<Option<Vec<Waiter>>>);
 
@@ -64,7 +64,7 @@ impl Jobs {
         Self(Mutex::new(Some(Vec::new())))
     }
 
-    /// Registers for this unit's job events. Call it before creating the job.
+    /// Registers for events about this unit's systemd jobs. Call it before creating the job.
     pub(crate) fn expect(&self, unit: &str) -> Ticket {
         let (sender, events) = mpsc::unbounded_channel();
         if let Some(waiters) = self.waiters().as_mut() {
@@ -99,7 +99,8 @@ impl Jobs {
         }
     }
 
-    /// A panic cannot leave the list half changed: each change is one push, retain or assignment.
+    /// Locks the list of tasks that wait for systemd jobs. A panic cannot leave it half changed: each change is one
+    /// push, retain or assignment.
     fn waiters(&self) -> MutexGuard<'_, Option<Vec<Waiter>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

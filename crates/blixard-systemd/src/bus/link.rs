@@ -43,20 +43,20 @@ impl JobPath {
 /// How a systemd job ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum JobEnd {
-    /// The result from the signal, such as `done` or `failed`.
+    /// The job's result from systemd's `JobRemoved` signal, such as `done` or `failed`.
     Result(String),
     /// The job's result is unknown, because it ended while D-Bus signals were lost.
     Missed,
 }
 
-/// An auxiliary unit, created together with the unit that needs it.
+/// An auxiliary systemd unit, such as a VM's virtiofsd, created together with the unit that needs it.
 #[derive(Debug)]
 pub(crate) struct Companion {
     pub(crate) name: String,
     pub(crate) settings: Vec<Setting>,
 }
 
-/// Limit on concurrent calls. The bus allows 128 pending replies per connection (`max_replies_per_connection` of
+/// Limit on concurrent D-Bus calls. The bus allows 128 pending replies per connection (`max_replies_per_connection` of
 /// dbus-daemon), and half of that already saturates PID 1.
 const CALLS_AT_ONCE: usize = 64;
 
@@ -102,7 +102,7 @@ impl Link {
         }
     }
 
-    /// Registers for this unit's job events. Call it before creating the job.
+    /// Registers for events about this unit's systemd jobs. Call it before creating the job.
     pub(crate) fn expect_job(&self, unit: &str) -> Ticket {
         self.jobs.expect(unit)
     }
@@ -120,7 +120,7 @@ impl Link {
         Ok(JobPath(self.limited(call).await?.to_string()))
     }
 
-    /// Starts a unit that is installed.
+    /// Starts a systemd unit that has a unit file, as opposed to a transient one.
     pub(crate) async fn start(&self, unit: &str) -> Result<JobPath, CallError> {
         let call = self.manager.start_unit(unit, Mode::Replace);
         Ok(JobPath(self.limited(call).await?.to_string()))
@@ -135,7 +135,7 @@ impl Link {
         self.limited(self.manager.reset_failed_unit(unit)).await
     }
 
-    /// Releases the reference that the unit was started with (`AddRef`).
+    /// Releases the reference that keeps a systemd unit loaded, which was taken at its start (`AddRef`).
     pub(crate) async fn unreference(&self, unit: &str) -> Result<(), CallError> {
         self.call(SYSTEMD, MANAGER_PATH, MANAGER, "UnrefUnit", &unit).await
     }
@@ -156,7 +156,7 @@ impl Link {
             .await
     }
 
-    /// Waits for a job to end, even if its signal is lost.
+    /// Waits for a systemd job to end, even if its D-Bus signal is lost.
     pub(crate) async fn job_end(&self, ticket: &mut Ticket, job: &JobPath) -> Result<JobEnd, CallError> {
         loop {
             match ticket.wait_for_job(&job.0).await {
@@ -243,7 +243,7 @@ impl Link {
         Ok(reply.body().deserialize()?)
     }
 
-    /// Makes a call once fewer than [`CALLS_AT_ONCE`] are in flight.
+    /// Makes a D-Bus call once fewer than [`CALLS_AT_ONCE`] are in flight.
     async fn limited<T>(&self, call: impl Future<Output = zbus::Result<T>>) -> Result<T, CallError> {
         // The semaphore is never closed; if it were, the call would just not wait.
         let _turn = self.calls.acquire().await;

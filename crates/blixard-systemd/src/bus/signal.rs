@@ -16,7 +16,8 @@ pub(crate) const BUS: &str = "org.freedesktop.DBus";
 pub(crate) const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 pub(crate) const PROPERTIES: &str = "org.freedesktop.DBus.Properties";
 
-/// Match rules. The first is for the bus itself, and the others are for systemd.
+/// D-Bus match rules for the signals that the daemon receives. The first is for the bus itself, and the others are for
+/// systemd.
 pub(crate) const RULES: [&str; 6] = [
     "type='signal',sender='org.freedesktop.DBus',interface='org.freedesktop.DBus',\
      member='NameOwnerChanged',arg0='org.freedesktop.systemd1'",
@@ -99,7 +100,7 @@ impl Signal {
                 let (name, _): (String, OwnedObjectPath) = body.deserialize().ok()?;
                 Some(Self::Unit { name })
             }
-            // `true` marks the start of the reload.
+            // The signal's argument is `true` when systemd starts reloading, and `false` when it has finished.
             "Reloading" => (!body.deserialize::<bool>().ok()?).then_some(Self::Reloaded),
             _ => None,
         }

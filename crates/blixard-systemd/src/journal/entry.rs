@@ -19,18 +19,18 @@ struct Entry {
     invocation_id: Option<String>,
 }
 
-/// A field's value.
+/// The value of a journal entry's `MESSAGE` field.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Message {
     Text(String),
-    /// Not UTF-8, or with control characters.
+    /// journalctl prints a message as an array of bytes if it is not UTF-8 or has control characters.
     Bytes(Vec<u8>),
-    /// `null`, for an oversized field.
+    /// journalctl prints `null` for an oversized field.
     Omitted(()),
 }
 
-/// Returns `None` if the entry is malformed.
+/// Parses one JSON journal entry into a console line. Returns `None` if the entry is malformed.
 pub(super) fn parse(entry: &[u8]) -> Option<LogLine> {
     let entry: Entry = serde_json::from_slice(entry).ok()?;
     let text = match entry.message {

@@ -10,15 +10,15 @@ use super::PREFIX;
 use crate::bus::Bus;
 use crate::stop;
 
-/// Attempts to stop a unit. Re-executing systemd or restarting the bus takes seconds. After the last attempt, the
-/// unit's own time limit applies.
+/// Number of attempts to stop an abandoned sandbox unit. Re-executing systemd or restarting the bus takes seconds.
+/// After the last attempt, the unit's own time limit applies.
 const TRIES: u32 = 60;
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// Handle of the background task that stops abandoned sandbox units. The task is aborted on drop.
 #[derive(Debug)]
 pub(super) struct Janitor {
-    // Unbounded, but callers limit the number of running units.
+    // The names of the sandbox units to stop. The channel is unbounded, but callers limit the number of running units.
     orders: mpsc::UnboundedSender<String>,
     _task: JoinSet<()>,
 }
@@ -31,7 +31,7 @@ impl Janitor {
         Self { orders, _task: task }
     }
 
-    /// Returns a guard that stops the unit when dropped.
+    /// Returns a guard that stops the sandbox unit `name` when dropped.
     pub(super) fn guard(&self, name: &str) -> Guard {
         Guard { name: Some(name.to_owned()), orders: self.orders.clone() }
     }
@@ -45,7 +45,7 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// Disarms the guard, because the unit has ended.
+    /// Keeps this guard from stopping the sandbox unit, because the unit has already ended.
     pub(super) fn done(mut self) {
         self.name = None;
     }
@@ -54,7 +54,7 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         if let Some(name) = self.name.take() {
-            // Fails only while the daemon exits. The next daemon stops leftover units.
+            // Queueing the unit to be stopped fails only while the daemon exits. The next daemon stops leftover units.
             let _ = self.orders.send(name);
         }
     }
@@ -96,7 +96,7 @@ async fn stop(bus: Arc<Bus>, name: String) {
             tokio::time::sleep(PAUSE).await;
             continue;
         };
-        // Release the reference first, or systemd keeps the stopped unit loaded.
+        // Release the daemon's reference to the unit first, or systemd keeps the stopped unit loaded.
         let _ = link.unreference(&name).await;
         match stop::stop(&link, &name).await {
             Ok(()) => return,

@@ -21,7 +21,8 @@ pub(super) enum MemoryController {
 }
 
 impl MemoryController {
-    /// An unreadable list counts as a missing controller, so that some limit always applies.
+    /// Detects the cgroup memory controller. An unreadable list of controllers counts as a missing controller, so that
+    /// some limit always applies.
     pub(super) fn detect() -> Self {
         Self::among(&std::fs::read_to_string(CONTROLLERS).unwrap_or_default())
     }

@@ -13,13 +13,13 @@ use crate::settings::{Setting, microseconds};
 
 const SIGKILL: i32 = 9;
 
-/// Time allowed for all processes to exit after SIGKILL.
+/// Time allowed for all processes of a sandbox unit to exit after SIGKILL.
 const STOP_TIMEOUT_MS: u64 = 10_000;
 
 /// Nice value of sandboxed programs, which have a lower priority than the daemon and the VMs.
 const NICE: i32 = 5;
 
-/// Returns all properties of the unit in a fixed order, including the pipes' write ends.
+/// Returns all properties of a sandboxed program's unit in a fixed order, including the pipes' write ends.
 pub(super) fn properties(
     unit: &str,
     program: &SandboxedProgram,
@@ -58,15 +58,16 @@ fn execution(unit: &str, program: &SandboxedProgram) -> Vec<Setting> {
     ]
 }
 
-/// systemd loads each file as a credential named after its variable, visible only to this unit (systemd.exec(5),
-/// "Credentials").
+/// The setting that passes files to a sandboxed program. systemd loads each file as a credential named after its
+/// variable, visible only to this unit (systemd.exec(5), "Credentials").
 fn files(program: &SandboxedProgram) -> Option<Setting> {
     let files = program.files.iter().map(|(name, file)| (name.clone(), file.display().to_string()));
     let files: Vec<(String, String)> = files.collect();
     (!files.is_empty()).then(|| ("LoadCredential", files.into()))
 }
 
-/// The start job of a `oneshot` ends with the program, and the reference keeps its result readable.
+/// The unit's type and time limits. The start job of a `oneshot` ends with the program, and the reference keeps its
+/// result readable.
 fn lifecycle(time_ms: u64) -> Vec<Setting> {
     vec![
         ("Type", "oneshot".into()),
@@ -110,7 +111,7 @@ fn identity(program: &SandboxedProgram, options: &SandboxOptions) -> Vec<Setting
 fn network(network: Network) -> Vec<Setting> {
     let families = |names: &[&str]| {
         let names: Vec<String> = names.iter().map(|&name| name.to_owned()).collect();
-        // `true` makes it an allow list.
+        // `true` makes the list of address families an allow list.
         ("RestrictAddressFamilies", Value::from((true, names)))
     };
     match network {
@@ -120,7 +121,7 @@ fn network(network: Network) -> Vec<Setting> {
 }
 
 fn sandbox(options: &SandboxOptions) -> Vec<Setting> {
-    // The system bus offers services to unprivileged users too.
+    // Hide the system bus, because it offers services to unprivileged users too.
     let mut hidden = vec!["-/run/dbus".to_owned()];
     hidden.extend(options.hidden.iter().map(|path| format!("-{}", path.display())));
     vec![

@@ -47,7 +47,7 @@ impl Streams {
     }
 }
 
-/// Forwards the stream to `sink`. Fails once it exceeds `max` bytes.
+/// Forwards one output stream of a sandboxed program to `sink`. Fails once it exceeds `max` bytes.
 async fn read(
     mut stream: impl AsyncRead + Unpin,
     max: u64,

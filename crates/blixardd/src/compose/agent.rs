@@ -24,7 +24,7 @@ use crate::net::cluster::{ClosureAccess, Mesh};
 use crate::system::KernelEntropy;
 use crate::{facts, importer};
 
-/// The agent's dependencies that differ between servers and other hosts.
+/// The host agent's dependencies that differ between servers and other hosts.
 pub(super) struct AgentDeps {
     pub(super) node: NodeId,
     /// Connections to the leader.

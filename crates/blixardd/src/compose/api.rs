@@ -22,7 +22,8 @@ use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_
 use crate::net::incoming::incoming;
 use crate::net::socket::{SocketAccess, admit_root};
 
-/// A join request holds only a token, a key and a few names.
+/// Maximum size in bytes of a message from an unauthenticated peer. A join request holds only a token, a key and a few
+/// names.
 const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 
 /// The services on the local socket.
@@ -114,7 +115,8 @@ pub(super) async fn cluster(
     Ok(())
 }
 
-/// Anyone who can reach the port may call this service, so the memory per connection is tightly limited.
+/// Builds the server for join requests. Anyone who can reach the port may call this service, so the memory per
+/// connection is tightly limited.
 fn for_unauthenticated<J: JoinService>(join: JoinServiceServer<J>) -> Router {
     tonic::transport::Server::builder()
         .max_concurrent_streams(1)

@@ -60,7 +60,7 @@ pub(super) async fn run(
     ended
 }
 
-/// Runs all tasks. The daemon stops when the first one ends.
+/// Runs all tasks of a host that is not a server. The daemon stops when the first one ends.
 async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     let (data_dir, node) = (&config.storage.data_dir, member.node);
     let (tls, tls_of_mesh) = watch::channel(None);
@@ -145,7 +145,7 @@ impl PeerServices {
     }
 }
 
-/// Serves other nodes once the node directory is available.
+/// Serves other nodes once the list of the cluster's nodes is available.
 async fn peers(
     keyring: Arc<Keyring>,
     node_directory: NodeDirectoryCache,

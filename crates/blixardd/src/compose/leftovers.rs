@@ -29,8 +29,8 @@ pub(super) async fn no_vms(config: &Config) -> Result<(), RunError> {
     Ok(no_volumes(&config.host.state_dir, data_dir)?)
 }
 
-/// Guests that run before this node is in a cluster belong to another cluster. This node would adopt or stop them, and
-/// disarm their lease watchdog.
+/// Fails if guests are running. Guests that run before this node is in a cluster belong to another cluster. This node
+/// would adopt or stop them, and disarm their lease watchdog.
 async fn no_guests(data_dir: &Path) -> Result<(), RunError> {
     let guests = Systemd::connect().await?.observe().await?;
     if guests.is_empty() {
@@ -42,7 +42,8 @@ async fn no_guests(data_dir: &Path) -> Result<(), RunError> {
     Err(IdentityError::Guests { guests, data_dir: data_dir.to_owned() }.into())
 }
 
-/// GC roots of VMs or builds that exist before the cluster does belong to another cluster, whose log is missing.
+/// Fails if GC roots exist. GC roots of VMs or builds that exist before the cluster does belong to another cluster,
+/// whose log is missing.
 fn no_roots(roots: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     let kept = ["vms", "builds"].map(|dir| roots.join(dir)).into_iter().find(|dir| has_files(dir));
     match kept {
@@ -51,7 +52,7 @@ fn no_roots(roots: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     }
 }
 
-/// Existing volumes belong to another cluster too. Only its log knows their instance numbers.
+/// Fails if volumes exist, because they belong to another cluster. Only its log knows their instance numbers.
 fn no_volumes(state_dir: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     let register = state_dir.join("volumes");
     if !has_files(&register) {
@@ -60,7 +61,8 @@ fn no_volumes(state_dir: &Path, data_dir: &Path) -> Result<(), IdentityError> {
     Err(IdentityError::Volumes { register, images: state_dir.join("vms"), data_dir: data_dir.to_owned() })
 }
 
-/// A bootstrap node creates its keys after its log. With older keys, it would impersonate another cluster.
+/// Fails if TLS keys exist without a Raft log. A bootstrap node creates its keys after its log. With older keys, it
+/// would impersonate another cluster.
 pub(super) fn no_keys(data_dir: &Path) -> Result<(), IdentityError> {
     let keys = KeyFiles::below(data_dir);
     if !keys.exist() {

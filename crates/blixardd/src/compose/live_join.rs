@@ -27,7 +27,7 @@ use crate::config::Config;
 use crate::file;
 use crate::net::join::{JoinError, request_admission};
 
-/// Time for the response to reach the caller before the daemon restarts.
+/// Time for the response to `blixard cluster join` to reach the caller before the daemon restarts.
 const RESTART_DELAY: Duration = Duration::from_millis(300);
 
 /// The contents of `join.json` in the data directory. The file exists only while a join is incomplete.
@@ -142,7 +142,8 @@ impl LocalService for LocalApi {
         &self,
         request: Request<JoinClusterRequest>,
     ) -> Result<Response<JoinClusterResponse>, Status> {
-        // The other cluster will control this machine, so membership in `api.group` is not enough.
+        // Only root may join this machine to a cluster. That cluster will control this machine, so membership in
+        // `api.group` is not enough.
         if !matches!(request.extensions().get::<LocalUser>(), Some(LocalUser(0))) {
             return Err(with_hint(
                 Status::permission_denied("only root may join a cluster"),

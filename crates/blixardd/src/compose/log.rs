@@ -24,7 +24,8 @@ const LOG: &str = "log";
 const MARKER: &str = "log.begun";
 const MARKER_TEXT: &str =
     "This server has begun a log. It does not start without it: see `log` beside this file.\n";
-/// The files of a log. The marker is moved first, because a marker without a log means that the log is lost.
+/// The files and directories of the Raft log. The marker is moved first, because a marker without a log means that the
+/// log is lost.
 const LOG_FILES: [&str; 3] = [MARKER, LOG, "checkpoints"];
 
 /// Whether the data directory contains a Raft log.
@@ -63,8 +64,8 @@ pub(super) fn move_aside(data_dir: &Path, aside: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Opens the log. If this server is the only voter, it is the leader on return. Otherwise this returns without waiting
-/// for a leader.
+/// Opens the Raft log. If this server is the only voter, it is the leader on return. Otherwise this returns without
+/// waiting for a leader.
 pub(super) async fn open(
     config: &Config,
     member: Option<&NodeFile>,
@@ -89,8 +90,8 @@ pub(super) async fn open(
         tracing::warn!(%error, "cannot write the log marker file; will retry at the next start");
     }
     if member.is_some() {
-        // The only voter after a recovery. Apply the log first, so that removed nodes are rejected from the first
-        // handshake on.
+        // This server is the only voter, as after a recovery. Apply the log first, so that removed nodes are rejected
+        // from the first handshake on.
         if raft.is_only_voter().await? {
             lead(&raft).await?;
         }
@@ -102,7 +103,7 @@ pub(super) async fn open(
     Ok(raft)
 }
 
-/// Adds the advice that fits the error. Only damage may lead an operator to discard the data.
+/// Adds the advice that fits an error in opening the Raft log. Only damage may lead an operator to discard the data.
 fn explain(cause: OpenError, node: NodeId, data_dir: &Path) -> RunError {
     if cause.is_newer() {
         RunError::Newer(cause)
@@ -116,7 +117,7 @@ fn explain(cause: OpenError, node: NodeId, data_dir: &Path) -> RunError {
 /// Bootstraps a single-node Raft group unless one exists. Returns whether this node is the only voter.
 pub(super) async fn bootstrap_raft(raft: &RaftNode, node: NodeId) -> Result<bool, RunError> {
     raft.initialize_single().await?;
-    // The status is published asynchronously, and lists no voters until then.
+    // The Raft status is published asynchronously, and lists no voters until then.
     let mut raft_statuses = raft.raft_statuses();
     while let Some(raft_status) = raft_statuses.next().await {
         if let Some(reason) = raft_status.stopped {

@@ -31,7 +31,8 @@ pub(super) async fn membership(config: &Config, token: Option<String>) -> Result
     }
     if let Some(token) = PendingJoin::read(data_dir)? {
         match join_with(config, &token).await {
-            // For example, a VM was deployed just before the restart. A daemon that stays down could not fix that.
+            // The pending join can never succeed, for example because a VM was deployed just before the restart. A
+            // daemon that stays down could not fix that.
             Err(error) if error.is_final() => {
                 tracing::error!(
                     error = chain(&error),
@@ -67,7 +68,7 @@ async fn join_with(config: &Config, token: &JoinToken) -> Result<NodeFile, RunEr
     if log::is_below(data_dir) {
         leave_own_cluster(config).await?;
     } else if has_left_own_cluster(data_dir) {
-        // An earlier join moved the cluster aside and then failed.
+        // An earlier join moved this node's own single-node cluster aside and then failed.
         leftovers::no_vms(config).await?;
     } else {
         leftovers::none(config).await?;

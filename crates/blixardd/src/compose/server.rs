@@ -57,7 +57,7 @@ pub(super) async fn run(
     ended
 }
 
-/// The log and the peer connections, which are opened before the tasks start.
+/// The Raft log and the peer connections, which are opened before the server's tasks start.
 struct Opened<'a> {
     raft: &'a RaftNode,
     replica: Arc<Replica>,
@@ -66,7 +66,7 @@ struct Opened<'a> {
     tls: Tls,
 }
 
-/// Runs all tasks. The daemon stops when the first one ends.
+/// Runs all tasks of a server. The daemon stops when the first one ends.
 async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) -> Result<(), RunError> {
     let Opened { raft, replica, member, mesh, tls } = opened;
     let systemd = Arc::new(Systemd::connect().await?);
@@ -138,7 +138,8 @@ async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) ->
     parts.spawn(background(run_certificate_renewal(server.clone())));
     parts.spawn(background(fetch_authority(server.clone())));
     parts.spawn(background(bootstrap::announce(server.clone(), name, roles)));
-    // This returns immediately on a node that is not a builder, which must not stop the daemon.
+    // The task that removes unneeded GC roots returns immediately on a node that is not a builder, which must not stop
+    // the daemon.
     parts.spawn(background(roots::run(server, builds)));
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "blixardd is ready");

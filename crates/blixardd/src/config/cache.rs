@@ -11,9 +11,9 @@ pub(crate) struct Cache {
     /// The address that the binary cache listens on. The cache is disabled if unset.
     #[serde(deserialize_with = "address")]
     pub(crate) listen: Option<SocketAddr>,
-    /// The name of the signing key. Defaults to `blixard-<node>`.
+    /// The name of the binary cache's signing key. Defaults to `blixard-<node>`.
     pub(crate) key_name: Option<String>,
-    /// A file with the token that clients must send.
+    /// A file with the token that clients of the binary cache must send.
     pub(crate) token_file: Option<PathBuf>,
 }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use blixard_types::{NodeAddress, NodeName};
 use serde::Deserialize;
 
-/// The default is a single-node cluster that does not listen.
+/// The `[cluster]` table of the configuration file. The default is a single-node cluster that does not listen.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Cluster {
@@ -14,7 +14,8 @@ pub(crate) struct Cluster {
     pub(crate) listen: Option<NodeAddress>,
     /// The address that other nodes connect to. Defaults to `listen`.
     pub(crate) advertise: Option<NodeAddress>,
-    /// Overrides the addresses in the state, by node name. Needed when most servers change address at once.
+    /// Overrides the node addresses in the cluster state, by node name. Needed when most servers change address at
+    /// once.
     pub(crate) peers: BTreeMap<NodeName, NodeAddress>,
     /// A file with the join token. Ignored once the node has joined.
     pub(crate) join_file: Option<PathBuf>,

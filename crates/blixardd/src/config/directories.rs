@@ -14,7 +14,7 @@ const KEY: &str = "host.shared_directories";
 const SPELLING: &str = "must be an absolute path without `.`, `..` or a trailing slash";
 const EXPOSED: &str = "which VMs can write to: a VM could replace it with a symlink";
 
-/// The access that VMs have to a directory.
+/// The access that VMs have to a shared host directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct SharedDirectory {
@@ -42,7 +42,7 @@ pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
         if let Some(own) = own.iter().find(|own| overlap(own, Path::new(path))) {
             return Some(format!("{path} overlaps Blixard's own directory {}", own.display()));
         }
-        // A VM that can write to a parent directory could replace this one.
+        // A VM that can write to a parent directory could replace this shared directory.
         let above = |(other, shared): &(&String, &SharedDirectory)| {
             shared.writable && *other != path && Path::new(path).starts_with(other)
         };
@@ -53,7 +53,8 @@ pub(super) fn problem(config: &Config) -> Option<(&'static str, String)> {
     problem.or_else(|| volume_problem(host).map(|reason| ("host.shared_volumes", reason)))
 }
 
-/// The daemon changes the owner of a volume's file to the VM's account, so a symlink would hand over any file.
+/// Checks that no VM can replace a shared volume's file. The daemon changes the owner of a volume's file to the VM's
+/// account, so a symlink would hand over any file.
 fn volume_problem(host: &Host) -> Option<String> {
     let homes = host.state_dir.join("vms");
     let shared = host.shared_directories.iter().filter(|(_, shared)| shared.writable);

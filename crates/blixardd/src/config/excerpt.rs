@@ -2,9 +2,9 @@
 
 use blixard_types::text::one_line;
 
-/// Maximum length of a quoted line or key, in bytes.
+/// Maximum length of a configuration line or key that an error quotes, in bytes.
 const QUOTE_MAX: usize = 160;
-/// Maximum length of a reason. It fits the list of all keys of a table.
+/// Maximum length of the reason in a configuration error. It fits the list of all keys of a table.
 const REASON_MAX: usize = 600;
 
 /// Describes a TOML syntax error.
@@ -33,7 +33,7 @@ pub(super) fn reason(text: &str) -> String {
     shorten(text.trim_end(), REASON_MAX)
 }
 
-/// Removes the middle, because a message names the expected value after the invalid one.
+/// Shortens an error message by removing its middle, because a message names the expected value after the invalid one.
 fn shorten(text: &str, max: usize) -> String {
     if text.len() <= max {
         return one_line(text);

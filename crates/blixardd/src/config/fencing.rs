@@ -6,7 +6,8 @@ use blixard_core::fencing::{LeaseTimings, Profile};
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;
 
-/// A profile and optional overrides. If the table is empty, the cluster keeps its current timings.
+/// The `[fencing]` table: a profile of lease timings and optional overrides. If the table is empty, the cluster keeps
+/// its current timings.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Fencing {
@@ -14,11 +15,11 @@ pub(crate) struct Fencing {
     pub(crate) profile: Option<Profile>,
     /// Interval between a host's heartbeats.
     pub(crate) heartbeat_ms: Option<u64>,
-    /// L: how long a host may run its VMs after its last answered heartbeat.
+    /// The lease duration (L): how long a host may run its VMs after its last answered heartbeat.
     pub(crate) lease_ms: Option<u64>,
-    /// G: how long the kernel may take to kill the VMs when the lease expires.
+    /// The grace period (G): how long the kernel may take to kill the VMs when the lease expires.
     pub(crate) grace_ms: Option<u64>,
-    /// W: how long after a host's last heartbeat its VMs are started elsewhere.
+    /// The heartbeat timeout (W): how long after a host's last heartbeat its VMs are started elsewhere.
     #[serde(rename = "silence_ms")]
     pub(crate) heartbeat_timeout_ms: Option<u64>,
     /// How often the leader checks the heartbeat timeouts.

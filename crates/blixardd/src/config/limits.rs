@@ -8,7 +8,7 @@ use serde::Deserialize;
 /// The lowest allowed memory limit for an evaluation. Nix needs this much to start.
 const MEMORY_MIN_MIB: u64 = 128;
 
-/// Upper bound that keeps the conversion to bytes from overflowing.
+/// Upper bound for settings in MiB. It keeps the conversion to bytes from overflowing.
 const MIB_MAX: u64 = 1 << 40;
 
 /// `[sources]`: limits for a flake's sources.
@@ -43,7 +43,7 @@ pub(crate) struct Evaluation {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Builder {
-    /// Timeout per derivation. 0 disables it.
+    /// Build timeout per derivation, in seconds. 0 disables it.
     pub(crate) timeout_s: u64,
     /// Timeout for a derivation that produces no output. 0 disables it.
     pub(crate) max_silent_s: u64,

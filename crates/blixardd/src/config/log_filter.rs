@@ -5,11 +5,11 @@ use tracing_subscriber::filter::LevelFilter;
 use super::{Log, excerpt};
 
 impl Log {
-    /// Returns the filter to use, and a warning if it differs from the configured one.
+    /// Returns the log filter to use, and a warning if it differs from the configured one.
     pub(crate) fn effective_filter(&self) -> (String, Option<String>) {
         let directives = || self.filter.split(',').map(str::trim).filter(|one| !one.is_empty());
         let has_level = directives().any(|one| one.parse::<LevelFilter>().is_ok());
-        // A bare word is parsed as a module. Without a level, all other modules would be turned off.
+        // A bare word in the log filter is parsed as a module. Without a level, all other modules would be turned off.
         let Some(word) = directives().find(|one| !has_level && !one.contains(['=', '['])) else {
             return (self.filter.clone(), None);
         };

@@ -15,11 +15,11 @@ pub(crate) struct Transfer {
     pub(crate) send_bytes_per_s: Option<u64>,
     /// Number of nodes that one closure is fetched from concurrently.
     pub(crate) peers_max: usize,
-    /// Memory for the data in flight from all of them.
+    /// Memory in MiB for the closure data in flight from all nodes together.
     pub(crate) memory_max_mib: u64,
-    /// Maximum number of concurrent upload streams.
+    /// Maximum number of concurrent closure upload streams.
     pub(crate) uploads_max: usize,
-    /// Maximum number of concurrent upload streams to one node.
+    /// Maximum number of concurrent closure upload streams to one node.
     pub(crate) uploads_per_node_max: usize,
 }
 

@@ -22,7 +22,7 @@ use crate::net::write_passthrough::writes_through;
 /// Maximum number of concurrent connections. An active one costs some tens of kilobytes.
 const CONNECTIONS_MAX: usize = 1024;
 
-/// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
+/// Length in bytes of the HTTP/2 connection preface (RFC 9113 §3.4).
 const PREFACE_BYTES: usize = 24;
 
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ pub(crate) fn raise_open_file_limit() {
     }
 }
 
-/// The listener's connections. The stream never ends or fails.
+/// The connections accepted on the local Unix socket. The stream never ends or fails.
 pub(crate) fn incoming(listener: UnixListener) -> impl Stream<Item = io::Result<Connection>> {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     unfold((listener, permits), |(listener, permits)| async move {
@@ -88,9 +88,9 @@ async fn next(
 /// A connection that is closed if it does not send the preface in time.
 pub(crate) struct Connection {
     stream: UnixStream,
-    /// The number of preface bytes still missing, and the timeout. `None` once the preface is complete.
+    /// The number of HTTP/2 preface bytes still missing, and the timeout. `None` once the preface is complete.
     preface: Option<(usize, Pin<Box<Sleep>>)>,
-    /// Counts the connection against the limit. `None` for the daemon's own connections.
+    /// Counts the connection against the local socket's connection limit. `None` for the daemon's own connections.
     _permit: Option<OwnedSemaphorePermit>,
 }
 

@@ -28,7 +28,7 @@ const JOIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);
 /// Why this machine failed to join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum JoinError {
-    /// The cluster rejected the request, and a retry would not help.
+    /// The cluster rejected the join request, and a retry would not help.
     #[error("the cluster rejected this machine: {reason}{}", .hint.as_ref().map(|hint| format!(" ({hint})")).unwrap_or_default())]
     Refused { reason: String, hint: Option<String> },
     /// No server of this cluster was reachable and able to handle the request. A retry may succeed.
@@ -71,7 +71,7 @@ pub(crate) struct Applicant {
     pub(crate) address: Option<NodeAddress>,
 }
 
-/// Joins the token's cluster. On success the membership is stored on disk.
+/// Joins the cluster that issued the join token. On success the membership is stored on disk.
 pub(crate) async fn join(
     token: &JoinToken,
     applicant: &Applicant,
@@ -113,7 +113,7 @@ enum Failure {
 }
 
 impl From<Status> for Failure {
-    /// Errors that are not about this machine may not occur on another server, or later.
+    /// Join errors that are not about this machine may not occur on another server, or later.
     fn from(status: Status) -> Self {
         match status.code() {
             Code::Unavailable

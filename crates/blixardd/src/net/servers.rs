@@ -34,9 +34,9 @@ pub(crate) use node_directory::{NodeDirectoryCache, NodeDirectoryError};
 
 /// Timeout for asking a server who the leader is, which takes about a millisecond within a data centre.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(800);
-/// How long to wait for further responses after the first, unless a majority agrees earlier.
+/// How long to wait for further servers to name the leader after the first has, unless a majority agrees earlier.
 const NEXT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
-/// How often the node directory is refreshed. A removed node is rejected here within this time.
+/// How often the cached list of the cluster's nodes is refreshed. A removed node is rejected here within this time.
 const DIRECTORY_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for fetching the list of the cluster's nodes, and for announcing this node.
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(3);
@@ -90,7 +90,8 @@ pub(crate) struct Here {
 }
 
 impl Here {
-    /// Whether the directory entry matches. If no address is configured, the listed one is kept.
+    /// Whether this node's entry in the cluster's node list matches its configuration. If no address is configured, the
+    /// listed one is kept.
     fn is(&self, listed: &Listed) -> bool {
         let there = self.address.is_none() || self.address == listed.address;
         self.name == listed.name && there
@@ -164,7 +165,8 @@ impl Servers {
         leader.or_else(|| survey.answered.first().copied()).ok_or_else(|| survey.into_error())
     }
 
-    /// Keeps the node directory current, and this node's entry in line with its configuration. Never returns.
+    /// Keeps the cached list of the cluster's nodes current, and this node's entry in line with its configuration.
+    /// Never returns.
     pub(crate) async fn follow(self, here: Here) {
         let mut warned = false;
         loop {
@@ -246,8 +248,8 @@ fn reason(status: &Status) -> String {
 }
 
 impl ServerAccess for Servers {
-    /// Looks up the current leader and connects to it. The connection is new and dedicated, because a late grant kills
-    /// this host's VMs.
+    /// Looks up the current leader and connects to it. The connection is new and dedicated, because a late lease
+    /// renewal kills this host's VMs.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
             let leader = self.leader().await.map_err(|error| AccessError { reason: error.to_string() })?;

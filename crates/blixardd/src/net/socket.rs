@@ -31,7 +31,7 @@ pub(crate) enum SocketError {
     },
 }
 
-/// The group that may use the socket in addition to root.
+/// The group that may use the daemon's Unix socket in addition to root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SocketAccess {
     group: Option<u32>,

@@ -22,14 +22,14 @@ struct Plan {
 #[serde(rename_all = "camelCase")]
 struct Vm {
     vm: String,
-    /// added, changed, unchanged.
+    /// How the deployment would change the VM: added, changed, unchanged.
     change: &'static str,
     /// The current target generation; null for a new VM.
     generation_before: Option<u64>,
     generation: u64,
-    /// Whether its runner would be built.
+    /// Whether the VM's runner package would be built.
     builds: bool,
-    /// stays, restarts, starts, waits, stopped, done.
+    /// What would happen to the VM: stays, restarts, starts, waits, stopped, done.
     action: &'static str,
     /// Older name of `action`.
     fate: &'static str,

@@ -32,7 +32,7 @@ pub(super) struct Outcome {
     pub(super) deployment: json::Deployment,
     /// One line for each VM that is not healthy.
     pub(super) unhealthy: Vec<String>,
-    /// How many of them are pending, not failed.
+    /// How many of the unhealthy VMs are pending, not failed.
     pub(super) pending: usize,
 }
 
@@ -102,7 +102,7 @@ impl Progress {
             }
             Event::Unlisted(unlisted) => {
                 self.unlisted = unlisted.vms.into_iter().map(Unlisted::from).collect();
-                // A dry run prints them with the plan.
+                // A dry run prints the VMs that were removed from the flake together with its plan.
                 if self.is_accepted() {
                     self.unlisted.iter().for_each(|vm| reporter.line(format_args!("VM {}", vm.line())));
                 }
@@ -112,7 +112,7 @@ impl Progress {
         }
     }
 
-    /// Prints a line unless it repeats the previous one.
+    /// Prints a progress line unless it repeats the previous one.
     fn line(&mut self, reporter: &mut Reporter<'_>, line: String) {
         if line != self.last_line {
             reporter.line(&line);

@@ -22,7 +22,7 @@ use crate::flake::{Input, LockedFlake};
 /// Chunks queued for sending, so that reading and sending overlap.
 const CHUNKS_QUEUED: usize = 4;
 
-/// The builder keeps the sources until this is dropped.
+/// An open upload call. The builder keeps the uploaded flake sources until this value is dropped.
 pub(super) struct Held {
     _parts: mpsc::Sender<UploadRequest>,
     _answers: Streaming<UploadResponse>,
@@ -55,7 +55,7 @@ pub(super) async fn upload_flake(
     }
 }
 
-/// Sends one input, which must be in the caller's store.
+/// Sends one flake input to the builder. The input must be in the caller's store.
 pub(super) async fn upload_input(
     session: &mut Session<'_, '_>,
     flake: &LockedFlake,
@@ -80,7 +80,7 @@ impl Call {
     async fn begin(session: &mut Session<'_, '_>, sources: Vec<OfferedSource>) -> Result<Self, Failure> {
         let (parts, queue) = mpsc::channel(CHUNKS_QUEUED);
         let offered: BTreeSet<String> = sources.iter().map(|source| source.path.clone()).collect();
-        // The queue is empty and its receiver is still here, so this cannot fail.
+        // The upload's message queue is empty and its receiver still exists, so sending cannot fail.
         let _ = parts.send(UploadRequest { part: Some(Part::Offer(Offer { sources })) }).await;
         let mut answers = session.deployments().upload(ReceiverStream::new(queue)).await?.into_inner();
         let Event::Wanted(wanted) = answer(&mut answers).await? else {
@@ -112,7 +112,7 @@ struct Upload<'a, 'n> {
     flake: &'a LockedFlake,
 }
 
-/// Whether the builder is still receiving.
+/// Whether the builder is still receiving the upload.
 #[derive(PartialEq, Eq)]
 enum Receiver {
     Open,

@@ -12,9 +12,9 @@ use rustix::io::Errno;
 use crate::error::{ErrorKind, Failure};
 
 const SECTOR: u64 = 512;
-/// Blocks of zeros of this size become holes.
+/// Block size in bytes. An all-zero block of an imported disk becomes a hole in the sparse file.
 const BLOCK: usize = 4096;
-/// Largest extent; gRPC messages are limited to 4 MiB.
+/// Maximum bytes of disk data per import message; gRPC messages are limited to 4 MiB.
 const CHUNK: u64 = 1 << 20;
 
 /// A file format that is not a raw disk.
@@ -26,7 +26,7 @@ enum Format {
     Packed(&'static str),
 }
 
-/// Magic numbers with their offsets.
+/// Magic numbers that identify files that are not raw disks, with their byte offsets.
 const SIGNATURES: [(usize, &[u8], Format); 13] = [
     (0, b"QFI\xfb", Format::Image("qcow2")),
     (0, b"QED\0", Format::Image("qed")),
@@ -53,7 +53,7 @@ enum Problem {
     NotRaw(Format),
     #[error("the disk has {0} bytes, but a raw disk consists of {SECTOR}-byte sectors")]
     Size(u64),
-    #[error("another process has locked it, probably a running hypervisor")]
+    #[error("another process has locked the disk, probably a running hypervisor")]
     Locked,
     #[error("the disk changed while it was read")]
     Changed,
@@ -97,7 +97,7 @@ impl From<DiskError> for Failure {
     }
 }
 
-/// A raw disk that is read once from start to end.
+/// A raw disk image that `volume import` reads once from start to end.
 #[derive(Debug)]
 pub(super) struct Disk {
     path: PathBuf,
@@ -105,9 +105,9 @@ pub(super) struct Disk {
     /// The metadata when the file was opened, to detect a writer.
     opened: Metadata,
     size: u64,
-    /// The offset of `buffer`.
+    /// The byte offset in the disk file at which `buffer` starts.
     position: u64,
-    /// Bytes that were read and not yet returned.
+    /// Bytes that were read from the disk file and not yet returned.
     buffer: Bytes,
 }
 
@@ -117,7 +117,7 @@ impl Disk {
     }
 
     fn open_checked(path: &Path) -> Result<Self, Problem> {
-        // Before the file is opened, because opening a FIFO blocks.
+        // Check the file type before opening the file, because opening a FIFO blocks.
         let kind = path.metadata()?.file_type();
         if !kind.is_file() && !kind.is_block_device() {
             return Err(Problem::NotADisk);
@@ -140,7 +140,7 @@ impl Disk {
         self.size
     }
 
-    /// The next run of blocks that are not all zeros. Returns `None` at the end, if the file has not changed.
+    /// The disk's next run of blocks that are not all zeros. Returns `None` at the end, if the file has not changed.
     pub(super) fn next_extent(&mut self) -> Result<Option<Extent>, DiskError> {
         self.find_extent().map_err(|problem| DiskError { path: self.path.clone(), problem })
     }

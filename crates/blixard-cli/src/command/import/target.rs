@@ -9,16 +9,16 @@ use blixard_types::{Spec, VolumeId};
 
 use crate::error::{ErrorKind, Failure};
 
-/// The part of the cluster's state that an import depends on.
+/// The part of the cluster's state that a volume import depends on.
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
-    /// `None` before the first deployment.
+    /// The VM that owns the volume; `None` before its first deployment.
     pub(super) vm: Option<Vm>,
     pub(super) volumes: Vec<Volume>,
     pub(super) nodes: Vec<Node>,
 }
 
-/// Where a disk goes.
+/// The host and the volume that a disk is imported to.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) node: String,
@@ -32,7 +32,7 @@ pub(super) fn find(cluster: &Cluster, id: &VolumeId, replace: bool) -> Result<Ta
     if let Some(vm) = &cluster.vm {
         check_stopped(vm, replace)?;
     }
-    // All volumes of a spec are on one host, so any of them decides.
+    // All volumes of a spec are on one host, so any existing one determines the host for the import.
     let mut pinning = vec![id.to_string()];
     let local = spec.iter().flat_map(|spec| spec.volumes_of(VolumeKind::Local));
     pinning.extend(local.map(|(name, _)| VolumeId { vm: id.vm.clone(), name }.to_string()));

@@ -12,12 +12,12 @@ use blixard_types::StorePath;
 use rustix::fs::FlockOperation;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Total time to wait for all locks. A build holds its lock until it finishes, which can take hours, and every other
-/// fetch on this host is queued behind this one.
+/// Total time to wait for the locks of all store paths of an import. A build holds its lock until it finishes, which
+/// can take hours, and every other fetch on this host is queued behind this one.
 const TIMEOUT: Duration = Duration::from_mins(1);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Path locks, released on drop.
+/// Nix's locks on the store paths that are being imported, released on drop.
 #[derive(Debug, Default)]
 pub(super) struct Locks(Vec<(PathBuf, File)>);
 
@@ -55,13 +55,13 @@ fn busy(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::TimedOut, words)
 }
 
-/// Returns `None` if another process holds the lock and `wait` returns `false`.
+/// Locks one lock file. Returns `None` if another process holds the lock and `wait` returns `false`.
 fn lock(name: &Path, wait: &mut impl FnMut() -> bool) -> io::Result<Option<File>> {
     loop {
         let file = File::options().read(true).write(true).create(true).truncate(false).open(name)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) if file.metadata()?.len() == 0 => return Ok(Some(file)),
-            // A non-empty file is stale, so it is reopened below.
+            // A non-empty lock file is stale, so it is reopened below.
             Err(rustix::io::Errno::WOULDBLOCK) if !wait() => return Ok(None),
             Ok(()) | Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
@@ -72,14 +72,15 @@ fn lock(name: &Path, wait: &mut impl FnMut() -> bool) -> io::Result<Option<File>
 impl Drop for Locks {
     fn drop(&mut self) {
         for (name, mut file) in self.0.drain(..) {
-            // Unlink first: a waiter then sees the byte and creates a new lock file.
+            // Unlink the lock file before marking it stale with one byte. A waiting process that sees the byte then
+            // creates a new lock file.
             let _ = fs::remove_file(name);
             let _ = file.write_all(b"d");
         }
     }
 }
 
-/// Raises the open file limit, because each path needs a descriptor.
+/// Raises the open file limit, because the lock of each store path needs a descriptor.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });

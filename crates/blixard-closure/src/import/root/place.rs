@@ -52,7 +52,7 @@ pub(super) struct Places<'a> {
 enum StreamState<'a> {
     /// A store path is being unpacked.
     Making { path: u32, record: &'a PathRecord, unpacker: Box<Unpacker<'a>> },
-    /// The data is discarded, because the path is already in place or was rejected.
+    /// The incoming data is discarded, because its store path is already in place or was rejected.
     Skipping { path: u32, landed: bool },
 }
 
@@ -96,7 +96,7 @@ impl<'a> Places<'a> {
                     Box::new(Unpacker::new(self.store, &unfinished_name(stream_id, record), record.nar_size));
                 StreamState::Making { path, record, unpacker }
             }
-            // Another peer has delivered it in the meantime.
+            // Another peer has delivered this store path in the meantime.
             None if self.landed.contains_key(&path) => StreamState::Skipping { path, landed: true },
             None => return Err(PlaceError::Order("received a path that is not missing")),
         };
@@ -179,7 +179,7 @@ impl<'a> Places<'a> {
         self.landed.values().copied().collect()
     }
 
-    /// Removes unfinished trees. Complete ones stay for the next import to reuse.
+    /// Removes partly unpacked store paths. Complete ones stay for the next import to reuse.
     pub(super) fn clean_up(&mut self) {
         for (stream_id, state) in std::mem::take(&mut self.streams) {
             if let StreamState::Making { record, .. } = state {
@@ -189,7 +189,8 @@ impl<'a> Places<'a> {
     }
 }
 
-/// The name starts with the path's hash part, so the path's temporary root also protects the unfinished tree.
+/// The temporary name of a store path that is being unpacked. It starts with the path's hash part, so the path's
+/// temporary root also protects the unfinished tree.
 fn unfinished_name(stream_id: u8, record: &PathRecord) -> String {
     format!("{}.tmp-{stream_id}", record.path.basename())
 }

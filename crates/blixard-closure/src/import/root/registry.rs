@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use blixard_types::{PathRecord, Sha256Hash, StorePath};
 
-/// Paths per command line, far below the kernel's limit.
+/// Store paths per `nix-store` command line, far below the kernel's limit.
 const BATCH: usize = 1000;
 
 /// Returns a Nix command that uses the local store regardless of `NIX_REMOTE`.
@@ -19,7 +19,7 @@ pub(super) fn nix(program: &Path) -> Command {
     command
 }
 
-/// Returns the paths that are not valid, in input order.
+/// Returns the store paths that are not registered in the Nix database, in input order.
 pub(super) fn missing<'a>(nix_store: &Path, paths: &[&'a StorePath]) -> io::Result<Vec<&'a StorePath>> {
     let mut invalid = BTreeSet::new();
     for batch in paths.chunks(BATCH) {

@@ -15,20 +15,20 @@ const HELLO: u64 = 0x6e69_7863;
 const HELLO_BACK: u64 = 0x6478_696f;
 const OLDEST_VERSION: u64 = 0x120;
 const NEWEST_VERSION: u64 = 0x123;
-/// From this version on, the daemon sends the name of its release during the handshake.
+/// From this protocol version on, nix-daemon sends the name of its release during the handshake.
 const SENDS_RELEASE: u64 = 0x121;
-/// From this version on, it also sends whether it trusts the client.
+/// From this protocol version on, nix-daemon also sends whether it trusts the client.
 const SENDS_TRUST: u64 = 0x123;
 const ADD_TEMP_ROOT: u64 = 11;
-/// A reply starts with log messages. This marker ends them.
+/// A reply from nix-daemon starts with log messages. This marker ends them.
 const LAST: u64 = 0x616c_7473;
 const NEXT: u64 = 0x6f6c_6d67;
-/// Requests sent before their replies are read. Small enough not to fill a pipe.
+/// Number of requests sent to nix-daemon before their replies are read. Small enough not to fill a pipe.
 const BATCH: usize = 256;
-/// Maximum length of a string from the daemon.
+/// Maximum length of a string from nix-daemon, in bytes.
 const TEXT_MAX: u64 = 1 << 20;
 
-/// A child process that holds temporary roots and exits on drop.
+/// A child process that holds temporary Nix GC roots and exits on drop.
 #[derive(Debug)]
 pub(super) struct TempRoots {
     child: Child,

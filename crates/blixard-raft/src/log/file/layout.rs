@@ -16,7 +16,8 @@ use crate::log::table::LogTable;
 use crate::log::wal;
 
 const MAGIC: [u8; 7] = *b"blxlog\0";
-/// Also covers the file format of redb, here and in checkpoints: redb reports a newer format of its own as corruption.
+/// The format version of the Raft log file. It also covers the file format of redb, here and in checkpoints: redb
+/// reports a newer format of its own as corruption.
 const VERSION: u8 = 3;
 const HEADER_BYTES: u64 = 4096;
 const BEING_CREATED: u32 = 0;
@@ -28,7 +29,7 @@ pub(super) struct Parts {
     pub(super) table: LogTable,
 }
 
-/// Opens the parts, or creates them with a ring of `sectors`.
+/// Opens the sections of the Raft log file, or creates them with a write-ahead ring of `sectors` sectors.
 pub(super) fn open(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Parts, DatabaseError> {
     let failed = Arc::default();
     let from = |begin| Box::new(FileSuffix { file: Arc::clone(file), begin, failed: Arc::clone(&failed) });
@@ -45,7 +46,7 @@ pub(super) fn open(file: &Arc<dyn DiskFile>, sectors: u32) -> Result<Parts, Data
             write_header(file.as_ref(), sectors)?;
             Ok(Parts { sectors, ring, table })
         }
-        // redb would silently create an empty database.
+        // The file ends before its database section. redb would silently create an empty database.
         sectors if file.size()? <= database_at(sectors) => Err(damaged("the file ends before its database")),
         sectors => {
             let table = LogTable::open(from(database_at(sectors)))?;
@@ -100,8 +101,9 @@ fn damaged(what: &str) -> DatabaseError {
 struct FileSuffix {
     file: Arc<dyn DiskFile>,
     begin: u64,
-    /// The first write error of any part. After the ring fails, redb must not write either, not even on close. The kind
-    /// is kept because redb ignores a failed write-back and reports only the next write.
+    /// The first write error of any section of the log file. After the write-ahead ring fails, redb must not write
+    /// either, not even on close. The kind is kept because redb ignores a failed write-back and reports only the next
+    /// write.
     failed: Arc<OnceLock<io::ErrorKind>>,
 }
 

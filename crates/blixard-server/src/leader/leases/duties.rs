@@ -21,7 +21,7 @@ const PROPOSE_RETRY_DELAY: Duration = Duration::from_millis(200);
 pub(super) struct Duties {
     proposer: Proposer,
     in_flight: FuturesUnordered<BoxFuture<'static, Option<FenceCommand>>>,
-    /// The commands in flight, to avoid proposing duplicates.
+    /// The fencing commands in flight, to avoid proposing duplicates.
     known: Vec<FenceCommand>,
     /// Number of leadership transfers attempted.
     handovers: usize,
@@ -45,8 +45,8 @@ impl Duties {
         }));
     }
 
-    /// Waits for the next command to finish. For `NodeLost`, returns the host and the leader stamp, because a later
-    /// leader may declare the host lost again. Returns `None` if nothing is in flight.
+    /// Waits for the next fencing command to finish. For `NodeLost`, returns the host and the leader stamp, because a
+    /// later leader may declare the host lost again. Returns `None` if nothing is in flight.
     pub(super) async fn next(&mut self) -> Option<Option<(NodeId, LeaderStamp)>> {
         let done = self.in_flight.next().await?;
         let Some(done) = done else { return Some(None) };
@@ -57,7 +57,7 @@ impl Duties {
         }
     }
 
-    /// Proposes this server's configured timings if the state has different ones.
+    /// Proposes this server's configured lease timings if the cluster state has different ones.
     pub(super) fn set_times(&mut self, server: &Server, timings: Option<LeaseTimings>) {
         let Some(timings) = timings else { return };
         let wanted = server.replica.read(|state| {
@@ -74,7 +74,8 @@ impl Duties {
     pub(super) fn step_down(&mut self, server: &Server) {
         let voters = server.log.raft_status().voters;
         let others: Vec<NodeId> = voters.into_iter().filter(|&voter| voter != server.node).collect();
-        // Rotate through the voters: the previous one may be down or have a slewed clock too.
+        // Rotate through the voters: the previous target of a leadership transfer may be down or have a slewed clock
+        // too.
         let Some(&to) = others.get(self.handovers % others.len().max(1)) else {
             return tracing::error!(
                 "this server's clock is slewed by more than 1% and there is no other voter; VMs of dead \

@@ -60,7 +60,8 @@ impl ClusterApi {
         let (token, ttl_ms) = (secret.hash(), request.ttl_ms);
         let create = MembershipCommand::CreateToken { token, roles: allowed.clone(), ttl_ms };
         self.server.ask_for(id, by, Command::Membership(create)).await?;
-        // A reused request ID creates no token for this secret. Return only a token that is in the state.
+        // A reused request ID creates no join token for the newly generated secret. Return only a token that is in the
+        // state.
         let expires = self.server.replica.read(|state| Some(state.registry.tokens.get(&token)?.expires));
         let expires = expires
             .ok_or_else(|| Status::already_exists("the request ID was already used by another call"))?;
@@ -149,7 +150,7 @@ impl ClusterApi {
             let obstacle = self.server.replica.read(|state| obstacle(state, &group, node));
             return waits(obstacle.unwrap_or_default().to_owned());
         }
-        // The call is idempotent.
+        // Repeating the removal request on the leader is safe, because it is idempotent.
         match self.ask_leader(RemoveNodeRequest { wait_ms: 0, ..request }).await {
             Ok(answer) => answer,
             Err(status) if status.code() == Code::NotFound => gone(),

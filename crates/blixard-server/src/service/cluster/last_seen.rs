@@ -8,7 +8,8 @@ use super::ClusterApi;
 use super::status::in_time;
 
 impl ClusterApi {
-    /// Sets `last_seen_ms` where it is known. A `stale` request never waits for another server.
+    /// Sets `last_seen_ms` for each node whose last heartbeat is known. A `stale` request never waits for another
+    /// server.
     pub(super) async fn add_last_seen(&self, nodes: &mut [Node], stale: bool) {
         let server = &self.server;
         match server.log.raft_status().leader {

@@ -13,7 +13,7 @@ use tonic::{Code, Response, Status};
 use super::{ClusterApi, shown_role};
 use crate::{Server, status};
 
-/// Timeout for a member's response, and for a quorum round.
+/// Timeout for another server's status response, and for a quorum round.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 const REMOVED: &str = "this node was removed from the cluster; to join again, stop blixardd, move its data directory \
@@ -108,7 +108,7 @@ impl ClusterApi {
         })
     }
 
-    /// The status of every member. Queries the other members.
+    /// The status of every Raft member. Queries the other members.
     async fn members(&self, own: &StatusResponse, digest: bool) -> Vec<MemberStatus> {
         let raft_status = self.server.log.raft_status();
         let asked = raft_status.members.iter().map(|member| async {
@@ -134,7 +134,8 @@ impl ClusterApi {
         join_all(asked).await
     }
 
-    /// Prefers the state to the Raft membership, which has neither value for the first server until another one joins.
+    /// A Raft member's name and address. Prefers the cluster state to the Raft membership, which has neither value for
+    /// the first server until another one joins.
     fn name_and_address(&self, member: &Member) -> (String, String) {
         let (name, address) = self.server.replica.read(|state| {
             let node = state.nodes.get(&member.node);

@@ -44,13 +44,14 @@ impl ClusterApi {
     }
 }
 
-/// The first 48 bits of the hash, in hex. They are enough to distinguish the few hundred tokens that a cluster stores.
+/// A join token's ID: the first 48 bits of its hash, in hex. They are enough to distinguish the few hundred tokens that
+/// a cluster stores.
 pub(super) fn token_id(hash: Sha256Hash) -> String {
     let bits = hash.0.iter().take(6).fold(0_u64, |bits, &byte| (bits << 8) | u64::from(byte));
     format!("{bits:012x}")
 }
 
-/// Looks up a token by its ID or its complete text. The error does not quote `wanted`, which may be a secret.
+/// Looks up a join token by its ID or its complete text. The error does not quote `wanted`, which may be a secret.
 fn find<'a>(state: &'a ClusterState, wanted: &str) -> Result<(Sha256Hash, &'a Token), Status> {
     let complete = wanted.parse::<JoinToken>().ok().map(|token| token.secret.hash());
     let matches = |hash: Sha256Hash| Some(hash) == complete || token_id(hash) == wanted;

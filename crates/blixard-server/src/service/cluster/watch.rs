@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::Server;
 
-/// Events read per batch, while holding the lock that blocks `apply`.
+/// Number of cluster events read per batch, while holding the lock that blocks `apply`.
 const BATCH: usize = 128;
 
 /// How far a client that watches cluster events has read.
@@ -35,7 +35,7 @@ impl Cursor {
 }
 
 enum Read {
-    /// The events after the cursor, the next cursor, and whether they include the newest event.
+    /// The events after the watching client's position, its next position, and whether they include the newest event.
     Events {
         events: Vec<Event>,
         cursor: Cursor,
@@ -104,7 +104,8 @@ pub(super) async fn run(
                 changed.map_err(|_| Status::unavailable("this server has stopped"))?;
             }
             () = outgoing.closed() => return Ok(()),
-            // Otherwise the watcher would mistake a partition for an idle cluster.
+            // End the stream when the quorum is lost. Otherwise the watching client would mistake a partition for an
+            // idle cluster.
             error = server.quorum_lost() => return Err(error),
         }
     }
@@ -124,7 +125,7 @@ fn read(state: &ClusterState, cursor: Cursor) -> Read {
     };
     let mut events = Vec::new();
     let mut last = cursor.revision;
-    // Never split a revision, because a watcher resumes after a whole revision.
+    // Never split one revision's events across batches, because a watching client resumes after a whole revision.
     while let Some(event) = after.next_if(|event| events.len() < BATCH || event.revision == last) {
         last = event.revision;
         events.push(event_view(state, event));

@@ -19,7 +19,7 @@ use crate::status;
 const ROOT_REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// This node's store and its garbage collector.
+/// This node's Nix store and its garbage collector.
 #[derive(Clone)]
 pub(in crate::service) struct OwnStore {
     store: Arc<dyn NixStore>,
@@ -54,7 +54,7 @@ impl OwnStore {
         Ok(here.into_iter().map(|(name, _)| name).filter(|name| roots.contains(name)).collect())
     }
 
-    /// Waits for the owners of these roots to remove them. Returns the roots that remain after the timeout.
+    /// Waits for the owners of these GC roots to remove them. Returns the roots that remain after the timeout.
     async fn wait_for_roots(&self, roots: &BTreeSet<RootName>) -> Result<Vec<RootName>, Status> {
         let gone = async {
             while !self.present(roots).await?.is_empty() {
@@ -87,7 +87,7 @@ async fn remove(
     Ok(counted.ok())
 }
 
-/// Whether a node is a server, according to this node's directory.
+/// Whether a node is a server, according to this node's cached list of the cluster's nodes.
 type IsServer = Arc<dyn Fn(NodeId) -> bool + Send + Sync>;
 
 /// The store service of a host that is not a server. It cannot forget generations.

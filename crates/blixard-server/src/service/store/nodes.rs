@@ -13,7 +13,8 @@ use super::StoreApi;
 use crate::service::cluster::find;
 use crate::status;
 
-/// Long, because garbage collection reads the whole store. A dead node is detected earlier by its connection.
+/// Timeout for one node's garbage collection. It is long, because garbage collection reads the whole store. A dead node
+/// is detected earlier by its connection.
 const GC_TIMEOUT: Duration = Duration::from_mins(25);
 
 impl StoreApi {

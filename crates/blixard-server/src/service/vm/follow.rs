@@ -19,9 +19,10 @@ use crate::status;
 
 /// Time allowed for placing a VM elsewhere after its host is declared lost. It may include an election.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for the last lines from the previous host. journald delivers lines up to 250 ms late.
+/// How long to wait for the last console lines from a moved VM's previous host. journald delivers lines up to 250 ms
+/// late.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
-/// Delay between probes of an unresponsive host.
+/// Delay between probes of an unresponsive host while a VM's console is followed.
 const CONSOLE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 impl VmApi {
@@ -52,7 +53,7 @@ impl VmApi {
                 },
                 next = self.moved(&vm, host, &mut changes) => next?,
             };
-            // The VM has not started there yet, so existing lines belong to an earlier placement.
+            // The VM has not started on this host yet, so existing console lines belong to an earlier placement.
             let from_now = LogsRequest { tail: Some(0), ..request.clone() };
             let next = self.console_on(host, vm.clone(), from_now).await;
             while let Ok(Some(Ok(line))) = timeout(DRAIN_TIMEOUT, console.next()).await {
@@ -122,7 +123,7 @@ impl VmApi {
         }
     }
 
-    /// Inserts a notice between the console lines.
+    /// Inserts a notice from the server, such as that the VM has moved, between the console lines.
     async fn send_notice(
         &self,
         outgoing: &mpsc::Sender<LogLine>,

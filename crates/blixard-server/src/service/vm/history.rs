@@ -19,21 +19,21 @@ use tonic::Status;
 use super::follow::send;
 use super::{LINES_QUEUED, ResponseStream, VmApi, answers};
 
-/// How long an earlier host may take to send its first line, and each further line.
+/// How long a VM's earlier host may take to send its first console line, and each further line.
 const EARLIER_HOST_TIMEOUT: Duration = Duration::from_secs(2);
-/// Memory limit for the lines that are buffered to apply `tail` across hosts.
+/// Memory limit for the console lines that are buffered to apply `tail` across hosts.
 const TAIL_BYTES_MAX: usize = 32 << 20;
 
-/// Why a host is queried.
+/// Why a host is queried for a VM's earlier console lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Candidate {
-    /// The VM was placed there. A failure causes a warning.
+    /// The VM was placed on this host. A failed query causes a warning.
     Known,
-    /// The VM's oldest events have expired, so it may have run there. A failure is ignored.
+    /// The VM's oldest events have expired, so it may have run on this host. A failed query is ignored.
     Possible,
 }
 
-/// The hosts other than `current` that may have lines of the VM.
+/// The hosts other than `current` that may have console lines of the VM.
 fn candidates(state: &ClusterState, id: &VmId, current: NodeId) -> BTreeMap<NodeId, Candidate> {
     let recorded = state.vms.get(id).into_iter().flat_map(|vm| [vm.came_from, vm.moves_from]).flatten();
     let mut hosts: BTreeMap<_, _> = recorded.map(|node| (node, Candidate::Known)).collect();
@@ -59,27 +59,27 @@ fn candidates(state: &ClusterState, id: &VmId, current: NodeId) -> BTreeMap<Node
     hosts
 }
 
-/// The remaining lines of an earlier host.
+/// The console lines that remain to be read from a host that the VM ran on earlier.
 struct Source {
     next: LogLine,
     rest: ResponseStream<LogLine>,
 }
 
-/// The lines that precede the current host's final stream.
+/// Merges a VM's console lines from its earlier hosts with the existing lines of its current host, by time.
 struct Merge {
     earlier: Vec<Source>,
-    /// The current host's existing lines.
+    /// The console lines that the VM's current host has already logged.
     current: ResponseStream<LogLine>,
     tail: Option<Tail>,
 }
 
-/// The newest merged lines.
+/// The newest console lines merged from a VM's hosts, buffered to apply the request's `tail`.
 #[derive(Default)]
 struct Tail {
     limit: usize,
     lines: VecDeque<LogLine>,
     bytes: usize,
-    /// Whether `TAIL_BYTES_MAX` has removed a line.
+    /// Whether a console line was dropped to stay within `TAIL_BYTES_MAX`.
     truncated: bool,
 }
 
@@ -94,7 +94,7 @@ impl Tail {
         self.trim();
     }
 
-    /// Leaves room for a newer line that is not buffered.
+    /// Leaves room within the requested number of console lines for a newer line that is not buffered.
     fn reserve(&mut self) {
         self.limit = self.limit.saturating_sub(1);
         self.trim();
@@ -108,22 +108,22 @@ impl Tail {
     }
 }
 
-/// Where the current host's final stream begins.
+/// Where reading the console of the VM's current host resumes, after the lines of earlier hosts were merged.
 #[derive(Debug, PartialEq, Eq)]
 enum Resume {
-    /// No merged line was sent, so the caller's request applies unchanged.
+    /// No merged console line was sent, so the caller's request applies unchanged.
     AsRequested,
-    /// At this time, in milliseconds since the Unix epoch.
+    /// Reading the current host's console resumes at this time, in milliseconds since the Unix epoch.
     At(u64),
 }
 
 impl Merge {
-    /// Sends the merged lines, up to the last line of the earlier hosts.
+    /// Sends the merged console lines, up to the last line of the VM's earlier hosts.
     async fn run(mut self, outgoing: &mpsc::Sender<LogLine>) -> Result<Resume, Status> {
         let mut current = self.current.try_next().await?;
         let mut resume_ms = 0;
         while let Some(source) = self.take_oldest() {
-            // Lines of the same millisecond stay together, so that a time identifies the remaining ones.
+            // Console lines of the same millisecond stay together, so that reading can resume from a timestamp.
             while let Some(line) = current.take_if(|line| line.at_ms <= source.next.at_ms) {
                 resume_ms = line.at_ms.saturating_add(1);
                 self.emit(line, outgoing).await?;
@@ -209,7 +209,7 @@ impl VmApi {
         Ok(Box::pin(warnings.chain(lines)))
     }
 
-    /// Queries all earlier hosts at once. Returns those that have lines, and the warnings.
+    /// Queries all of a VM's earlier hosts at once. Returns those that have console lines, and the warnings.
     async fn open_earlier(
         &self,
         current: NodeId,

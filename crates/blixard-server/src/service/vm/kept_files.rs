@@ -15,7 +15,8 @@ use super::VmApi;
 
 const STATE_DIR_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The VM's last host and the hosts of its volumes. Empty if its files are deleted too.
+/// The hosts that keep a deleted VM's files: its last host and the hosts of its volumes. Empty if its files are deleted
+/// too.
 pub(super) fn hosts(state: &ClusterState, vm: &VmId, files: Files) -> BTreeSet<NodeId> {
     let last_host = state.vms.get(vm).and_then(|vm| vm.last_host);
     let volume_hosts = state.images_of(vm).map(|(_, image)| image.node);

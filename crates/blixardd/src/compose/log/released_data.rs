@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::net::servers::NodeDirectoryCache;
 
-/// As `blixard cluster status --digest` of the release printed it.
+/// The digest of the test data's cluster state, as `blixard cluster status --digest` of the release printed it.
 const DIGEST: &str = "ec9776df393c12fa4cd081743ecb93695eb45f8327c8d3d39a04e6d800b83ece";
 const CLUSTER: &str = "930c5dc2d8c7789e7aef5951870b9fea";
 const SERVER: NodeId = NodeId(2);

@@ -31,7 +31,8 @@ pub(crate) struct ClusterAccess {
 }
 
 impl ServerAccess for ClusterAccess {
-    /// Connects to the current leader. The connection is new and dedicated, because a late grant kills this host's VMs.
+    /// Connects to the current leader. The connection is new and dedicated, because a late lease renewal kills this
+    /// host's VMs.
     fn connect(&self) -> BoxFuture<'_, Result<HostServiceClient<Channel>, AccessError>> {
         Box::pin(async {
             match timeout(LEADER_TIMEOUT, leader_other_than(&*self.log, None)).await {

@@ -31,10 +31,10 @@ use log_limiter::LogLimiter;
 
 use crate::net::write_passthrough::writes_through;
 
-/// Maximum number of member connections. Each of some hundred hosts keeps up to three, and each node may open 512 for
-/// client streams. This is an eighth of the unit's open file limit.
+/// Maximum number of connections from cluster members. Each of some hundred hosts keeps up to three, and each node may
+/// open 512 for client streams. This is an eighth of the unit's open file limit.
 const MEMBERS_MAX: usize = 8192;
-/// Limits for concurrent handshakes. They are separate, so that unidentified peers cannot displace anything else.
+/// Limits for concurrent TLS handshakes. They are separate, so that unidentified peers cannot displace anything else.
 const HANDSHAKES: Size = Size { all: 1024, each: 64 };
 /// Limits for unauthenticated connections. Joining is rare and takes a second.
 const UNAUTHENTICATED: Size = Size { all: 64, each: 16 };
@@ -42,7 +42,7 @@ const UNAUTHENTICATED: Size = Size { all: 64, each: 16 };
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum lifetime of an unauthenticated connection.
 const UNAUTHENTICATED_TIMEOUT: Duration = Duration::from_mins(1);
-/// How often an open connection is authorised again. A removed node is disconnected within this time.
+/// How often an open connection from another node is authorised again. A removed node is disconnected within this time.
 const REAUTHORIZE_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay after `accept` fails.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -61,7 +61,7 @@ pub(crate) fn incoming(
     tls: MutualTls,
     gate: Arc<dyn PeerGate>,
 ) -> (Incoming, impl Future<Output = ()> + Send) {
-    // The gRPC servers take connections immediately, so no buffer is needed.
+    // The gRPC servers take connections immediately, so the channels that pass connections to them need no buffer.
     let (to_members, members) = mpsc::channel(1);
     let (to_unauthenticated, unauthenticated) = mpsc::channel(1);
     let incoming = Incoming {

@@ -25,8 +25,8 @@ use super::refusals::{REFUSED, RefusalDetector, Refusals};
 
 /// Timeout for connecting to another node, which takes about a millisecond within a data centre.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of connections for client streams, to all nodes together. This is a sixteenth of a listener's limit,
-/// because a host that cannot connect for heartbeats loses its lease.
+/// Maximum number of connections for streams that are forwarded for clients, to all nodes together. This is a sixteenth
+/// of a listener's limit, because a host that cannot connect for heartbeats loses its lease.
 const BULK_CONNECTIONS_MAX: usize = 512;
 
 /// Resolves a node's address.

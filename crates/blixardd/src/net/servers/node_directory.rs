@@ -20,7 +20,8 @@ use tokio::sync::watch;
 use crate::file;
 use crate::identity::NodeFile;
 
-/// The cache file in the data directory. Only nodes without the `server` role have it.
+/// The file that caches the list of the cluster's nodes, in the data directory. Only nodes without the `server` role
+/// have it.
 const FILE: &str = "directory.json";
 
 /// The format version of the file that caches the list of the cluster's nodes.
@@ -67,7 +68,8 @@ struct Known {
 }
 
 impl NodeDirectoryCache {
-    /// Whether the cache file exists, which means that this node joined without the `server` role.
+    /// Whether the cached list of the cluster's nodes exists, which means that this node joined without the `server`
+    /// role.
     pub(crate) fn is_below(data_dir: &Path) -> bool {
         data_dir.join(FILE).exists()
     }
@@ -99,11 +101,11 @@ impl NodeDirectoryCache {
             let directory = known.directory.as_ref()?;
             Some(directory.servers().map(|(id, address)| (id, address.clone())).collect::<Vec<_>>())
         });
-        // Fall back to the join-time servers if the directory lists none.
+        // Fall back to the servers known when this node joined, if the cached node list has none.
         listed.filter(|servers| !servers.is_empty()).unwrap_or_else(|| self.0.first.clone())
     }
 
-    /// A node's address. An entry in `peers` overrides the directory.
+    /// A node's address. An entry in `peers` overrides the cached node list.
     pub(crate) fn address(
         &self,
         node: NodeId,
@@ -123,8 +125,8 @@ impl NodeDirectoryCache {
         self.inspect(role).unwrap_or_default()
     }
 
-    /// Stores a directory from a server. It is written to disk first, so that a rejected peer stays rejected after a
-    /// restart. If the write fails, the directory is still used and will be requested again.
+    /// Stores a list of the cluster's nodes from a server. It is written to disk first, so that a rejected peer stays
+    /// rejected after a restart. If the write fails, the list is still used and will be requested again.
     pub(super) fn keep(&self, directory: Directory, digest: Vec<u8>) -> Result<(), NodeDirectoryError> {
         let kept = OnDisk { version: VERSION, directory };
         let written = file::write(&self.0.path, &kept).map_err(step("write", &self.0.path));
@@ -142,7 +144,7 @@ impl NodeDirectoryCache {
 
     /// Waits until a list of the cluster's nodes is available.
     pub(crate) async fn await_list(&self) {
-        // This cannot fail, because `self` owns the sender.
+        // Waiting cannot fail, because `self` owns the watch channel's sender.
         let _ = self.0.there.subscribe().wait_for(|there| *there).await;
     }
 }
@@ -152,7 +154,8 @@ impl PeerGate for NodeDirectoryCache {
         let raft_status =
             |known: &Known| known.directory.as_ref().map(|list| list.raft_status(peer.node, peer.serial));
         match self.inspect(raft_status) {
-            // The node does not listen until it has a directory, and outbound connections verify the node ID.
+            // The node does not listen until it has a list of the cluster's nodes, and outbound connections verify the
+            // node ID.
             None | Some(PeerStatus::Member | PeerStatus::Newer) => Ok(()),
             Some(PeerStatus::Removed) => Err(PeerRefusal::Removed(peer.node)),
             Some(PeerStatus::Replaced) => Err(PeerRefusal::Replaced(peer.node)),

@@ -27,7 +27,7 @@ pub(super) struct ConnectionLimit {
 #[derive(Debug, Default)]
 struct Taken {
     next: u64,
-    /// The slots in order of arrival. Dropping the sender evicts the connection.
+    /// The counted connections in order of arrival. Dropping the sender evicts the connection.
     slots: BTreeMap<u64, (IpAddr, oneshot::Sender<()>)>,
 }
 
@@ -72,7 +72,7 @@ impl ConnectionLimit {
 }
 
 impl Taken {
-    /// The slot to evict for a new connection from `from`, if a limit is reached.
+    /// The ID of the connection to evict for a new connection from `from`, if a limit is reached.
     fn oldest(&self, from: IpAddr, size: Size) -> Option<u64> {
         let mut of_it =
             self.slots.iter().filter(|(_, (address, _))| *address == from).map(|(&number, _)| number);

@@ -9,10 +9,10 @@ use tokio::time::Instant;
 
 /// Minimum interval between identical log messages.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(1);
-/// Maximum number of distinct messages per interval. Further messages are dropped.
+/// Maximum number of distinct log messages about connections per interval. Further messages are dropped.
 const KEPT: usize = 256;
 
-/// When each recent message was logged.
+/// When each recent message about a connection was logged.
 #[derive(Debug, Default)]
 pub(super) struct LogLimiter(Mutex<BTreeMap<(String, String), Instant>>);
 
