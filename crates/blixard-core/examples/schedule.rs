@@ -129,7 +129,7 @@ fn deploy(cluster: &mut Cluster) {
     }
 }
 
-/// Decisions per second of the baseline, measured over this many VMs.
+/// Decisions per second of the baseline scheduler, which scans every host, measured over this many VMs.
 fn plain(state: &ClusterState, vms: usize) -> f64 {
     let mut used: BTreeMap<NodeId, Usage> = state.nodes.keys().map(|&id| (id, state.usage(id))).collect();
     let started = Instant::now();

@@ -238,7 +238,7 @@ impl Cluster {
         cluster
     }
 
-    /// Arms the fence of every host, if leases are required.
+    /// Confirms for every host that it enforces its lease, if the cluster requires leases.
     pub(crate) fn arm(&mut self) {
         let Some(held) = self.state.fencing.since else { return };
         let open: Vec<_> = self.state.unfenced().collect();

@@ -114,7 +114,7 @@ fn backoff(state: &ClusterState, vm: &Vm, now: UnixMillis) -> Option<WaitingOn> 
     let Run::Unplaced { why: Unplaced::Failed { at, host_failed, .. } } = &vm.run else {
         return None;
     };
-    // A new generation resets the count, so it is tried immediately.
+    // A new generation resets the VM's failure count, so it is tried immediately.
     let (failures, tried) = (vm.failures, vm.tries());
     if tried == 0 {
         return None;

@@ -58,7 +58,7 @@ pub enum AgentError {
     /// The existing GC roots cannot be listed, so the agent cannot manage them.
     #[error(transparent)]
     Roots(#[from] blixard_core::ports::nix::RootError),
-    /// A dead daemon of this node holds the session. A restarted daemon gets a new one.
+    /// Another, dead daemon of this node holds the node's session with the cluster. A restarted daemon gets a new one.
     #[error("another daemon of this node has taken over its session")]
     Replaced,
 }
@@ -107,21 +107,21 @@ struct Agent {
     /// When the oldest unanswered heartbeat was sent.
     unanswered: Option<Instant>,
     reports: Reports,
-    /// VMs whose last report was rejected. They wait for the next grant.
+    /// VMs whose last status report the leader rejected. They wait for its next heartbeat reply.
     refused: BTreeSet<VmId>,
     work: JoinSet<Done>,
     /// The closure fetches in progress for each VM, so that they can be cancelled.
     fetches: BTreeMap<VmId, AbortHandle>,
     /// The closure prefetches in progress for each VM, so that they can be cancelled.
     preparations: BTreeMap<VmId, AbortHandle>,
-    /// Signals to each running start whether it is still wanted.
+    /// Signals to each VM start in progress whether it is still wanted.
     starts: BTreeMap<VmId, watch::Sender<Wanted>>,
     /// Signals a forced stop to each running graceful shutdown.
     shutdowns: BTreeMap<VmId, Arc<Notify>>,
     observation: Observation,
     observing: JoinSet<observe::Seen>,
     again_at: Option<Instant>,
-    /// Whether the host was shutting down at the last plan.
+    /// Whether the host was shutting down when the agent last planned its VMs' actions.
     down: bool,
 }
 
@@ -237,7 +237,7 @@ impl Agent {
                  `systemctl start blixard-drain` to resume"
             );
         }
-        // The shutdown was cancelled. Guests that exited because of it have not completed their work.
+        // The host's shutdown was cancelled. Guests that exited because of it have not completed their work.
         if self.down && !down {
             for (vm, unit) in self.units.iter().filter(|(_, unit)| unit.state == UnitState::Completed) {
                 self.memories.entry(vm.clone()).or_default().fenced = unit.epoch;
@@ -410,7 +410,7 @@ impl Agent {
             }
             Done::Prepared { vm, outcome } => {
                 self.preparations.remove(&vm);
-                // Always present, because a VM is not pruned during a preparation.
+                // The prefetch's record always exists, because the agent keeps a VM's state during a prefetch.
                 let preparation = self.memories.get_mut(&vm).and_then(|memory| memory.preparation.as_mut());
                 if let Some(preparation) = preparation {
                     preparation.outcome = Some(match outcome {
@@ -460,7 +460,7 @@ impl Agent {
                 if state_dir {
                     self.state_dirs.remove(&vm);
                 }
-                // Also forget roots that could not be removed, so that the VM is not blocked. The next sweep finds
+                // Also forget GC roots that could not be removed, so that the VM is not blocked. The next sweep finds
                 // them.
                 for generation in generations {
                     self.rooted.remove(&(vm.clone(), generation));
@@ -470,7 +470,7 @@ impl Agent {
         }
     }
 
-    /// Ends an action. The VM can be planned again after its next observation.
+    /// Records that an action on a VM has finished. The VM can be planned again once its systemd unit has been queried.
     fn finish(&mut self, vm: VmId) {
         self.starts.remove(&vm);
         self.shutdowns.remove(&vm);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use blixard_core::ports::units::{TransientUnit, UnitError, UnitManager};
 use tokio::sync::watch;
 
-/// How long to wait for the start to end before stopping the unit again. The unit may not have existed at the first
-/// stop.
+/// How long to wait for a cancelled VM start to end before stopping its unit again. The unit may not have existed at
+/// the first stop.
 const STOP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether a VM start that is in progress should continue.
@@ -21,7 +21,7 @@ pub(crate) enum Wanted {
 pub(crate) enum StartOutcome {
     /// The VM's systemd unit was started.
     Yes,
-    /// The start was cancelled, and may have left something behind.
+    /// The VM's start was cancelled, and may have left something behind.
     Cancelled,
 }
 

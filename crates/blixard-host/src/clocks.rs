@@ -9,13 +9,14 @@ use blixard_core::ports::{BootMillis, RawMillis};
 
 use crate::files::Files;
 
-/// This name cannot collide with a tombstone, which is named after a unit.
+/// The file that holds the last clock reading. Its name cannot collide with an epoch tombstone, which is named after a
+/// unit.
 const FILE: &str = "clocks";
 
 /// Simultaneous readings of the boot clock and the raw monotonic clock.
 pub(crate) type Reading = (BootMillis, RawMillis);
 
-/// Loads the previous daemon's reading. An unreadable file counts as no reading, as after a boot.
+/// Loads the previous daemon's clock reading. An unreadable file counts as no reading, as after a boot.
 pub(crate) async fn left(files: Files<'_>) -> Option<Reading> {
     let file = format!("{}/{FILE}", files.layout.epochs_dir);
     let text = files.blocking(move || std::fs::read_to_string(file)).await.ok()?;
@@ -23,7 +24,7 @@ pub(crate) async fn left(files: Files<'_>) -> Option<Reading> {
     Some((BootMillis(boot.parse().ok()?), RawMillis(raw.parse().ok()?)))
 }
 
-/// Saves the reading for the next daemon, or removes the file for `None`.
+/// Saves the clock reading for the next daemon, or removes the file for `None`.
 pub(crate) async fn leave(files: Files<'_>, reading: Option<Reading>) -> Result<()> {
     let file = format!("{}/{FILE}", files.layout.epochs_dir);
     let leave = move || match reading {

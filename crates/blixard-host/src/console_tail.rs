@@ -13,11 +13,11 @@ use futures_util::TryStreamExt;
 
 use crate::Host;
 
-/// Number of lines appended.
+/// Number of console lines that are appended to a VM's failure reason.
 const LINES: usize = 8;
-/// Number of lines read. Some are empty or from an earlier run.
+/// Number of console lines read from the journal. Some are empty or from an earlier run.
 const LINES_READ: u32 = 64;
-/// Maximum bytes per line, which keeps the total well below the limit for a reason.
+/// Maximum bytes per console line, which keeps the total well below the size limit of a failure reason.
 const LINE_MAX: usize = 200;
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -15,12 +15,13 @@ use tokio::sync::mpsc;
 use crate::DiskGauge;
 
 const MEASURE_INTERVAL: Duration = Duration::from_mins(10);
-/// Minimum reported growth. Each report is a log entry, and builds and sweeps change the free space constantly.
+/// Minimum growth of the host's disk capacity that is reported to the leader. Each report is a log entry, and builds
+/// and sweeps change the free space constantly.
 const CHANGE_MIB: u64 = 1 << 10;
-/// Growth must also be at least 1/64 of the last reported capacity.
+/// To be reported, growth of the disk capacity must also be at least 1/64 of the last reported capacity.
 const CHANGE_PART: u64 = 64;
 
-/// Reports growth to the server, and updates `hello` for the next stream. Never returns.
+/// Reports growth of the disk capacity to the server, and updates `hello` for the next stream. Never returns.
 pub(crate) async fn follow(
     gauge: Option<&dyn DiskGauge>,
     hello: &mut Hello,
@@ -33,7 +34,7 @@ pub(crate) async fn follow(
         let Some(now) = gauge.disk_mib().await.filter(|&now| should_report(reported, now)) else { continue };
         hello.facts.disk_mib = Some(now);
         let hello = host_message::Message::Hello(encode_hello(hello));
-        // If this stream has ended, the next one starts with the updated hello.
+        // If the stream to the leader has ended, the next one reports the new capacity in its first message.
         let _ = server.send(HostMessage { message: Some(hello) }).await;
     }
 }

@@ -46,7 +46,7 @@ pub(crate) async fn is_over(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result
     files.blocking(move || Ok(read(&mark)?.is_some_and(|over| epoch <= over))).await
 }
 
-/// Creates the marker that blocks starts without a lease. Returns whether it is new.
+/// Creates the marker file that stops VMs from starting on this host without a lease. Returns whether the file is new.
 pub(crate) async fn leased(files: Files<'_>) -> Result<bool> {
     let mark = format!("{}/{EPOCHS_LEASED}", files.layout.epochs_dir);
     files
@@ -60,7 +60,7 @@ pub(crate) async fn leased(files: Files<'_>) -> Result<bool> {
         .await
 }
 
-/// Removes the marker, for a single host that has no lease watchdog.
+/// Removes the marker file that stops VMs from starting without a lease, for a single host that has no lease watchdog.
 pub(crate) async fn not_leased(files: Files<'_>) -> Result<()> {
     let mark = format!("{}/{EPOCHS_LEASED}", files.layout.epochs_dir);
     files

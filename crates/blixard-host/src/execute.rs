@@ -30,14 +30,14 @@ const ACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The outcome of an action that the host agent performed for a VM.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// The unit is running, or is about to be killed because its lease expired.
+    /// The VM's unit is running, or is about to be killed because its lease expired.
     Started {
         vm: VmId,
         epoch: Epoch,
         generation: GenerationNumber,
         under: Option<LeaseName>,
     },
-    /// The closure is not in the store, so nothing was started.
+    /// The VM's closure is not in the Nix store, so the VM was not started.
     Lacking {
         vm: VmId,
         epoch: Epoch,
@@ -47,7 +47,7 @@ pub(crate) enum Done {
     Fetched {
         vm: VmId,
     },
-    /// The fetch failed. The epoch has not been ended yet.
+    /// The fetch of the VM's closure failed. The VM's placement (epoch) has not been ended yet.
     NotFetched {
         vm: VmId,
         ended: Ended,
@@ -57,7 +57,7 @@ pub(crate) enum Done {
         vm: VmId,
         outcome: Result<Rooted, String>,
     },
-    /// The run ended or never began, and no process remains.
+    /// The VM's run ended or never began, and no process remains.
     Ended {
         vm: VmId,
         ended: Ended,
@@ -102,13 +102,13 @@ pub(crate) struct StartOrder {
     pub(crate) wanted: watch::Receiver<Wanted>,
 }
 
-/// Adds the GC root for a generation and starts it.
+/// Adds the GC root for a VM generation's closure, and starts the VM.
 pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
     let (epoch, generation, since) = (order.epoch, order.run.generation, host.clock.wall());
     match epoch_tombstone::is_over(host.files(), &vm, epoch).await {
         Ok(false) => {}
         Ok(true) => {
-            // An earlier daemon ended this epoch, and may already have reported that.
+            // An earlier daemon ended this placement (epoch) of the VM, and may already have reported that.
             return stop(host, vm, StopCause::Ended(Ended::before(epoch)), since).await;
         }
         Err(error) => {
@@ -123,7 +123,7 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
             return Done::Started { vm, epoch, generation, under };
         }
         Ok(Attempt::Lacking) => return Done::Lacking { vm, epoch, generation },
-        // Do not end the epoch, because another generation may be wanted in it.
+        // Do not end the VM's placement (epoch), because another generation may be wanted in it.
         Ok(Attempt::Cancelled) => return stop(host, vm, StopCause::Replaced, since).await,
         Err(failure) => failure,
     };
@@ -162,8 +162,8 @@ async fn remove_new_volumes(host: &Host, vm: &VmId, epoch: Epoch, made: Vec<Volu
     }
 }
 
-/// Writes the epoch's tombstone and stops the VM. If the write fails, the VM is still stopped, but an error is
-/// returned.
+/// Records on disk that the VM's epoch has ended (its tombstone), and stops the VM. If the write fails, the VM is still
+/// stopped, but an error is returned.
 async fn end_epoch(host: &Host, vm: &VmId, epoch: Epoch) -> Result<(), String> {
     let marked = epoch_tombstone::end(host.files(), vm, epoch).await;
     end(host, vm).await?;
@@ -186,7 +186,7 @@ struct Failure {
     /// Whether the host or the VM is at fault.
     exit: Exit,
     reason: String,
-    /// Volumes to remove, because they were created for this start and never used.
+    /// Volumes to remove, because they were created for this failed start of the VM and never used.
     made: Vec<VolumeName>,
 }
 
@@ -235,11 +235,11 @@ impl Failure {
     fn of_unit(error: &UnitError, new: NewDisks) -> Self {
         let host_failed = Self::host_failed(chain(error));
         let fails = match error {
-            // It is unknown what systemd did after the connection was lost.
+            // It is unknown what systemd did after the D-Bus connection was lost.
             UnitError::Unreachable { .. } => new.any(),
             // The unit never started, because its shares or the lease watchdog failed.
             UnitError::Job { result, .. } if result == "dependency" => new.any(),
-            // Any other failed job has run some of the VM's code.
+            // Any other failed systemd job has run some of the VM's code.
             UnitError::Job { .. } => true,
             _ => !new.found.is_empty(),
         };
@@ -303,7 +303,7 @@ async fn devices(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<String>,
 /// Whether a closure got its GC root.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Rooted {
-    /// The closure stays in the store while the root exists.
+    /// The closure stays in the Nix store while its GC root exists.
     Yes,
     /// The closure is not in the store.
     NotThere,
@@ -317,7 +317,7 @@ pub(crate) async fn keep(
     path: &StorePath,
 ) -> Result<Rooted, String> {
     let root = generation_root(vm, generation);
-    // Fast path for a root that already exists. Listing all roots for each of hundreds of VMs is slow.
+    // Fast path for a GC root that already exists. Listing all roots for each of hundreds of VMs is slow.
     let own = host.store.share_root(root.clone(), path.clone(), root.clone()).await;
     if own.map_err(|error| chain(&error))? == Sharing::Shared {
         return Ok(Rooted::Yes);

@@ -15,7 +15,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::Host;
 
-/// The service of a node. A node without the host role refuses every import, and names the right node.
+/// Creates a node's gRPC service for volume imports. A node without the host role refuses every import, and names the
+/// right node.
 #[must_use]
 pub fn service(host: Option<Host>) -> VolumeImportServiceServer<ImportApi> {
     VolumeImportServiceServer::new(ImportApi { host })
@@ -71,7 +72,7 @@ async fn receive(
             }
         }
     }
-    // A large disk takes minutes, in which someone may have started the VM.
+    // Importing a large disk takes minutes, in which someone may have started the VM.
     check_stopped(host, &volume.vm).await?;
     let path = writer.commit().await.map_err(|error| status(&error))?;
     tracing::info!(%volume, path, size, "imported a disk");

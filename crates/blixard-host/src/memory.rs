@@ -12,7 +12,7 @@ use blixard_types::VmId;
 /// The state of every VM that is assigned, observed or busy.
 pub(crate) type Memories = BTreeMap<VmId, VmMemory>;
 
-/// Applies an observation: adopts running units and detects hypervisor restarts.
+/// Applies the result of querying the VMs' systemd units: adopts running units and detects hypervisor restarts.
 pub(crate) fn apply_observation(
     memories: &mut Memories,
     units: &BTreeMap<VmId, ObservedUnit>,
@@ -56,7 +56,7 @@ fn track_restarts(memory: &mut VmMemory, unit: &ObservedUnit, now: BootMillis) {
     memory.checks = Checks::NotAsked;
 }
 
-/// Whether the last acknowledged report for this run was healthy.
+/// Whether the last report about the VM's current run that the leader acknowledged described it as healthy.
 fn was_healthy(memory: &VmMemory) -> bool {
     let said = |started: Started| {
         let report = VmReport::Running { generation: started.generation, health: HealthStatus::Healthy };

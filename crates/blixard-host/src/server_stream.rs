@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 
 use crate::{DiskGauge, Host, ServerAccess, disk};
 
-/// Outgoing messages buffered: a heartbeat, and a burst of one report per VM.
+/// Number of messages to the leader that are buffered: a heartbeat, and a burst of one report per VM.
 const MESSAGES_QUEUED: usize = 256;
 
 /// Maximum size of an incoming message. A grant holds the specs of all of a host's VMs, up to 32 KiB each. With tonic's
@@ -24,10 +24,11 @@ const MESSAGES_QUEUED: usize = 256;
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const FAST_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Number of retries at the short delay, two seconds in total. A growing backoff could sleep past the end of an
-/// election, and past the rest of a short lease.
+/// Number of attempts to reconnect to the leader at the short delay, two seconds in total. A growing backoff could
+/// sleep past the end of an election, and past the rest of a short lease.
 const FAST_RETRIES: u32 = 20;
-/// Well below the lease duration, because a host that reconnects late is fenced.
+/// Delay between later attempts to reconnect to the leader. It is well below the lease duration, because a host that
+/// reconnects late is fenced.
 const SLOW_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Retry delay after the servers rejected this node's certificate, which is unlikely to change soon.
@@ -35,16 +36,16 @@ const REVOKED_RETRY_DELAY: Duration = Duration::from_secs(30);
 /// The TLS alert that a node with a revoked certificate receives (RFC 8446, section 6.2).
 const REVOKED: &str = "CertificateRevoked";
 
-/// Timeout for opening a stream, because the server may have lost power.
+/// Timeout for opening a stream to the leader, because the server may have lost power.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Events that the stream to the leader delivers to the host agent.
 #[derive(Debug)]
 pub(crate) enum LinkEvent {
-    /// A stream is open and the hello is sent. The sender writes to the stream.
+    /// A stream to the leader is open, and the host has identified itself. The sender writes to the stream.
     Up(mpsc::Sender<HostMessage>),
     Message(server_message::Message),
-    /// The stream was lost. Unanswered messages may not have arrived.
+    /// The stream to the leader was lost. Unanswered messages may not have arrived.
     Down,
     /// Another daemon has registered with the cluster as this node.
     Replaced,

@@ -48,7 +48,7 @@ pub(crate) enum GuardError {
     Execute { program: String, cause: nix::errno::Errno },
 }
 
-/// The conditions of a start, from the unit's command line.
+/// The conditions of a VM's start, from the unit's command line.
 pub(crate) struct Start<'a> {
     pub(crate) under: StartUnder,
     /// The file that records the VM's highest ended epoch (placement number).
@@ -79,7 +79,7 @@ fn may_start(status: &Path, start: &Start<'_>) -> Result<(), GuardError> {
     }
 }
 
-/// The highest ended epoch, if any. An unreadable tombstone is an error.
+/// The VM's highest epoch that has ended on this host, if any. An unreadable tombstone file is an error.
 fn newest_ended(mark: &Path) -> Result<Option<u64>, GuardError> {
     let unknown = |cause| GuardError::Unreadable { mark: mark.to_owned(), cause };
     match std::fs::read_to_string(mark) {

@@ -5,13 +5,13 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 
-/// The notification socket, if systemd started this process.
+/// systemd's notification socket, if systemd started this process.
 pub(crate) fn systemd() -> Option<PathBuf> {
     std::env::var_os("NOTIFY_SOCKET").map(PathBuf::from)
 }
 
-/// Sends a message without blocking, because the watchdog must keep running when PID 1 hangs. Returns `false` if the
-/// send failed, and `true` if it succeeded or there is no socket.
+/// Sends a notification to systemd without blocking, because the watchdog must keep running when PID 1 hangs. Returns
+/// `false` if the send failed, and `true` if it succeeded or there is no socket.
 pub(crate) fn try_notify(systemd: Option<&Path>, what: &str) -> bool {
     let Some(path) = systemd else { return true };
     let send = |address: SocketAddr| {
@@ -22,7 +22,8 @@ pub(crate) fn try_notify(systemd: Option<&Path>, what: &str) -> bool {
     address_of(path).and_then(send).is_ok()
 }
 
-/// Sends a message, blocking if necessary. For services that are not used until systemd has received it.
+/// Sends a notification to systemd, blocking if necessary. For services that are not used until systemd has received
+/// it.
 pub(crate) fn notify_blocking(what: &str) {
     let Some(path) = systemd() else { return };
     let send = |address: SocketAddr| UnixDatagram::unbound()?.send_to_addr(what.as_bytes(), &address);

@@ -37,7 +37,7 @@ const SETGID: u64 = 0o2000;
 /// `O_CREAT` and `__O_TMPFILE`, the flags with which `open` reads its mode.
 const CREATE_FLAGS: [u64; 2] = [0o100, 0o2000_0000];
 
-/// Calls that set a file's mode, with the index of that argument. `mkdir` ignores both bits.
+/// System calls that set a file's mode, with the index of that argument. `mkdir` ignores both bits.
 const MODE_CALLS: [(i64, u8); 6] = [
     (libc::SYS_chmod, 1),
     (libc::SYS_fchmod, 1),
@@ -47,10 +47,10 @@ const MODE_CALLS: [(i64, u8); 6] = [
     (libc::SYS_mknodat, 2),
 ];
 
-/// Calls that may create a file, with the index of their flags. The mode follows the flags.
+/// System calls that may create a file, with the index of their flags. The mode follows the flags.
 const OPEN_CALLS: [(i64, u8); 2] = [(libc::SYS_open, 1), (libc::SYS_openat, 2)];
 
-/// Matches a call in which all of these arguments have these bits set.
+/// A seccomp rule that matches a system call in which all of these arguments have these bits set.
 fn rule(bits: &[(u8, u64)]) -> Result<SeccompRule, BackendError> {
     let condition = |&(argument, bit): &(u8, u64)| {
         SeccompCondition::new(argument, SeccompCmpArgLen::Dword, SeccompCmpOp::MaskedEq(bit), bit)
@@ -58,7 +58,7 @@ fn rule(bits: &[(u8, u64)]) -> Result<SeccompRule, BackendError> {
     SeccompRule::new(bits.iter().map(condition).collect::<Result<_, _>>()?)
 }
 
-/// One filter for each action. If two match, the kernel prefers the error to the tracer.
+/// One seccomp filter for each action. If two match, the kernel prefers the error to the tracer.
 fn filters() -> Result<[BpfProgram; 3], BackendError> {
     let mut refused = BTreeMap::from([(libc::SYS_fchmodat, vec![rule(&[(2, SETUID)])?])]);
     for bit in [SETUID, SETGID] {
@@ -71,7 +71,7 @@ fn filters() -> Result<[BpfProgram; 3], BackendError> {
             }
         }
     }
-    // A filter cannot see the modes that these use. virtiofsd falls back to `openat`.
+    // A seccomp filter cannot see the file modes that these system calls use. virtiofsd falls back to `openat`.
     let hidden = BTreeMap::from([(libc::SYS_openat2, Vec::new()), (libc::SYS_io_uring_setup, Vec::new())]);
     let traced = BTreeMap::from([(libc::SYS_fchmodat, vec![rule(&[(2, SETGID)])?])]);
     let compile = |rules, action| -> Result<BpfProgram, BackendError> {
@@ -84,17 +84,18 @@ fn filters() -> Result<[BpfProgram; 3], BackendError> {
     ])
 }
 
-/// Applies the filters to the calling thread and to the processes that it starts.
+/// Applies the seccomp filters to the calling thread and to the processes that it starts.
 fn install_filters() -> io::Result<()> {
     let filters = filters().map_err(io::Error::other)?;
     filters.iter().try_for_each(|filter| seccompiler::apply_filter(filter).map_err(io::Error::other))
 }
 
-/// Executes a program under the filters, traced by the parent, which is in [`run`].
+/// Executes a program under the seccomp filters that forbid setuid and setgid files, traced by the parent, which is in
+/// [`run`].
 #[expect(clippy::disallowed_methods, reason = "this is the program that starts virtiofsd")]
 pub(crate) fn confine(program: &str, arguments: &[&str]) -> io::Result<Infallible> {
     install_filters()?;
-    // Only the tracer needs it.
+    // Only the tracing parent process needs this capability.
     remove_capability_from_bounding_set(CapabilitySet::SYS_PTRACE)?;
     // A host may forbid tracing. The share still works then, without setgid directories.
     let _ = ptrace::traceme();
@@ -154,7 +155,7 @@ fn emulate_chmod(thread: Pid) -> Result<(), Errno> {
     ptrace::setregs(thread, registers)
 }
 
-/// Parses a NUL-terminated number. The unit's limit on open files keeps it within seven digits.
+/// Parses a NUL-terminated file descriptor number. The unit's limit on open files keeps it within seven digits.
 fn descriptor_number(name: [u8; 8]) -> Option<u32> {
     std::ffi::CStr::from_bytes_until_nul(&name).ok()?.to_str().ok()?.parse().ok()
 }

@@ -54,7 +54,7 @@ fn run_directly(command: &mut Command, socket: OwnedFd) -> io::Result<ExitStatus
     command.stdin(Stdio::from(socket)).status()
 }
 
-// On other architectures the unit always has `RestrictSUIDSGID=`.
+// On architectures other than x86-64, the virtiofs unit always has `RestrictSUIDSGID=`.
 #[cfg(not(target_arch = "x86_64"))]
 use run_directly as run_sandboxed;
 

@@ -48,7 +48,7 @@ pub(crate) struct Paths<'a> {
     pub(crate) socket: &'a Path,
     pub(crate) status: &'a Path,
     pub(crate) fenced: &'a Path,
-    /// The notification socket, if systemd started this process.
+    /// systemd's notification socket, if systemd started this process.
     pub(crate) systemd: Option<&'a Path>,
 }
 
@@ -90,7 +90,7 @@ pub(crate) fn hold(paths: &Paths) -> Result<Lapsed, HoldError> {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(HoldError::Timer(error.into())),
         }
-        // Check the deadline before anything else.
+        // Check the lease deadline before anything else.
         if watchdog.until.is_some_and(|until| !until.holds_at(now_ms())) {
             fence::kill_all(paths.fenced)?;
             return Ok(Lapsed);
@@ -128,7 +128,7 @@ struct Watchdog<'a> {
     lease: String,
     until: Option<Until>,
     alarm: std::os::fd::OwnedFd,
-    /// Kills this process if it does not exit in time.
+    /// Kills the lease watchdog if it has not exited shortly after the lease expires.
     kill_timer: Timer,
 }
 

@@ -132,7 +132,7 @@ impl Tree {
             };
             let (node, mark) = (self.node(group), self.marks.join(group));
             match chown(&node, Some(0), Some(0)) {
-                // Its devices were unplugged.
+                // The IOMMU group's devices were unplugged.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 taken => taken.map_err(refused("restore the owner of", &node))?,
             }
@@ -149,7 +149,7 @@ impl Tree {
         link_target(&dir.join("iommu_group")).ok_or(DeviceError::NoIommu { device })
     }
 
-    /// Checks that the VM can claim the device's group, given that it also gets `devices`.
+    /// Checks that the VM can claim the PCI device's IOMMU group, given that it also gets `devices`.
     fn check(&self, vm: &VmId, device: &str, group: &str, devices: &[String]) -> Result<(), DeviceError> {
         let device = device.to_owned();
         if let Some(owner) = self.owner_of(group).filter(|owner| owner != vm) {

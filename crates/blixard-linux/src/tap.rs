@@ -33,8 +33,8 @@ pub struct IpNetworks {
 #[derive(Debug)]
 struct Network {
     ip: Ip,
-    /// Cache of the VMs that may have interfaces. Avoids running `ip` on every start of a VM without any, the common
-    /// case.
+    /// Cache of the VMs that may have network interfaces. Avoids running `ip` on every start of a VM without any, the
+    /// common case.
     owners: Option<BTreeSet<VmId>>,
 }
 
@@ -52,7 +52,7 @@ impl Network {
 }
 
 impl IpNetworks {
-    /// `program` is resolved on use, in `PATH` if it has no slash.
+    /// `program`, the `ip` command, is resolved on use, in `PATH` if it has no slash.
     #[must_use]
     pub fn new(program: impl Into<PathBuf>) -> Self {
         let ip = Ip::new(program.into());

@@ -103,7 +103,8 @@ impl Volumes for DiskVolumes {
             work.clear_conflicts(&images)?;
             let (imported, others) = work.split_imported(images)?;
             let made = work.prepare(&others)?;
-            // Last, so that no later failure leaves an imported disk with a placement that the cluster forgets.
+            // Adopt imported disks last, so that no later failure leaves an imported disk with a placement that the
+            // cluster forgets.
             work.adopt_imports(&imported).inspect_err(|_| work.roll_back(&made))?;
             Ok(made)
         })
@@ -162,7 +163,7 @@ impl Volumes for DiskVolumes {
     }
 }
 
-/// File name of an instance that has been set aside.
+/// File name of a volume instance's disk image that has been set aside for a newer instance.
 fn aside(volume: &VolumeName, instance: Epoch) -> String {
     format!("{volume}.life-{instance}")
 }

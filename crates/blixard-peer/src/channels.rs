@@ -15,8 +15,8 @@ use tonic::transport::Channel;
 
 use crate::dialer::Dialer;
 
-/// Bounds of the backoff after a failure. The maximum limits both how late a recovered peer is noticed and how often a
-/// dead one is tried.
+/// Bounds of the backoff after a failure to reach a peer. The maximum limits both how late a recovered peer is noticed
+/// and how often a dead one is tried.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
 

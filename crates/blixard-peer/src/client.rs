@@ -44,7 +44,7 @@ fn message(content: Bytes) -> PeerMessage {
 /// An outgoing message stream.
 struct Messages {
     contents: Fuse<Outgoing>,
-    /// The end marker to send after the contents, if any.
+    /// The end marker to send after the stream's last message, if any.
     end: Option<PeerMessage>,
 }
 
@@ -61,7 +61,7 @@ impl Stream for Messages {
     }
 }
 
-/// Records the result on the link and maps the error.
+/// Records whether the peer was reached, for the reconnection backoff, and converts the gRPC error.
 fn record_result<T>(link: &Link, answer: Result<T, Status>) -> Result<T, PeerError> {
     match answer {
         Ok(answer) => {
@@ -93,7 +93,7 @@ fn is_refusal(code: Code) -> bool {
         | Code::FailedPrecondition
         | Code::DataLoss
         | Code::Aborted
-        // These come from middleware, or from a peer without this service.
+        // These status codes come from middleware, or from a peer without this service.
         | Code::PermissionDenied
         | Code::Unauthenticated
         | Code::Unimplemented

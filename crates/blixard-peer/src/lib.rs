@@ -20,6 +20,6 @@ pub use client::GrpcPeers;
 pub use dialer::{DialError, Dialer, PlainDialer, configure};
 pub use server::{PeerService, configure_server, service};
 
-/// The maximum message size. Append messages are about 1 MiB and snapshot chunks are smaller. The rest leaves space for
-/// a final command of almost 1 MiB.
+/// The maximum size of a Raft message between nodes. Append messages are about 1 MiB and snapshot chunks are smaller.
+/// The rest leaves space for a final command of almost 1 MiB.
 pub const MAX_MESSAGE_BYTES: usize = 4 * 1024 * 1024;

@@ -56,7 +56,7 @@ fn gone(reason: impl Into<String>) -> SenderGone {
     SenderGone { reason: reason.into() }
 }
 
-/// The contents of an append stream. tonic reports a reset stream as a normal end, which is harmless here.
+/// The messages of a stream of Raft log entries. tonic reports a reset stream as a normal end, which is harmless here.
 fn appended(messages: Streaming<PeerMessage>) -> Arriving {
     messages.map(|message| message.map(|m| m.content).map_err(|status| gone(status.message()))).boxed()
 }

@@ -21,7 +21,7 @@ use crate::name::{cluster_domain, node_dns_name};
 
 /// Validity of the CA certificate, chosen to exceed the lifetime of the hardware.
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
-/// Long enough for a node that is powered off for months.
+/// Validity of a node certificate. It is long enough for a node that is powered off for months.
 const NODE_LIFETIME: Duration = Duration::days(365);
 /// The organizational unit in the certificates of servers.
 pub(crate) const SERVERS: &str = "servers";
@@ -145,7 +145,7 @@ impl Authority {
         &self.root
     }
 
-    /// The private key, for storing it or sending it to another server.
+    /// The CA's private key, for storing it or sending it to another server.
     #[must_use]
     pub fn key_pem(&self) -> String {
         self.key.serialize_pem()

@@ -85,7 +85,7 @@ impl Credentials {
         Ok(Self { certified, identity })
     }
 
-    /// The identity in the certificate.
+    /// The node identity in the certificate.
     #[must_use]
     pub fn identity(&self) -> PeerIdentity {
         self.identity

@@ -181,7 +181,7 @@ where
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verify::AnyNodeOf::new(fingerprint)))
         .with_no_client_auth();
-    // The name is a placeholder. The verifier uses only the fingerprint.
+    // The TLS server name is a placeholder. The verifier uses only the CA's fingerprint.
     let name = ServerName::try_from("blixard").map_err(|_| HandshakeError::Name(NodeId(0)))?;
     Ok(connector(client).connect(name, stream).await.map_err(HandshakeError::Failed)?)
 }

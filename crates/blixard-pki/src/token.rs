@@ -14,7 +14,7 @@ const PREFIX: &str = "blixard1";
 /// Prefix hashed with every join token secret, to separate it from other hashes.
 const HASH_DOMAIN: &[u8] = b"blixard-join-token-v1\0";
 
-/// A token's secret: 256 random bits. The cluster stores only its hash.
+/// A join token's secret: 256 random bits. The cluster stores only its hash.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TokenSecret(pub [u8; 32]);
 
@@ -43,7 +43,7 @@ pub struct JoinToken {
     pub addresses: Vec<NodeAddress>,
 }
 
-/// Why a token is invalid. The messages do not quote it, because it is a secret.
+/// Why a join token is invalid. The messages do not quote it, because it is a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinTokenError {
     #[error(

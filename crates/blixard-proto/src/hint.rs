@@ -3,7 +3,7 @@
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// The metadata key. It ends in `-bin` because a hint may contain non-ASCII text.
+/// The gRPC metadata key of an error's hint. It ends in `-bin` because a hint may contain non-ASCII text.
 const KEY: &str = "blixard-hint-bin";
 
 /// Attaches a hint for the user to a gRPC error status.
@@ -13,7 +13,7 @@ pub fn with_hint(mut status: Status, hint: &str) -> Status {
     status
 }
 
-/// Returns the hint of a status, if it has one.
+/// Returns the hint for the user in a gRPC error status, if it has one.
 #[must_use]
 pub fn hint_of(status: &Status) -> Option<String> {
     let bytes = status.metadata().get_bin(KEY)?.to_bytes().ok()?;

@@ -4,10 +4,11 @@ use blixard_core::ports::nix::SourcePosition;
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-/// The metadata key. It ends in `-bin` because a file name may contain non-ASCII text. The value is `line:column:file`.
+/// The gRPC metadata key of an evaluation error's source position. It ends in `-bin` because a file name may contain
+/// non-ASCII text. The value is `line:column:file`.
 const KEY: &str = "blixard-position-bin";
 
-/// Adds a position to a status.
+/// Adds the source position of a flake evaluation error to a gRPC status.
 #[must_use]
 pub fn with_position(mut status: Status, position: &SourcePosition) -> Status {
     let SourcePosition { file, line, column } = position;
@@ -16,7 +17,7 @@ pub fn with_position(mut status: Status, position: &SourcePosition) -> Status {
     status
 }
 
-/// Returns the position of a status, if it has one.
+/// Returns the source position of a flake evaluation error from a gRPC status, if it has one.
 #[must_use]
 pub fn position_of(status: &Status) -> Option<SourcePosition> {
     let bytes = status.metadata().get_bin(KEY)?.to_bytes().ok()?;

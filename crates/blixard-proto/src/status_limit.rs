@@ -10,14 +10,14 @@ use crate::position::{position_of, with_position};
 
 /// Maximum size of a gRPC status message after percent-encoding, in bytes.
 const MESSAGE_MAX: usize = 10 << 10;
-/// Size of one line of a message that is too long as a whole, after percent-encoding.
+/// Maximum size of one line of a gRPC status message that is too long as a whole, after percent-encoding.
 const LINE_MAX: usize = 1 << 10;
-/// Size of a hint, and of the file name of a position.
+/// Maximum size of an error's hint, and of the file name in its source position, in gRPC metadata.
 const METADATA_MAX: usize = 1 << 10;
 /// Bytes reserved in a shortened status message for the note that text was omitted.
 const NOTE_MAX: usize = 64;
 
-/// Returns a shorter status with the same code, or `None` if the status fits.
+/// Returns a shorter gRPC status with the same code, or `None` if the status fits.
 ///
 /// The beginning and the end of each text are kept: an error starts with the operation, and a log ends with the cause.
 #[must_use]

@@ -13,7 +13,7 @@ use crate::{Sha256Hash, StorePath};
 /// Prefix hashed into every closure digest, to separate it from other hashes.
 const DIGEST_DOMAIN: &[u8] = b"blixard-closure-v1\0";
 
-/// Pins a root's whole closure by content. Under 600 bytes however large the closure is.
+/// Identifies the whole Nix closure of a store path by its content. Under 600 bytes however large the closure is.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClosureRef {
@@ -50,17 +50,17 @@ pub struct Manifest {
     records: Vec<PathRecord>,
 }
 
-/// Why records do not form the closure of a root.
+/// Why a list of store paths does not form the closure of its top-level path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
     /// The closure lists the same store path twice.
-    #[error("{path} is listed twice in the closure")]
+    #[error("store path {path} is listed twice in the closure")]
     Duplicate {
         /// The store path that is listed twice.
         path: StorePath,
     },
     /// A store path refers to one that the closure does not list.
-    #[error("{path} refers to {missing}, which is not listed in the closure")]
+    #[error("store path {path} refers to {missing}, which is not listed in the closure")]
     Dangling {
         /// The store path that has the dangling reference.
         path: StorePath,
@@ -74,7 +74,7 @@ pub enum ManifestError {
         root: StorePath,
     },
     /// A listed store path is not reachable from the closure's top-level path.
-    #[error("{path} is not reachable from the root of the closure")]
+    #[error("store path {path} is not reachable from the root of the closure")]
     Unreachable {
         /// The store path that is not reachable.
         path: StorePath,

@@ -21,8 +21,8 @@ pub const ENV_LEASE: &str = "BLIXARD_LEASE";
 /// The directory of epoch tombstones. It has one file per VM, named like its run unit, with the newest epoch that has
 /// ended on this host. It is empty after a boot, when nothing runs.
 pub const EPOCHS_DIR: &str = "/run/blixard-epochs";
-/// A marker file in that directory, created when a lease is first held. It blocks pending starts without a lease, from
-/// when this was the only host.
+/// A marker file in [`EPOCHS_DIR`], created when the host first holds a lease. It blocks pending VM starts that were
+/// planned without a lease, when this was the only host.
 pub const EPOCHS_LEASED: &str = "leased";
 
 /// Parses an epoch tombstone, which is written with [`Epoch`]'s `Display`.
@@ -38,9 +38,9 @@ pub fn epoch_over(mark: &str) -> Result<Epoch, ParseIntError> {
 pub enum StartUnder {
     /// The VM may start only while the host holds this lease.
     Lease(LeaseName),
-    /// It keeps running in a partition, and needs no lease.
+    /// The VM keeps running in a network partition, and needs no lease.
     Kept,
-    /// Only while this is the single host and has never been fenced.
+    /// The VM may start only while this is the single host and has never been fenced.
     Alone,
 }
 
@@ -89,13 +89,13 @@ impl fmt::Display for LeaseName {
 pub enum Until {
     /// The lease expires at this instant of `CLOCK_BOOTTIME`, in milliseconds.
     At(u64),
-    /// No deadline, because the host is the only one again.
+    /// The lease never expires, because the host is the cluster's only host again.
     Endless,
 }
 
 impl Until {
-    /// The deadline after receiving `order`. Messages can be delayed, so an earlier instant never replaces a later one.
-    /// A lease without a deadline does get one.
+    /// The lease deadline after the watchdog receives the new deadline `order`. Messages can be delayed, so an earlier
+    /// instant never replaces a later one. A lease without a deadline does get one.
     #[must_use]
     pub const fn and_then(self, order: Self) -> Self {
         match (self, order) {

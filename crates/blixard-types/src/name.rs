@@ -30,7 +30,7 @@ pub enum NameError {
         /// The length of the rejected name, in bytes.
         length: usize,
     },
-    /// A character outside `a-z`, `0-9` and `-`, or a `-` at either end.
+    /// The name has a character outside `a-z`, `0-9` and `-`, or a `-` at either end.
     #[error(
         "the {what} {text:?} must be lower-case letters, digits and `-`, beginning and ending with a \
          letter or digit"
@@ -41,7 +41,7 @@ pub enum NameError {
         /// The rejected input.
         text: String,
     },
-    /// Both parts are valid, but the unit name built from them is too long.
+    /// The tenant name and the VM name are valid, but the systemd unit name built from them is too long.
     #[error(
         "the names {tenant}/{name} are too long together: a systemd unit name is limited to \
          {UNIT_NAME_MAX} bytes, and each `-` takes four"

@@ -58,7 +58,7 @@ impl StorePath {
         self.0.get(STORE_DIR.len() + 1..).unwrap_or_default()
     }
 
-    /// Whether it is a derivation.
+    /// Whether the store path is a Nix derivation.
     pub fn is_derivation(&self) -> bool {
         self.as_path().extension().is_some_and(|extension| extension == "drv")
     }

@@ -82,7 +82,7 @@ impl FilesUnitName {
         Self(format!("{VM_UNIT_PREFIX}{tenant}-{name}{FILES_SUFFIX}"))
     }
 
-    /// The companion of a run unit, or `None` if that does not belong to a VM.
+    /// The name of the virtiofs unit that accompanies a hypervisor unit, or `None` if that does not belong to a VM.
     #[must_use]
     pub fn beside(run: &RunUnitName) -> Option<Self> {
         RunUnitName::vm(run.as_str()).map(|vm| Self::of(&vm))
@@ -142,7 +142,8 @@ pub fn tenant_keep_slice(tenant: &TenantName) -> String {
     format!("blixardkeep-{}.slice", escape(tenant.as_str()))
 }
 
-/// Escapes one component. Names hold only `a-z`, `0-9` and `-`, of which systemd escapes the last.
+/// Escapes one component of a systemd unit name. Names hold only `a-z`, `0-9` and `-`, of which systemd escapes the
+/// last.
 fn escape(component: &str) -> String {
     component.replace('-', r"\x2d")
 }

@@ -69,7 +69,7 @@ impl Directory {
 pub struct LeaderHint {
     /// The Raft term that the reporting server is in.
     pub term: u64,
-    /// The leader that the server follows, or the server itself if it leads. `None` during an election.
+    /// The Raft leader that the reporting server follows, or the server itself if it leads. `None` during an election.
     pub leader: Option<NodeId>,
 }
 
@@ -82,7 +82,7 @@ pub fn agreed_leader(servers: usize, sightings: &[LeaderHint]) -> Option<NodeId>
     (agree > servers / 2).then_some(leader)
 }
 
-/// The leader named by the hint with the newest term.
+/// The Raft leader named by the server that reports the newest term.
 #[must_use]
 pub fn likely_leader(sightings: &[LeaderHint]) -> Option<NodeId> {
     let named = sightings.iter().filter_map(|leader_hint| Some((leader_hint.term, leader_hint.leader?)));

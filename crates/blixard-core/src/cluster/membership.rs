@@ -29,8 +29,8 @@ pub const REPLACED_AFTER_MS: u64 = 30_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     pub leader: NodeId,
-    /// How long the leader has led. For a member that has never responded to it, this is the only known bound on the
-    /// downtime.
+    /// How long the Raft leader has led. For a member that has never responded to it, this is the only known bound on
+    /// the downtime.
     pub led_ms: u64,
     pub members: Vec<Progress>,
     /// Whether a membership change is in progress.
@@ -52,7 +52,7 @@ pub enum MembershipStep {
     Forget { node: NodeId },
 }
 
-/// Returns the next step, or `None` if the group is as desired or no step is possible yet.
+/// Returns the next membership change, or `None` if the Raft group is as desired or no change is possible yet.
 #[must_use]
 pub fn plan(state: &ClusterState, group: &Group) -> Option<MembershipStep> {
     let view = View { state, group };
@@ -154,14 +154,14 @@ impl View<'_> {
         pool.into_iter().take(odd).map(|(_, node)| node).collect()
     }
 
-    /// The wanted voters, plus the leader until it has transferred leadership to one of them.
+    /// The Raft voters that the group should have, plus the leader until it has transferred leadership to one of them.
     fn next_voters(&self) -> BTreeSet<NodeId> {
         let mut next = self.wanted_voters();
         next.insert(self.group.leader);
         next
     }
 
-    /// The next voters, if they differ from the current ones and both sets have a healthy majority.
+    /// The next set of Raft voters, if they differ from the current ones and both sets have a healthy majority.
     fn possible_voters(&self) -> Option<BTreeSet<NodeId>> {
         let (voters, next) = (self.voters(), self.next_voters());
         (next != voters && self.has_healthy_majority(&voters) && self.has_healthy_majority(&next))
@@ -197,7 +197,8 @@ impl View<'_> {
         best.map(|one| one.member.node)
     }
 
-    /// Adds a server that is missing from the group, or is in it with another name or address.
+    /// Returns the step that adds a server that is missing from the Raft group, or is in it with another name or
+    /// address.
     fn unknown_to_the_group(&self) -> Option<MembershipStep> {
         self.state.nodes.iter().filter(|&(&id, _)| !self.must_leave(id)).find_map(|(&id, node)| {
             let address = node.address.as_ref()?;

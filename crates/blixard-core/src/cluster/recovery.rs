@@ -21,7 +21,7 @@ pub struct Recovery {
     pub survivor: NodeId,
     /// The cluster's incarnation after the recovery. Each recovery or restore raises this number.
     pub incarnation: Incarnation,
-    /// Age of the newest event that this server knows.
+    /// Age of the newest cluster event that the surviving server knows.
     pub newest_ms: Option<u64>,
     /// The nodes that the recovery permanently excludes from the cluster.
     pub cut_off: Vec<NodeName>,
@@ -29,9 +29,9 @@ pub struct Recovery {
     pub placed: usize,
     /// No VM is placed for this long after the recovery.
     pub quarantine_ms: u64,
-    /// Volumes on nodes that are cut off. Their VMs wait for them.
+    /// Volumes on the nodes that the recovery excludes from the cluster. Their VMs wait for them.
     pub volumes: Vec<(VolumeId, NodeName)>,
-    /// VMs that keep running in a partition, on nodes that are cut off.
+    /// VMs that are configured to keep running in a network partition, on the nodes that the recovery excludes.
     pub kept: Vec<(VmId, NodeName)>,
 }
 

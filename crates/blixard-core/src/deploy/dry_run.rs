@@ -100,7 +100,8 @@ pub fn preview(
 pub enum Absence {
     /// The flake no longer defines the VM.
     Gone,
-    /// A configuration of the flake has its name, or declared it in `microvm.vms`. It may have been deployed that way.
+    /// A configuration of the flake has the VM's name, or declared the VM in `microvm.vms`. It may have been deployed
+    /// that way.
     Configuration,
     /// The VM may come from a configuration, but the flake's configurations could not be listed.
     Unknown,

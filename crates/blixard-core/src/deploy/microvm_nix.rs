@@ -8,7 +8,7 @@ use serde_json::Value;
 /// Label of a guest from `microvm.vms`. Its value is the name of the host in `nixosConfigurations`.
 pub const LABEL_DECLARED_IN: &str = "blixard/declared-in";
 
-/// The key that marks a spec as converted. It is not part of the schema.
+/// The JSON key that marks a spec as converted from microvm.nix options. It is not part of the schema.
 const MARKER: &str = "microvmNix";
 
 /// Removes the marker from a converted spec, and returns the options that the conversion refused. Returns `None` if

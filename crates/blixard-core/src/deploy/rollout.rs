@@ -67,7 +67,7 @@ pub fn stages(
     vms.iter().map(|deployed| (deployed.vm.clone(), stage(deployed))).collect()
 }
 
-/// Explains why a generation has not replaced the running one yet.
+/// Explains why a VM's new generation has not replaced the running one yet.
 #[must_use]
 pub fn runs_on(vm: &Vm, reason: &str) -> String {
     let runs = vm

@@ -59,7 +59,7 @@ impl ValidationError {
 
     fn location(&self) -> String {
         let parent = parent_of(self.output, self.host.as_deref());
-        // The problem quotes the name already.
+        // The problem's message already quotes the VM's attribute name.
         if self.output == FlakeOutput::Configurations && matches!(self.problem, ValidationProblem::Name(_)) {
             return parent;
         }

@@ -98,9 +98,9 @@ impl RunIntent {
 /// Identifies one instance of a volume. A volume that is created again under the same name is a new instance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeInstance {
-    /// The epoch for which the instance was created or reserved.
+    /// The epoch for which this instance of the volume was created or reserved.
     pub epoch: Epoch,
-    /// Whether the image was created. If so, a missing image is an error and is not created again.
+    /// Whether the volume's disk image was created. If so, a missing image is an error and is not created again.
     pub made: Creation,
 }
 
@@ -117,7 +117,8 @@ impl Index {
         let mut set = AssignmentSet::default();
         for id in self.vms_of(host) {
             let mut deleted = BTreeMap::new();
-            // Several instances may share a name, all but one of them abandoned. They are deleted one at a time.
+            // Several instances of a volume may share a name, all but one of them abandoned. They are deleted one at a
+            // time.
             for (name, image) in state.images_of(id) {
                 if image.disposition == VolumeDisposition::Delete && image.node == host {
                     deleted.entry(name.clone()).or_insert(image.instance);
@@ -175,7 +176,7 @@ impl Index {
         let others = builders.into_iter().chain(hosts).filter(|&node| node != host);
         let mut sources: Vec<_> =
             others.filter(|node| state.nodes.contains_key(node) && found.insert(*node)).collect();
-        // Lost nodes go last, because connecting to them times out slowly.
+        // Lost nodes are the last sources to fetch from, because connecting to them times out slowly.
         sources.sort_by_key(|node| state.nodes.get(node).is_some_and(|node| node.presence == Presence::Lost));
         sources
     }

@@ -8,8 +8,8 @@ use super::timings::CLOCK_RATE_ERROR;
 use crate::fencing::grant::LeaseDeadline;
 use crate::ports::{BootMillis, RawMillis};
 
-/// The shortest interval over which two rates are compared. It keeps the error from reading the two clocks in sequence
-/// well below 1 %.
+/// The shortest interval over which the rates of the boot clock and the raw clock are compared. It keeps the error from
+/// reading the two clocks in sequence well below 1 %.
 const LEAST_SPAN_MS: u64 = 2000;
 
 /// Tolerance for the delay between reading the boot clock and the raw clock.
@@ -21,8 +21,8 @@ pub enum Trust {
     /// The clock's drift is within the tolerance that leases allow.
     #[default]
     Steady,
-    /// The rate differs from that of the raw clock. A host does not renew its lease, and a leader declares no host
-    /// lost.
+    /// The boot clock's rate differs from that of the raw clock. A host does not renew its lease, and a leader declares
+    /// no host lost.
     Off,
 }
 
@@ -46,7 +46,7 @@ pub struct ClockWatch {
 }
 
 impl ClockWatch {
-    /// Continues from the last reference reading of another watch in the same boot.
+    /// Continues from the last reference reading of another clock drift detector in the same boot.
     #[must_use]
     pub fn after(reading: Option<(BootMillis, RawMillis)>) -> Self {
         Self { since: reading, trust: Trust::default() }

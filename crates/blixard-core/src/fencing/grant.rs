@@ -25,7 +25,7 @@ pub struct Heartbeat {
     /// Sequence number of this daemon's heartbeats, starting at 1.
     pub n: u64,
     pub running: Vec<RunningVm>,
-    /// The incarnation and revision of the newest assignment set that the host holds.
+    /// The cluster incarnation and state revision of the newest VM assignments that the host holds.
     pub holds: Option<(Incarnation, Revision)>,
     /// Revision of the grant whose deadline the lease watchdog enforces for all fenced VMs on this host. `None` if
     /// there is no such grant.
@@ -63,7 +63,7 @@ pub struct Grant {
 pub struct HostTimings {
     /// Interval between two heartbeats.
     pub heartbeat_ms: u64,
-    /// G: the time that the kernel may take to kill all VMs after the lease expires.
+    /// The grace period (G): the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
 }
 
@@ -85,14 +85,14 @@ impl HostTimings {
 pub enum GrantContent {
     /// The complete set of the host's VM assignments.
     Whole(AssignmentSet),
-    /// The set at the revision named in the heartbeat is still current.
+    /// The host's VM assignments have not changed since the revision that its heartbeat named.
     Unchanged,
 }
 
 /// Why a host rejects a grant, the leader's reply to its heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GrantRefusal {
-    /// This daemon did not send the heartbeat, or it already has a reply.
+    /// This daemon did not send the heartbeat, or has already received a reply to it.
     #[error("the lease grant is for heartbeat {n}, but the latest heartbeat is {outstanding}")]
     OtherHeartbeat {
         n: u64,
@@ -169,7 +169,7 @@ impl GrantGate {
         }
     }
 
-    /// Accepts a grant at `now`, and returns the new deadline.
+    /// Accepts the leader's heartbeat reply (a grant) at `now`, and returns the new lease deadline.
     ///
     /// # Errors
     /// Fails without any change if the grant is not for an outstanding heartbeat of this daemon, is older than the

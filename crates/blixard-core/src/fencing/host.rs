@@ -27,7 +27,7 @@ pub enum LeaseStatus {
     /// The lease watchdog process has not confirmed the host's current lease yet.
     #[default]
     NotYet,
-    /// There is no lease watchdog, and the grant has no deadline.
+    /// There is no lease watchdog, and the leader has set no lease deadline.
     Leaseless,
     /// The lease watchdog enforces this lease.
     Held(LeaseName),
@@ -126,7 +126,7 @@ impl HostLease {
             }
             Action::Stop(StopCause::Ended(ended))
             | Action::Shutdown { cause: StopCause::Ended(ended), .. } => !not_yet || ended.was_told(),
-            // None of these executes code of a VM. A fetch only writes to the Nix store.
+            // None of these actions executes code of a VM. A fetch only writes to the Nix store.
             Action::Fetch { .. }
             | Action::Prepare { .. }
             | Action::CancelFetch

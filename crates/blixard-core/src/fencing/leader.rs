@@ -29,7 +29,7 @@ use crate::state_machine::state::{ClusterState, Fence, LeaderStamp, Node, Presen
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderLeases {
     stamp: LeaderStamp,
-    /// Timeouts run from this instant at the earliest: the start of the leadership, or the last late tick.
+    /// Heartbeat timeouts run from this instant at the earliest: the start of the leadership, or the last late tick.
     from: BootMillis,
     ticked: BootMillis,
     /// Per host, when the newest heartbeat that may have been answered was received.
@@ -38,7 +38,7 @@ pub struct LeaderLeases {
     watched: BTreeMap<NodeId, BootMillis>,
     /// Hosts for which `NodeLost` was proposed. It may be in the log even though no outcome has arrived.
     declaring_lost: BTreeSet<NodeId>,
-    /// The pending timing change, and when this leader first saw it.
+    /// The revision of the pending change of the lease timings, and when this leader first saw that change.
     pending_change: Option<(Revision, BootMillis)>,
     /// When this leader began to wait for the leases from before a recovery or restore to expire.
     quarantined: Option<BootMillis>,
@@ -75,7 +75,7 @@ pub enum GrantDenied {
 pub type Duty = FenceCommand;
 
 impl LeaderLeases {
-    /// Starts tracking for a leadership whose first entry has been applied locally.
+    /// Starts tracking heartbeat timeouts for a leadership whose first entry has been applied locally.
     #[must_use]
     pub fn begin(stamp: LeaderStamp, now: BootMillis) -> Self {
         Self {
@@ -97,7 +97,8 @@ impl LeaderLeases {
         self.stamp
     }
 
-    /// Sets whether the clock was trustworthy since the last tick. No timeout advances while it is not.
+    /// Sets whether the leader's clock was trustworthy since the last tick. No heartbeat timeout advances while it is
+    /// not.
     pub fn set_trust(&mut self, trust: Trust) {
         self.trust = trust;
     }
@@ -135,7 +136,7 @@ impl LeaderLeases {
         Ok(state.fencing.lease_ms())
     }
 
-    /// The command to propose because of a heartbeat, whether or not it gets a grant.
+    /// The Raft command to propose because of a host's heartbeat, whether or not the host's lease is renewed.
     #[must_use]
     pub fn heard(&self, state: &ClusterState, heartbeat: &Heartbeat) -> Option<Duty> {
         let Heartbeat { node, daemon, .. } = *heartbeat;
@@ -160,7 +161,7 @@ impl LeaderLeases {
         }
         let mut duties = self.expired_waits(state, now);
         for (&node, host) in &state.nodes {
-            // No host gets a grant during a quarantine, so no host can time out.
+            // No host's lease is renewed during the quarantine after a recovery or restore, so no host can time out.
             if !can_be_lost(host) || state.fencing.quarantine == Quarantine::Waiting {
                 self.watched.remove(&node);
                 continue;
@@ -189,7 +190,7 @@ impl LeaderLeases {
     fn expired_waits(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let (fencing, from, stamp) = (&state.fencing, self.from, self.stamp);
         let waited = |since: BootMillis| now.since(since.max(from));
-        // A second change may follow the first between two ticks. Each one gets its own wait.
+        // A second change of the lease timings may follow the first between two ticks. Each one gets its own wait.
         let seen = self.pending_change.filter(|(of, _)| *of == fencing.pending_change_since);
         self.pending_change =
             fencing.pending_change.map(|_| seen.unwrap_or((fencing.pending_change_since, now)));

@@ -13,14 +13,14 @@ pub const ROUND_TRIP_MS: u64 = 50;
 /// The longest stall of a daemon that the lease timings tolerate.
 pub const PAUSE_MS: u64 = 500;
 
-/// The time that a host needs to get a grant over a new stream.
+/// The time that a host needs to renew its lease over a new stream to the leader.
 const RECONNECT_MS: u64 = 2 * ROUND_TRIP_MS + PAUSE_MS;
 
-/// The time that a grant, including its quorum round, may take on a busy node.
+/// The time that the leader's reply to a heartbeat, including its quorum round, may take on a busy node.
 const ANSWER_MS: u64 = 300;
 
-/// Minimum G. In `fence_under_load`, the kernel and PID 1 took at most 123 ms after the lease watchdog died. A stopped
-/// watchdog is killed 50 ms after its deadline.
+/// Minimum grace period (G) for killing VMs after a lease expires. In `fence_under_load`, the kernel and PID 1 took at
+/// most 123 ms after the lease watchdog died. A stopped watchdog is killed 50 ms after its deadline.
 pub const LEAST_GRACE_MS: u64 = 200;
 
 /// Maximum for any configured timing: one day.
@@ -34,12 +34,12 @@ pub struct LeaseTimings {
     pub heartbeat_ms: u64,
     /// L: the lease duration, counted from when the heartbeat was sent.
     pub lease_ms: u64,
-    /// G: the time that the kernel may take to kill all VMs after the lease expires.
+    /// The grace period (G): the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
     /// W: the time without a heartbeat after which a host is declared lost.
     #[serde(rename = "silenceMs")]
     pub heartbeat_timeout_ms: u64,
-    /// How often the leader checks the timeouts. Also the margin for rounding.
+    /// How often the leader checks the hosts' heartbeat timeouts. Also the margin for rounding.
     pub tick_ms: u64,
     /// The time that the servers need to elect a new leader.
     pub election_ms: u64,
@@ -176,7 +176,7 @@ impl LeaseTimings {
         self.lasts_ms().saturating_add(self.tick_ms)
     }
 
-    /// The smallest L with which the lease of a healthy host does not expire.
+    /// The shortest lease duration (L) with which the lease of a healthy host does not expire.
     #[must_use]
     pub const fn least_lease_ms(&self) -> u64 {
         let heartbeats = self.heartbeat_ms.saturating_mul(2);

@@ -40,7 +40,7 @@ impl fmt::Display for ProcessExit {
 }
 
 impl Vm {
-    /// The exit status of its last run, if it has succeeded or failed and the status is known.
+    /// The exit status of the VM's last run, if it has succeeded or failed and the status is known.
     #[must_use]
     pub fn exit_status(&self) -> Option<i32> {
         match &self.run {

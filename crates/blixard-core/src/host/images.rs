@@ -18,7 +18,7 @@ pub enum NoImage {
     NotShared(VolumeName),
 }
 
-/// The images of a run.
+/// The disk images of the volumes that a VM runs with.
 ///
 /// # Errors
 /// Fails if a volume is not available on this host.

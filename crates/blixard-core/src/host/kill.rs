@@ -10,11 +10,11 @@ use blixard_types::GenerationNumber;
 use crate::host::reconcile::{Ended, Exit, StopCause};
 use crate::state_machine::state::{EventKind, Run, Unplaced, Vm};
 
-/// The generation in the report of a VM that was told to stop.
+/// The placeholder generation number in a host's report about a VM that was told to stop.
 pub(crate) const TOLD_TO_STOP: GenerationNumber = GenerationNumber(0);
 
-/// Begins the reason of a kill. Events have no generation, so only this tells a kill from a failure. It is stored in
-/// logs and must not change.
+/// The prefix of the stop reason that a host reports for a killed guest. Events have no generation, so only this tells
+/// a kill from a failure. It is stored in logs and must not change.
 const PREFIX: &str = "killed without a clean shutdown: ";
 
 /// The reason to report for a guest that was killed for this cause.
@@ -23,7 +23,7 @@ fn reason(cause: &str) -> String {
 }
 
 impl StopCause {
-    /// The same stop, after the guest did not shut down on request.
+    /// Returns this stop cause, marked as a kill because the guest did not shut down on request.
     #[must_use]
     pub fn killed(self, cause: &str) -> Self {
         match self {

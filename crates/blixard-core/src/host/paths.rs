@@ -14,7 +14,8 @@ use crate::state_machine::state::Sharing;
 pub struct HostLayout {
     /// Directory for VM data that persists across VM restarts.
     pub state_dir: String,
-    /// Directory for data that does not. It is under `/run`, but outside the daemon's own runtime directory.
+    /// Directory for VM data that does not persist across VM restarts. It is under `/run`, but outside the daemon's own
+    /// runtime directory.
     pub runtime_dir: String,
     /// The default bridge for tap interfaces.
     pub bridge: Option<String>,

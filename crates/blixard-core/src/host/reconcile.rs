@@ -35,22 +35,22 @@ pub struct VmMemory {
     pub work: Work,
     /// The VM instance that this daemon started, or found running when it started.
     pub running: Option<Started>,
-    /// How that run ended. Set once no process is left.
+    /// How the VM's run on this host ended. Set once no process is left.
     pub ended: Option<Ended>,
     /// The last observed exit of the hypervisor. systemd unloads a service that has used up its restarts, so the status
     /// is only visible while a restart is pending.
     pub last_exit: Option<(Epoch, ProcessExit)>,
     /// The hypervisor's current period of uninterrupted activity.
     pub active: Option<ActiveSpell>,
-    /// The latest result of the health checks.
+    /// The latest result of the VM's health checks.
     pub checks: Checks,
-    /// The epoch whose run was killed when the host's lease expired.
+    /// The epoch (placement number) in which the VM was killed when the host's lease expired.
     pub fenced: Option<Epoch>,
     /// The VM's last epoch (placement number), once its files have been deleted.
     pub discarded: Option<Epoch>,
     /// The volume instances that were deleted.
     pub deleted: BTreeSet<(VolumeName, Epoch)>,
-    /// The generation whose closure was missing from the store at its start.
+    /// The VM's epoch and generation whose closure was missing from the Nix store when the host tried to start it.
     pub lacking: Option<(Epoch, GenerationNumber)>,
     /// Progress in prefetching the generation that will replace the running one.
     pub preparation: Option<Preparation>,
@@ -90,7 +90,7 @@ pub struct Ended {
 pub enum Exit {
     /// The VM failed, or was stopped on request.
     Failed,
-    /// The host could not run it. This does not count against the VM.
+    /// The host could not run the VM. This does not count against the VM.
     HostFailed,
     /// A task (a VM that runs to completion) has finished successfully.
     Succeeded,
@@ -103,7 +103,8 @@ impl Ended {
         Self::told(epoch, "stopped on request")
     }
 
-    /// Not a failure of the VM, so it is rescheduled immediately.
+    /// Creates the record of a VM run that ended because the host's lease expired. That is not a failure of the VM, so
+    /// it is rescheduled immediately.
     fn with_the_lease(epoch: Epoch) -> Self {
         Self::told(epoch, "the host's lease expired")
     }
@@ -118,13 +119,13 @@ impl Ended {
         Self { epoch, generation, exit: Exit::Failed, reason }
     }
 
-    /// A run that could not start because of the host or another node.
+    /// Creates the record of a VM run that could not start because of the host or another node.
     #[must_use]
     pub fn host_failed(epoch: Epoch, generation: GenerationNumber, reason: String) -> Self {
         Self { epoch, generation, exit: Exit::HostFailed, reason }
     }
 
-    /// A run that a previous daemon ended. Its result is no longer known.
+    /// Creates the record of a VM run that a previous daemon ended. Its result is no longer known.
     #[must_use]
     pub fn before(epoch: Epoch) -> Self {
         Self::told(epoch, "ended before the daemon started")
@@ -162,7 +163,7 @@ pub struct ActiveSpell {
 /// The latest result of a VM's health checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Checks {
-    /// The checks have not run in the current active period.
+    /// The health checks have not run since the hypervisor last started.
     #[default]
     NotAsked,
     /// All health checks passed.
@@ -174,7 +175,7 @@ pub enum Checks {
 /// The next action for one VM.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action {
-    /// Fetch the closure from other nodes, and add a GC root.
+    /// Fetch the VM's closure from other nodes, and add a GC root.
     Fetch { epoch: Epoch, run: Box<RunIntent> },
     /// Cancel the fetch of the VM's closure.
     CancelFetch,
@@ -188,9 +189,9 @@ pub enum Action {
     },
     /// Verify the VM's closure, give it a GC root, and start the VM's systemd unit.
     Start { epoch: Epoch, run: Box<RunIntent> },
-    /// Cancel the start, and stop anything that it has launched.
+    /// Cancel the VM's start, and stop anything that it has launched.
     CancelStart,
-    /// Stop the unit, and wait until no process is left.
+    /// Stop the VM's systemd unit, and wait until no process is left.
     Stop(StopCause),
     /// Ask the guest to shut down, wait up to its stop timeout, then stop the unit.
     Shutdown { ask: Box<GracefulStop>, cause: StopCause },
@@ -220,7 +221,7 @@ pub enum StopCause {
     Withdrawn,
     /// The unit must be replaced, because another generation or placement of the VM should run.
     Replaced,
-    /// The run has exited or must stop. Ensure that no process is left, and record why.
+    /// The VM has exited or must stop. Ensure that no process is left, and record why.
     Ended(Ended),
 }
 
@@ -229,7 +230,7 @@ pub enum StopCause {
 pub struct HostPlan {
     /// At most one action per VM.
     pub actions: BTreeMap<VmId, Action>,
-    /// The VMs whose prefetch is obsolete and must be cancelled.
+    /// The VMs whose closure prefetch is obsolete and must be cancelled.
     pub obsolete: BTreeSet<VmId>,
     /// When to compute the next plan, even if nothing changes until then.
     pub again_at: Option<BootMillis>,
@@ -294,7 +295,7 @@ enum Step {
     Wait(Option<BootMillis>),
 }
 
-/// Only called when the VM has no process and cannot get one.
+/// Plans the deletion of a VM's files. Only called when the VM has no process and cannot get one.
 fn discard(epoch: Epoch, memory: &VmMemory) -> Step {
     if memory.discarded == Some(epoch) {
         report(memory, epoch, VmReport::FilesGone, None)
@@ -303,7 +304,7 @@ fn discard(epoch: Epoch, memory: &VmMemory) -> Step {
     }
 }
 
-/// Only called for volumes that no local run of the VM uses.
+/// Plans the deletion of a VM's volumes. Only called for volumes that no local run of the VM uses.
 fn delete_volumes(
     volumes: &BTreeMap<VolumeName, Epoch>,
     memory: &VmMemory,
@@ -331,8 +332,8 @@ fn step(
         return unit.map_or(Step::Wait(None), |_| Step::Do(Action::Stop(StopCause::Orphan)));
     };
     let epoch = assignment.epoch;
-    // Once this daemon has recorded an end, it may have reported it, and the next epoch may run elsewhere. So the epoch
-    // has ended permanently, even if an older grant still assigns the VM.
+    // Once this daemon has recorded the end of a VM's run, it may have reported that, and the next epoch may run
+    // elsewhere. So the epoch has ended permanently, even if an older grant still assigns the VM.
     let ended = memory.ended.as_ref().filter(|ended| ended.epoch == epoch);
     match (&assignment.intent, unit, ended) {
         (_, Some(_), Some(_)) => Step::Do(Action::Stop(StopCause::Withdrawn)),
@@ -382,7 +383,7 @@ fn absent(epoch: Epoch, run: &RunIntent, memory: &VmMemory) -> Step {
             Step::Do(action) => Step::Do(action),
         };
     }
-    // `Starting` must be in the log before any process exists.
+    // The VM's `Starting` report must be in the Raft log before any process of the VM exists.
     let starting = VmReport::Starting { generation: run.generation };
     match report(memory, epoch, starting, None) {
         Step::Wait(_) => Step::Do(Action::Start { epoch, run: Box::new(run.clone()) }),
@@ -404,7 +405,7 @@ fn present(epoch: Epoch, run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory
     }
 }
 
-/// The run at this epoch is ending or has ended.
+/// Decides the next step for a VM whose run at this epoch is ending or has ended.
 fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUnit) -> Step {
     let ended = match &unit.state {
         UnitState::Ended { result } => {
@@ -426,7 +427,7 @@ fn down(epoch: Epoch, generation: GenerationNumber, unit: &ObservedUnit) -> Step
     Step::Do(Action::Stop(StopCause::Ended(ended)))
 }
 
-/// Sends a report unless the servers have already acknowledged it.
+/// Sends a VM status report unless the servers have already acknowledged it.
 fn report(memory: &VmMemory, epoch: Epoch, report: VmReport, again: Option<BootMillis>) -> Step {
     let known = memory.acknowledged.as_ref().is_some_and(|(at, what)| *at == epoch && *what == report);
     if known { Step::Wait(again) } else { Step::Do(Action::Report { epoch, report }) }

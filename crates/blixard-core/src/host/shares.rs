@@ -38,7 +38,7 @@ pub fn with_shares(
     Ok(TransientUnit { writable, files, ..unit })
 }
 
-/// The source directory, if the guest may write to it.
+/// A share's source directory on the host, if the guest may write to it.
 fn written(share: &Share) -> Option<String> {
     (!share.read_only && !share.is_store()).then(|| share.source.clone())
 }

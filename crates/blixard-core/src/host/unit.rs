@@ -73,7 +73,7 @@ const CPU_WEIGHT_MAX: u64 = 10_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnitLease {
     pub name: LeaseName,
-    /// G: the time that the kernel may take to kill the VM after the lease expires.
+    /// The grace period (G): the time that the kernel may take to kill the VM after the lease expires.
     pub grace_ms: u64,
 }
 
@@ -223,8 +223,8 @@ pub fn taps(spec: &Spec, bridge: Option<&str>) -> Vec<Tap> {
     spec.interfaces.iter().filter(|interface| interface.kind == InterfaceKind::Tap).map(tap).collect()
 }
 
-/// Minimum restart delay under a lease. A VM that was killed at lease expiry must not restart before systemd has
-/// stopped its unit.
+/// Minimum delay before systemd restarts a VM that depends on the host's lease. A VM that was killed at lease expiry
+/// must not restart before systemd has stopped its unit.
 const LEASED_DELAY_MS: u64 = 1000;
 
 fn restart(spec: &Spec, leased: bool) -> RestartPolicy {

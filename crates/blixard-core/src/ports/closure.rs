@@ -8,7 +8,7 @@ use blixard_types::{ClosureRef, NodeId};
 use super::BoxFuture;
 use crate::store::transfer::{InsufficientCapacity, PeerFault, Progress};
 
-/// Receives progress. It is called often and must not block.
+/// Receives the progress of a closure fetch. It is called often and must not block.
 pub type FetchProgress = Arc<dyn Fn(Progress) + Send + Sync>;
 
 /// Protects a closure in the store from garbage collection until dropped. Add a GC root first.
@@ -20,7 +20,7 @@ impl std::fmt::Debug for HeldClosure {
     }
 }
 
-/// Why a fetch failed. No path of the closure is registered in the store in that case.
+/// Why a closure fetch failed. No path of the closure is registered in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// There is no peer to fetch from.

@@ -7,7 +7,7 @@ use blixard_types::{LogPosition, NodeId};
 use super::members::{Change, Member};
 use super::{BoxFuture, BoxStream};
 
-/// Encodes a cheaply captured state. It runs outside the apply path.
+/// A function that encodes a cheaply captured copy of the replicated state. It runs outside the apply path.
 pub type Checkpoint = Box<dyn FnOnce() -> Vec<u8> + Send>;
 
 /// The state machine that the log is applied to. Its methods are called in order and never concurrently.
@@ -65,14 +65,15 @@ pub trait Consensus: Send + Sync + 'static {
     /// then. A subsequent read of the local state is linearizable.
     fn linearize(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
-    /// A cheaper variant that assumes similar clock rates on all nodes. A leader that a quorum acknowledged within its
-    /// leader lease skips the round. Otherwise it behaves like [`linearize`](Self::linearize).
+    /// A cheaper way to prepare a linearizable read, which assumes similar clock rates on all nodes. A leader that a
+    /// quorum acknowledged within its leader lease skips the round. Otherwise it behaves like
+    /// [`linearize`](Self::linearize).
     fn linearize_by_lease(&self) -> BoxFuture<'_, Result<LogPosition, LinearizeError>>;
 
     /// The current Raft status of this node.
     fn raft_status(&self) -> RaftStatus;
 
-    /// The current status, followed by each change. The stream ends when the node stops.
+    /// This node's current Raft status, followed by each change. The stream ends when the node stops.
     fn raft_statuses(&self) -> BoxStream<'static, RaftStatus>;
 }
 
@@ -93,7 +94,7 @@ pub struct RaftStatus {
     pub applied: Option<LogPosition>,
     /// The last Raft log entry that this node's newest snapshot covers.
     pub snapshot: Option<LogPosition>,
-    /// The voters. During a membership change, both the old and the new ones.
+    /// The Raft voters. During a membership change, both the old and the new ones.
     pub voters: Vec<NodeId>,
     /// All members including learners, ordered by node ID.
     pub members: Arc<[Member]>,
@@ -123,7 +124,7 @@ pub enum ProposeError {
     /// The command exceeds the size limit. Nothing was appended.
     #[error("the change is too large for the Raft log: {size} bytes, the limit is {limit}")]
     TooLarge { size: usize, limit: usize },
-    /// The entry may still be committed. Retry with the same request ID.
+    /// The proposed Raft log entry may still be committed. Retry with the same request ID.
     #[error("the outcome is unknown: the leader changed before the entry was committed")]
     OutcomeUnknown,
     /// No leader with a quorum was found in time. As with [`Self::OutcomeUnknown`], the entry may still be committed.

@@ -13,17 +13,17 @@ pub enum DeviceError {
     NotThere { device: String },
     /// Without an IOMMU, the device could access the host's memory.
     #[error(
-        "{device} is not in an IOMMU group: enable the IOMMU in the firmware and, on Intel, add the kernel \
-         parameter `intel_iommu=on`"
+        "PCI device {device} is not in an IOMMU group: enable the IOMMU in the firmware and, on Intel, add the \
+         kernel parameter `intel_iommu=on`"
     )]
     NoIommu { device: String },
     /// Another VM has this device, or another one in its IOMMU group.
-    #[error("{device} and its IOMMU group are in use by VM {vm}")]
+    #[error("PCI device {device} and its IOMMU group are in use by VM {vm}")]
     Taken { device: String, vm: VmId },
     /// The host uses another device in the same IOMMU group.
     #[error(
-        "{device} shares its IOMMU group with {other}, which the host uses with the driver {driver}: add \
-         {other} to the VM's devices too"
+        "PCI device {device} shares its IOMMU group with {other}, which the host uses with the driver {driver}: \
+         add {other} to the VM's devices too"
     )]
     InUse {
         device: String,
@@ -33,7 +33,7 @@ pub enum DeviceError {
         driver: String,
     },
     /// vfio-pci is not loaded, or did not bind to the device.
-    #[error("cannot bind {device} to vfio-pci: run `modprobe vfio-pci` and check `dmesg`")]
+    #[error("cannot bind PCI device {device} to vfio-pci: run `modprobe vfio-pci` and check `dmesg`")]
     NotBound { device: String },
     /// The Unix account that the VM runs as does not exist.
     #[error(transparent)]

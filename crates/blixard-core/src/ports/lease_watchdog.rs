@@ -8,7 +8,7 @@ use super::BoxFuture;
 #[derive(Debug, thiserror::Error)]
 pub enum WatchdogError {
     /// The lease watchdog's unit is not installed.
-    #[error("{unit} is not installed on this host")]
+    #[error("systemd unit {unit} is not installed on this host")]
     NotInstalled { unit: &'static str },
     /// The lease watchdog's unit failed to start.
     #[error("cannot start {unit}: {reason}")]

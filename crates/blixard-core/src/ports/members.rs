@@ -13,7 +13,7 @@ use super::BoxFuture;
 pub struct Member {
     pub node: NodeId,
     pub name: String,
-    /// The address of its Raft endpoint. Empty in a single-node cluster that does not listen.
+    /// The address of the member's Raft endpoint. Empty in a single-node cluster that does not listen.
     pub address: String,
     pub role: MemberRole,
 }
@@ -33,8 +33,8 @@ pub enum Change {
     /// No change of the Raft voters is in progress.
     #[default]
     Settled,
-    /// Joint consensus: two sets apply. If the leader fails in this state, the next one finishes the change by calling
-    /// [`Membership::set_voters`] again.
+    /// Joint consensus: both the old and the new set of Raft voters apply. If the leader fails in this state, the next
+    /// one finishes the change by calling [`Membership::set_voters`] again.
     UnderWay,
 }
 
@@ -44,22 +44,23 @@ pub struct Progress {
     pub member: Member,
     /// The last entry known to match the leader's log. `None` until the member has responded.
     pub matched: Option<u64>,
-    /// How many entries of the leader's log it is missing.
+    /// How many entries of the leader's Raft log the member is missing.
     pub lag: u64,
-    /// Time since its last response. 0 for the leader, and `None` if it has not responded in this term.
+    /// Time since the Raft member last responded to the leader. 0 for the leader, and `None` if it has not responded in
+    /// this term.
     pub silent_ms: Option<u64>,
 }
 
 /// The disk usage of this node's Raft storage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StorageUse {
-    /// Size of the log file. It never shrinks, but purged space is reused.
+    /// Size of the Raft log file. It never shrinks, but purged space is reused.
     pub log_bytes: u64,
-    /// Size of all checkpoints, including one that is being received.
+    /// Size of all checkpoints (snapshots of the cluster state), including one that is being received.
     pub checkpoint_bytes: u64,
     /// Number of entries in the Raft log.
     pub log_entries: u64,
-    /// Number of log syncs since the node was opened. One sync can cover many entries.
+    /// Number of syncs of the Raft log to disk since the node was opened. One sync can cover many entries.
     pub durable_commits: u64,
 }
 
@@ -91,7 +92,7 @@ pub trait Membership: Send + Sync + 'static {
     /// node continues to lead or starts an election.
     fn transfer_leadership(&self, to: NodeId) -> BoxFuture<'_, Result<(), MembershipError>>;
 
-    /// The progress of each member, or `None` unless this node leads.
+    /// The replication progress of each Raft member, or `None` unless this node leads.
     fn progress(&self) -> Option<Vec<Progress>>;
 
     /// The disk usage of this node's Raft storage.
@@ -125,7 +126,7 @@ pub enum MembershipError {
     /// The leadership transfer timed out.
     #[error("node {node} did not take over the leadership: {reason}")]
     NotTakenOver { node: NodeId, reason: String },
-    /// The change may still be applied. Check the members, then retry.
+    /// The Raft membership change may still be applied. Check the members, then retry.
     #[error("the outcome is unknown: the leader changed before the membership change was committed")]
     OutcomeUnknown,
     /// The node has stopped. As with [`Self::OutcomeUnknown`], the change may be made after a restart.

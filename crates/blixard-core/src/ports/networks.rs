@@ -12,7 +12,7 @@ use super::BoxFuture;
 pub struct Tap {
     /// The interface name, at most 15 bytes.
     pub id: String,
-    /// The account that may open it, in addition to root.
+    /// The account that may open the tap interface, in addition to root.
     pub account: Option<Account>,
     /// Whether the tap interface has multiple queues.
     pub multi_queue: bool,

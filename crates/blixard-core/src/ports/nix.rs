@@ -21,7 +21,7 @@ pub struct LockedSource {
     pub path: StorePath,
     /// The source tree's NAR hash, which makes the evaluation pure.
     pub nar_hash: Sha256Hash,
-    /// The git revision, if the tree is clean and of a git repository.
+    /// The flake's git revision, if the tree is clean and of a git repository.
     pub rev: Option<String>,
     /// The number of Git commits up to `rev`.
     pub rev_count: Option<u64>,
@@ -29,7 +29,7 @@ pub struct LockedSource {
     pub last_modified: Option<u64>,
     /// The directory of `flake.nix` within the tree. Empty for the root.
     pub subdir: String,
-    /// A lock file in the local store that is used instead of the one in the tree, which lacks inputs.
+    /// A flake lock file in the local store that is used instead of the one in the tree, which lacks inputs.
     pub lock: Option<StorePath>,
     /// Present if the caller's Nix read the flake with its git fetcher.
     pub git: Option<GitTree>,
@@ -109,7 +109,7 @@ pub enum NixProgress {
         /// The build log line, without terminal colour codes.
         line: String,
     },
-    /// Inputs that are locked but not in the store are being fetched.
+    /// Flake inputs that are locked but not in the store are being fetched.
     Fetching { inputs: u64 },
     /// A warning or trace of the evaluation.
     Message {
@@ -118,7 +118,7 @@ pub enum NixProgress {
     },
 }
 
-/// Receives progress. It is called from the task that reads Nix's output, and must not block.
+/// Receives the progress of a Nix command. It is called from the task that reads Nix's output, and must not block.
 pub type ProgressSink = Arc<dyn Fn(NixProgress) + Send + Sync>;
 
 /// Where in a user's tree an evaluation failed.
@@ -214,7 +214,7 @@ pub enum NixCommandError {
         #[source]
         cause: std::io::Error,
     },
-    /// Its output could not be read, or its input not written.
+    /// The Nix command's output could not be read, or its input could not be written.
     #[error("lost contact with {program}")]
     Io {
         program: String,
@@ -236,7 +236,7 @@ pub enum NixCommandError {
         command: String,
         limit: LimitReached,
     },
-    /// It could not be started in the sandbox, or its result is unknown.
+    /// The Nix command could not be started in the sandbox, or its result is unknown.
     #[error("cannot run {command} in the sandbox: {reason}")]
     Sandbox {
         /// The Nix program and its subcommand, for the error message.
@@ -377,7 +377,7 @@ pub struct RootError {
 pub enum Sharing {
     /// The path is protected from garbage collection.
     Shared,
-    /// The other root does not protect that path. Use [`NixStore::add_roots`] instead.
+    /// The existing GC root does not protect the store path. Use [`NixStore::add_roots`] instead.
     NotHeld,
 }
 

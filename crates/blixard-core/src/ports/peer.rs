@@ -16,7 +16,7 @@ use super::{BoxFuture, BoxStream};
 pub struct PeerAddress {
     /// The transport verifies that this node is the one that responds.
     pub node: NodeId,
-    /// The address of its Raft endpoint, as recorded in the membership.
+    /// The address of the peer's Raft endpoint, as recorded in the membership.
     pub address: String,
 }
 
@@ -38,7 +38,7 @@ impl PeerCall {
     pub const ALL: [Self; 4] = [Self::Heartbeat, Self::Vote, Self::PreVote, Self::TransferLeadership];
 }
 
-/// A stream of outgoing messages.
+/// A stream of Raft messages to send to a peer.
 pub type Outgoing = BoxStream<'static, Bytes>;
 /// A peer's responses. The stream ends after the first error.
 pub type Incoming = BoxStream<'static, Result<Bytes, PeerError>>;
@@ -101,7 +101,7 @@ pub enum PeerError {
     /// There is no connection, and nothing was sent.
     #[error("node {node} is unreachable: {reason}")]
     Unreachable { node: NodeId, reason: String },
-    /// The connection broke; what was sent may have arrived.
+    /// The connection to the peer broke; what was sent may have arrived.
     #[error("the connection to node {node} broke: {reason}")]
     Broken { node: NodeId, reason: String },
     /// The peer rejected the request.

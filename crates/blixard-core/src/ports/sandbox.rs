@@ -37,11 +37,12 @@ pub struct Limits {
 /// A program to run once in a sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SandboxedProgram {
-    /// One lower-case word that describes the program. It becomes part of the unit name.
+    /// One lower-case word that describes the sandboxed program. It becomes part of the unit name.
     pub purpose: &'static str,
     /// The absolute program path and its arguments, passed verbatim.
     pub argv: Vec<String>,
-    /// Variables to set. The implementation sets any others. The daemon's own environment is never inherited.
+    /// Environment variables to set for the sandboxed program. The implementation sets any others. The daemon's own
+    /// environment is never inherited.
     pub environment: BTreeMap<String, String>,
     /// Files that the program may read although its user may not. Each key is a variable that is set to the path of a
     /// copy.

@@ -48,7 +48,7 @@ impl ContentSource {
     }
 }
 
-/// Why an upload failed. Nothing of it is in the store in that case.
+/// Why the upload of a flake source failed. Nothing of it is in the store in that case.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
     /// The uploaded source tree exceeds the size limit.
@@ -88,9 +88,9 @@ pub enum TakeError {
     Command(#[from] NixCommandError),
 }
 
-/// An upload in progress. Dropping it discards everything.
+/// The upload of a flake source, in progress. Dropping it discards everything.
 pub trait IncomingSource: Send {
-    /// Appends the next bytes of the NAR.
+    /// Appends the next bytes of the uploaded source's NAR.
     fn piece<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, Result<(), TakeError>>;
 
     /// Completes the upload. On success, the source is in the store and its hash is verified.

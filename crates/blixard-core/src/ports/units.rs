@@ -12,9 +12,9 @@ use crate::host::exit::ProcessExit;
 /// When systemd considers a unit started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readiness {
-    /// As soon as its program is executed (`Type=exec`).
+    /// The unit counts as started as soon as its program is executed (`Type=exec`).
     Executed,
-    /// When its program sends READY=1 (`Type=notify`, `NotifyAccess=all`).
+    /// The unit counts as started when its program sends READY=1 (`Type=notify`, `NotifyAccess=all`).
     Notified,
 }
 
@@ -25,7 +25,7 @@ pub enum RestartPolicy {
     Always {
         /// Delay before each restart.
         delay_ms: u64,
-        /// Maximum number of starts within `within_ms`.
+        /// Maximum number of times that systemd starts the unit within `within_ms`.
         burst: u32,
         /// The time window in which systemd counts starts against `burst`.
         within_ms: u64,
@@ -47,7 +47,7 @@ pub struct TransientUnit {
     /// The absolute program path and its arguments.
     pub argv: Vec<String>,
     pub environment: BTreeMap<String, String>,
-    /// Absolute. The adapter creates it with mode 0700 if it is missing.
+    /// The unit's working directory, as an absolute path. The adapter creates it with mode 0700 if it is missing.
     pub working_directory: String,
     /// An absolute directory for sockets under `/run`. It is recreated for each start.
     pub runtime_directory: String,
@@ -63,20 +63,20 @@ pub struct TransientUnit {
     pub cpu_quota: u64,
     /// `CPUWeight`: the program's share of the CPUs under contention.
     pub cpu_weight: u64,
-    /// Devices that it may open for reading and writing, such as `/dev/kvm`.
+    /// Devices that the unit's program may open for reading and writing, such as `/dev/kvm`.
     pub devices: Vec<String>,
-    /// Directories that it may write to, in addition to its working and runtime directories.
+    /// Directories that the unit's program may write to, in addition to its working and runtime directories.
     pub writable: Vec<String>,
-    /// Credentials, which it finds under [`crate::host::unit::CREDENTIALS_DIR`].
+    /// The unit's credentials (secret files), which its program finds under [`crate::host::unit::CREDENTIALS_DIR`].
     pub credentials: Vec<Credential>,
-    /// The unit that it is bound to. It starts after that unit and stops with it.
+    /// The systemd unit that this unit is bound to. This unit starts after that one and stops with it.
     pub bound_to: Option<&'static str>,
     /// The unit that must stop before this one when the host shuts down.
     pub before: &'static str,
-    /// The unit that serves its virtiofs shares, if it has any.
+    /// The systemd unit that serves the VM's virtiofs shares, if the VM has any.
     pub files: Option<FilesUnit>,
-    /// The commands that remove its taps, from [`super::networks::Networks::removal`]. If there are any, a companion
-    /// unit runs them once this unit has ended permanently, for any reason.
+    /// The commands that remove the VM's tap interfaces, from [`super::networks::Networks::removal`]. If there are any,
+    /// a companion unit runs them once this unit has ended permanently, for any reason.
     pub tap_removals: Vec<Vec<String>>,
 }
 
@@ -88,7 +88,8 @@ pub struct TransientUnit {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FilesUnit {
     pub name: FilesUnitName,
-    /// The absolute program path and its arguments. It sends READY=1 when the hypervisor may connect.
+    /// The absolute path and the arguments of the program that serves the virtiofs shares. It sends READY=1 when the
+    /// hypervisor may connect.
     pub argv: Vec<String>,
     /// Directories that the guest may write to.
     pub writable: Vec<String>,
@@ -126,9 +127,9 @@ pub enum UnitState {
 pub struct ObservedUnit {
     /// The VM, from the unit's name.
     pub vm: VmId,
-    /// The epoch, from the unit's environment. `None` if it cannot be read.
+    /// The VM's epoch (placement number), from the unit's environment. `None` if it cannot be read.
     pub epoch: Option<Epoch>,
-    /// The generation, from the unit's environment. `None` if it cannot be read.
+    /// The VM's generation (deployed version), from the unit's environment. `None` if it cannot be read.
     pub generation: Option<GenerationNumber>,
     pub state: UnitState,
     /// How often systemd has restarted the VM's unit.
@@ -170,7 +171,7 @@ pub struct GracefulStop {
     pub runtime_directory: String,
     /// The PID of the hypervisor, which exits when the guest has shut down.
     pub main_pid: u32,
-    /// Timeout for the whole shutdown.
+    /// Timeout for the guest's whole graceful shutdown.
     pub timeout_ms: u64,
 }
 
@@ -186,12 +187,12 @@ pub enum ShutdownOutcome {
     },
 }
 
-/// A run unit may have changed, so it must be observed again.
+/// A VM's systemd unit may have changed, so it must be observed again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UnitChange {
     /// The systemd unit of this VM may have changed.
     Unit(VmId),
-    /// Any unit: signals were lost, or the service manager was re-executed.
+    /// Any VM's unit may have changed: D-Bus signals were lost, or the service manager was re-executed.
     Any,
 }
 

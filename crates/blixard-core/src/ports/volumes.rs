@@ -16,11 +16,11 @@ pub struct Import {
     pub volume: VolumeId,
     /// The size of the disk in bytes, holes included.
     pub size: u64,
-    /// Whether the disk may take the place of an existing one, which is then kept under another name.
+    /// Whether the imported disk may take the place of an existing one, which is then kept under another name.
     pub replace: bool,
 }
 
-/// An import in progress. If it is dropped before the commit, nothing of it remains.
+/// A disk import in progress. If it is dropped before the commit, nothing of it remains.
 pub trait ImportWriter: Send {
     /// Writes a range within the disk. Ranges that are never written are holes.
     fn write(&mut self, offset: u64, data: Vec<u8>) -> BoxFuture<'_, Result<(), VolumeError>>;
@@ -33,9 +33,10 @@ pub trait ImportWriter: Send {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeImage {
     pub name: VolumeName,
-    /// The file, relative to the VM's directory. A shared image may have an absolute path.
+    /// The volume's disk image file, relative to the VM's directory. A shared image may have an absolute path.
     pub image: String,
-    /// If the existing image is larger, a local one is left as it is and an ephemeral one is recreated.
+    /// The volume's requested size. If the existing image is larger, a local one is left as it is and an ephemeral one
+    /// is recreated.
     pub size_mib: u64,
     pub origin: ImageOrigin,
     /// The file system to create on a new disk image.
@@ -54,7 +55,7 @@ pub enum ImageOrigin {
         /// Whether the volume's disk image was already created.
         made: Creation,
     },
-    /// An image for this epoch only. One from another epoch is deleted.
+    /// A disk image that lasts for one placement (epoch) of the VM. One from another epoch is deleted.
     Ephemeral { instance: Epoch },
     /// An existing file or device that Blixard does not manage.
     Shared { path: String },
@@ -112,7 +113,7 @@ pub enum VolumeError {
         /// The disk space that must stay free after an import, in MiB.
         reserve_mib: u64,
     },
-    /// The path escapes the VM's directory, or is not a regular file.
+    /// The disk image's path escapes the VM's directory, or is not a regular file.
     #[error("{image} is not a regular file inside the VM's directory")]
     NotPlain { image: String },
     /// A shared volume is not at its configured path.

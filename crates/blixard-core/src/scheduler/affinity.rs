@@ -43,7 +43,7 @@ impl AffinityIndex {
         }
     }
 
-    /// Calls `visit` for each host that has any of these peers, with their number.
+    /// Calls `visit` for each host that has any of the VMs that an affinity rule selects, with the number of those VMs.
     pub(super) fn each(&self, peers: &Peers, mut visit: impl FnMut(NodeId, usize)) {
         match peers {
             Peers::Named(vm) => {

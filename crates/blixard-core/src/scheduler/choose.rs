@@ -39,7 +39,7 @@ impl Rank {
         Self { points, ..self }
     }
 
-    /// The best rank, at score 0, of a host that has `needed_mib` free.
+    /// The best scheduling rank, at score 0, of a host that has `needed_mib` free.
     fn ceiling(strategy: Strategy, needed_mib: u64) -> Self {
         let room = match strategy {
             Strategy::Spread => u64::MAX,
@@ -73,7 +73,8 @@ impl FreeCapacity {
     }
 }
 
-/// The hosts for one requirement, sorted by free memory only. The few hosts with a score are compared separately.
+/// The eligible hosts for one set of VM requirements, sorted by free memory only. The few hosts with a score are
+/// compared separately.
 #[derive(Debug, Default)]
 pub(super) struct Order {
     ranks: BTreeSet<Rank>,

@@ -23,7 +23,7 @@ use crate::state_machine::state::{ClusterState, Eligibility, Run, Vm};
 pub struct DrainPlan {
     /// The VMs to stop on draining hosts, so that they are placed elsewhere.
     pub moves: Vec<(VmId, Epoch)>,
-    /// Standby copies that destinations must prefetch before the next VMs leave.
+    /// The closures that destination hosts must prefetch before the next VMs leave.
     pub copies: Vec<StandbyChange>,
     /// The VMs that stay on draining hosts for now.
     pub staying: BTreeMap<VmId, DrainBlocker>,
@@ -87,7 +87,7 @@ pub fn plan(state: &ClusterState, now: UnixMillis) -> DrainPlan {
     plan
 }
 
-/// Plans the moves off one host: `at_a_time` in parallel, or all if it is `None`.
+/// Plans the VM moves off one draining host: `at_a_time` in parallel, or all if it is `None`.
 fn drain(
     state: &ClusterState,
     planner: &mut Planner,

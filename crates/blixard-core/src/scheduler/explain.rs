@@ -15,9 +15,9 @@ use crate::state_machine::state::{ClosureThere, ClusterState, Run};
 pub struct Explanation {
     /// The VM's current host.
     pub host: Option<NodeId>,
-    /// What it waits for, if it should run, has no host, and the plan does not place it.
+    /// What the VM waits for, if it should run, has no host, and the plan does not place it.
     pub waiting: Option<WaitingOn>,
-    /// The host that would be chosen, if any. A running VM's own usage is ignored.
+    /// The host that the scheduler would choose for the VM, if any. A running VM's own usage is ignored.
     pub best: Option<NodeId>,
     /// All nodes: the eligible ones, best first, and then the others by node ID.
     pub verdicts: Vec<Verdict>,
@@ -38,7 +38,7 @@ pub struct HostScore {
     pub points: Points,
     /// The host's free memory in MiB, not counting this VM.
     pub free_mib: u64,
-    /// Whether it has the VM's closure. Such a host is preferred over hosts that are only slightly better.
+    /// Whether the host has the VM's closure. Such a host is preferred over hosts that are only slightly better.
     pub closure: ClosureThere,
 }
 
@@ -69,7 +69,7 @@ pub fn explain(state: &ClusterState, id: &VmId, now: UnixMillis) -> Option<Expla
     Some(Explanation { host: vm.run.host(), waiting, best, verdicts })
 }
 
-/// Moves the host that wins because it has the closure to the front.
+/// Moves a host to the front of the ranking if it wins because it already has the VM's closure.
 fn prefer_copy(good: &mut [(Rank, Verdict)]) {
     let score = |(rank, verdict): &(Rank, Verdict)| {
         let score = verdict.result.as_ref().ok()?;

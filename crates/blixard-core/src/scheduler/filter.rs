@@ -59,12 +59,13 @@ pub(super) fn meets(node: &Node, requirement: &Requirement) -> Result<(), Refusa
     }
 }
 
-/// The placements that leases allow: none, on one host, or on all.
+/// Which hosts may receive new VMs, given the state of their leases: none, one or all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Gate {
     /// No VM may be placed, because leases from before a recovery or restore may still be valid.
     Quarantine,
-    /// Up to two of the unfenced hosts. If there is only one, it alone may receive VMs. Otherwise no host may.
+    /// Up to two of the hosts that may run VMs without a lease deadline. If there is only one, it alone may receive
+    /// VMs. Otherwise no host may.
     Unfenced(NodeId, Option<NodeId>),
     /// Every host holds a lease, or is the only one.
     Open,
@@ -82,7 +83,7 @@ impl Gate {
         }
     }
 
-    /// The host that must be fenced before `node` may receive VMs.
+    /// The host that must confirm its lease deadline before `node` may receive VMs.
     fn waits_for(self, node: NodeId) -> Option<NodeId> {
         match self {
             Self::Unfenced(first, second) => {

@@ -46,14 +46,14 @@ pub struct Planner {
     /// The hosts whose position in the scheduler's ranking must be recomputed.
     unsorted: BTreeSet<NodeId>,
     affinity_index: AffinityIndex,
-    /// The VMs that the last plan placed in this view, but that the state may not have placed.
+    /// The VMs that the last plan placed in the planner's cached view, but that the cluster state may not have placed.
     tentative: Vec<VmId>,
 }
 
 /// A host's capacity and usage.
 #[derive(Debug, Default)]
 struct Host {
-    /// `None` if the host has no session or accepts no placements.
+    /// The host's total capacity. `None` if the host has no session or accepts no placements.
     capacity: Option<crate::state_machine::state::Capacity>,
     used: Usage,
 }
@@ -64,10 +64,10 @@ struct Known {
     host: Option<NodeId>,
     /// The resources that the planner counts for the VM on its host.
     takes: Usage,
-    /// The devices that it holds on its host, or that it needs if it has no host.
+    /// The PCI devices that the VM holds on its host, or that it needs if it has no host.
     devices: BTreeSet<String>,
     requirements: Arc<VmRequirements>,
-    /// Whether it has volumes on a host, which pins it there.
+    /// Whether the VM has volumes on a host, which pins it there.
     tied: bool,
 }
 
@@ -118,7 +118,7 @@ impl Planner {
     ) -> SchedulePlan {
         self.follow(state);
         let (mut plan, gate) = (SchedulePlan::default(), Gate::of(state));
-        // Computed once, and only if a VM finds no host.
+        // The VMs that are being preempted. Computed once, and only if a VM finds no host.
         let mut victims = None;
         let mut next = self.pending.first().cloned();
         while let Some(key) = next.filter(|_| plan.placements.len() < most) {
@@ -148,15 +148,15 @@ impl Planner {
         plan
     }
 
-    /// Reserves the host on which VMs are being preempted for this one. They do not stop at the same time, and no other
-    /// VM may take the capacity meanwhile.
+    /// Reserves the host on which VMs are being preempted for this pending VM. They do not stop at the same time, and
+    /// no other VM may take the capacity meanwhile.
     fn reserve_capacity(&mut self, state: &ClusterState, id: &VmId, vm: &Vm, victims: &[Victim<'_>]) {
         let Some(&(_, node)) = victims.first() else { return };
         self.take(id, node, Tie::of(state, id, vm).new);
         self.tentative.push(id.clone());
     }
 
-    /// The best eligible host, and the usage that new volumes will add there.
+    /// The best eligible host for a VM, and the usage that new volumes will add there.
     pub(super) fn choose(
         &mut self,
         state: &ClusterState,
@@ -206,8 +206,8 @@ impl Planner {
         Some((standby::or_copy(vm, best, place, free).node(), tie.new))
     }
 
-    /// Chooses a destination for a VM that must leave its host, and moves it there in this view. Without a destination,
-    /// the VM stays.
+    /// Chooses a destination for a VM that must leave its host, and moves it there in the planner's cached view.
+    /// Without a destination, the VM stays.
     pub(crate) fn move_away(&mut self, state: &ClusterState, id: &VmId) -> Option<NodeId> {
         self.tentative.push(id.clone());
         let vm = state.vms.get(id)?;
@@ -238,7 +238,7 @@ impl Planner {
     /// Places a VM on a host in the planner's cached view. The cluster state is unchanged.
     pub(super) fn take(&mut self, id: &VmId, node: NodeId, new: Usage) {
         let Some(known) = self.vms.get_mut(id) else { return };
-        // On the new host it needs the devices of its target generation, not of the one that it ran.
+        // On the new host the VM needs the devices of its target generation, not of the one that it ran.
         known.devices.clone_from(&known.requirements.requirement.devices);
         let takes = known.requirements.takes;
         if let Some(host) = self.hosts.get_mut(&node).filter(|_| new != Usage::default()) {
@@ -267,7 +267,7 @@ impl Planner {
         )
     }
 
-    /// Like `refusals`, given the VMs that are being preempted for this one.
+    /// Why hosts are not eligible for a VM, as in `refusals`, given the VMs that are being preempted for it.
     fn refusals_given(&self, state: &ClusterState, id: &VmId, victims: &[Victim<'_>]) -> Option<WaitingOn> {
         let refused = self.host_refusals(state, id, victims)?;
         let by = state.vms.get(id)?.preempted_by.clone();
@@ -322,7 +322,7 @@ impl Planner {
         facts.capacity().fits(used, requirements.takes.and(tie.new)).map_err(RefusalReason::FreeCapacity)
     }
 
-    /// A host's rank and score for a VM that has been removed from this view.
+    /// A host's rank and score for a VM that has been removed from the planner's cached view.
     pub(super) fn score(
         &self,
         state: &ClusterState,
@@ -349,7 +349,7 @@ impl Planner {
         self.unsorted.insert(node);
     }
 
-    /// Updates the rank of the marked hosts in each order.
+    /// Updates the position of each host whose usage changed in all cached host rankings.
     fn sort(&mut self) {
         while let Some(node) = self.unsorted.pop_first() {
             let Some(room) = self.hosts.get(&node).and_then(Host::room) else { continue };

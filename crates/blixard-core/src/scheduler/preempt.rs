@@ -38,7 +38,7 @@ struct Victim {
     takes: Usage,
 }
 
-/// The possible victims on each host: lowest priority first, then largest first, so that few are stopped.
+/// The VMs that could be preempted on each host: lowest priority first, then largest first, so that few are stopped.
 type Candidates = BTreeMap<NodeId, Vec<Victim>>;
 
 /// Plans the VMs to preempt now. Returns none if preemption is off.
@@ -96,7 +96,8 @@ struct PendingVm<'a> {
     vm: &'a Vm,
 }
 
-/// Reserves capacity for a VM and returns its victims. Returns `None` if it needs no victims, or if none suffice.
+/// Reserves capacity for a pending VM and returns its victims, the VMs to preempt for it. Returns `None` if it needs no
+/// victims, or if none suffice.
 fn room_for(
     state: &ClusterState,
     planner: &mut Planner,
@@ -135,7 +136,7 @@ fn room_for(
     for victim in &victims {
         planner.leave(&victim.vm);
     }
-    // A victim cannot be preempted twice.
+    // A VM cannot be preempted twice.
     if let Some(there) = candidates.get_mut(&node) {
         there.retain(|one| victims.iter().all(|victim| victim.vm != one.vm));
     }
@@ -158,7 +159,7 @@ struct Demand<'a> {
     lower: &'a [Victim],
 }
 
-/// A minimal set of low-priority victims on one host, or `None` if all of them together do not suffice.
+/// A minimal set of low-priority VMs to preempt on one host, or `None` if all of them together do not suffice.
 fn victims(
     state: &ClusterState,
     planner: &Planner,
@@ -178,7 +179,7 @@ fn victims(
         planner.fits_without(node, freed, takes)
     })?;
     let mut needed: Vec<&Victim> = lower.iter().take(last + 1).collect();
-    // Drop the victims that turn out to be unnecessary, highest priority first.
+    // Spare the VMs whose preemption turns out to be unnecessary, highest priority first.
     for at in (0..needed.len()).rev() {
         let mut fewer = needed.clone();
         fewer.remove(at);

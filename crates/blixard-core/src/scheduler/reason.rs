@@ -24,7 +24,7 @@ pub enum WaitingOn {
         /// Number of ineligible hosts that `refusals` omits.
         others: usize,
     },
-    /// Its volumes pin it to a host that is not eligible.
+    /// The VM's volumes pin it to a host that is not eligible.
     #[error("its {} on {host}, which {reason}{}", count(.volumes), hint(.vm, .volumes, .reason))]
     Volume {
         vm: VmId,

@@ -11,17 +11,18 @@ use crate::state_machine::state::{ClusterState, Run, Unplaced, Vm};
 
 /// Score added for each placement preference that the host's labels match.
 const PREFERENCE: i32 = 10;
-/// For each affinity that a VM on the host matches.
+/// Score added to a host for each affinity rule that a VM on the host matches.
 const AFFINITY: i32 = 10;
-/// For each VM on the host that an anti-affinity selects.
+/// Score penalty for each VM on the host that an anti-affinity rule selects.
 const ANTI_AFFINITY: i32 = -10;
-/// For the VM's last host, which already has the closure.
+/// Score added for the VM's last host, which already has the closure.
 const STAYS: i32 = 5;
-/// For the host of its latest failure, because another may do better.
+/// Score penalty for the host of the VM's latest failure, because another may do better.
 const FAILED_HERE: i32 = -50;
-/// For hosts of earlier failures since it was last healthy or changed, so that untried hosts come first.
+/// Score penalty for the hosts of the VM's earlier failures since it was last healthy or changed, so that untried hosts
+/// come first.
 const FAILED_BEFORE: i32 = -25;
-/// For the host that it is being moved away from.
+/// Score penalty for the host that the VM is being moved away from.
 const LEAVES: i32 = -50;
 
 /// The components of a host's score for a VM.
@@ -44,7 +45,7 @@ impl Points {
         self.by_spec().saturating_add(self.history)
     }
 
-    /// The part of the score that depends only on the spec.
+    /// The part of a host's score that depends only on the VM's spec.
     pub(super) fn by_spec(self) -> i32 {
         self.preference.saturating_add(self.affinity).saturating_add(self.anti_affinity)
     }

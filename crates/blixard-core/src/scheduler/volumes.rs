@@ -13,11 +13,11 @@ use crate::state_machine::state::{ClusterState, Pin, PinReason, Usage, Vm};
 pub(super) struct Tie {
     /// The only eligible host, if the VM is pinned.
     pub(super) pin: Option<Pin>,
-    /// Set while a volume is being deleted, which makes every host ineligible.
+    /// Set while one of the VM's volumes is being deleted, which makes every host ineligible.
     deleting: Option<RefusalReason>,
     /// The disk space needed by the VM's volumes that do not exist yet.
     pub(super) new: Usage,
-    /// Its previous host, if that is cordoned but accepts it back.
+    /// The VM's previous host, if that host is cordoned but accepts the VM back.
     pub(super) previous_host: Option<NodeId>,
 }
 

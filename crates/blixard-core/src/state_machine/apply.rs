@@ -53,7 +53,7 @@ impl ClusterState {
             return outcome.clone();
         }
         if self.requests.is_full(envelope.command.caller()) {
-            // This outcome is not stored, so a retry can succeed.
+            // This rejection is not stored for deduplication, so a retry can succeed.
             return Err(Rejection::TooManyCalls);
         }
         let (revision, term) = (position.revision(), position.term);
@@ -98,7 +98,7 @@ impl ClusterState {
             Command::Fence(command) => self.fence(command, context),
             Command::Membership(command) => self.change_membership(command, context),
             Command::AnnounceVersion { node, newest } => self.announce_version(*node, *newest, context),
-            // The replica compares the digest. The state does not change.
+            // Each server compares the state digest outside `apply`. The state does not change.
             Command::CheckDigest { .. } => Ok(Outcome::Unchanged),
         }
     }

@@ -149,7 +149,7 @@ pub enum Command {
 pub enum Caller {
     /// The command is proposed on behalf of an API client.
     Caller,
-    /// The servers and hosts, to keep each VM running exactly once.
+    /// The command is proposed on behalf of the servers and hosts, to keep each VM running exactly once.
     Cluster,
 }
 

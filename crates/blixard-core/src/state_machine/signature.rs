@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state_machine::command::VmDefinition;
 
-/// Domain separation prefix, so that no other signature can pass for a statement.
+/// Domain separation prefix, so that no other signature can pass for a builder's signature of a deployment.
 const DOMAIN: &[u8] = b"blixard-deployment-v1\0";
 
 /// The public key with which a node signs its builds.
@@ -23,7 +23,7 @@ pub struct NodeKey(pub [u8; 32]);
 pub struct BuilderSignature {
     /// The node that built and signed the deployment.
     pub node: NodeId,
-    /// The signature of [`statement`].
+    /// The builder's Ed25519 signature of the deployment's [`statement`].
     pub signature: [u8; 64],
 }
 

@@ -106,7 +106,7 @@ pub struct ClusterState {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Identity {
     pub cluster: ClusterId,
-    /// Starts at 1, and increases with each recovery or restore.
+    /// The cluster's incarnation number. Starts at 1, and increases with each recovery or restore.
     pub incarnation: Incarnation,
 }
 
@@ -134,7 +134,7 @@ pub struct Usage {
     /// Memory of guests and hypervisors, in MiB.
     pub memory_mib: u64,
     pub vcpus: u64,
-    /// Volumes on the host's own disk, at their full size.
+    /// Disk space of the volumes on the host's own disk, at their full size.
     pub disk_mib: u64,
 }
 
@@ -178,7 +178,7 @@ impl ClusterState {
         if revision < self.events_forgotten {
             return Err(Compacted { oldest: self.events_forgotten });
         }
-        // Count from the newest end, because watchers are usually only a few events behind.
+        // Count from the newest event, because watchers are usually only a few events behind.
         let after = self.events.iter().rev().take_while(|event| event.revision > revision).count();
         let before = self.events.iter().len().saturating_sub(after);
         Ok(self.events.iter().skip(before))
@@ -200,7 +200,7 @@ impl ClusterState {
         runs.at_least(next.map(needs).unwrap_or_default())
     }
 
-    /// The spec of the generation that the host last reported.
+    /// The spec of the VM generation that its host last reported.
     fn spec_that_runs(&self, vm: &Vm) -> Option<&Spec> {
         self.specs.get(&vm.generations.get(&vm.run.generation()?)?.spec)
     }

@@ -49,8 +49,8 @@ pub enum UnsupportedVersion {
 }
 
 impl StateMachineVersion {
-    /// No version: a server that has not announced one, or a log that predates versions. Programs may apply such a log
-    /// differently.
+    /// No state machine version: a server that has not announced one, or a log that predates versions. Programs may
+    /// apply such a log differently.
     pub const UNNUMBERED: Self = Self(0);
 
     /// Adds the commands `RevokeToken` and `KillVm`, records when a VM started, and clears a rollback when the flake is
@@ -93,7 +93,7 @@ impl SupportedVersions {
 }
 
 impl ClusterState {
-    /// Whether a server has announced this as its newest version.
+    /// Whether a server has announced this as its newest state machine version.
     #[must_use]
     pub fn has_announced(&self, server: NodeId, machine_version: StateMachineVersion) -> bool {
         self.nodes.get(&server).is_some_and(|node| node.machine_version == machine_version)

@@ -4,7 +4,8 @@
 
 /// Disk space that must stay free. On a small file system, half of its size is reserved instead.
 const RESERVE_BYTES: u64 = 2 << 30;
-/// Volumes leave at least a twentieth free, because their space is committed permanently and fetches still need some.
+/// Volumes leave at least a twentieth of the file system free, because their space is committed permanently and fetches
+/// still need some.
 const PART_BESIDE_VOLUMES: u64 = 20;
 
 /// The size and free space of a file system.
@@ -29,7 +30,8 @@ impl Space {
         self.reserve().max(self.whole / PART_BESIDE_VOLUMES)
     }
 
-    /// Whether a writer that does not check beforehand has used half the reserve, and must be stopped.
+    /// Whether a writer that does not check beforehand has used half of the disk space that must stay free, and must be
+    /// stopped.
     #[must_use]
     pub fn runs_out(self) -> bool {
         self.free < self.reserve() / 2

@@ -15,7 +15,7 @@ const BUILDS: &str = "builds";
 const VMS: &str = "vms";
 const UPLOADS: &str = "uploads";
 
-/// The builder's root for what a deployment built for a VM.
+/// The name of the GC root that keeps a deployment's build of a VM on the builder.
 #[must_use]
 pub fn build_root(deployment: DeploymentId, vm: &VmId) -> RootName {
     RootName(format!("{BUILDS}/{deployment}/{}/{}", vm.tenant(), vm.name()))

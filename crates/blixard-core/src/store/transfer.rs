@@ -20,13 +20,14 @@ use crate::ports::BootMillis;
 use crate::ports::nix::RootName;
 use crate::store::disk_reserve::Space;
 
-/// Maximum outstanding bytes per peer: enough for 1 Gbit/s at 60 ms.
+/// Maximum bytes of a closure that are requested from one peer and not yet received: enough for 1 Gbit/s at 60 ms.
 pub const WINDOW_BYTES: u64 = 8 << 20;
-/// Maximum outstanding paths per peer: enough for small paths to fill a connection at 20 ms.
+/// Maximum number of store paths that are requested from one peer and not yet received: enough for small paths to fill
+/// a connection at 20 ms.
 pub const WINDOW_PATHS: usize = 512;
-/// Number of consecutive failures, without a delivered path, after which a peer is dropped.
+/// Number of consecutive failures, without a delivered path, after which a closure fetch stops using a peer.
 const TRIES: u32 = 4;
-/// Delay before a peer is retried, multiplied by its number of failures.
+/// Delay before a closure fetch retries a peer, multiplied by its number of failures.
 const PAUSE_MS: u64 = 500;
 /// Estimated disk overhead per path, for partial blocks and directories.
 const PATH_BYTES: u64 = 8 << 10;
@@ -44,7 +45,7 @@ pub enum PeerFault {
     /// The connection failed, or the peer cannot serve the closure now.
     #[error("the transfer failed: {0}")]
     Broken(String),
-    /// It sent data that does not match the closure reference. It is not retried.
+    /// The peer sent data that does not match the closure reference. It is not retried.
     #[error("sent invalid data: {0}")]
     Lied(String),
 }
@@ -65,7 +66,8 @@ pub enum NextRequest {
     Path(PathIndex),
     /// The peer has its maximum of outstanding requests. Wait for its data.
     Full,
-    /// All remaining paths are requested from other peers. If one of them fails, there may be more.
+    /// All remaining store paths of the closure are requested from other peers. If one of them fails, there may be
+    /// more.
     Nothing,
     /// All store paths of the closure have been received.
     Done,
@@ -125,12 +127,12 @@ impl Transfer {
         self.progress.paths.0 == self.progress.paths.1
     }
 
-    /// Whether there are open paths, or the transfer is done.
+    /// Whether some store paths have not been requested from any peer, or the transfer is done.
     pub fn has_work(&self) -> bool {
         self.is_done() || !self.open.is_empty()
     }
 
-    /// Picks the next path for a peer, and marks it as requested.
+    /// Picks the next store path to request from a peer, and marks it as requested.
     pub fn ask(&mut self, peer: PeerIndex) -> NextRequest {
         if self.is_done() {
             return NextRequest::Done;
@@ -142,7 +144,8 @@ impl Transfer {
         let Some(&(Reverse(size), path)) = self.open.first() else {
             return NextRequest::Nothing;
         };
-        // A path may be larger than the window. It is requested when nothing else is outstanding.
+        // A store path may be larger than the peer's limit of outstanding bytes. It is requested when nothing else is
+        // outstanding.
         let fits = state.asked.len() < window_paths && state.asked_bytes + size <= window_bytes;
         if !fits && !state.asked.is_empty() {
             return NextRequest::Full;
@@ -153,8 +156,8 @@ impl Transfer {
         NextRequest::Path(path)
     }
 
-    /// A peer's window in paths and bytes. It fills the connection, but is capped at the peer's share of the total.
-    /// Otherwise the first peer to connect would get all of a small closure.
+    /// The limit of outstanding requests to a peer, in paths and bytes. It fills the connection, but is capped at the
+    /// peer's share of the total. Otherwise the first peer to connect would get all of a small closure.
     fn window(&self) -> (usize, u64) {
         let peers = self.peers.iter().filter(|peer| peer.dropped.is_none()).count().max(1);
         let paths = self.sizes.len().div_ceil(peers).min(WINDOW_PATHS);
@@ -162,8 +165,8 @@ impl Transfer {
         (paths, bytes)
     }
 
-    /// Records a received path, and resets the peer's failure count. If the path was reopened or requested from another
-    /// peer meanwhile, that is withdrawn.
+    /// Records a received store path, and resets the peer's failure count. If the path was reopened or requested from
+    /// another peer meanwhile, that is withdrawn.
     pub fn landed(&mut self, peer: PeerIndex, path: PathIndex) {
         let Some(&size) = self.sizes.get(&path) else { return };
         if !self.landed.insert(path) {

@@ -25,7 +25,7 @@ use crate::{Host, epoch_tombstone};
 pub(super) struct Lease {
     pub(super) host: HostLease,
     pub(super) pace: HostTimings,
-    /// The lease duration L of the newest grant, if it had a deadline.
+    /// The duration (L) of the newest lease that the leader granted, if that lease expires.
     lasts_ms: Option<u64>,
     watch: ClockWatch,
     trust: Trust,
@@ -33,7 +33,7 @@ pub(super) struct Lease {
     leased_before: bool,
     /// The task that is sending a new deadline to the lease watchdog.
     pub(super) feeding: JoinSet<Fed>,
-    /// VMs that were started without a lease, until a later observation shows their units.
+    /// VMs that were started without a lease, until a later query of systemd shows their units.
     leaseless: BTreeSet<VmId>,
     /// Whether the watchdog failure has been logged.
     warned: bool,
@@ -52,7 +52,8 @@ pub(super) struct Fed {
 enum FeedError {
     #[error(transparent)]
     Watchdog(#[from] WatchdogError),
-    /// Without the marker file, a pending start without a lease could still run.
+    /// The marker file that blocks VM starts without a lease cannot be updated. Without it, such a pending start could
+    /// still run.
     #[error("cannot update the lease marker in {dir}")]
     Mark {
         dir: String,
@@ -61,7 +62,8 @@ enum FeedError {
     },
 }
 
-/// Sends a deadline to the lease watchdog. Before the first one, writes the marker that blocks starts without a lease.
+/// Sends a deadline to the lease watchdog. Before the first one, writes the marker that stops VMs from starting without
+/// a lease.
 async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     let failed = |cause| FeedError::Mark { dir: host.layout.epochs_dir.clone(), cause };
     let first = match until {
@@ -81,7 +83,7 @@ async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     }
     let reading = reading.filter(|_| until != Until::Endless);
     if let Err(error) = clocks::leave(host.files(), reading).await {
-        // Not fatal: the next daemon uses an older reading.
+        // Not fatal: the next daemon uses an older clock reading.
         tracing::debug!(error = chain(&error), "cannot save the clock reading for the next daemon");
     }
     Fed { until, held, first }
@@ -120,7 +122,7 @@ impl Agent {
         }
     }
 
-    /// Sends the newest deadline to the watchdog, unless an update is in flight.
+    /// Sends the newest lease deadline to the lease watchdog, unless an update is in flight.
     fn feed(&mut self) {
         let Some(until) = order(self.gate.term()).filter(|_| self.lease.feeding.is_empty()) else { return };
         self.lease.feeding.spawn(feed(self.host.clone(), until, self.lease.watch.reading()));
@@ -128,7 +130,8 @@ impl Agent {
 
     pub(super) fn on_fed(&mut self, fed: Option<Fed>) {
         if fed.as_ref().is_some_and(|fed| fed.first) {
-            // A start without a lease may have preceded the marker, so only later observations count.
+            // A VM may have started without a lease before the lease marker file was written, so only later queries of
+            // systemd count.
             self.observation.forget();
         }
         match fed {
@@ -153,7 +156,7 @@ impl Agent {
         }
     }
 
-    /// Marks the VMs that ran under the previous lease as fenced.
+    /// Marks the VMs that ran under the previous lease as killed by its expiry.
     fn end_runs(&mut self) {
         for (vm, memory) in &mut self.memories {
             let kept = self.units.get(vm).is_some_and(|unit| !self.lease.host.has_ended(unit));
@@ -185,7 +188,7 @@ impl Agent {
         }
     }
 
-    /// Marks a VM as fenced if its lease expired during the start.
+    /// Marks a VM as killed by lease expiry if the host's lease expired while the VM was starting.
     pub(super) fn end_start(&mut self, vm: &VmId, epoch: Epoch, under: Option<&LeaseName>) {
         let now = self.host.clock.boot();
         let Some(under) = under else { return };
@@ -194,12 +197,12 @@ impl Agent {
         }
     }
 
-    /// Records that the VM was observed after its last action.
+    /// Records that the VM's systemd unit was queried after the last action on the VM.
     pub(super) fn mark_observed(&mut self, vm: &VmId) {
         self.lease.leaseless.remove(vm);
     }
 
-    /// The revision of the grant whose deadline applies to all fenced VMs on this host.
+    /// The state revision of the heartbeat reply whose lease deadline applies to all fenced VMs on this host.
     pub(super) fn fenced_by(&self) -> Option<Revision> {
         let leaseless = |vm: &VmId| self.lease.leaseless.contains(vm);
         let fences = self.observation.made && self.lease.host.fences(&self.units, &self.memories, leaseless);
@@ -229,7 +232,7 @@ impl Agent {
 fn may_stop(assignment: &blixard_core::fencing::assignment::Assignment) -> bool {
     match &assignment.intent {
         blixard_core::fencing::assignment::Intent::Run(run) => !run.spec.keeps_in_partition(),
-        // A running VM's unit records its own policy. This case covers VMs that no longer run.
+        // A running VM's unit records its own partition policy. This case covers VMs that no longer run.
         blixard_core::fencing::assignment::Intent::Stop
         | blixard_core::fencing::assignment::Intent::Kill
         | blixard_core::fencing::assignment::Intent::Unreadable(_) => true,

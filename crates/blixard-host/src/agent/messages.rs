@@ -36,7 +36,8 @@ impl Agent {
                     return;
                 };
                 if !answer.refusal.is_empty() {
-                    // The state has changed. Wait for the next grant, because the current one is stale.
+                    // The cluster state has changed. Wait for the next heartbeat reply, because the current VM
+                    // assignments are stale.
                     tracing::info!(%vm, %epoch, refusal = answer.refusal, "the server rejected a report");
                     self.refused.insert(vm);
                     return self.send_heartbeat();
@@ -95,7 +96,8 @@ impl Agent {
         self.send(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
     }
 
-    /// Sends without blocking. If the buffer is full, the next heartbeat or plan sends the message again.
+    /// Sends a message to the leader without blocking. If the buffer is full, the next heartbeat or plan sends the
+    /// message again.
     fn send(&mut self, message: host_message::Message) -> bool {
         let Some(server) = &self.server else { return false };
         let sent = server.try_send(HostMessage { message: Some(message) }).is_ok();

@@ -16,7 +16,7 @@ use crate::memory::apply_observation;
 /// Tracks the pending and running queries of the VMs' systemd units.
 #[derive(Debug, Default)]
 pub(super) struct Observation {
-    /// Whether any unit may have changed since the last observation began.
+    /// Whether any VM's systemd unit may have changed since the last query began.
     all: bool,
     /// The VMs whose systemd units may have changed since they were last queried.
     changed: BTreeSet<VmId>,
@@ -82,14 +82,14 @@ impl Observation {
         !self.acting.is_empty()
     }
 
-    /// Ends an action. The VM can be planned again after its next observation.
+    /// Records that an action on a VM has finished. The VM can be planned again once its systemd unit has been queried.
     pub(super) fn finish(&mut self, vm: VmId) {
         self.acting.remove(&vm);
         self.changed.insert(vm.clone());
         self.finished.insert(vm);
     }
 
-    /// Begins the next observation, if one is due, and returns its scope.
+    /// Begins the next query of the VMs' systemd units, if one is due, and returns which VMs it covers.
     fn begin(&mut self) -> Option<Scope> {
         if !self.all && self.changed.is_empty() {
             return None;
@@ -102,7 +102,7 @@ impl Observation {
 }
 
 impl Agent {
-    /// Begins an observation if one is due and none is running.
+    /// Begins a query of the VMs' systemd units if one is due and none is running.
     pub(super) fn observe(&mut self) {
         self.observe_after(Duration::ZERO);
     }

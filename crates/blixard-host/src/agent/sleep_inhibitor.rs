@@ -29,7 +29,7 @@ pub(super) struct Wake {
 }
 
 impl Agent {
-    /// Takes or releases the inhibitor lock, depending on the VMs that run.
+    /// Takes or releases the lock that prevents the host from suspending, depending on the VMs that run.
     pub(super) fn stay_awake(&mut self) {
         if !must_stay_awake(self.gate.term(), self.observation.acts(), self.units.values()) {
             self.wake.held = None;

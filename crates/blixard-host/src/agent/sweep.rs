@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use super::Agent;
 use crate::Host;
 
-/// Leftovers, including those whose removal failed, remain for up to this long.
+/// Interval between scans for the GC roots and network interfaces that VMs left behind. Leftovers, including those
+/// whose removal failed, remain for up to this long.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The result of scanning the host for resources that VMs may have left behind.
@@ -72,7 +73,8 @@ impl Sweep {
 }
 
 impl Agent {
-    /// The result may be stale, which is harmless because removal is idempotent.
+    /// Applies the result of a scan for leftover VM resources. It may be stale, which is harmless because removal is
+    /// idempotent.
     pub(super) fn apply_sweep(&mut self, found: Found) {
         self.rooted.extend(found.rooted);
         self.state_dirs.extend(found.networked);

@@ -43,7 +43,7 @@ pub(crate) fn mark(vm: &VmId) -> String {
     format!("{MARK}{vm}")
 }
 
-/// On a host without interfaces, `ip` prints nothing or empty objects.
+/// Parses the interface list that `ip` prints. On a host without interfaces, `ip` prints nothing or empty objects.
 pub(crate) fn parse(json: &str) -> Result<Vec<Link>, NetworkError> {
     let json = if json.trim().is_empty() { "[]" } else { json };
     let printed: Vec<Printed> =

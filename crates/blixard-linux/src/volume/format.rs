@@ -11,7 +11,8 @@ use blixard_core::ports::volumes::{VolumeError, VolumeImage};
 use blixard_types::spec::FileSystem;
 use rustix::fd::OwnedFd;
 
-/// A sparse image of any size is formatted within a second. This bounds how long a hung disk blocks its VM.
+/// Timeout for `mkfs`. A sparse image of any size is formatted within a second. This bounds how long a hung disk blocks
+/// its VM.
 const LIMIT: Duration = Duration::from_mins(1);
 
 /// How long to wait for a killed `mkfs`. If it is stuck in the kernel, it is left behind.

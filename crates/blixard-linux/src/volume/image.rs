@@ -46,7 +46,7 @@ const PRIVATE_DIR: Mode = Mode::RWXU;
 const PRIVATE_FILE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 impl VmDir {
-    /// Opens the directory, creating it as root if needed. It is chowned when the VM starts.
+    /// Opens a VM's state directory, creating it as root if needed. It is chowned when the VM starts.
     pub(crate) fn make(state_dir: &Path, vm: &VmId, formatter: Formatter) -> Result<Self, VolumeError> {
         let path = state_dir.join("vms").join(vm.tenant().as_str()).join(vm.name().as_str());
         let shown = path.display().to_string();
@@ -98,7 +98,7 @@ impl VmDir {
         Ok((Some(at), name))
     }
 
-    /// Like `place`, but creates missing directories.
+    /// Opens a disk image's parent directory like `place`, but creates missing directories.
     fn make_place<'a>(
         &self,
         image: &'a str,
@@ -209,7 +209,7 @@ impl VmDir {
         unlink(&dir, name).map_err(self.refused("remove", image))
     }
 
-    /// Moves another instance's image to `aside`, directly in the VM's directory.
+    /// Moves the disk image of another instance of a volume to `aside`, directly in the VM's directory.
     pub(crate) fn set_aside(&self, image: &str, aside: &str) -> Result<(), VolumeError> {
         let (Some(dir), name) = self.place(image)? else { return Ok(()) };
         match renameat_with(&dir, name, &self.dir, aside, RenameFlags::NOREPLACE) {
@@ -224,7 +224,7 @@ impl VmDir {
         }
     }
 
-    /// The absolute path of a file in this directory.
+    /// The absolute path of a file in the VM's state directory.
     pub(crate) fn path_of(&self, image: &str) -> String {
         format!("{}/{image}", self.path)
     }
@@ -246,12 +246,13 @@ impl VmDir {
         Ok(file.into())
     }
 
-    /// Gives a name directly in this directory to a file from [`Self::create_unnamed`]. Fails if the name is taken.
+    /// Gives a name directly in the VM's state directory to a file from [`Self::create_unnamed`]. Fails if the name is
+    /// taken.
     pub(crate) fn give_name(&self, file: &File, name: &str) -> Result<(), VolumeError> {
         let source = format!("/proc/self/fd/{}", file.as_raw_fd());
         let linked = linkat(CWD, source, &self.dir, name, AtFlags::SYMLINK_FOLLOW);
         linked.and_then(|()| fsync(&self.dir)).map_err(self.refused("create", name))?;
-        // The directory itself may be new, and so may those of its tenant and of all VMs.
+        // The VM's directory may be new, and so may those of its tenant and of all VMs.
         for above in Path::new(&self.path).ancestors().skip(1).take(3) {
             let synced =
                 openat(CWD, above, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).and_then(fsync);
@@ -324,7 +325,8 @@ fn lend(path: &str, owner: Option<Owner>, may_run: impl Fn(OwnNumber) -> bool) -
         if !open_to_all(0o004) {
             return Err(Error::other(taken));
         }
-        // Enough for read-only use. A hypervisor that needs to write fails without a clear reason.
+        // The shared file's current owner can stay for read-only use. A hypervisor that needs to write fails without a
+        // clear reason.
         tracing::warn!(path, "{taken}; until then this VM can only read it");
         return Ok(());
     }

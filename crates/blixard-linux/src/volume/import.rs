@@ -21,7 +21,7 @@ use crate::volume::image::VmDir;
 use crate::volume::register::{Entry, Kind, Register};
 use crate::volume::{DiskVolumes, Work};
 
-/// Space that an import leaves free for the Raft log and for running VMs.
+/// Disk space that a volume import leaves free for the Raft log and for running VMs.
 const RESERVE_MIB: u64 = 256;
 
 fn import_name(volume: &VolumeName) -> String {
@@ -82,7 +82,8 @@ struct Writer {
 }
 
 impl Writer {
-    /// Runs blocking I/O on the file. It does not hold the VM's lock, so a slow import delays no start.
+    /// Runs blocking I/O on the disk that is being imported. It does not hold the VM's lock, so a slow import delays no
+    /// start.
     async fn with_file(
         &self,
         work: impl FnOnce(&File) -> io::Result<()> + Send + 'static,
@@ -116,7 +117,7 @@ impl ImportWriter for Writer {
             let Self { volumes, import, file, .. } = *self;
             let (vm, formatter) = (import.volume.vm.clone(), volumes.formatter.clone());
             let linked = volumes.with_vm_lock(&vm, move |state_dir| {
-                // Opened again: the agent removes the directory of an unknown VM while it looks empty.
+                // Open the VM's directory again: the agent removes the directory of an unknown VM while it looks empty.
                 let vm_dir = VmDir::make(state_dir, &import.volume.vm, formatter)?;
                 check_vacant(state_dir, &vm_dir, &import)?;
                 let name = import_name(&import.volume.name);
@@ -159,7 +160,8 @@ impl Work {
         Ok((imported, others))
     }
 
-    /// Makes the imported disks the images of their volumes. After a failure all of them wait again.
+    /// Makes the imported disks the images of their volumes. After a failure all of the disks are pending imports
+    /// again.
     pub(crate) fn adopt_imports(&mut self, images: &[VolumeImage]) -> Result<(), VolumeError> {
         for (done, image) in images.iter().enumerate() {
             let Err(error) = self.adopt_import(image) else { continue };
@@ -173,7 +175,8 @@ impl Work {
         Ok(())
     }
 
-    /// The rename is the last step, so that the next start repeats an adoption that a crash interrupted.
+    /// Makes one imported disk the image of its volume. The rename is the last step, so that the next start repeats an
+    /// adoption that a crash interrupted.
     fn adopt_import(&mut self, wanted: &VolumeImage) -> Result<(), VolumeError> {
         let waiting = import_name(&wanted.name);
         self.vm_dir.adopt(&VolumeImage { image: waiting.clone(), ..wanted.clone() }, self.owner)?;

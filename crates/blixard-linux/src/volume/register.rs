@@ -32,7 +32,7 @@ pub(crate) enum Kind {
     Ephemeral,
 }
 
-/// The format version of an entry. Entries of version 1 have no `version` key.
+/// The format version of an entry in the volume register. Entries of version 1 have no `version` key.
 const VERSION: u32 = 1;
 
 impl Entry {
@@ -52,7 +52,7 @@ impl Entry {
         }
     }
 
-    /// Returns the entry for an image, or `None` for a shared volume.
+    /// Returns the volume register's entry for a disk image, or `None` for a shared volume.
     pub(crate) fn of(image: &VolumeImage) -> Option<Self> {
         let (kind, instance) = match image.origin {
             ImageOrigin::Local { instance, .. } => (Kind::Local, instance),
@@ -77,7 +77,8 @@ fn refused(action: &'static str, path: &Path) -> impl FnOnce(Error) -> VolumeErr
 }
 
 impl Register {
-    /// An unreadable entry is an error, because its image would otherwise look foreign.
+    /// Reads the records of a VM's disk images. An unreadable entry is an error, because its image would otherwise look
+    /// foreign.
     pub(crate) fn read(state_dir: &Path, vm: &VmId) -> Result<Self, VolumeError> {
         let dir = state_dir.join("volumes").join(vm.tenant().as_str()).join(vm.name().as_str());
         let mut entries = BTreeMap::new();
@@ -106,7 +107,7 @@ impl Register {
         self.entries.iter()
     }
 
-    /// Copies the entries, so that the caller can modify the register while iterating.
+    /// Copies the VM's volume records, so that the caller can modify the register while iterating.
     pub(crate) fn all(&self) -> Vec<(VolumeName, Entry)> {
         self.entries.iter().map(|(name, entry)| (name.clone(), entry.clone())).collect()
     }
@@ -135,7 +136,7 @@ impl Register {
         self.sync()?;
         self.entries.remove(name);
         if self.entries.is_empty() {
-            // Fails harmlessly if foreign files remain.
+            // Removing the directory fails harmlessly if foreign files remain.
             let _ = fs::remove_dir(&self.dir);
         }
         Ok(())

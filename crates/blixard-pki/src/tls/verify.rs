@@ -86,7 +86,8 @@ fn roots(certificate: CertificateDer<'static>) -> Result<Arc<RootCertStore>, Err
     Ok(Arc::new(roots))
 }
 
-/// The verifier for clients. A client without a certificate is accepted as unauthenticated.
+/// Creates the verifier for the certificates of TLS clients. A client without a certificate is accepted as
+/// unauthenticated.
 pub(super) fn clients(root: &Root, checks: Checks) -> Result<Arc<dyn ClientCertVerifier>, TlsSetupError> {
     let roots = roots(root.certificate().clone()).map_err(TlsSetupError::Root)?;
     let chain = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(default_provider()));

@@ -7,9 +7,9 @@ use blixard_types::{ClosureRef, Manifest, PathRecord, Sha256Hash, StorePath};
 use super::{ConvertError, closure_from as reference_from, closure_to, hash, hash_bytes};
 use crate::v1;
 
-/// Records per message, chosen to stay far below the message size limit.
+/// Store path records per gRPC message of a closure manifest, chosen to stay far below the message size limit.
 const RECORDS_PER_PART: usize = 1000;
-/// Limit on the references of all records together. They take 64 MiB in memory.
+/// Limit on the total number of references between the store paths of a closure manifest. They take 64 MiB in memory.
 const REFERENCES_MAX: usize = 4 << 20;
 /// The longest possible file name, in bytes.
 const BASENAME_MAX: usize = 255;
@@ -69,7 +69,7 @@ impl<'a> ManifestReader<'a> {
         Self { closure, records: Vec::new(), references: 0 }
     }
 
-    /// Adds the next part.
+    /// Adds the next gRPC message of the closure manifest.
     ///
     /// # Errors
     /// Fails if a record is too large, or if there are too many records or references.

@@ -111,7 +111,7 @@ pub(crate) fn timings_to(timings: LeaseTimings) -> v1::LeaseTimes {
     }
 }
 
-/// Does not validate the timings. `apply` checks that they are safe.
+/// Decodes lease timings without validating them. `apply` checks that they are safe.
 pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
     let &v1::LeaseTimes {
         heartbeat_ms,
@@ -124,7 +124,7 @@ pub(crate) fn timings_from(timings: &v1::LeaseTimes) -> LeaseTimings {
     LeaseTimings { heartbeat_ms, lease_ms, grace_ms, heartbeat_timeout_ms, tick_ms, election_ms }
 }
 
-/// Returns the eligibility, and for a drain its parallelism and deadline.
+/// Returns a host's eligibility for new VMs in protobuf form, and for a drain its parallelism and deadline.
 pub(crate) fn eligibility_to(eligibility: Eligibility) -> (v1::Admission, u32, Option<UnixMillis>) {
     match eligibility {
         Eligibility::Open => (v1::Admission::Open, 0, None),

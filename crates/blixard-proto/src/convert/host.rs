@@ -56,7 +56,7 @@ pub fn encode_hello(hello: &Hello) -> v1::Hello {
     }
 }
 
-/// Decodes a hello.
+/// Decodes the first message of a host's stream, which identifies the host.
 ///
 /// # Errors
 /// Fails if a field is missing or malformed.
@@ -109,7 +109,7 @@ pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heart
     })
 }
 
-/// Encodes a grant.
+/// Encodes a grant, the leader's reply to a host's heartbeat.
 ///
 /// # Errors
 /// Fails if a spec cannot be serialized as JSON, which cannot happen for a parsed spec.
@@ -130,7 +130,7 @@ pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
     })
 }
 
-/// Decodes a grant.
+/// Decodes a grant, the leader's reply to a host's heartbeat.
 ///
 /// # Errors
 /// Fails if a field is missing or malformed.
@@ -302,7 +302,7 @@ pub fn encode_host_report(report: &HostReport) -> v1::Report {
     }
 }
 
-/// Decodes a report.
+/// Decodes a host's status report about a VM.
 ///
 /// # Errors
 /// Fails if a field is missing or malformed.

@@ -8,7 +8,7 @@ use blixard_core::state_machine::command::Outcome;
 #[error("cannot encode or decode the outcome of a replicated command")]
 pub struct OutcomeError(#[from] serde_json::Error);
 
-/// Encodes an outcome.
+/// Encodes the outcome of a replicated command.
 ///
 /// # Errors
 /// Does not fail in practice, because every outcome can be serialized as JSON.
@@ -16,7 +16,7 @@ pub fn encode_outcome(outcome: &Result<Outcome, Rejection>) -> Result<Vec<u8>, O
     Ok(serde_json::to_vec(outcome)?)
 }
 
-/// Decodes an outcome.
+/// Decodes the outcome of a replicated command.
 ///
 /// # Errors
 /// Fails if the bytes are not a valid outcome.

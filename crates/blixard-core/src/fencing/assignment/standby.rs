@@ -10,7 +10,8 @@ use crate::state_machine::state::{ClusterState, Deletion, Vm};
 /// The standby copy of a VM that is not placed on the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StandbyCopy {
-    /// The epoch at which the host was chosen. Its reports about the copy carry this epoch.
+    /// The VM's epoch (placement number) when this host became its standby host. The host's reports about prefetching
+    /// the VM's closure carry this epoch.
     pub epoch: Epoch,
     /// The VM generations whose closures the standby host protects from garbage collection.
     pub retained: BTreeSet<GenerationNumber>,
@@ -38,7 +39,7 @@ impl RunIntent {
 }
 
 impl Index {
-    /// The standby copy that a host keeps of a VM, if any.
+    /// The standby copy (a closure prefetched for failover) that a host keeps for a VM, if any.
     pub(super) fn copy(&self, state: &ClusterState, vm: &Vm, host: NodeId) -> Option<StandbyCopy> {
         let standby = vm.standbys.iter().find(|one| one.node == host)?;
         let is_next = vm.standbys.next.as_ref().is_some_and(|next| next.node == host);

@@ -39,7 +39,7 @@ pub(super) fn health(run: &RunIntent, unit: &ObservedUnit, memory: &VmMemory, no
     let Some(spell) = spell else {
         return not_yet("did not start before the health deadline", None);
     };
-    // A task does not need to stay up.
+    // A task (a VM that runs to completion) does not need to stay up to count as healthy.
     if run.spec.kind == VmKind::Task {
         return Health::Known(HealthStatus::Healthy, None);
     }

@@ -29,7 +29,7 @@ pub struct Preparation {
 pub enum Prepared {
     /// The closure is in the Nix store and has a GC root.
     Ready,
-    /// The closure is not in the store, and no fetch was attempted.
+    /// The VM's closure is not in the Nix store, and no fetch was attempted.
     Lacking,
     /// The closure could not be fetched.
     Failed { reason: String, at: BootMillis },
@@ -42,14 +42,16 @@ impl Preparation {
         self.outcome.is_none()
     }
 
-    /// Whether the prefetch is in progress but useless: another generation is wanted, or no old generation is running.
+    /// Whether the closure prefetch is in progress but useless: another generation is wanted, or no old generation is
+    /// running.
     pub(super) fn is_obsolete(&self, assignment: Option<&Assignment>, unit: Option<&ObservedUnit>) -> bool {
         let runs = unit.is_some_and(|unit| unit.epoch == Some(self.epoch) && unit.is_up());
         self.is_under_way() && !(runs && is_wanted(assignment, self.epoch, self.generation))
     }
 }
 
-/// An older generation runs at the current epoch. It is replaced as soon as the new one can start.
+/// Plans the next step for a VM that runs an older generation at the current epoch. That generation is replaced as soon
+/// as the new one can start.
 pub(super) fn replace(
     epoch: Epoch,
     run: &RunIntent,

@@ -11,7 +11,8 @@ use crate::ports::BootMillis;
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
-/// Number of concurrent prefetches. With only one, a slow peer would block all others.
+/// Maximum number of closures that a host prefetches at once for failover. With only one, a slow peer would block all
+/// others.
 const MAX_CONCURRENT: usize = 2;
 
 /// Plans the actions for standby copies: closures that this host keeps for VMs that may fail over to it.

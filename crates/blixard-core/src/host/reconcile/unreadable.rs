@@ -8,7 +8,7 @@ use crate::fencing::assignment::{Assignment, Intent, Unreadable};
 use crate::ports::units::ObservedUnit;
 use crate::state_machine::state::VmReport;
 
-/// Whether operations for this epoch continue because its assignment cannot be decoded.
+/// Whether a VM's operations for this epoch continue because its assignment cannot be decoded.
 pub(super) fn leaves_alone(assignment: Option<&Assignment>, epoch: Epoch) -> bool {
     assignment.is_some_and(|one| one.epoch == epoch && matches!(one.intent, Intent::Unreadable(_)))
 }
@@ -30,7 +30,7 @@ pub(super) fn step(epoch: Epoch, what: &Unreadable, unit: Option<&ObservedUnit>,
 fn absent(epoch: Epoch, what: &Unreadable, memory: &VmMemory) -> Step {
     let reason = what.reason.clone();
     let ended = match (begun(epoch, memory), what.generation) {
-        // It may have written to new volumes, which the servers would forget after a host failure.
+        // The VM may have written to new volumes, which the servers would forget after a host failure.
         (Some(ran), _) => Ended::failed(epoch, ran, reason),
         (None, Some(generation)) => Ended::host_failed(epoch, generation, reason),
         // Servers count host failures per generation and back off. Without a generation they would place the VM here
@@ -40,7 +40,7 @@ fn absent(epoch: Epoch, what: &Unreadable, memory: &VmMemory) -> Step {
     Step::Do(Action::Stop(StopCause::Ended(ended)))
 }
 
-/// The generation that this daemon has begun to run at this epoch.
+/// The VM generation that this daemon has begun to run at this epoch.
 fn begun(epoch: Epoch, memory: &VmMemory) -> Option<GenerationNumber> {
     let running = memory.running.filter(|started| started.epoch == epoch).map(|started| started.generation);
     running.or_else(|| match &memory.acknowledged {

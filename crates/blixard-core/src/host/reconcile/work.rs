@@ -27,7 +27,7 @@ impl Work {
         matches!(self, Self::Busy | Self::Starting { .. })
     }
 
-    /// The action that cancels this operation, if it is no longer wanted.
+    /// The action that cancels this operation on a VM, if it is no longer wanted.
     pub(super) fn is_futile(self, assignment: Option<&Assignment>) -> Option<Action> {
         match self {
             Self::Fetching { epoch, generation } if !is_wanted(assignment, epoch, generation) => {

@@ -1,6 +1,6 @@
 //! Formats the errors of several VMs of one flake. An error that VMs share is printed once.
 
-/// VMs that are named in front of one error. The others are only counted.
+/// Maximum number of VMs that are named in front of one shared evaluation error. The others are only counted.
 const NAMES_MAX: usize = 5;
 
 /// Takes pairs of flake attribute and message. Returns one `ATTRIBUTES: MESSAGE` entry for each distinct message,

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::scheduler::choose::Order;
 use crate::scheduler::requirements::Requirement;
 
-/// Number of cached orders. Each is updated whenever a host's usage changes, and rebuilding one scans every host.
+/// Number of cached host rankings. Each is updated whenever a host's usage changes, and rebuilding one scans every
+/// host.
 const ORDERS_KEPT: usize = 64;
 
 #[derive(Debug, Default)]
@@ -15,7 +16,7 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    /// The order for a requirement. `fill` builds it if it is not cached.
+    /// The host ranking for a set of VM requirements. `fill` builds it if it is not cached.
     pub(super) fn get(&mut self, requirement: &Requirement, fill: impl FnOnce(&mut Order)) -> &Order {
         self.asked += 1;
         if !self.orders.contains_key(requirement) {

@@ -18,7 +18,8 @@ use crate::state_machine::state::{ClosureThere, ClusterState, Phase, Run, Vm};
 
 /// Number of eligible hosts that are compared when choosing a VM's standby host.
 const CANDIDATES: usize = 16;
-/// Extra weight of reservations from the same host, whose VMs would fail over at the same time.
+/// Extra weight of the memory that a standby host reserves for VMs of the same host, because they would fail over at
+/// the same time.
 const SAME_HOST: i128 = 4;
 
 /// Planned changes to standby hosts, which prefetch a VM's closure for failover.
@@ -26,7 +27,7 @@ const SAME_HOST: i128 = 4;
 pub struct StandbyPlan {
     /// New standby hosts, and VMs that no longer need one.
     pub changes: Vec<StandbyChange>,
-    /// The VM after which the next pass continues. `None` starts from the beginning.
+    /// The VM after which the next pass of choosing standby hosts continues. `None` starts from the beginning.
     pub left: Option<VmId>,
 }
 
@@ -40,7 +41,7 @@ pub struct StandbyChange {
     pub node: Option<NodeId>,
 }
 
-/// Prefers a host that has or is fetching the closure over the best host, if it is about as good.
+/// Prefers a host that has or is fetching the VM's closure over the best host, if it is about as good.
 pub(super) fn or_copy(
     vm: &Vm,
     best: Rank,
@@ -57,10 +58,10 @@ pub(super) fn or_copy(
 /// Whether a VM's standby host, which prefetches its closure for failover, must change.
 enum Need {
     Nothing,
-    /// It keeps this standby host, where its memory counts as reserved.
+    /// The VM keeps this standby host, where its memory counts as reserved.
     Kept(NodeId),
     Host,
-    /// The VM can never fail over, so its copies are released.
+    /// The VM can never fail over, so the standby copies of its closure are released.
     Release,
 }
 

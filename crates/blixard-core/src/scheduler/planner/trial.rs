@@ -61,7 +61,7 @@ impl Planner {
         answer
     }
 
-    /// The other host that a VM would move to in a rebalance. The VM is moved there in this view.
+    /// The other host that a VM would move to in a rebalance. The VM is moved there in the planner's cached view.
     pub(crate) fn would_leave(&mut self, state: &ClusterState, id: &VmId) -> Option<NodeId> {
         let (vm, from) = state.vms.get(id).and_then(|vm| Some((vm, vm.run.host()?)))?;
         let vm = leaving(vm, from);

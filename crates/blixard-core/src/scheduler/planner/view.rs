@@ -11,7 +11,7 @@ use crate::scheduler::{filter, volumes};
 use crate::state_machine::state::{ClusterState, Generation, Subject, Vm};
 
 impl Planner {
-    /// Updates the view from the events since the last call.
+    /// Updates the planner's cached view from the cluster events since the last call.
     pub(super) fn follow(&mut self, state: &ClusterState) {
         for id in std::mem::take(&mut self.tentative) {
             self.refresh_vm(state, &id);

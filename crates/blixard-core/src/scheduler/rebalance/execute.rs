@@ -30,7 +30,7 @@ pub struct Rebalancing {
     pub max_parallel: u32,
     /// The VMs that the rebalance has yet to move, in order.
     pub moves: VecDeque<(VmId, Epoch)>,
-    /// The VMs whose move has started.
+    /// The VMs that the rebalance has started to move.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub moved: BTreeSet<VmId>,
 }
@@ -42,7 +42,7 @@ pub enum RebalanceStep {
     Wait,
     /// Stop these VMs on their current hosts, so that they are placed elsewhere.
     Moves(Vec<(VmId, Epoch)>),
-    /// These destinations must prefetch a closure before the next VMs leave.
+    /// These destination hosts must prefetch a closure before the next VMs leave.
     Copies(Vec<StandbyChange>),
     /// End the rebalance, because none of its remaining moves is possible.
     End,
@@ -71,7 +71,7 @@ pub fn next(state: &ClusterState) -> RebalanceStep {
         let Some((vm, to)) = state.vms.get(id).zip(to) else { continue };
         match Destination::of(id, vm, to) {
             Destination::Ready => moves.push((id.clone(), *epoch)),
-            // Skip it, so that it does not block the other moves.
+            // Skip a move whose destination failed to fetch the closure, so that it does not block the other moves.
             Destination::Lacks { last_error: Some(_), .. } => {}
             Destination::Lacks { ask, last_error: None } => {
                 coming += 1;
@@ -98,7 +98,7 @@ fn is_moving(state: &ClusterState, id: &VmId) -> bool {
     vm.run.host().is_some() || !pinned()
 }
 
-/// Whether the VM still runs at the epoch that the move names.
+/// Whether the VM still runs at the epoch (placement number) for which its move was planned.
 fn is_due(state: &ClusterState, id: &VmId, of: Epoch) -> bool {
     state.vms.get(id).is_some_and(|vm| match &vm.run {
         Run::Placed { epoch, phase: Phase::Running { .. }, .. } => *epoch == of && vm.wanted_there(),

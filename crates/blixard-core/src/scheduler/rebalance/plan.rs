@@ -23,7 +23,7 @@ use crate::scheduler::rebalance::execute::MOVES_MAX;
 use crate::scheduler::score;
 use crate::state_machine::state::{ClusterState, Eligibility, HealthStatus, Phase, Run, Vm};
 
-/// The minimum by which a move must lower the utilisation of the fuller host to justify a guest restart.
+/// The minimum by which a VM's move must lower the utilisation of the fuller host to justify a guest restart.
 pub const GAIN: Share = Share(50);
 
 /// A fraction of a host's memory, in thousandths.
@@ -176,7 +176,7 @@ impl<'a> Rebalancer<'a> {
         }
     }
 
-    /// The best move off the fullest host that has any worthwhile move.
+    /// The best VM move off the fullest host that has any worthwhile move.
     fn best_balancing_move(&mut self) -> Option<(VmId, NodeId, MoveReason)> {
         let shares = self.planner.shares();
         let mut fullest: Vec<(Share, Reverse<NodeId>)> =

@@ -7,7 +7,7 @@ use crate::state_machine::state::{ClusterState, HealthStatus, Phase, Presence, R
 /// The nodes that have the closure of a VM's target generation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ClosureLocations {
-    /// The present nodes that have it, the VM's host first.
+    /// The nodes that have the VM's closure and are not lost, the VM's host first.
     pub nodes: Vec<NodeId>,
     /// Why fewer than two nodes have the VM's closure.
     pub alone: Option<NoStandbyReason>,
@@ -20,10 +20,10 @@ pub enum NoStandbyReason {
     #[error("no reachable node has the VM's closure; run `blixard deploy` to rebuild it")]
     NoCopy,
     /// This host is prefetching the VM's closure.
-    #[error("{0} is fetching a copy")]
+    #[error("host {0} is fetching a copy of the VM's closure")]
     Fetching(String),
     /// The standby host failed to prefetch the VM's closure.
-    #[error("{host} cannot fetch a copy: {last_error}")]
+    #[error("host {host} cannot fetch a copy of the VM's closure: {last_error}")]
     FetchFailed { host: String, last_error: String },
     /// The VM cannot fail over, because its volumes pin it to one host.
     #[error("the VM's volumes pin it to one host")]
@@ -31,7 +31,7 @@ pub enum NoStandbyReason {
     /// The VM is a task (it runs to completion), and tasks get no standby host.
     #[error("tasks get no standby copy")]
     Task,
-    /// It keeps running in a partition, so it does not fail over.
+    /// The VM is configured to keep running in a network partition, so it does not fail over.
     #[error("`placement.onPartition` keeps it on its host")]
     KeptInPartition,
     /// The VM gets a standby host only once it is healthy.

@@ -52,7 +52,8 @@ impl ClusterState {
         self.target_spec(vm).filter(|_| vm.deletion == Deletion::Keep)
     }
 
-    /// The spec of the current run. Until the host has reported, that can only be the target generation.
+    /// The spec of the generation that the VM runs. Until the host has reported, that can only be the target
+    /// generation.
     fn running_spec(&self, vm: &Vm) -> Option<&Spec> {
         vm.run.host()?;
         match vm.run.generation() {

@@ -82,7 +82,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Rejects a deletion if another flake has taken the VM over since the caller evaluated its own.
+    /// Rejects a VM's deletion if another flake has taken the VM over since the caller evaluated its own.
     pub(super) fn check_source(&self, vm: &VmId, source: Option<&SourceId>) -> Result<(), Rejection> {
         let owner = self.vms.get(vm).map(|present| &present.source);
         match (owner, source) {

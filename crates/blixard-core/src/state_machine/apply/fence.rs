@@ -35,7 +35,8 @@ impl ClusterState {
             FenceCommand::SetLeaseTimings { timings } => self.set_lease_timings(timings, context),
             FenceCommand::CommitLeaseTimings { stamp, since } => {
                 self.check_leader_stamp(stamp, context)?;
-                // The wait for one change does not count for the next.
+                // The wait for old leases to expire after one change of the lease timings does not count for the next
+                // change.
                 if since != self.fencing.pending_change_since {
                     return Ok(Outcome::Unchanged);
                 }
@@ -60,7 +61,8 @@ impl ClusterState {
         }
     }
 
-    /// A timeout that one leader has waited out does not count under the next (lease rule R6).
+    /// Rejects a command from a former leader. A heartbeat timeout that one leader has waited out does not count under
+    /// the next (lease rule R6).
     fn check_leader_stamp(&self, stamp: LeaderStamp, context: ApplyContext) -> Result<(), Rejection> {
         let now = LeaderStamp { incarnation: self.incarnation(), term: context.term };
         if stamp == now { Ok(()) } else { Err(Rejection::OtherLeadership { term: stamp.term }) }
@@ -81,7 +83,7 @@ impl ClusterState {
         if host.presence == Presence::Lost {
             return Ok(Outcome::Unchanged);
         }
-        // Without a deadline, missed heartbeats prove nothing. Only an operator can confirm that the host is off.
+        // Without a lease deadline, missed heartbeats prove nothing. Only an operator can confirm that the host is off.
         if host.presence == Presence::Present && host.fence != Fence::Armed {
             return Err(Rejection::NoDeadline { node });
         }
@@ -160,7 +162,8 @@ impl ClusterState {
         if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
             return Err(Rejection::StaleSession { node });
         }
-        // Only grants from `since` onwards have a deadline. An older one dates from when there was one host.
+        // Only leases granted from revision `since` onwards have a deadline. An older one dates from when there was one
+        // host.
         if since.is_none_or(|since| held < since) {
             return Err(Rejection::NoDeadline { node });
         }
@@ -184,7 +187,8 @@ impl ClusterState {
         if self.fencing.pending_change.is_some() {
             return Err(Rejection::TimingChangePending);
         }
-        // There is no wait if no lease can be outstanding, so a new cluster uses its configured timings immediately.
+        // New lease timings need no wait if no lease can be outstanding, so a new cluster uses its configured timings
+        // immediately.
         self.fencing.pending_change_since = context.revision;
         self.fencing.pending_change = self.fencing.may_be_held().then_some(self.fencing.timings);
         self.fencing.max_heartbeat_timeout_ms =

@@ -72,7 +72,8 @@ impl ClusterState {
         fits.map_err(|shortage| Rejection::InsufficientCapacity { vm: id.clone(), node, shortage })
     }
 
-    /// The plan may predate a change of the host policy, or a new generation with other requirements.
+    /// Checks the host against the VM's requirements again. The scheduler's plan may predate a change of the host
+    /// policy, or a new generation with other requirements.
     fn check_policy(&self, id: &VmId, vm: &Vm, node: NodeId) -> Result<(), Rejection> {
         let host = self.nodes.get(&node).ok_or(Rejection::UnknownNode { node })?;
         let free = || match self.target_spec(vm) {
@@ -190,7 +191,8 @@ impl ClusterState {
         }
     }
 
-    /// Records that the host is prefetching a generation. The phase of the running generation does not change.
+    /// Records that the host is prefetching the closure of a VM's next generation. The phase of the running generation
+    /// does not change.
     fn prepares(&mut self, id: &VmId, epoch: Epoch, preparing: Preparing, context: ApplyContext) -> Outcome {
         let Preparing { generation, last_error } = preparing.clone();
         match self.vms.get_mut(id) {
@@ -248,7 +250,7 @@ impl ClusterState {
             if was_done && vm.moves_from.is_none() && vm.preempted_by.is_none() {
                 vm.run = Run::Unplaced { why: Unplaced::Stopped };
             }
-            // The run was meant to end, so its result does not count as a failure.
+            // The VM was meant to stop, so its result does not count as a failure.
             vm.restart = Restart::No;
             vm.reset_failures();
         }
@@ -306,7 +308,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A forced stop. It also applies to a graceful shutdown that has already begun.
+    /// Stops a VM without a graceful shutdown. It also applies to a graceful shutdown that has already begun.
     pub(super) fn kill_vm(&mut self, id: &VmId, context: ApplyContext) -> Result<Outcome, Rejection> {
         let stopped = self.set_desired(id, Desired::Stopped, context)?;
         let vm = self.known_vm(id)?;
@@ -375,8 +377,8 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A repeated deletion can add the deletion of the files. It can also withdraw that if their host is gone, which
-    /// leaves the files there and frees the name.
+    /// Deletes a VM. A repeated request can add the deletion of the VM's files. It can also withdraw that if their host
+    /// is gone, which leaves the files there and frees the name.
     pub(super) fn delete_vm(
         &mut self,
         id: &VmId,
@@ -429,8 +431,8 @@ pub(super) fn try_again(vm: &mut Vm) -> bool {
     again
 }
 
-/// Whether the report announces a start that is no longer wanted. Other VMs may have taken the capacity since (see
-/// docs/design/scheduling.md). The host's next grant corrects it.
+/// Whether a host's report announces a VM start that is no longer wanted. Other VMs may have taken the capacity since
+/// (see docs/design/scheduling.md). The host's next grant corrects it.
 fn is_late(vm: &Vm, report: &VmReport) -> bool {
     let (VmReport::Fetching { generation } | VmReport::Starting { generation }) = report else {
         return false;

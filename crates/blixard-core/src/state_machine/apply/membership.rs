@@ -144,8 +144,8 @@ impl ClusterState {
         self.certify_node(id, None, context)
     }
 
-    /// Issues a certificate. The one that the node presented stays valid, along with the newest ones, because the
-    /// others may never have reached it.
+    /// Issues a node's TLS certificate. The one that the node presented stays valid, along with the newest ones,
+    /// because the others may never have reached it.
     fn certify_node(
         &mut self,
         id: NodeId,
@@ -212,7 +212,7 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// A removed node cannot delete files, so deletions that wait for it complete now.
+    /// A removed node cannot delete files, so VM deletions that wait for it complete now.
     fn leave_files_of(&mut self, gone: NodeId, context: ApplyContext) {
         let waits = |vm: &Vm| vm.discards() == Some(gone);
         let waiting: Vec<_> = self.vms.iter().filter(|(_, vm)| waits(vm)).map(|(id, _)| id.clone()).collect();

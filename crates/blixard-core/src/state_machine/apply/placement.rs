@@ -30,7 +30,7 @@ impl ClusterState {
         }
     }
 
-    /// Every move must name a current placement. Each is checked again when its turn comes.
+    /// Starts a rebalance. Every VM move must name a current placement. Each is checked again when its turn comes.
     fn begin_rebalance(
         &mut self,
         moves: &[(VmId, Epoch)],
@@ -65,7 +65,7 @@ impl ClusterState {
         moves.is_some_and(|moves| moves.iter().any(|(vm, at)| (vm, *at) == (id, epoch)))
     }
 
-    /// Marks a move as started, so that it is not repeated.
+    /// Marks a VM's move in a rebalance as started, so that it is not repeated.
     pub(super) fn is_moved(&mut self, id: &VmId) {
         let Some(rebalancing) = &mut self.rebalancing else { return };
         let before = rebalancing.moves.len();

@@ -32,7 +32,7 @@ pub enum Rejection {
     /// A daemon that has been replaced sent a report, or tried to reopen its session.
     #[error("the session on node {node} belongs to another daemon")]
     StaleSession { node: NodeId },
-    /// A newer report, or a newer desired state, has superseded this report.
+    /// A newer report, or a newer desired state, has superseded this host's report about the VM.
     #[error("the report about VM {vm} is outdated")]
     Overtaken { vm: VmId },
     /// The command names an epoch or host that is not the VM's current one.
@@ -64,7 +64,7 @@ pub enum Rejection {
     /// The command was issued by a former Raft leader.
     #[error("the decision was made in term {term}, which is not the current term")]
     OtherLeadership { term: u64 },
-    /// A host without a lease deadline cannot time out.
+    /// Only a host whose lease has a deadline can be marked as lost by a heartbeat timeout.
     #[error("node {node} holds no lease with a deadline")]
     NoDeadline { node: NodeId },
     /// An operator declared the host lost, and its lease may not have expired yet.
@@ -84,7 +84,7 @@ pub enum Rejection {
     /// The command names a cluster incarnation from before the latest recovery or restore.
     #[error("incarnation {incarnation} is older than the cluster's current one")]
     OtherIncarnation { incarnation: Incarnation },
-    /// The timings are invalid. `reason` is stored, so it has the fixed wording of `TimingsError::stored_text`.
+    /// The lease timings are invalid. `reason` is stored, so it has the fixed wording of `TimingsError::stored_text`.
     #[error("invalid lease timings: {reason}")]
     #[serde(rename = "lease-times")]
     LeaseTimings { reason: String },
@@ -217,19 +217,19 @@ pub enum MembershipRejection {
     #[error("a server needs an address that other nodes can reach")]
     ServerWithoutAddress,
     /// A cluster needs at least one server.
-    #[error("{name} is the last server of the cluster")]
+    #[error("node {name} is the last server of the cluster")]
     LastServer { name: NodeName },
     /// The node cannot be removed, because it still has VMs.
-    #[error("{name} still runs {}", blixard_types::text::count(.vms, "VM"))]
+    #[error("node {name} still runs {}", blixard_types::text::count(.vms, "VM"))]
     HostsVms { name: NodeName, vms: usize },
     /// The node cannot be removed, because it still has volumes.
-    #[error("{name} still has {}", blixard_types::text::count(.volumes, "volume"))]
+    #[error("node {name} still has {}", blixard_types::text::count(.volumes, "volume"))]
     HasVolumes { name: NodeName, volumes: usize },
     /// No VM is placed on a node that is being removed.
-    #[error("{name} is leaving the cluster")]
+    #[error("node {name} is leaving the cluster")]
     Leaving { name: NodeName },
     /// `ForgetNode` requires an earlier `RemoveNode`.
-    #[error("{name} is not leaving the cluster")]
+    #[error("node {name} is not leaving the cluster")]
     NotLeaving { name: NodeName },
 }
 

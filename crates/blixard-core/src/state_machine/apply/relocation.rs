@@ -43,7 +43,7 @@ impl ClusterState {
         suits && has_volumes && has_devices && self.check_growth_there(defined, id, spec).is_ok()
     }
 
-    /// Checks that each leaving VM finds a host, counting the moves before it.
+    /// Checks that each VM that must leave its host finds another, counting the moves before it.
     pub(super) fn check_places(&self, leaving: &[VmId], context: ApplyContext) -> Result<(), Rejection> {
         let mut planner = Planner::of(self);
         planner.placements(self, context.at);
@@ -58,8 +58,8 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Restarts the leaving VMs. No capacity is reserved at their destination. A VM that will return to its host keeps
-    /// its capacity there.
+    /// Restarts the VMs whose new generation cannot run in their current placement. No capacity is reserved at their
+    /// destination. A VM that will return to its host keeps its capacity there.
     pub(super) fn leave_hosts(&mut self, leaving: &[VmId], context: ApplyContext) {
         for id in leaving {
             let comes_back = self.vms.get(id).is_some_and(|vm| self.only_lacks_volumes(id, vm));
@@ -109,7 +109,7 @@ impl ClusterState {
         if !more_disk && takes.at_least(then) == takes {
             return Ok(());
         }
-        // It keeps the disk space that it has, even if the host is now overcommitted.
+        // The VM keeps the disk space that it has, even if the host is now overcommitted.
         let disk_mib = if more_disk { then.disk_mib + self.images_then(defined, id, node) } else { 0 };
         self.check_capacity_then(defined, id, node, Usage { disk_mib, ..then })
     }

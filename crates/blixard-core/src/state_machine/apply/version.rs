@@ -8,7 +8,7 @@ use crate::state_machine::state::{ClusterState, Role};
 use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
-    /// Records the newest version that a server supports. It may decrease after a downgrade.
+    /// Records the newest state machine version that a server supports. It may decrease after a downgrade.
     pub(super) fn announce_version(
         &mut self,
         server: NodeId,
@@ -23,8 +23,8 @@ impl ClusterState {
         Ok(context.changed())
     }
 
-    /// Activates the newest version that all servers support, from the next entry on. The active version never
-    /// decreases, because an older one cannot continue from a state that a newer one produced.
+    /// Activates the newest state machine version that all servers support, from the next entry on. The active version
+    /// never decreases, because an older one cannot continue from a state that a newer one produced.
     pub(super) fn review_version(&mut self) {
         let servers = self.nodes.values().filter(|node| node.roles.contains(&Role::Server));
         let known_to_all = servers.map(|node| node.machine_version).min();

@@ -161,9 +161,9 @@ impl ClusterState {
         }
     }
 
-    /// Releases the reservations of a placement that ended before anything ran, so that they do not pin the VM to a
-    /// host that may never create them. A host reports `Starting` before it creates anything, and a host failure means
-    /// that the VM did not run.
+    /// Releases the volume reservations of a placement that ended before anything ran, so that they do not pin the VM
+    /// to a host that may never create them. A host reports `Starting` before it creates anything, and a host failure
+    /// means that the VM did not run.
     pub(super) fn release_reserved_volumes(&mut self, id: &VmId, epoch: Epoch, why: &Unplaced) {
         let run = self.vms.get(id).map(|vm| &vm.run);
         let idle = matches!(run, Some(Run::Placed { phase: Phase::Assigned | Phase::Fetching { .. }, .. }));

@@ -35,12 +35,13 @@ pub enum FenceCommand {
     CommitLeaseTimings {
         /// The cluster incarnation and Raft term of the leader that decides. Decisions of a former leader are rejected.
         stamp: LeaderStamp,
-        /// The revision of that change, because another may have followed.
+        /// The state revision of the lease timing change to commit, because another change may have followed.
         since: Revision,
     },
     /// The cluster was recovered or restored. Fenced VMs are rescheduled after the quarantine.
     BeginIncarnation {
-        /// Higher than the last incarnation, and not used by any other recovery or restore.
+        /// The cluster's new incarnation number. It is higher than the last incarnation, and not used by any other
+        /// recovery or restore.
         incarnation: Incarnation,
         /// In a recovery, the only remaining server. All other nodes are cut off.
         survivor: Option<NodeId>,
@@ -55,7 +56,7 @@ pub enum FenceCommand {
         node: NodeId,
         /// Maximum number of VMs that move at the same time.
         max_parallel: u32,
-        /// The time, by the leader's clock, after which all remaining VMs are stopped.
+        /// The time, by the leader's clock, after which all VMs that remain on the draining host are stopped.
         within_ms: Option<u64>,
     },
     /// Sets whether new VMs may be placed on a host.

@@ -23,7 +23,7 @@ pub enum MembershipCommand {
         /// How long the join token is valid, counted from the command's timestamp.
         ttl_ms: u64,
     },
-    /// Removes a token. A node that has joined with it stays a member. Requires state machine version 2.
+    /// Removes a join token. A node that has joined with it stays a member. Requires state machine version 2.
     RevokeToken {
         /// The hash of the join token's secret.
         token: Sha256Hash,

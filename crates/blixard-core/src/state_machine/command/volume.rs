@@ -8,8 +8,8 @@ pub enum VolumeCommand {
     /// Orders the volume's host to delete the volume.
     Delete {
         volume: VolumeId,
-        /// The instance to delete, so that a newer one is left alone. An abandoned volume must be named this way.
-        /// `None` means the VM's current instance.
+        /// The instance of the volume to delete, so that a newer one is left alone. An abandoned volume must be named
+        /// this way. `None` means the VM's current instance.
         instance: Option<Epoch>,
     },
     /// Abandons volumes, so that the VM can be placed elsewhere with new ones. The images stay on their host until they

@@ -18,7 +18,7 @@ pub enum NoDevice {
     /// The host's configuration does not offer the PCI device to VMs.
     #[error("does not offer {device} to VMs: add it to the host's `devices`")]
     NotNamed { device: String },
-    /// Another VM on the host has it, or is about to.
+    /// Another VM on the host has the PCI device, or is about to.
     #[error("has assigned {device} to {vm}")]
     Taken { device: String, vm: VmId },
 }
@@ -43,7 +43,7 @@ impl ClusterState {
         self.devices_with(vm, self.target_spec(vm).filter(|_| vm.restart != Restart::Leaves))
     }
 
-    /// The devices that it holds if it is to run `next`. The running generation keeps its devices until it stops.
+    /// The PCI devices that a VM holds if it is to run `next`. The running generation keeps its devices until it stops.
     fn devices_with(&self, vm: &Vm, next: Option<&Spec>) -> BTreeSet<String> {
         let specs = self.spec_that_runs(vm).into_iter().chain(next);
         specs.flat_map(|spec| spec.devices.iter().cloned()).collect()

@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::ports::nix::{LockedSource, Selection};
 
-/// Maximum number of entries. The oldest is evicted first. A cluster repeatedly deploys the newest state of a few dozen
-/// flakes and selections, and rarely needs older ones.
+/// Maximum number of cached flake evaluations. The oldest is evicted first. A cluster repeatedly deploys the newest
+/// state of a few dozen flakes and selections, and rarely needs older ones.
 pub const EVALUATIONS_KEPT: usize = 64;
 
-/// Maximum total size, including specs. Every server holds the cache in memory and writes it with each checkpoint. At
-/// about 1.5 KB per VM, it fits 2,800 VMs.
+/// Maximum total size of the flake evaluation cache, including specs. Every server holds the cache in memory and writes
+/// it with each checkpoint. At about 1.5 KB per VM, it fits 2,800 VMs.
 pub const EVALUATIONS_MAX_BYTES: usize = 4 << 20;
 
 /// Prefix hashed into every evaluation cache key, to separate it from other hashes.
 const KEY_DOMAIN: &[u8] = b"blixard-evaluation-v1\0";
 
-/// A VM's size in addition to its strings and spec: the spec digest and collection overhead.
+/// A VM's size in the evaluation cache, in addition to its strings and spec: the spec digest and collection overhead.
 const VM_OVERHEAD: usize = 128;
 
 /// A hash of everything that a flake evaluation depends on.
@@ -104,12 +104,12 @@ pub struct CachedVm {
     pub out: StorePath,
     /// The Nix platform that the VM is built for, such as `x86_64-linux`.
     pub system: String,
-    /// The digest of its spec, a key of the state's specs.
+    /// The digest of the VM's spec, a key of the state's specs.
     pub spec: Sha256Hash,
 }
 
 impl CachedVm {
-    /// Its size for [`EVALUATIONS_MAX_BYTES`], given the length of its spec.
+    /// The cached VM's size for [`EVALUATIONS_MAX_BYTES`], given the length of its spec.
     pub(crate) fn bytes(&self, spec: usize) -> usize {
         let texts = [self.attribute.as_str(), self.drv.as_str(), self.out.as_str(), &self.system];
         texts.iter().map(|text| text.len()).sum::<usize>() + spec + VM_OVERHEAD

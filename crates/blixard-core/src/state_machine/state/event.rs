@@ -10,7 +10,7 @@ use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
 
-/// Number of events kept. A watcher that falls further behind must list again.
+/// Number of cluster events kept. A watcher that falls further behind must list again.
 pub const EVENTS_KEPT: usize = 1000;
 
 /// A recorded change of the cluster state.
@@ -49,7 +49,7 @@ pub enum EventKind {
     /// A VM was rolled back from a generation that never became healthy.
     #[serde(rename = "returned")]
     Rollback { vm: VmId, from: GenerationNumber, to: GenerationNumber, reason: String },
-    /// Another builder rebuilt a generation, and is now its source.
+    /// Another builder rebuilt a VM generation, and hosts now fetch its closure from there.
     Rebuilt { vm: VmId, generation: GenerationNumber, node: NodeId },
     /// An operator started or stopped a VM.
     DesiredSet { vm: VmId, desired: Desired },
@@ -59,7 +59,7 @@ pub enum EventKind {
     MoveRequested { vm: VmId, node: NodeId },
     /// A VM was assigned to a host.
     Placed { vm: VmId, node: NodeId, epoch: Epoch },
-    /// A host is prefetching a generation while the previous one runs.
+    /// A host is prefetching the closure of a VM's next generation while the previous one runs.
     Preparing {
         vm: VmId,
         epoch: Epoch,

@@ -17,7 +17,7 @@ use crate::ports::UnixMillis;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Fencing {
-    /// The revision since which there is more than one host. While it is set, every grant has a deadline.
+    /// The state revision since which the cluster has more than one host. While it is set, every lease has a deadline.
     pub since: Option<Revision>,
     /// Whether any host may ever have received a lease that expires.
     #[serde(default)]
@@ -25,18 +25,18 @@ pub struct Fencing {
     /// The current lease duration, heartbeat interval and related timings.
     #[serde(rename = "times")]
     pub timings: LeaseTimings,
-    /// The previous timings, until all leases granted with them have expired.
+    /// The previous lease timings, until all leases granted with them have expired.
     #[serde(rename = "settling")]
     pub pending_change: Option<LeaseTimings>,
     /// The state revision at which the pending change of the lease timings was made.
     #[serde(default)]
     #[serde(rename = "settlingSince")]
     pub pending_change_since: Revision,
-    /// The longest heartbeat timeout before any change. 0 if the timings never changed.
+    /// The longest heartbeat timeout before any change of the lease timings. 0 if the timings never changed.
     #[serde(default)]
     #[serde(rename = "longestSilenceMs")]
     pub max_heartbeat_timeout_ms: u64,
-    /// Whether a new incarnation waits for the previous one's leases to expire.
+    /// Whether VM placement waits for the leases from before a recovery or restore to expire.
     pub quarantine: Quarantine,
 }
 
@@ -44,7 +44,7 @@ pub struct Fencing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Deadlines {
-    /// There has only ever been one host, so the timings can change without a wait.
+    /// There has only ever been one host, so the lease timings can change without a wait.
     #[default]
     NeverGranted,
     /// Leases that expire may have been granted, because the cluster has had at least two hosts.
@@ -78,10 +78,10 @@ pub struct LeaderStamp {
 pub enum Fence {
     /// The node needs no lease, because it does not run VMs.
     None,
-    /// It was granted VMs without a deadline, and has not confirmed that it has one now.
+    /// The host was assigned VMs without a lease deadline, and has not confirmed that it has one now.
     #[default]
     Open,
-    /// All its grants had a deadline, or it has confirmed that it holds one.
+    /// All of the host's leases had a deadline, or the host has confirmed that it holds such a lease.
     Armed,
 }
 
@@ -92,9 +92,10 @@ pub enum Presence {
     /// The host is not known to be lost.
     #[default]
     Present,
-    /// An operator declared it lost. It gets no grants, and its fenced VMs wait for the heartbeat timeout.
+    /// An operator declared the host lost. Its lease is not renewed, and its fenced VMs wait for the heartbeat timeout.
     DeclaredLost,
-    /// No fenced VM runs there. It gets no grants until `NodeBack` is in the log.
+    /// The host is lost, and no VM that depends on its lease runs there. Its lease is not renewed until `NodeBack` is
+    /// in the log.
     Lost,
 }
 
@@ -107,11 +108,11 @@ pub enum Eligibility {
     Open,
     /// The host accepts no new VMs. Its VMs stay.
     Cordoned,
-    /// It accepts no new VMs, and its VMs are moved away.
+    /// The host accepts no new VMs, and its VMs are moved away.
     Draining {
         /// Maximum number of VMs that move at the same time.
         max_parallel: u32,
-        /// When all remaining VMs are stopped, whether or not they can be placed elsewhere.
+        /// When all VMs that remain on the draining host are stopped, whether or not they can be placed elsewhere.
         #[serde(default)]
         deadline: Option<UnixMillis>,
     },
@@ -123,7 +124,7 @@ impl Fencing {
         self.deadlines == Deadlines::Granted || self.quarantine == Quarantine::Waiting
     }
 
-    /// The lease duration of the next grant, or `None` for no deadline.
+    /// The duration of the next lease that the leader grants, or `None` if leases do not expire.
     #[must_use]
     pub fn lease_ms(&self) -> Option<u64> {
         self.since.map(|_| self.timings.lease_ms)
@@ -143,8 +144,8 @@ impl Fencing {
         self.heartbeat_timeout_ms().max(self.max_heartbeat_timeout_ms)
     }
 
-    /// The quarantine after a recovery. The survivor's state may be arbitrarily old and miss later timings, so this is
-    /// at least the timeout of the slowest profile.
+    /// How long VM placement waits for old leases to expire after a recovery. The survivor's state may be arbitrarily
+    /// old and miss later timings, so this is at least the timeout of the slowest profile.
     #[must_use]
     pub fn recovery_quarantine_ms(&self) -> u64 {
         self.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms)
@@ -157,7 +158,7 @@ impl ClusterState {
         self.nodes.iter().filter(|(_, node)| node.fence != Fence::None).map(|(&id, _)| id)
     }
 
-    /// The hosts that may run VMs without a deadline. They block placements on all other hosts.
+    /// The hosts that may run VMs without a lease deadline. They block placements on all other hosts.
     pub fn unfenced(&self) -> impl Iterator<Item = NodeId> {
         let open = self.nodes.iter().filter(|(_, node)| node.fence == Fence::Open);
         open.filter(|(_, node)| node.presence != Presence::Lost).map(|(&id, _)| id)

@@ -39,9 +39,9 @@ pub struct Node {
     /// The node's name, unique in the cluster.
     pub name: NodeName,
     pub roles: Roles,
-    /// Its current daemon. `None` until one has opened a session.
+    /// The node's current daemon. `None` until one has opened a session.
     pub session: Option<Session>,
-    /// Its previous daemons, oldest first. Their late commands are rejected.
+    /// The node's previous daemons, oldest first. Their late commands are rejected.
     pub replaced: VecDeque<DaemonId>,
     #[serde(default)]
     pub fence: Fence,
@@ -58,10 +58,10 @@ pub struct Node {
     pub certificates: VecDeque<CertificateSerial>,
     #[serde(default)]
     pub departure: Departure,
-    /// The key with which it signs its builds. `None` until it has published one.
+    /// The key with which the node signs its builds. `None` until it has published one.
     #[serde(default)]
     pub key: Option<NodeKey>,
-    /// The newest state machine version that it has announced, if it is a server.
+    /// The newest state machine version that the node has announced, if it is a server.
     #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
     #[serde(rename = "rules")]
     pub machine_version: StateMachineVersion,
@@ -75,7 +75,7 @@ pub enum Departure {
     #[default]
     #[serde(rename = "stays")]
     NotRequested,
-    /// It gets no placements, and it leaves the Raft group.
+    /// The node is being removed: it gets no new VMs, and it leaves the Raft group.
     Requested,
 }
 
@@ -121,13 +121,13 @@ pub struct NodeFacts {
     pub memory_mib: u64,
     /// The Nix platform, such as `x86_64-linux`.
     pub system: String,
-    /// Whether its daemon can open `/dev/kvm`. Booting a guest with it is not tested.
+    /// Whether the node's daemon can open `/dev/kvm`. Booting a guest with it is not tested.
     pub kvm: bool,
     /// The node's kernel release, as `uname -r` prints it.
     pub kernel: String,
     /// The version of Blixard that the node runs.
     pub version: String,
-    /// Space for volumes. If it is unknown, disk usage is not limited.
+    /// The node's disk space for volumes. If it is unknown, disk usage is not limited.
     #[serde(default)]
     pub disk_mib: Option<u64>,
     /// The installed hypervisors. None is required, because a runner brings its own.
@@ -153,9 +153,9 @@ pub struct HostPolicy {
     pub labels: BTreeMap<String, String>,
     /// Maximum number of vCPUs per CPU.
     pub cpu_overcommit: u32,
-    /// The allowed tenants. Empty allows all.
+    /// The tenants whose VMs the host accepts. Empty allows all.
     pub tenants: BTreeSet<TenantName>,
-    /// The allowed hypervisors. Empty allows all.
+    /// The hypervisors that VMs may use on the host. Empty allows all.
     pub hypervisors: BTreeSet<Hypervisor>,
     /// The host directories that may be shared with guests.
     #[serde(default, skip_serializing_if = "Sharing::is_none")]
@@ -201,7 +201,7 @@ pub struct Capacity {
     /// The host's memory capacity for VMs, in MiB.
     pub memory_mib: u64,
     pub vcpus: u64,
-    /// Space for volumes. `None` means unlimited.
+    /// The host's disk space for volumes. `None` means unlimited.
     pub disk_mib: Option<u64>,
 }
 
@@ -229,7 +229,7 @@ impl Capacity {
 
 /// A resource of which a host has too little.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-#[error("needs {}, {free} free", self.amount())]
+#[error("needs {resource_amount}, {free} free", resource_amount = self.amount())]
 pub struct Shortage {
     pub resource: Resource,
     /// How much of the scarce resource the VM needs.

@@ -14,9 +14,9 @@ use crate::ports::UnixMillis;
 
 /// Maximum number of stored join tokens.
 pub const TOKENS_MAX: usize = 256;
-/// Maximum lifetime of a token, which limits the risk from a leaked one.
+/// Maximum lifetime of a join token, which limits the risk from a leaked one.
 pub const TOKEN_TTL_MAX_MS: u64 = 30 * 24 * 3600 * 1000;
-/// How long a used token is kept after it expires, so that an interrupted join can resume.
+/// How long a used join token is kept after it expires, so that an interrupted join can resume.
 pub const TOKEN_REMEMBERED_MS: u64 = 24 * 3600 * 1000;
 /// Number of removed nodes whose names are kept, for messages only.
 pub const REMOVED_REMEMBERED: usize = 64;
@@ -82,13 +82,13 @@ pub enum PeerStatus {
     Removed,
     /// The peer is a member of the cluster, but its certificate was replaced.
     Replaced,
-    /// The node or the certificate is newer than this copy of the state.
+    /// The peer's node ID or certificate is newer than the local copy of the cluster state.
     Newer,
 }
 
 impl PeerStatus {
-    /// Computes the status from the node's valid certificates (`None` if it is not a member), and the highest node ID
-    /// and serial.
+    /// Computes a peer's membership status from the node's valid certificates (`None` if it is not a member), and the
+    /// highest node ID and serial.
     pub(crate) fn of(
         certificates: Option<&VecDeque<CertificateSerial>>,
         node: NodeId,
@@ -97,7 +97,7 @@ impl PeerStatus {
         highest_serial: CertificateSerial,
     ) -> Self {
         match certificates {
-            // A node that is newer than this copy cannot have an older certificate.
+            // A node that is newer than the local copy of the cluster state cannot have an older certificate.
             None if node <= highest_node || serial <= highest_serial => Self::Removed,
             Some(certificates) if certificates.contains(&serial) => Self::Member,
             Some(_) if serial <= highest_serial => Self::Replaced,

@@ -12,18 +12,18 @@ use crate::ports::UnixMillis;
 use crate::state_machine::apply::Rejection;
 use crate::state_machine::command::{Caller, Outcome};
 
-/// Minimum retention of an outcome. A server retries for 8 s and the CLI waits 30 s for a server, so the last retry
-/// comes within 38 s.
+/// Minimum retention of a request's outcome for deduplication. A server retries for 8 s and the CLI waits 30 s for a
+/// server, so the last retry comes within 38 s.
 pub const REQUESTS_KEPT_MS: u64 = 60_000;
 
 /// Maximum delay between a command's timestamp and its arrival in the log. A server retries for 8 s.
 const LATE_MAX_MS: u64 = 10_000;
 
-/// Maximum number of outcomes: one minute at 2,000 requests per second.
+/// Maximum number of request outcomes kept for deduplication: one minute at 2,000 requests per second.
 pub const REQUESTS_MAX: usize = 131_072;
 
-/// Extra capacity for the cluster's own commands, so that a flood of client requests cannot prevent a host from being
-/// declared lost. It covers 100 hosts with 80 VMs each.
+/// Extra capacity in the request deduplication table for the cluster's own commands, so that a flood of client requests
+/// cannot prevent a host from being declared lost. It covers 100 hosts with 80 VMs each.
 const REQUESTS_RESERVED: usize = 8_192;
 
 /// The outcomes of recent API requests, kept so that a retry is not applied twice.
@@ -36,7 +36,7 @@ pub struct RequestLog {
     /// A lower bound on the elapsed milliseconds: the sum of the intervals between commands of the same leader. The gap
     /// between leaders is not counted, because their clocks may differ. Outcomes are then kept longer.
     clock: u64,
-    /// The term of the previous command, and the latest timestamp in that term.
+    /// The Raft term of the previous command, and the latest timestamp in that term.
     before: Option<(u64, UnixMillis)>,
 }
 
@@ -46,7 +46,7 @@ impl RequestLog {
         self.outcomes.get(&request)
     }
 
-    /// Advances the clock to a command's term and time, and expires old outcomes.
+    /// Advances the deduplication table's clock to a command's Raft term and time, and expires old request outcomes.
     pub(crate) fn advance(&mut self, term: u64, at: UnixMillis) {
         // A leader's first command may be delayed, and that delay must not count as elapsed time.
         let mut latest = UnixMillis(at.0.saturating_add(LATE_MAX_MS));
@@ -69,7 +69,7 @@ impl RequestLog {
         }
     }
 
-    /// Whether the table is full for this kind of caller.
+    /// Whether the request deduplication table is full for this kind of caller.
     pub(crate) fn is_full(&self, caller: Caller) -> bool {
         let room = match caller {
             Caller::Caller => REQUESTS_MAX,

@@ -33,7 +33,7 @@ pub struct Sharing {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ShareRequirement {
     protocol: ShareProtocol,
-    /// The directory and the access. `None` for the Nix store.
+    /// The host directory to share, and whether the guest may write to it. `None` for the Nix store.
     directory: Option<(String, DirectoryUse)>,
 }
 

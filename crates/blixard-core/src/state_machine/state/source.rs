@@ -23,14 +23,14 @@ impl SourceId {
         &self.0
     }
 
-    /// Whether it is a local path. The same path on another node is a different flake.
+    /// Whether the flake reference is a local path. The same path on another node is a different flake.
     #[must_use]
     pub fn is_local(&self) -> bool {
         let scheme = self.0.split_once(':').map_or("", |(scheme, _)| scheme);
         scheme == "path" || scheme.ends_with("file")
     }
 
-    /// A local path together with its node's name, for messages.
+    /// A flake's local path together with its node's name, for messages.
     #[must_use]
     pub fn on(&self, machine: &str) -> Self {
         format!("{self} on {machine}").parse().unwrap_or_else(|_| self.clone())

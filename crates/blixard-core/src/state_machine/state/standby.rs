@@ -20,7 +20,7 @@ pub struct Standbys {
     /// The host that the VM would fail over to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Standby>,
-    /// The previous standby host, until the next one has the target generation.
+    /// The VM's previous standby host, until the next one has the closure of the VM's target generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Standby>,
 }
@@ -30,9 +30,11 @@ pub struct Standbys {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Standby {
     pub node: NodeId,
-    /// The VM's epoch when the host was chosen. The host's reports about the copy carry this epoch.
+    /// The VM's epoch (placement number) when this host became its standby host. The host's reports about prefetching
+    /// the VM's closure carry this epoch.
     pub epoch: Epoch,
-    /// The generations whose closures it has reported. It keeps them until they are pruned.
+    /// The VM generations whose closures the standby host has reported as prefetched. It keeps them until they are
+    /// pruned.
     pub has: BTreeSet<GenerationNumber>,
     /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -82,7 +84,7 @@ impl Standbys {
         }
     }
 
-    /// The entry for a host that was chosen at this epoch.
+    /// The record of a host that became the VM's standby host at this epoch (placement number).
     pub(crate) fn of(&mut self, node: NodeId, epoch: Epoch) -> Option<&mut Standby> {
         let all = self.next.iter_mut().chain(&mut self.before);
         all.into_iter().find(|one| (one.node, one.epoch) == (node, epoch))

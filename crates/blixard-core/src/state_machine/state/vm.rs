@@ -36,7 +36,7 @@ pub struct Vm {
     pub source: SourceId,
     /// Whether the VM should be running or stopped. A deployment never changes this.
     pub desired: Desired,
-    /// Number of start and stop requests, including those that changed nothing.
+    /// Number of start and stop requests for the VM, including those that changed nothing.
     #[serde(default)]
     #[serde(rename = "wishes")]
     pub desired_state_requests: u64,
@@ -45,13 +45,14 @@ pub struct Vm {
     /// Whether the VM's files on its host are deleted with it.
     #[serde(default)]
     pub files: Files,
-    /// Whether its placement must end so that a new one can follow.
+    /// Whether the VM's placement must end so that a new one can follow.
     #[serde(default)]
     pub restart: Restart,
-    /// The host that it is moving away from, until it is healthy on another.
+    /// The host that the VM is moving away from, until it is healthy on another.
     #[serde(default)]
     pub moves_from: Option<NodeId>,
-    /// Whether the move is part of a rebalance, which ignores standby copies when it chooses the host.
+    /// Whether the VM's move to another host is part of a rebalance, which ignores standby copies when it chooses the
+    /// host.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub balances: bool,
     /// The VM's most recent generations (deployed versions), by number.
@@ -59,20 +60,21 @@ pub struct Vm {
     /// The generation (deployed version) that the VM should run.
     pub target: GenerationNumber,
     pub run: Run,
-    /// Its newest epoch. Before its first placement, this is [`super::ClusterState::retired_epoch`] at its creation.
+    /// The VM's newest epoch (placement number). Before its first placement, this is
+    /// [`super::ClusterState::retired_epoch`] at its creation.
     pub last_epoch: Epoch,
     /// The host that the VM was most recently placed on.
     pub last_host: Option<NodeId>,
-    /// Its previous host, which keeps the closure until the VM runs elsewhere.
+    /// The VM's previous host, which keeps the closure until the VM runs elsewhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub came_from: Option<NodeId>,
     /// The VM's standby hosts, which prefetch its closure so that it can fail over quickly.
     #[serde(default, skip_serializing_if = "Standbys::is_empty")]
     pub standbys: Standbys,
-    /// The generation that its host is prefetching while another one runs.
+    /// The generation whose closure the VM's host is prefetching while another one runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preparing: Option<Preparing>,
-    /// Sequence number of the current daemon's latest report about this placement, or 0.
+    /// Sequence number of the latest report about the VM's placement from its host's current daemon, or 0.
     #[serde(rename = "heard")]
     pub last_report_sequence: u64,
     /// Whether the VM's latest placement keeps running when its host is cut off from the cluster.
@@ -87,17 +89,18 @@ pub struct Vm {
     /// The hosts on which the VM has recently failed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub failed_on: BTreeSet<NodeId>,
-    /// The VM that preempted it, until it is placed again.
+    /// The higher-priority VM that preempted this one, until this one is placed again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub preempted_by: Option<VmId>,
     /// The VM's last rollback to an earlier generation. The next deployment clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "returned")]
     pub rollback: Option<Rollback>,
-    /// When its host last reported that a generation began to run. Recorded from state machine version 2.
+    /// When the VM's host last reported that a generation began to run. Recorded from state machine version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<UnixMillis>,
-    /// The epoch that its host must end without a graceful shutdown. Set only from state machine version 2.
+    /// The placement (epoch) that the VM's host must end without a graceful shutdown. Set only from state machine
+    /// version 2.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_epoch: Option<Epoch>,
 }
@@ -149,7 +152,7 @@ impl Vm {
         self.wanted() && self.restart == Restart::No
     }
 
-    /// Records a placement on `node`, and the host that it came from.
+    /// Records the VM's placement on `node`, and the host that it came from.
     pub(crate) fn goes_to(&mut self, node: NodeId) {
         // After failed starts on several hosts, the first host is still the one with the closure.
         let from = self.came_from.or(self.last_host);
@@ -157,7 +160,7 @@ impl Vm {
         self.last_host = Some(node);
     }
 
-    /// The host that must delete its files before the VM is removed from the state.
+    /// The host that must delete the VM's files before the VM is removed from the state.
     pub fn discards(&self) -> Option<NodeId> {
         let over = self.deletion == Deletion::Requested && self.run.host().is_none();
         self.last_host.filter(|_| over && self.files == Files::Discard)
@@ -168,7 +171,7 @@ impl Vm {
         self.desired == Desired::Running && self.deletion == Deletion::Keep && !self.is_done()
     }
 
-    /// Whether it is a task whose target generation has succeeded.
+    /// Whether the VM is a task whose target generation has succeeded.
     pub fn is_done(&self) -> bool {
         matches!(self.run, Run::Unplaced { why: Unplaced::Succeeded { generation, .. } } if generation == self.target)
     }
@@ -219,7 +222,7 @@ pub enum Files {
     /// The deleted VM's files stay on its host.
     #[default]
     Keep,
-    /// Its host deletes them and reports that, before the VM is removed from the state.
+    /// The VM's host deletes the VM's files and reports that, before the VM is removed from the state.
     Discard,
 }
 
@@ -230,9 +233,10 @@ pub enum Restart {
     /// No restart is requested: the VM keeps its current placement.
     #[default]
     No,
-    /// Its host stops the VM, and then it is placed again.
+    /// The VM's host stops the VM, and then the VM is placed again.
     Requested,
-    /// Like `Requested`, but a stop does not cancel it, because the host cannot run the target generation.
+    /// The VM is stopped and placed again as with `Requested`, but a stop does not cancel that, because the host cannot
+    /// run the target generation.
     Leaves,
 }
 
@@ -252,9 +256,11 @@ pub enum InPartition {
     /// The VM is killed when its host's lease expires.
     #[default]
     Stops,
-    /// It may keep running: every target generation of this epoch was `keep`.
+    /// The VM may keep running when its host is cut off from the cluster: every target generation of this epoch was
+    /// `keep`.
     MayRun,
-    /// It may do either: this epoch had target generations of both kinds.
+    /// The VM may stop or keep running when its host is cut off from the cluster: this epoch had target generations of
+    /// both kinds.
     Either,
 }
 
@@ -264,7 +270,7 @@ pub enum InPartition {
 pub struct Generation {
     /// The Nix closure of the runner, the package that starts the VM.
     pub closure: ClosureRef,
-    /// The digest of its spec, a key of the state's specs.
+    /// The digest of the generation's spec, a key of the state's specs.
     pub spec: Sha256Hash,
     /// The Nix derivation of the runner, the package that starts the VM.
     pub drv: StorePath,
@@ -312,7 +318,7 @@ impl HealthHistory {
 pub enum Run {
     /// The VM has no host, and may be placed.
     Unplaced { why: Unplaced },
-    /// It is on a host, which is the only one that may run it.
+    /// The VM is on a host, which is the only one that may run it.
     Placed { node: NodeId, epoch: Epoch, phase: Phase },
 }
 
@@ -344,7 +350,7 @@ pub enum Unplaced {
     New,
     /// The VM's host has stopped it.
     Stopped,
-    /// Its host was lost, and can no longer run it.
+    /// The VM's host was lost, and can no longer run it.
     Lost { node: NodeId },
     /// A task (a VM that runs to completion) has finished successfully.
     Succeeded { at: UnixMillis, generation: GenerationNumber },
@@ -381,16 +387,17 @@ pub enum Phase {
 pub enum HealthStatus {
     /// The VM's health is not known yet.
     Pending,
-    /// It sent READY or stayed active long enough, and all checks passed.
+    /// The VM sent READY or stayed active long enough, and all checks passed.
     Healthy,
     /// The VM did not become healthy by its deadline.
     Unhealthy { reason: String },
 }
 
-/// Maximum length of a reason from a host. The rest is truncated. This is far below the command size limit.
+/// Maximum length of a failure reason that a host reports. The rest is truncated. This is far below the command size
+/// limit.
 pub const REASON_MAX_BYTES: usize = 4096;
 
-/// Truncates a reason to [`REASON_MAX_BYTES`].
+/// Truncates a failure reason to [`REASON_MAX_BYTES`].
 #[must_use]
 pub fn cut_reason(reason: &str) -> &str {
     reason.get(..reason.floor_char_boundary(REASON_MAX_BYTES)).unwrap_or_default()
@@ -401,13 +408,14 @@ pub fn cut_reason(reason: &str) -> &str {
 pub enum VmReport {
     /// The host is fetching the closure of this VM generation from other nodes.
     Fetching { generation: GenerationNumber },
-    /// It is prefetching this generation's closure while the previous generation runs.
+    /// The host is prefetching this generation's closure while the previous generation runs.
     Preparing {
         generation: GenerationNumber,
         /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.
         last_error: Option<String>,
     },
-    /// It has prefetched a standby copy, or failed to. The report carries the epoch at which the copy was requested.
+    /// A standby host has prefetched the VM's closure for failover, or failed to. The report carries the VM's epoch at
+    /// the time of the prefetch request.
     Prefetched {
         generation: GenerationNumber,
         /// Why the host last failed to prefetch the VM's closure. The prefetch is retried.

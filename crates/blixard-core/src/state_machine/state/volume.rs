@@ -30,7 +30,8 @@ pub type Volumes = BTreeMap<VmId, BTreeMap<VolumeName, Volume>>;
 pub struct Volume {
     /// The host that has the volume.
     pub node: NodeId,
-    /// The epoch that it was created for. It distinguishes this image from others with the same name.
+    /// The epoch (placement number) that the volume was created for. It distinguishes this image from others with the
+    /// same name.
     #[serde(rename = "life")]
     pub instance: Epoch,
     /// The volume's size, which never shrinks.
@@ -51,10 +52,10 @@ pub enum Creation {
     /// The volume has no disk image yet. Its host creates one when it starts the VM.
     #[serde(rename = "promised")]
     Reserved,
-    /// Like `Reserved`, but a start was interrupted by another generation or a daemon restart. The image may exist and
-    /// hold data.
+    /// The volume is reserved as with `Reserved`, but a start of the VM was interrupted by another generation or a
+    /// daemon restart. The image may exist and hold data.
     Begun,
-    /// The VM has run with it. If the image is missing, data is lost, and no empty image replaces it.
+    /// The VM has run with the volume. If the image is missing, data is lost, and no empty image replaces it.
     #[serde(rename = "made")]
     Created,
 }
@@ -83,7 +84,7 @@ pub struct Pin {
 pub enum PinReason {
     /// The VM's local volumes are on this host.
     Has,
-    /// The host is lost, and may still write to its shared volumes.
+    /// The host is lost, and may still write to the VM's shared volumes.
     MayWrite,
 }
 
