@@ -11,7 +11,6 @@ let
         mac = "02:00:00:00:00:02";
       }
     ];
-    blixard.vm.memory = "0.5GiB";
     blixard.vm.stopTimeoutMs = "1m30s";
     blixard.vm.labels.app = "web";
   };
@@ -39,7 +38,6 @@ in
           imports = [ blixard.vmProfiles.web ];
           blixard.profiles.web.address = "10.79.0.2";
           blixard.vm.interfaces = [ { kind = "tap"; id = "vm-web"; mac = "02:00:00:00:00:02"; } ];
-          blixard.vm.memory = "0.5GiB";
           blixard.vm.stopTimeoutMs = "1m30s";
           blixard.vm.labels.app = "web";
         };

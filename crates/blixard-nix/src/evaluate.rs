@@ -262,7 +262,8 @@ impl<'a> Evaluation<'a> {
             return error;
         }
         if found.culprits.is_empty() {
-            // Each VM either evaluates successfully alone or timed out, so report the error of the joint evaluation.
+            // The VMs failed when evaluated together, but none failed alone (some may have timed out). No single VM can
+            // be blamed, so report the error of the joint evaluation.
             found = Search {
                 culprits: Culprit::new(None, nix_log, self.call).into_iter().collect(),
                 unchecked: 0,

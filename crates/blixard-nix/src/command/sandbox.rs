@@ -1,7 +1,7 @@
 //! Runs a Nix command in a sandbox.
 //!
-//! Gives the client access to the daemon's socket, a private home directory and a heap limit. The `Sandbox` port
-//! provides the isolation.
+//! The `nix` process gets the Nix daemon's socket, a private home directory and a heap limit. An implementation of the
+//! `Sandbox` trait isolates it.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

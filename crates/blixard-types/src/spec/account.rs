@@ -21,7 +21,7 @@ pub struct Account {
 pub struct NoAccount {
     /// "user" or "group".
     pub what: &'static str,
-    /// Its name.
+    /// The account's name.
     pub name: String,
 }
 
@@ -109,7 +109,7 @@ impl OwnNumber {
         (own.account() == *account).then_some(own)
     }
 
-    /// Its UID, which is also its GID.
+    /// The account's UID, which is also its GID.
     #[must_use]
     pub fn uid(self) -> u32 {
         Self::BLOCK + u32::from(self.0)

@@ -46,15 +46,15 @@ pub enum SpecProblem {
     /// A value that breaks a rule.
     #[error("{value:?} is not allowed: {rule}")]
     Rule {
-        /// The value.
+        /// The rejected value of the spec key.
         value: String,
-        /// The rule that it breaks.
+        /// The requirement that the spec value fails, as shown to the user.
         rule: &'static str,
     },
     /// A value that must be unique is repeated.
     #[error("{value:?} is used twice")]
     Duplicate {
-        /// The value.
+        /// The rejected value of the spec key.
         value: String,
     },
 }

@@ -53,10 +53,10 @@ impl Guest<'_> {
         self.host.run_ok(&["blixard", "vm", "logs", self.name])
     }
 
-    /// Counts the occurrences of `words` on the console.
+    /// Counts the occurrences of `words` in the console output on the VM's current host.
     pub(super) fn console_count(self, words: &str) -> anyhow::Result<usize> {
         self.host.sync_journal()?;
-        Ok(self.console()?.matches(words).count())
+        Ok(self.lines_on_current_host()?.iter().map(|line| line.matches(words).count()).sum())
     }
 
     /// Counts the guest's graceful shutdowns.
@@ -70,15 +70,24 @@ impl Guest<'_> {
         lines.lines().map(|line| serde_json::from_str(line).context("a log line is invalid JSON")).collect()
     }
 
+    fn lines_on_current_host(self) -> anyhow::Result<Vec<String>> {
+        let (console, shown) = (self.console_json()?, self.shown()?);
+        let node = field(&shown, "node");
+        // Older versions omit a line's `node`, and return only the current host's lines. A stopped VM has no host.
+        let is_current = |line: &&Value| {
+            field(line, "node").is_null()
+                || field(line, "node") == node
+                || node.as_str().is_none_or(str::is_empty)
+        };
+        let texts = console.iter().filter(is_current).filter_map(|line| field(line, "text").as_str());
+        Ok(texts.map(str::to_owned).collect())
+    }
+
     /// Returns the boot IDs from the VM's current host, oldest first.
     pub(super) fn boots(self) -> anyhow::Result<Vec<String>> {
         let printed = format!("blixard-guest {} generation ", self.name);
-        let (console, shown) = (self.console_json()?, self.shown()?);
-        // Older versions omit `node`, and return only the current host's lines.
-        let is_current =
-            |line: &&Value| field(line, "node").is_null() || field(line, "node") == field(&shown, "node");
-        let texts = console.iter().filter(is_current).filter_map(|line| field(line, "text").as_str());
-        let lines = texts.filter_map(|line| line.split_once(&printed)?.1.split_once(" boot "));
+        let texts = self.lines_on_current_host()?;
+        let lines = texts.iter().filter_map(|line| line.split_once(&printed)?.1.split_once(" boot "));
         Ok(lines.map(|(_, boot)| boot.trim().to_owned()).collect())
     }
 

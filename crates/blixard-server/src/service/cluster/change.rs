@@ -140,7 +140,7 @@ impl ClusterApi {
         None
     }
 
-    /// Reports whether the node is removed. Only the leader knows what a pending removal is waiting for.
+    /// Reports whether the node is removed. Only the leader can also report why a removal is still pending.
     async fn departure(&self, request: RemoveNodeRequest, node: NodeId) -> RemoveNodeResponse {
         let waits = |waiting_on: String| RemoveNodeResponse { gone: false, waiting_on };
         if self.server.replica.read(|state| !state.nodes.contains_key(&node)) {
