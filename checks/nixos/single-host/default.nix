@@ -12,6 +12,7 @@ let
       }
     ];
     blixard.vm.stopTimeoutMs = "1m30s";
+    blixard.vm.resources.overheadMib = "1.5GiB";
     blixard.vm.labels.app = "web";
   };
   # A second VM for the commands that take several. No node matches its constraint, so it never boots.
@@ -39,6 +40,7 @@ in
           blixard.profiles.web.address = "10.79.0.2";
           blixard.vm.interfaces = [ { kind = "tap"; id = "vm-web"; mac = "02:00:00:00:00:02"; } ];
           blixard.vm.stopTimeoutMs = "1m30s";
+          blixard.vm.resources.overheadMib = "1.5GiB";
           blixard.vm.labels.app = "web";
         };
         spare = {

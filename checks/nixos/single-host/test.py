@@ -28,7 +28,7 @@ with subtest("the guest answers over the bridge"):
 
 with subtest("durations and sizes with units are stored as numbers"):
     spec = query("vm show web")["spec"]
-    assert (spec["stopTimeoutMs"], spec["resources"]["memoryMib"]) == (90000, 512), spec
+    assert (spec["stopTimeoutMs"], spec["resources"]["overheadMib"]) == (90000, 1536), spec
 
 with subtest("node show lists the node's VMs"):
     node = query("node show machine")

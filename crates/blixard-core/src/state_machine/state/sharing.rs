@@ -138,7 +138,7 @@ mod tests {
             }
             assert_eq!(refused(&host, "/srv/media", protocol, true), "shared");
             let why = refused(&host, "/srv/media", protocol, false);
-            assert!(why.starts_with("shares /srv/media read-only"), "{why}");
+            assert!(why.starts_with("allows VMs only to read /srv/media"), "{why}");
         }
         host.directories.insert("/srv/media".to_owned(), DirectoryUse::Write);
         assert_eq!(refused(&host, "/srv/media", Virtiofs, false), "shared");
