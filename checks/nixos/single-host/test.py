@@ -42,7 +42,7 @@ with subtest("an error is JSON on standard error"):
     status, output = machine.execute("blixard vm show missing -o json 2>&1 >/dev/null")
     error = json.loads(output)["error"]
     assert (status, error["exitCode"], error["kind"]) == (5, 5, "not-found"), output
-    assert error["message"] == "VM default/missing not found", output
+    assert error["message"] == "VM default/missing does not exist", output
 
 with subtest("a selector affects only the VMs that match"):
     # No node is eligible for this VM, so it stays pending.
