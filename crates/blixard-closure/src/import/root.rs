@@ -149,7 +149,7 @@ fn receive(
             Ok(Landing::InProgress) => {}
             Ok(Landing::Landed(path)) => answer(output, &Answer::Landed { stream_id, path })?,
             Ok(Landing::Refused(path, reason)) => {
-                answer(output, &Answer::Refused { stream_id, path, reason })?
+                answer(output, &Answer::Refused { stream_id, path, reason })?;
             }
             Err(PlaceError::Order(what)) => return Err(ImporterError::Protocol(what.to_owned())),
             Err(PlaceError::Write(cause)) => return Err(ImporterError::store("write to the store")(cause)),
