@@ -8,7 +8,7 @@ use crate::host::exit::describe_failure;
 use crate::scheduler::WaitingOn;
 use crate::state_machine::command::DeployedVm;
 use crate::state_machine::state::{
-    ClusterState, HealthStatus, Phase, Preparing, Presence, Run, Unplaced, Vm,
+    ClusterState, HealthStatus, Phase, Preparing, Presence, Rollback, Run, Unplaced, Vm,
 };
 
 /// The rollout stage of one VM.
@@ -57,14 +57,47 @@ impl Stage {
 }
 
 /// Returns the stage of each VM of a deployment. `waiting` is the scheduler's latest result.
+///
+/// A VM that was rolled back passes through the stages of its earlier generation, and then fails.
 #[must_use]
 pub fn stages(
     state: &ClusterState,
     vms: &[DeployedVm],
     waiting: &BTreeMap<VmId, WaitingOn>,
 ) -> Vec<(VmId, Stage)> {
-    let stage = |deployed: &DeployedVm| stage(state, &deployed.vm, deployed.generation, waiting);
+    let stage = |deployed: &DeployedVm| {
+        let wanted = rollback_of(state, deployed).map_or(deployed.generation, |(_, target)| target);
+        after_rollback(state, deployed, stage(state, &deployed.vm, wanted, waiting))
+    };
     vms.iter().map(|deployed| (deployed.vm.clone(), stage(deployed))).collect()
+}
+
+/// The rollback of a deployed generation, if any, and the generation that replaces it.
+#[must_use]
+pub fn rollback_of<'a>(
+    state: &'a ClusterState,
+    deployed: &DeployedVm,
+) -> Option<(&'a Rollback, GenerationNumber)> {
+    let vm = state.vms.get(&deployed.vm)?;
+    let rollback = vm.rollback.as_ref().filter(|rollback| rollback.from == deployed.generation)?;
+    Some((rollback, vm.target))
+}
+
+/// If the deployed generation was rolled back, turns the final stage of the earlier generation into a failure that
+/// reports the rollback. Other stages are unchanged.
+#[must_use]
+pub fn after_rollback(state: &ClusterState, deployed: &DeployedVm, stage: Stage) -> Stage {
+    let Some((rollback, target)) = rollback_of(state, deployed).filter(|_| stage.is_final()) else {
+        return stage;
+    };
+    let summary = rollback.told(target);
+    Stage::Failed(match stage {
+        // The summary may end with console output.
+        Stage::Failed(reason) => {
+            format!("{}\ngeneration {target} is not healthy either: {reason}", summary.trim_end())
+        }
+        _ => summary,
+    })
 }
 
 /// Explains why a VM's new generation has not replaced the running one yet.
@@ -82,7 +115,8 @@ pub fn runs_on(vm: &Vm, reason: &str) -> String {
 fn lost_host(state: &ClusterState, vm: &Vm) -> Option<String> {
     let host = state.nodes.get(&vm.run.host()?).filter(|host| host.presence == Presence::Lost)?;
     Some(format!(
-        "its host {name} is lost and may still be running it (`placement.onPartition` is `keep`), so it \
+        "its host {name} is lost and may still be running it (the VM has a local volume, or its \
+         `placement.onPartition` is `keep`), so it \
          waits for {name} to return; if {name} is powered off, run `blixard node lost {name} --confirm` to \
          move it",
         name = host.name
@@ -98,9 +132,6 @@ fn stage(
     let Some(vm) = state.vms.get(id) else {
         return Stage::Superseded;
     };
-    if let Some(rollback) = vm.rollback.as_ref().filter(|rollback| rollback.from == wanted) {
-        return Stage::Failed(rollback.told(vm.target));
-    }
     if vm.target != wanted {
         return Stage::Superseded;
     }

@@ -1,15 +1,15 @@
 //! Reports the progress of a deployment's VMs until each reaches a final stage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use blixard_core::deploy::rollout::{Stage, stages};
+use blixard_core::deploy::rollout::{Stage, after_rollback, rollback_of, stages};
 use blixard_core::ports::{BootMillis, UnixMillis};
 use blixard_core::scheduler;
 use blixard_core::state_machine::command::DeployedVm;
 use blixard_core::state_machine::state::Vm;
 use blixard_proto::v1::DeployEvent;
-use blixard_proto::v1::deploy_event::{Event, Finished};
+use blixard_proto::v1::deploy_event::{Event, Finished, Message};
 use blixard_types::VmId;
 use tonic::Status;
 
@@ -55,10 +55,14 @@ async fn until_final(
     let mut changes = server.replica.changes();
     let mut told: BTreeMap<VmId, Stage> = BTreeMap::new();
     let mut since = Waiting::default();
+    let mut rolled_back = BTreeSet::new();
     loop {
         changes.mark_unchanged();
         let now = Now { wall: server.clock.wall(), boot: server.clock.boot() };
         let stages = current(server, vms, now, hosts, &mut since);
+        for text in new_rollbacks(server, vms, &mut rolled_back) {
+            emit(events, Event::Message(Message { text })).await;
+        }
         for (vm, stage, event) in &stages {
             if told.get(vm) != Some(stage) {
                 send(events, event.clone()).await;
@@ -74,6 +78,21 @@ async fn until_final(
             return Err(Status::unavailable("this server has stopped"));
         }
     }
+}
+
+/// Describes each rollback that is not in `announced` yet, and adds it. The VM's later stages are those of its earlier
+/// generation.
+fn new_rollbacks(server: &Server, vms: &[DeployedVm], announced: &mut BTreeSet<VmId>) -> Vec<String> {
+    server.replica.read(|state| {
+        let describe = |deployed: &DeployedVm| {
+            let (_, target) = rollback_of(state, deployed)?;
+            let DeployedVm { vm, generation, .. } = deployed;
+            announced.insert(vm.clone()).then(|| {
+                format!("{vm}: generation {generation} did not become healthy; rolling back to generation {target}")
+            })
+        };
+        vms.iter().filter_map(describe).collect()
+    })
 }
 
 /// The current time on the wall clock and on the boot clock.
@@ -101,12 +120,19 @@ fn current(
             vm.run.host().is_some() && (is_replaced || !vm.wanted_there())
         };
         let frees_capacity = some_wait && state.vms.values().any(goes);
+        // The quarantine after a recovery ends by itself, so the placement timeout starts after it.
+        if state.fencing.quarantine == blixard_core::state_machine::state::Quarantine::Waiting {
+            since.unplaced.clear();
+        }
         let wait_limit = if frees_capacity { CAPACITY_TIMEOUT_MS } else { PLACEMENT_TIMEOUT_MS };
         let stages = stages(state, vms, &waiting);
         let mut told = Vec::with_capacity(stages.len());
-        for (vm, stage) in stages {
+        for (deployed, (vm, stage)) in vms.iter().zip(stages) {
+            let was_final = stage.is_final();
             let stage = fail_on_timeout(&vm, stage, now, wait_limit, &mut since.unplaced);
             let stage = hosts.fail_on_timeout(state, &vm, stage, now, &mut since.still);
+            // A timeout during a rollback must report the rollback too.
+            let stage = if was_final { stage } else { after_rollback(state, deployed, stage) };
             let event = blixard_proto::stage_reached(state, &vm, &stage);
             told.push((vm, stage, event));
         }

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use blixard_types::{Epoch, NodeId, Spec, VmId};
+use blixard_types::{Epoch, NodeId, VmId};
 
 use super::fence::in_partition;
+use super::rollback::is_exhausted;
 use super::{ApplyContext, MembershipRejection, Rejection, Reporter};
-use crate::scheduler::{self, FAILURES_MAX, RefusalReason};
+use crate::scheduler::{self, RefusalReason};
 use crate::state_machine::command::Outcome;
 use crate::state_machine::state::{
     ClusterState, Deletion, Departure, Desired, Eligibility, EventKind, HealthHistory, HealthStatus, Phase,
@@ -43,9 +44,9 @@ impl ClusterState {
         self.check_capacity(id, vm, node)?;
         self.check_pin(id, vm, node)?;
         self.check_policy(id, vm, node)?;
-        let keeps = self.target_spec(vm).is_some_and(Spec::keeps_in_partition);
+        let rule = self.target_spec(vm).map(|spec| self.partition_rule(spec, Some(node))).unwrap_or_default();
         let vm = self.known_vm(id)?;
-        vm.in_partition = in_partition(vm, keeps);
+        vm.in_partition = in_partition(vm, rule);
         vm.run = Run::Placed { node, epoch, phase: Phase::Assigned };
         vm.last_epoch = epoch;
         vm.goes_to(node);
@@ -114,6 +115,7 @@ impl ClusterState {
             );
         }
         let is_task = self.vms.get(id).is_some_and(|vm| self.is_task(vm));
+        let version = self.machine_version;
         let vm = self.known_vm(id)?;
         let Run::Placed { node: host, epoch: at, phase } = &vm.run else {
             return Err(Rejection::OtherEpoch { vm: id.clone(), node, epoch });
@@ -180,9 +182,7 @@ impl ClusterState {
                     *count = count.saturating_add(1);
                     vm.failed_on.insert(node);
                 }
-                // Host failures count too: the VM is down either way, and the previous generation may need less of its
-                // host.
-                let exhausted = *generation == vm.target && vm.tries() >= FAILURES_MAX;
+                let exhausted = *generation == vm.target && is_exhausted(vm, host_failed, version);
                 let (at, generation) = (context.at, *generation);
                 let why = Unplaced::Failed { reason: cut(reason), at, generation, host_failed };
                 let outcome = self.end(id, epoch, why, context);

@@ -3,12 +3,25 @@
 use std::collections::BTreeMap;
 
 use blixard_types::spec::VmKind;
-use blixard_types::{GenerationNumber, Spec, VmId};
+use blixard_types::{GenerationNumber, VmId};
 
 use super::ApplyContext;
 use super::fence::runs_next;
+use crate::scheduler::FAILURES_MAX;
 use crate::state_machine::command::Outcome;
-use crate::state_machine::state::{ClusterState, EventKind, Generation, HealthHistory, Rollback, Vm};
+use crate::state_machine::state::{
+    ClusterState, EventKind, Generation, HealthHistory, InPartition, Rollback, Vm,
+};
+use crate::state_machine::version::StateMachineVersion;
+
+/// Whether the latest failure of a VM's target generation triggers a rollback.
+///
+/// A host reports a failed guest only once systemd has used up its restart burst, so one report is enough. A host
+/// failure may be transient and is retried first. It counts too, because the previous generation may need less of its
+/// host.
+pub(super) fn is_exhausted(vm: &Vm, host_failed: bool, version: StateMachineVersion) -> bool {
+    (!host_failed && version >= StateMachineVersion::V3) || vm.tries() >= FAILURES_MAX
+}
 
 impl ClusterState {
     /// Rolls a VM back, if possible, after its target generation has failed for `reason`. Returns `without` if there is
@@ -20,11 +33,11 @@ impl ClusterState {
         without: Outcome,
         context: ApplyContext,
     ) -> Outcome {
-        let Some((to, keeps)) = self.vms.get(id).and_then(|vm| self.rollback_target(id, vm)) else {
+        let Some((to, rule)) = self.vms.get(id).and_then(|vm| self.rollback_target(id, vm)) else {
             return without;
         };
         let Some(vm) = self.vms.get_mut(id) else { return without };
-        runs_next(vm, keeps);
+        runs_next(vm, rule);
         let from = std::mem::replace(&mut vm.target, to);
         vm.preparing = None;
         vm.rollback = Some(Rollback { from, reason: reason.to_owned() });
@@ -37,7 +50,7 @@ impl ClusterState {
 
     /// The newest earlier generation that was healthy, and whether it keeps running in a partition. It must be able to
     /// run on the VM's current host with the existing volumes.
-    fn rollback_target(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, bool)> {
+    fn rollback_target(&self, id: &VmId, vm: &Vm) -> Option<(GenerationNumber, InPartition)> {
         let (tried, spec) = (vm.target_generation()?, self.target_spec(vm)?);
         if tried.health_history == HealthHistory::EverHealthy || !spec.update.rollback || !vm.wanted() {
             return None;
@@ -51,6 +64,6 @@ impl ClusterState {
             spec.kind == VmKind::Service && then.kind == VmKind::Service && spec.volumes == then.volumes;
         let defined = BTreeMap::from([(id, then)]);
         let fits = alike && self.may_return(id, spec, then) && self.stays(&defined, id, &before.system, then);
-        fits.then(|| (to, Spec::keeps_in_partition(then)))
+        fits.then(|| (to, self.partition_rule(then, vm.run.host())))
     }
 }

@@ -153,3 +153,18 @@ fn failed_checks_wait_before_next_round() {
     let pending = told(VmMemory { checks: failed, ..memory(Some(2000)) }, HealthStatus::Pending);
     check_at(5100, assigned(false, true), Some(active(1, 1)), pending, "wait until 6000");
 }
+
+#[test]
+fn slow_crash_loop_is_unhealthy_at_deadline() {
+    // Each run ends after 2 s, so the VM never stays up for 3 s and never uses up its restart burst.
+    let check = |now: u64, restarts: u32, state, expected: &str| {
+        let seen = ObservedUnit { restarts, ..unit(1, 1, state) };
+        let spell = ActiveSpell { main_pid: seen.main_pid, restarts, since: BootMillis(now - 1999) };
+        let memory = VmMemory { active: Some(spell), ..memory(None) };
+        check_at(now, assigned(false, false), Some(seen), memory, expected);
+    };
+    check(3000, 0, UnitState::Active, PENDING);
+    check(10_999, 2, UnitState::Active, PENDING);
+    check(11_000, 2, UnitState::Active, &unhealthy("did not stay up long enough before the health deadline"));
+    check(11_000, 2, UnitState::Activating, &unhealthy("did not start before the health deadline"));
+}

@@ -53,12 +53,61 @@ fn unhealthy_generation_rolls_back_to_last_healthy() {
     let event = cluster.state.events.iter().next_back().unwrap().kind.clone();
     let (from, to, reason) = (GenerationNumber(3), GenerationNumber(1), "no answer".to_owned());
     assert_eq!(event, EventKind::Rollback { vm: vm("web"), from, to, reason });
-    let [(_, Stage::Failed(told))] = &stages(&cluster.state, &vms, &[].into())[..] else { panic!() };
-    assert_eq!(told, "rolled back to generation 1: generation 3 did not become healthy: no answer");
     // Later reports about the failed generation change nothing.
     cluster.ok(report(1, "web", 1, unhealthy(3)));
     cluster.ok(report(1, "web", 1, failed(3, "boom")));
     assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0));
+    cluster.ok(place("web", 1, 2));
+    cluster.ok(report(1, "web", 2, running(1, HealthStatus::Healthy)));
+    let [(_, Stage::Failed(told))] = &stages(&cluster.state, &vms, &[].into())[..] else { panic!() };
+    assert_eq!(told, "rolled back to generation 1: generation 3 did not become healthy: no answer");
+}
+
+#[test]
+fn generation_rolls_back_when_restart_burst_is_used_up() {
+    let mut cluster = upgraded(spec(100), spec(100));
+    cluster.ok(report(1, "web", 1, failed(2, "boom")));
+    assert_eq!((target(&cluster), cluster.vm("web").failures), (1, 0));
+    let waiting = crate::scheduler::plan(&cluster.state, cluster.at).waiting;
+    assert!(waiting.is_empty(), "the old generation starts without backoff: {waiting:?}");
+}
+
+#[test]
+fn failure_of_other_or_proven_generation_does_not_roll_back() {
+    for before in [running(1, HealthStatus::Healthy), running(2, HealthStatus::Healthy)] {
+        let VmReport::Running { generation, .. } = before else { panic!() };
+        let mut cluster = upgraded(spec(100), spec(100));
+        cluster.ok(report(1, "web", 1, before));
+        cluster.ok(report(1, "web", 1, failed(generation.0, "boom")));
+        assert_eq!(target(&cluster), 2);
+    }
+}
+
+/// Rolls back a crashing generation 2, applies the `last` report about generation 1, and returns the deployment's stage.
+fn stage_after_rollback(last: Option<VmReport>) -> Stage {
+    let mut cluster = Cluster::with_hosts(&[(1, 1000)]);
+    cluster.deploy("web", "a", spec(100));
+    cluster.ok(place("web", 1, 1));
+    cluster.ok(report(1, "web", 1, running(1, HealthStatus::Healthy)));
+    let Outcome::Deployed { vms, .. } = cluster.deploy("web", "b", spec(100)) else { panic!() };
+    cluster.ok(report(1, "web", 1, failed(2, "boom")));
+    if let Some(one) = last {
+        cluster.ok(place("web", 1, 2));
+        cluster.ok(report(1, "web", 2, one));
+    }
+    stages(&cluster.state, &vms, &[].into()).remove(0).1
+}
+
+#[test]
+fn deployment_waits_until_rollback_has_finished() {
+    let summary = "rolled back to generation 1: generation 2 did not become healthy: boom";
+    let failed_too =
+        |reason| Stage::Failed(format!("{summary}\ngeneration 1 is not healthy either: {reason}"));
+    assert_eq!(stage_after_rollback(None), Stage::Placing(None));
+    assert!(matches!(stage_after_rollback(Some(running(1, HealthStatus::Pending))), Stage::Checking(_)));
+    assert_eq!(stage_after_rollback(Some(running(1, HealthStatus::Healthy))), Stage::Failed(summary.into()));
+    assert_eq!(stage_after_rollback(Some(unhealthy(1))), failed_too("no answer"));
+    assert_eq!(stage_after_rollback(Some(failed(1, "bang"))), failed_too("bang"));
 }
 
 #[test]
@@ -73,8 +122,9 @@ fn last_healthy_generation_is_never_pruned() {
 }
 
 #[test]
-fn generation_rolls_back_after_five_failed_starts() {
+fn version_2_rolls_back_after_five_failed_starts() {
     let mut cluster = upgraded(spec(100), spec(100));
+    cluster.state.machine_version = StateMachineVersion::V2;
     cluster.ok(report(1, "web", 1, VmReport::Stopped));
     for epoch in 2..2 + u64::from(FAILURES_MAX) {
         assert_eq!(target(&cluster), 2);
