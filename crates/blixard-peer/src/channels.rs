@@ -97,10 +97,12 @@ impl Channels {
         if let Some(known) = known {
             return Ok(Arc::clone(known));
         }
-        let channel = self
-            .dialer
-            .channel(peer)
-            .map_err(|error| PeerError::Unreachable { node: peer.node, reason: error.to_string() })?;
+        let channel = match kind {
+            ChannelKind::Snapshots => self.dialer.bulk_channel(peer),
+            ChannelKind::Append | ChannelKind::Calls | ChannelKind::Requests => self.dialer.channel(peer),
+        };
+        let channel =
+            channel.map_err(|error| PeerError::Unreachable { node: peer.node, reason: error.to_string() })?;
         let state = Arc::new(State { address: peer.address.clone(), channel, backoff: Mutex::default() });
         links.insert((peer.node, kind), Arc::clone(&state));
         Ok(state)

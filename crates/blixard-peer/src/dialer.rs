@@ -6,10 +6,9 @@ use std::time::Duration;
 use blixard_core::ports::peer::PeerAddress;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::keepalive::{self, Keepalive};
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The HTTP/2 keep-alive interval and timeout. Without keep-alives, a peer that vanishes blocks requests until TCP
-/// times out after minutes, and a peer that returns is not reached until TCP retransmits.
-pub(crate) const KEEPALIVE: Duration = Duration::from_secs(1);
 /// The flow control window per stream. A connection gets twice as much. It holds several large messages, so that the
 /// sender does not wait for a round trip between them.
 pub(crate) const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -18,6 +17,11 @@ pub(crate) const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub trait Dialer: fmt::Debug + Send + Sync + 'static {
     /// Returns a lazy channel that connects on first use, reconnects automatically, and accepts only the named node.
     fn channel(&self, peer: &PeerAddress) -> Result<Channel, DialError>;
+
+    /// Like [`Dialer::channel`], for a transfer that should survive a stall of the network.
+    fn bulk_channel(&self, peer: &PeerAddress) -> Result<Channel, DialError> {
+        self.channel(peer)
+    }
 }
 
 /// Why a gRPC channel to another node cannot be created.
@@ -29,13 +33,13 @@ pub enum DialError {
     Credentials { reason: String },
 }
 
-/// Applies the settings that all peer connections share.
+/// Applies the settings that all peer connections share, with the default [`Keepalive`] for short calls.
 pub fn configure(endpoint: Endpoint) -> Endpoint {
-    endpoint
+    Keepalive::default()
+        .control(endpoint)
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
-        .http2_keep_alive_interval(KEEPALIVE)
-        .keep_alive_timeout(KEEPALIVE)
+        .http2_keep_alive_interval(keepalive::INTERVAL)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)

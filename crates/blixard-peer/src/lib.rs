@@ -13,11 +13,13 @@
 mod channels;
 mod client;
 mod dialer;
+mod keepalive;
 mod server;
 
 pub use channels::{ChannelKind, Channels, Link};
 pub use client::GrpcPeers;
 pub use dialer::{DialError, Dialer, PlainDialer, configure};
+pub use keepalive::Keepalive;
 pub use server::{PeerService, configure_server, service};
 
 /// The maximum size of a Raft message between nodes. Append messages are about 1 MiB and snapshot chunks are smaller.

@@ -12,7 +12,8 @@ use tonic::transport::Server;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::MAX_MESSAGE_BYTES;
-use crate::dialer::{KEEPALIVE, WINDOW_BYTES};
+use crate::dialer::WINDOW_BYTES;
+use crate::keepalive;
 
 /// The implementation of `RaftService`.
 pub struct PeerService {
@@ -36,8 +37,8 @@ pub fn service(endpoint: SharedPeerEndpoint) -> RaftServiceServer<PeerService> {
 /// connection, or small responses wait for the acknowledgement of earlier ones.
 pub fn configure_server(server: Server) -> Server {
     server
-        .http2_keepalive_interval(Some(KEEPALIVE))
-        .http2_keepalive_timeout(Some(KEEPALIVE))
+        .http2_keepalive_interval(Some(keepalive::INTERVAL))
+        .http2_keepalive_timeout(Some(keepalive::BULK_MAX))
         .initial_stream_window_size(WINDOW_BYTES)
         .initial_connection_window_size(2 * WINDOW_BYTES)
 }

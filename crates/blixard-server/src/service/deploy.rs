@@ -32,6 +32,8 @@ const EVENTS_QUEUED: usize = 1024;
 
 /// Timeout for probing another builder. A probe takes about a millisecond within a data centre.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the preferred builder is probed before the next one is tried. An unanswered probe takes at least 2 s.
+const PREFERRED_PROBES: u32 = 3;
 
 #[derive(Clone)]
 pub struct DeployApi {
@@ -118,7 +120,14 @@ impl DeployApi {
         let builders = self.server.replica.read(|state| builders(state, self.server.node, last));
         let mut failures = Vec::new();
         for (node, name) in builders {
-            match self.probe(node).await {
+            // The preferred builder may hold the caller's upload, so a short stall must not replace it.
+            let mut probed = self.probe(node).await;
+            for _ in 1..PREFERRED_PROBES {
+                if probed.is_err() && failures.is_empty() {
+                    probed = self.probe(node).await;
+                }
+            }
+            match probed {
                 Ok(channel) => {
                     *self.builders.last() = Some(node);
                     return Ok((name, channel));
