@@ -26,11 +26,18 @@ with subtest("a changed guest creates generation 2"):
 
 with subtest("an unhealthy generation fails the deployment and is rolled back"):
     assert deploy("three") != 0
-    machine.wait_until_succeeds("blixard vm show -o json app | grep -q '\"runningGeneration\": *2'", timeout=900)
+    assert generation() == 2
 
 with subtest("a restarted daemon adopts the running guest"):
     unit = "blixard-vm-default-app-run.service"
     before = machine.succeed(f"systemctl show --value --property=MainPID {unit}")
     machine.succeed("systemctl restart blixardd.service")
     machine.succeed("blixard status")
+    assert machine.succeed(f"systemctl show --value --property=MainPID {unit}") == before
+
+with subtest("failover is paused and resumed without a restart of the guest"):
+    assert machine.succeed("blixard cluster failover pause").startswith("failover paused")
+    assert json.loads(machine.succeed("blixard status -o json"))["failover"]["pausedByOperator"]
+    assert machine.succeed("blixard cluster failover resume").startswith("failover resumed")
+    assert not json.loads(machine.succeed("blixard status -o json"))["failover"]["paused"]
     assert machine.succeed(f"systemctl show --value --property=MainPID {unit}") == before

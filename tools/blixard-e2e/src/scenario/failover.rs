@@ -4,12 +4,15 @@
 
 #![allow(clippy::print_stdout, reason = "failover scenarios print their measurements")]
 
+mod backup_restore;
 mod builder_killed;
 mod crash_loop;
 mod credentials;
 mod daemon_hung;
 mod daemon_restart_short;
 mod drain;
+mod failover_paused;
+mod fast_rollback;
 mod fence_under_load;
 pub mod figures;
 mod host_killed;
@@ -21,8 +24,12 @@ mod leader_and_host_die_together;
 mod one_becomes_three;
 mod quorum_lost;
 mod rebalance;
+mod runners;
+mod status;
 mod story;
+mod switch_reboot;
 mod task;
+mod two_machines;
 mod upgrade_from_released;
 mod volume_sticks;
 mod watch;
@@ -52,10 +59,15 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     host_shutdown::SCENARIO,
     volume_sticks::SCENARIO,
     crash_loop::SCENARIO,
+    fast_rollback::SCENARIO,
+    switch_reboot::SCENARIO,
+    two_machines::SCENARIO,
+    failover_paused::SCENARIO,
     rebalance::SCENARIO,
     credentials::SCENARIO,
     host_only_node::SCENARIO,
     quorum_lost::SCENARIO,
+    backup_restore::SCENARIO,
     one_becomes_three::SCENARIO,
     task::SCENARIO,
     upgrade_from_released::SCENARIO,
@@ -63,6 +75,10 @@ pub(super) const SCENARIOS: &[Scenario] = &[
 
 /// A generous timeout. On a busy machine an emulated guest takes a minute to boot, and some steps wait for two boots.
 const LIMIT: Duration = Duration::from_mins(10);
+
+/// A line of `[fencing]`. Without it, a restarted daemon extends its lease, which hides a late renewal and delays the
+/// host's next failover.
+const NO_EXTENSION: &str = "restart_lease_ms = 0\n";
 
 /// The guests of [`Trio::with_guests`].
 const GUESTS: [&str; 3] = ["one", "two", "three"];
@@ -76,8 +92,17 @@ struct Trio {
 impl Trio {
     /// Creates the cluster with a fencing profile, deploys a fixture, and waits until its VMs are healthy.
     fn with(context: &mut Context, profile: &str, fixture: Fixture, vms: &[&str]) -> anyhow::Result<Self> {
-        let fencing = format!("[fencing]\nprofile = \"{profile}\"\n");
-        let hosts = cluster_of_three(context, |_, config| config + &fencing)?;
+        Self::with_fencing(context, &format!("profile = \"{profile}\"\n{NO_EXTENSION}"), fixture, vms)
+    }
+
+    /// Like `with`, but takes the lines of `[fencing]`.
+    fn with_fencing(
+        context: &mut Context,
+        fencing: &str,
+        fixture: Fixture,
+        vms: &[&str],
+    ) -> anyhow::Result<Self> {
+        let hosts = cluster_of_three(context, |_, config| format!("{config}[fencing]\n{fencing}"))?;
         let first = hosts.first().context("no hosts")?;
         for host in &hosts {
             build_everywhere(host, fixture, vms)?;
@@ -149,9 +174,34 @@ impl Trio {
         runs.into_iter().find(|run| (run.host == leader) == leads).context(shown)
     }
 
+    /// Lets `duration` pass, and checks that none of `runs` ends meanwhile.
+    fn check_running_for(&self, duration: Duration, runs: &[&Span]) -> anyhow::Result<()> {
+        let end = self.watch.now() + duration;
+        wait::until("the time to pass", LIMIT, || {
+            let spans = self.watch.spans();
+            for run in runs {
+                ensure!(spans.contains(run), "{} has stopped on {}: {spans:?}", run.vm, run.host);
+            }
+            Ok(if self.watch.now() >= end { Seen::Done(()) } else { Seen::Instead(String::new()) })
+        })
+    }
+
+    /// Waits until a run has ended.
+    fn await_end(&self, run: &Span) -> anyhow::Result<()> {
+        wait::until(&format!("{} to stop on {}", run.vm, run.host), LIMIT, || {
+            let spans = self.watch.spans();
+            Ok(if spans.contains(run) { Seen::Instead(format!("{spans:?}")) } else { Seen::Done(()) })
+        })
+    }
+
     /// Checks that no VM ever ran on two hosts at once.
     fn check_never_twice(&self) -> anyhow::Result<()> {
-        let spans = self.watch.spans();
+        self.check_never_twice_except(&[])
+    }
+
+    fn check_never_twice_except(&self, exempt: &[&str]) -> anyhow::Result<()> {
+        let mut spans = self.watch.spans();
+        spans.retain(|span| !exempt.contains(&span.vm.as_str()));
         for (at, one) in spans.iter().enumerate() {
             let others = spans.iter().skip(at + 1);
             for other in others.filter(|other| other.vm == one.vm && other.host != one.host) {

@@ -23,6 +23,8 @@ const LIMIT: Duration = Duration::from_mins(10);
 const VM: &str = "clerk";
 const FILES: &str = "blixard-vm-default-clerk-fs.service";
 const SHARING: &str = "[host]\nshared_directories = { \"/srv/work\" = { writable = true } }\n";
+/// The host is partitioned soon after a restart of its daemon, and an extended lease would delay its fencing.
+const FENCING: &str = "[fencing]\nrestart_lease_ms = 0\n";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
@@ -33,7 +35,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for host in sharing {
         host.shell(&format!("mkdir /srv/work; echo from-{} > /srv/work/notice", host.name()))?;
         host.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
-        host.install_blixard_with(&binaries, &(config(host, Kind::Host) + SHARING))?;
+        host.install_blixard_with(&binaries, &(config(host, Kind::Host) + SHARING + FENCING))?;
     }
     let flake = fixture::prepare(server, Fixture::Shares)?;
     nothing_else_is_shared(server, &flake)?;

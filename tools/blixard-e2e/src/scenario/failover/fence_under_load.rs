@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 
-use super::{Trio, await_healthy, cluster_of_three, lease_of};
+use super::{NO_EXTENSION, Trio, await_healthy, cluster_of_three, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::guest::Guest;
@@ -129,7 +129,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
 pub(super) fn measure(context: &mut Context) -> anyhow::Result<(Trio, Vec<(&'static str, Duration)>)> {
     let hosts = cluster_of_three(context, |host, config| {
         let label = if host.name() == VICTIM { "labels = { fenced = \"yes\" }\n" } else { "" };
-        config.replace("[node]\n", &format!("[node]\n{label}"))
+        config.replace("[node]\n", &format!("[node]\n{label}")) + "[fencing]\n" + NO_EXTENSION
     })?;
     let [queried, _, host] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
     // Prepares the host for builds.
@@ -230,10 +230,11 @@ fn await_instant(trio: &Trio, at: Duration) -> anyhow::Result<()> {
     })
 }
 
-/// Waits until everything that ran at `begun` has ended, and returns the time of the last exit.
+/// Waits until everything fenced that ran at `begun` has ended, and returns the time of the last exit.
 fn gone(trio: &Trio, host: &Host, begun: Duration) -> anyhow::Result<Duration> {
     wait::until("everything to be gone", LIMIT, || {
-        let spans = trio.watch.spans();
+        let mut spans = trio.watch.spans();
+        spans.retain(|span| !span.vm.starts_with(KEPT));
         let ran = spans.iter().filter(|span| span.host == host.name() && span.from < begun);
         let ends: Option<Vec<Duration>> =
             ran.filter(|span| span.to.is_none_or(|to| to >= begun)).map(|span| span.to).collect();

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{LIMIT, Trio, figure, lease_of};
+use super::{LIMIT, NO_EXTENSION, Trio, figure, lease_of};
 use crate::fixture::{self, Fixture};
 use crate::host::{Binaries, Host};
-use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join, leader};
+use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, config, join, leader, token};
 use crate::scenario::guest::{Guest, field};
 use crate::scenario::{Context, Needs, Scenario};
 use crate::wait::{self, Seen};
@@ -33,8 +33,13 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     }
     await_voters(builder, 3)?;
     // Each joins through a different server.
-    join(one, &binaries, second, Kind::Host)?;
-    join(other, &binaries, third, Kind::Host)?;
+    for (host, server) in [(one, second), (other, third)] {
+        host.write("/etc/blixard/join", token(server, &["--role", "host"])?, 0o600)?;
+        host.install_blixard_with(
+            &binaries,
+            &format!("{}[fencing]\n{NO_EXTENSION}", config(host, Kind::Host)),
+        )?;
+    }
     hosts_have_no_log(&[one, other])?;
 
     let trio = Trio::watching(vec![one.clone(), other.clone()], &[])?;

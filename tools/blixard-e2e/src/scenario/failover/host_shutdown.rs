@@ -18,7 +18,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const VMS: [&str; 2] = ["hello", "world"];
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
-    let trio = Trio::with(context, "default", Fixture::Guests, &VMS)?;
+    // Lease extensions are enabled, but a host that shuts down must not take one.
+    let trio = Trio::with_fencing(context, "", Fixture::Guests, &VMS)?;
     let before = trio.vm_on(false, &VMS)?;
     let host = trio.host(&before.host)?;
     let name = VMS.into_iter().find(|vm| *vm == before.vm).context("unknown VM")?;
@@ -44,6 +45,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     // Stopping with its host is not a failure of the guest.
     let events = trio.other_than(host)?.run_ok(&["blixard", "events", "-o", "json", "--after", "0"])?;
     ensure!(!events.contains(r#""event":"failed""#) && events.contains("host-lost"), "{events}");
+    ensure!(!events.contains("lease-extended") && !events.contains("failover-paused"), "{events}");
 
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;

@@ -3,7 +3,7 @@
 
 use anyhow::ensure;
 
-use super::{Trio, await_healthy, build_everywhere};
+use super::{NO_EXTENSION, Trio, await_healthy, build_everywhere};
 use crate::fixture::{self, Fixture};
 use crate::scenario::cluster::{Kind, await_voters, bootstrap_config, join};
 use crate::scenario::guest::Guest;
@@ -21,7 +21,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
     let hosts = context.test_cluster(3)?.hosts().to_vec();
     let [first, second, third] = hosts.as_slice() else { anyhow::bail!("expected three hosts") };
-    first.install_blixard(&binaries)?;
+    let fencing = format!("[fencing]\n{NO_EXTENSION}");
+    first.install_blixard_with(&binaries, &format!("[node]\nname = \"{}\"\n{fencing}", first.name()))?;
     let trio = Trio::watching(hosts.clone(), &[])?;
     let flake = fixture::prepare(first, Fixture::Guests)?;
     first.run_ok(&["blixard", "deploy", &format!("{flake}#hello")])?;
@@ -29,7 +30,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     hello.await_boot_after(0)?;
     let before = hello.healthy()?;
 
-    first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::AllRoles), 0o644)?;
+    first.write("/etc/blixard/blixardd.toml", bootstrap_config(first, Kind::AllRoles) + &fencing, 0o644)?;
     first.run_ok(&["systemctl", "restart", "blixardd"])?;
     first.run_ok(&["blixard", "cluster", "init"])?;
     for other in [second, third] {

@@ -24,8 +24,9 @@ const VMS: [&str; 3] = ["sleeper-1", "sleeper-2", "sleeper-3"];
 const DATA: &str = "/var/lib/blixard";
 const RECOVER: [&str; 4] = ["blixardd", "--config", "/etc/blixard/blixardd.toml", "recover"];
 
-/// The minimum quarantine of a new cluster incarnation.
-const QUARANTINE: Duration = Duration::from_secs(37);
+/// The minimum quarantine of a new cluster incarnation: the default lease extension, clock drift and the heartbeat
+/// timeout.
+const QUARANTINE: Duration = Duration::from_millis(129_925);
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let trio = Trio::with(context, "default", Fixture::Sleepers(3), &VMS)?;
@@ -82,7 +83,7 @@ fn recover(trio: &Trio, left: &Host) -> anyhow::Result<Duration> {
     ensure!(queried.status.code() == Some(6), "{}", queried.unexpected("should only have printed its plan"));
     for words in [
         "certificates revoked: n1, n2.",
-        "3 VMs will be rescheduled, at the earliest 37 s",
+        "3 VMs will be rescheduled, at the earliest 130 s",
         "Nothing was changed.",
     ] {
         ensure!(queried.stdout.contains(words), "no {words:?} in {}", queried.stdout);

@@ -1,9 +1,12 @@
 //! A cluster of the last release is upgraded node by node under running guests.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{GUESTS, LIMIT, Trio, await_healthy, await_renewed, lease_of};
+use super::runners::{self, LOCAL_VOLUME, REPLACE, Runner};
+use super::{GUESTS, LIMIT, Trio, await_healthy, await_renewed, lease_of, status};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::release::Release;
@@ -22,6 +25,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 const OLD_CLI: &str = "/usr/local/bin/blixard-released";
 /// The guest with volumes.
 const VOLUME_GUEST: &str = "ledger";
+/// A VM with a local volume on the host that is upgraded first. It gets new generations during the upgrade.
+const DATABASE: &str = "database";
 
 fn run(context: &mut Context) -> anyhow::Result<()> {
     let binaries = context.binaries()?;
@@ -32,6 +37,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for fixture in [Fixture::ThreeGuests, Fixture::Volumes] {
         first.run_ok(&[OLD_CLI, "deploy", &fixture::prepare(first, fixture)?])?;
     }
+    runners::deploy_on(first, &hosts, first, &[Runner::sleeper(DATABASE).with_spec(LOCAL_VOLUME)])?;
     let guests = [&GUESTS[..], &[VOLUME_GUEST]].concat();
     for &name in &guests {
         Guest { host: first, name }.await_boot_after(0)?;
@@ -42,7 +48,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let leases_before = leases()?;
 
     let mut generation = 0;
-    for host in &hosts {
+    for (upgraded, host) in (1..).zip(&hosts) {
         let configuration = host.run_ok(&["cat", "/etc/blixard/blixardd.toml"])?;
         host.place_blixard(&binaries, &configuration)?;
         host.run_ok(&["systemctl", "restart", "blixardd"])?;
@@ -55,6 +61,9 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
                 deploy_new_generation(caller, cli, generation)?;
             }
         }
+        if upgraded < hosts.len() {
+            new_rules_are_off(host, first, upgraded)?;
+        }
         await_equal_states(&hosts)?;
         let now = stored_records(host, &guests)?;
         ensure!(now == records, "records changed when {} was upgraded:\n{records:#?}\n{now:#?}", host.name());
@@ -66,6 +75,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
         ensure!(matches!(runs[..], [run] if run.to.is_none()), "{name} was restarted: {runs:?}");
     }
     ensure!(leases()? == leases_before, "a lease expired during the upgrade");
+    new_rules_are_on(&trio, first, hosts.len() - 1)?;
     trio.check_never_twice()?;
 
     // The new daemon stops a guest that the old one started, and starts it with its old disk.
@@ -81,6 +91,42 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     for command in ["node list", "events", "vm explain one", "gc --dry-run", "vm delete sleeper-1"] {
         first.shell(&format!("{OLD_CLI} {command}"))?;
     }
+    Ok(())
+}
+
+fn deploy_database(caller: &Host, release: usize) -> anyhow::Result<()> {
+    let script = format!("echo release {release}; exec sleep infinity");
+    runners::deploy(caller, &[Runner { script: &script, spec: LOCAL_VOLUME, ..Runner::sleeper(DATABASE) }])
+}
+
+/// While a server is old, nothing that it would apply differently is accepted. `caller` and `first` are upgraded.
+fn new_rules_are_off(caller: &Host, first: &Host, release: usize) -> anyhow::Result<()> {
+    let flake = runners::write(caller, &[Runner::sleeper("replaced").with_spec(REPLACE)])?;
+    for argv in [&["blixard", "cluster", "failover", "pause"][..], &["blixard", "deploy", flake]] {
+        let refusal = caller.run(argv)?.refused()?;
+        ensure!(refusal.contains("upgrade"), "{argv:?} gave no upgrade hint: {refusal}");
+    }
+    deploy_database(caller, release)?;
+    ensure!(!runners::is_unfenced(first, DATABASE)?, "a VM runs unfenced while a server is old");
+    Ok(())
+}
+
+/// A VM with a local volume changes over with its next generation, and not before. `release` is the deployed one.
+fn new_rules_are_on(trio: &Trio, first: &Host, release: usize) -> anyhow::Result<()> {
+    let runs = [&trio.run_of(DATABASE)?, &trio.run_of(VOLUME_GUEST)?];
+    wait::until("the new rules to be active", LIMIT, || {
+        let output = first.run(&["blixard", "cluster", "failover", "pause"])?;
+        Ok(if output.status.success() { Seen::Done(()) } else { Seen::Instead(output.stderr) })
+    })?;
+    first.run_ok(&["blixard", "cluster", "failover", "resume"])?;
+    status::await_armed(first)?;
+    deploy_database(first, release)?;
+    first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Volumes)?])?;
+    await_renewed(&trio.hosts)?;
+    trio.check_running_for(Duration::ZERO, &runs)?;
+    ensure!(!runners::is_unfenced(first, DATABASE)?, "an unchanged deployment unfenced a VM");
+    deploy_database(first, release + 1)?;
+    ensure!(runners::is_unfenced(first, DATABASE)?, "the next generation is still fenced");
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{LIMIT, Trio, await_back, await_healthy};
+use super::{LIMIT, Trio, await_back, await_healthy, runners, status};
 use crate::fixture::{self, Fixture};
 use crate::host::Host;
 use crate::scenario::{Context, Needs, Scenario};
@@ -36,6 +36,8 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     let queried = trio.other_than(&host)?.clone();
     let first = made(&host, &queried)?;
     let grown = grows_and_does_not_shrink(&queried, &first)?;
+    stays_placed_on_lost_host(&trio, (&host, &queried), &grown)?;
+    let grown = becomes_fenced(&host, &queried, &grown)?;
     waits_for_its_host(&trio, (&host, &queried), &grown)?;
     runs_elsewhere_when_abandoned(&trio, (&host, &queried), &grown)?;
     deleted_only_on_request(&trio, (&host, &queried), &grown)?;
@@ -144,6 +146,44 @@ fn grows_and_does_not_shrink(queried: &Host, first: &Found) -> anyhow::Result<Fo
     );
     ensure!(again.scratch != grown.scratch, "the ephemeral volume outlived its placement: {again:?}");
     Ok(again)
+}
+
+/// By default the VM has no lease deadline, so it stays placed on a lost host, which starts it when it returns.
+fn stays_placed_on_lost_host(
+    trio: &Trio,
+    (host, queried): (&Host, &Host),
+    before: &Found,
+) -> anyhow::Result<()> {
+    ensure!(runners::is_unfenced(host, VM)?, "a VM that cannot move is fenced");
+    let run = trio.run_of(VM)?;
+    host.kill()?;
+    wait::until("the host to be declared lost", LIMIT, || {
+        let lost = status::count_events(queried, "node-lost")?;
+        Ok(if lost > 0 { Seen::Done(()) } else { Seen::Instead("no event".to_owned()) })
+    })?;
+    let shown = json(queried, &["vm", "show", VM])?;
+    ensure!(shown.get("node").is_some_and(|node| node == host.name()), "{shown}");
+    trio.await_end(&run)?;
+    host.boot()?;
+    super::super::cluster::await_voters(host, 3)?;
+    ensure!(trio.await_run(VM)?.host == host.name(), "{:?}", trio.watch.spans());
+    await_healthy(queried, VM)?;
+    let back = found(queried)?;
+    ensure!(back.data == before.data, "{back:?} after {before:?}");
+    Ok(())
+}
+
+/// Sets `onPartition = "stop"`, so that the VM is unplaced when its host is lost.
+fn becomes_fenced(host: &Host, queried: &Host, before: &Found) -> anyhow::Result<Found> {
+    let flake = flake_with(queried, 12)?;
+    queried.shell(&format!(
+        r#"sed -i 's/spec.volumes =/spec.placement.onPartition = "stop"; &/' {flake}/flake.nix"#
+    ))?;
+    queried.run_ok(&["blixard", "deploy", &flake])?;
+    ensure!(!runners::is_unfenced(host, VM)?, "a VM with `onPartition = \"stop\"` is not fenced");
+    let now = found(queried)?;
+    ensure!(now.data == before.data, "{now:?} after {before:?}");
+    Ok(now)
 }
 
 /// Kills the VM's host, and checks that the VM waits with a reason and a hint instead of running elsewhere.

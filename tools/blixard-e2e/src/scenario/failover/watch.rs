@@ -99,7 +99,8 @@ fn unix_now() -> Duration {
 /// The kernel files that show what a host executes.
 struct Place {
     host: String,
-    slice: PathBuf,
+    /// The slices of fenced VMs, and of VMs that keep running in a partition.
+    slices: [PathBuf; 2],
     /// Taps and their `carrier` files. A tap has a carrier while a process holds it.
     taps: Vec<(String, PathBuf)>,
 }
@@ -110,7 +111,8 @@ impl Place {
             |tap: &&str| Ok(((*tap).to_owned(), host.see(&format!("/sys/class/net/{tap}/carrier"))?));
         Ok(Self {
             host: host.name().to_owned(),
-            slice: host.group("blixard.slice/blixard-default.slice"),
+            slices: ["blixard", "blixardkeep"]
+                .map(|name| host.group(&format!("{name}.slice/{name}-default.slice"))),
             taps: taps.iter().map(carrier).collect::<anyhow::Result<Vec<_>>>()?,
         })
     }
@@ -119,7 +121,7 @@ impl Place {
     fn populated(&self) -> Vec<String> {
         let held = |path: &Path| std::fs::read_to_string(path).is_ok_and(|carrier| carrier.trim() == "1");
         let taps = self.taps.iter().filter(|(_, path)| held(path)).map(|(tap, _)| tap.clone());
-        populated(&self.slice).into_iter().chain(taps).collect()
+        self.slices.iter().flat_map(|slice| populated(slice)).chain(taps).collect()
     }
 }
 
