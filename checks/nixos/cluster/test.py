@@ -62,6 +62,13 @@ with subtest("a switch of its host restarts the daemon, but not the guest"):
     host.wait_until_succeeds("blixard node list -o json | grep '\"switched\"'", timeout=120)
     assert main_pid(host, unit) == guest
 
+with subtest("rotating the CA restarts neither a daemon nor the guest"):
+    authority = json.loads(alpha.succeed("blixard cluster status -o json"))["authority"]
+    daemon = main_pid(host, "blixardd.service")
+    rotated = json.loads(alpha.succeed("blixard cluster rotate-ca -o json"))
+    assert rotated["authority"] != authority and sorted(rotated["nodes"]) == ["alpha", "beta", "gamma"], rotated
+    assert (main_pid(host, unit), main_pid(host, "blixardd.service")) == (guest, daemon)
+
 with subtest("the guest fails over when its host crashes"):
     others = [node for node in [alpha, beta, gamma] if node is not host]
     host.crash()

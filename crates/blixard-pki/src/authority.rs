@@ -18,6 +18,7 @@ use time::{Duration, OffsetDateTime};
 
 use crate::credentials::SigningRequest;
 use crate::name::{cluster_domain, node_dns_name};
+use crate::peer::PeerIdentity;
 
 /// Validity of the CA certificate, chosen to exceed the lifetime of the hardware.
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
@@ -30,7 +31,11 @@ const CLOCK_SLACK: Duration = Duration::hours(1);
 
 /// The CA certificate, which every node trusts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Root(CertificateDer<'static>);
+pub struct Root {
+    certificate: CertificateDer<'static>,
+    /// The hash of the CA's name.
+    name: Sha256Hash,
+}
 
 /// The bytes are not a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -44,25 +49,34 @@ impl Root {
     /// Fails if the bytes are not exactly one X.509 certificate.
     pub fn new(der: Vec<u8>) -> Result<Self, RootError> {
         use x509_parser::prelude::FromDer as _;
-        let whole =
-            x509_parser::prelude::X509Certificate::from_der(&der).is_ok_and(|(rest, _)| rest.is_empty());
-        if whole { Ok(Self(der.into())) } else { Err(RootError) }
+        let name = match x509_parser::prelude::X509Certificate::from_der(&der) {
+            Ok(([], parsed)) => Sha256Hash::of(parsed.subject().as_raw()),
+            _ => return Err(RootError),
+        };
+        Ok(Self { certificate: der.into(), name })
     }
 
     pub(crate) fn certificate(&self) -> &CertificateDer<'static> {
-        &self.0
+        &self.certificate
     }
 
     /// The CA certificate in DER encoding.
     #[must_use]
     pub fn der(&self) -> &[u8] {
-        &self.0
+        &self.certificate
     }
 
     /// The SHA-256 fingerprint, which operators compare and join tokens contain.
     #[must_use]
     pub fn fingerprint(&self) -> Sha256Hash {
-        Sha256Hash::of(&self.0)
+        Sha256Hash::of(&self.certificate)
+    }
+
+    /// Whether this CA issued a certificate that a TLS handshake has verified. Comparing names is enough, because the
+    /// CAs of a cluster have different names and a handshake accepts no intermediate CA.
+    #[must_use]
+    pub fn has_issued(&self, peer: &PeerIdentity) -> bool {
+        self.name == peer.issuer
     }
 }
 
@@ -106,14 +120,15 @@ pub enum IssueError {
 }
 
 impl Authority {
-    /// Creates the CA of a new cluster.
+    /// Creates a CA for a cluster. Its name contains a part of its public key, which makes the name unique.
     ///
     /// # Errors
     /// Fails if the system provides no randomness.
     pub fn create(cluster: ClusterId, now: UnixMillis) -> Result<Self, AuthorityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519).map_err(AuthorityError::Key)?;
         let mut parameters = CertificateParams::default();
-        parameters.distinguished_name = common_name(&format!("Blixard cluster {cluster}"));
+        let id = data_encoding::HEXLOWER.encode(key.public_key_raw());
+        parameters.distinguished_name = common_name(&format!("Blixard cluster {cluster} {id:.15}"));
         (parameters.not_before, parameters.not_after) = validity(now, AUTHORITY_LIFETIME);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
@@ -122,7 +137,7 @@ impl Authority {
             excluded_subtrees: Vec::new(),
         });
         let certificate = parameters.self_signed(&key).map_err(AuthorityError::Certificate)?;
-        Ok(Self { root: Root(certificate.der().clone()), key })
+        Ok(Self { root: Root::new(certificate.der().to_vec())?, key })
     }
 
     /// Loads a CA that was stored or fetched from another server.

@@ -6,7 +6,10 @@
 //! ca.key    the CA key                          servers only
 //! node.pem  this node's key and certificate     one file, so that renewal replaces both atomically
 //! next.key  a key awaiting its certificate      while joining or renewing
+//! rotation/ the next CA and this node's key     while the CA is being rotated
 //! ```
+
+mod rotation;
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, Write as _};
@@ -20,6 +23,7 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::authority::{Authority, AuthorityError, Root};
 use crate::credentials::{Credentials, CredentialsError, NodeKey};
+use crate::peer::PeerIdentity;
 
 const ROOT: &str = "ca.crt";
 const AUTHORITY_KEY: &str = "ca.key";
@@ -80,23 +84,35 @@ impl KeyFiles {
 
     /// Reads the CA certificate, if it exists.
     pub fn root(&self) -> Result<Option<Root>, FileError> {
-        let Some(text) = self.read(ROOT)? else { return Ok(None) };
-        let der = certificate(&text).ok_or_else(|| FileError::NoCertificate(self.path(ROOT)))?;
-        let authority = |cause| FileError::Authority { path: self.path(ROOT), cause };
+        self.read_root(ROOT)
+    }
+
+    fn read_root(&self, name: &str) -> Result<Option<Root>, FileError> {
+        let Some(text) = self.read(name)? else { return Ok(None) };
+        let der = certificate(&text).ok_or_else(|| FileError::NoCertificate(self.path(name)))?;
+        let authority = |cause| FileError::Authority { path: self.path(name), cause };
         Root::new(der).map(Some).map_err(|error| authority(error.into()))
     }
 
     /// Reads the CA, if this node has its key.
     pub fn authority(&self) -> Result<Option<Authority>, FileError> {
-        let (Some(root), Some(key)) = (self.root()?, self.read(AUTHORITY_KEY)?) else { return Ok(None) };
+        self.root()?.map_or(Ok(None), |root| self.read_authority(root, AUTHORITY_KEY))
+    }
+
+    fn read_authority(&self, root: Root, name: &str) -> Result<Option<Authority>, FileError> {
+        let Some(key) = self.read(name)? else { return Ok(None) };
         let authority = Authority::load(root, &key);
-        authority.map(Some).map_err(|cause| FileError::Authority { path: self.path(AUTHORITY_KEY), cause })
+        authority.map(Some).map_err(|cause| FileError::Authority { path: self.path(name), cause })
     }
 
     /// Reads this node's key and certificate, if they exist.
     pub fn credentials(&self) -> Result<Option<Credentials>, FileError> {
         let (Some(root), Some(text)) = (self.root()?, self.read(NODE)?) else { return Ok(None) };
         let der = certificate(&text).ok_or_else(|| FileError::NoCertificate(self.path(NODE)))?;
+        // During a rotation, the certificate may come from the next CA.
+        let identity = PeerIdentity::of(&der.as_slice().into()).ok();
+        let is_issuer = |next: &Root| identity.is_some_and(|identity| next.has_issued(&identity));
+        let root = self.next_roots()?.into_iter().find(is_issuer).unwrap_or(root);
         let credentials = NodeKey::from_pem(&text).and_then(|key| Credentials::new(&key, &der, &root));
         credentials.map(Some).map_err(|cause| FileError::Credentials { path: self.path(NODE), cause })
     }
@@ -104,12 +120,16 @@ impl KeyFiles {
     /// Returns the key that awaits its certificate, and generates and stores it if necessary. A retry after an
     /// interruption therefore uses the same key.
     pub fn next_key(&self) -> Result<NodeKey, FileError> {
-        let failed = |cause| FileError::Credentials { path: self.path(NEXT_KEY), cause };
-        if let Some(text) = self.read(NEXT_KEY)? {
+        self.read_or_generate_key(NEXT_KEY)
+    }
+
+    fn read_or_generate_key(&self, name: &str) -> Result<NodeKey, FileError> {
+        let failed = |cause| FileError::Credentials { path: self.path(name), cause };
+        if let Some(text) = self.read(name)? {
             return NodeKey::from_pem(&text).map_err(failed);
         }
         let key = NodeKey::generate().map_err(failed)?;
-        self.write(NEXT_KEY, &key.0.serialize_pem())?;
+        self.write(name, &key.0.serialize_pem())?;
         Ok(key)
     }
 

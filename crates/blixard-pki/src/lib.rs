@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! Authority ── issues ──▶ node certificate ── with its NodeKey ──▶ Credentials ──▶ MutualTls
-//! JoinToken ── contains the CA's fingerprint ──▶ joining_client: trusts only that CA
+//! JoinToken ── contains the CA's fingerprint and the servers' keys ──▶ joining_client: trusts only those servers
 //! ```
 
 mod authority;
@@ -26,7 +26,7 @@ pub use files::{FileError, KeyFiles};
 pub use name::node_dns_name;
 pub use peer::{PeerCertificateError, PeerIdentity};
 pub use tls::{
-    HandshakeError, JoiningError, MutualTls, PeerGate, PeerRefusal, TlsSetupError, is_certificate_revoked,
-    joining_client,
+    HandshakeError, JoinRefusal, JoiningError, MutualTls, PeerGate, PeerRefusal, TlsSetupError,
+    connected_peer, is_certificate_revoked, joining_client,
 };
-pub use token::{JoinToken, JoinTokenError, TokenSecret};
+pub use token::{JoinToken, JoinTokenError, KeyPin, TokenSecret};

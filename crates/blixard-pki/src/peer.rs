@@ -1,7 +1,7 @@
 //! The identity in a peer's certificate.
 
 use blixard_core::ports::UnixMillis;
-use blixard_types::{CertificateSerial, ClusterId, NodeId};
+use blixard_types::{CertificateSerial, ClusterId, NodeId, Sha256Hash};
 use rustls::pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -19,6 +19,10 @@ pub struct PeerIdentity {
     pub server: bool,
     pub not_before: UnixMillis,
     pub not_after: UnixMillis,
+    /// The hash of the issuer's name. See [`Root::has_issued`](crate::Root::has_issued).
+    pub issuer: Sha256Hash,
+    /// The hash of the node's public key.
+    pub key: Sha256Hash,
 }
 
 /// Why a certificate is not a node certificate.
@@ -52,6 +56,8 @@ impl PeerIdentity {
             server: parsed.subject().iter_organizational_unit().any(|unit| unit.as_str() == Ok(SERVERS)),
             not_before: instant(parsed.validity().not_before.timestamp()),
             not_after: instant(parsed.validity().not_after.timestamp()),
+            issuer: Sha256Hash::of(parsed.issuer().as_raw()),
+            key: Sha256Hash::of(parsed.public_key().raw),
         })
     }
 }

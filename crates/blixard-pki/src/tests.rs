@@ -1,5 +1,8 @@
 //! Tests real TLS handshakes over an in-memory pipe.
 
+mod joining;
+mod rotation;
+
 use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::{Arc, Mutex};
@@ -180,10 +183,10 @@ async fn renewed_certificate_is_used_for_next_handshake() {
 #[tokio::test]
 async fn joining_client_trusts_only_token_fingerprint() {
     let authority = Authority::create(CLUSTER, now()).unwrap();
-    let server = node(&authority, 2);
+    let server = node(&authority, 1);
     for (fingerprint, welcome) in [(authority.root().fingerprint(), true), (Sha256Hash::of(b"no"), false)] {
         let (near, far) = duplex(64 << 10);
-        let (accepted, joined) = tokio::join!(server.accept(far), joining_client(fingerprint, near));
+        let (accepted, joined) = tokio::join!(server.accept(far), joining_client(fingerprint, &[], near));
         assert_eq!(joined.is_ok(), welcome);
         if welcome {
             assert_eq!(accepted.unwrap().1, None);
@@ -261,6 +264,7 @@ fn token_round_trips_and_debug_hides_secret() {
         secret: TokenSecret([9; 32]),
         fingerprint: Sha256Hash::of(b"authority"),
         addresses: vec!["n1.example.org:7440".parse().unwrap(), "[fd00::1]:7440".parse().unwrap()],
+        pins: Vec::new(),
     };
     let shown = token.to_string();
     assert_eq!(format!(" {shown}\n").parse::<JoinToken>().unwrap(), token);

@@ -19,12 +19,14 @@ use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client, server};
 
 use crate::authority::Root;
 use crate::credentials::Credentials;
 use crate::name::node_dns_name;
 use crate::peer::PeerIdentity;
+use crate::token::KeyPin;
 
 /// The protocol that TLS connections negotiate with ALPN: HTTP/2.
 const PROTOCOL: &[u8] = b"h2";
@@ -52,6 +54,15 @@ pub enum PeerRefusal {
     /// The peer's certificate was replaced by newer ones.
     #[error("the certificate of node {0} was replaced")]
     Replaced(NodeId),
+}
+
+/// Why a joining machine does not reveal its token to a node of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum JoinRefusal {
+    #[error("node {0} is not a server")]
+    NotServer(NodeId),
+    #[error("the join token does not list the key of node {0}; create a new token")]
+    NotPinned(NodeId),
 }
 
 /// Why TLS cannot be set up.
@@ -85,9 +96,34 @@ pub enum HandshakeError {
 #[derive(Clone)]
 pub struct MutualTls {
     shown: Arc<CurrentCertificate>,
+    checks: verify::Checks,
+    trust: Arc<watch::Sender<Trust>>,
+}
+
+/// The trusted CAs, and the TLS configuration that accepts their certificates.
+struct Trust {
+    roots: Vec<Root>,
     server: TlsAcceptor,
     client: TlsConnector,
-    cluster: ClusterId,
+}
+
+impl Trust {
+    fn new(
+        roots: Vec<Root>,
+        shown: &Arc<CurrentCertificate>,
+        checks: &verify::Checks,
+    ) -> Result<Self, TlsSetupError> {
+        let client = builder_of_clients()?
+            .dangerous()
+            .with_custom_certificate_verifier(verify::servers(&roots, checks.clone())?)
+            .with_client_cert_resolver(Arc::clone(shown) as Arc<dyn ResolvesClientCert>);
+        let server = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_protocol_versions(&[&TLS13])
+            .map_err(TlsSetupError::Settings)?
+            .with_client_cert_verifier(verify::clients(&roots, checks.clone())?)
+            .with_cert_resolver(Arc::clone(shown) as Arc<dyn ResolvesServerCert>);
+        Ok(Self { roots, server: acceptor(server), client: connector(client) })
+    }
 }
 
 impl MutualTls {
@@ -103,16 +139,27 @@ impl MutualTls {
         let cluster = credentials.identity().cluster;
         let shown = Arc::new(CurrentCertificate(RwLock::new(Arc::clone(&credentials.certified))));
         let checks = verify::Checks { cluster, gate };
-        let client = builder_of_clients()?
-            .dangerous()
-            .with_custom_certificate_verifier(verify::servers(root, checks.clone())?)
-            .with_client_cert_resolver(Arc::clone(&shown) as Arc<dyn ResolvesClientCert>);
-        let server = ServerConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_protocol_versions(&[&TLS13])
-            .map_err(TlsSetupError::Settings)?
-            .with_client_cert_verifier(verify::clients(root, checks)?)
-            .with_cert_resolver(Arc::clone(&shown) as Arc<dyn ResolvesServerCert>);
-        Ok(Self { shown, server: acceptor(server), client: connector(client), cluster })
+        let trust = Arc::new(watch::Sender::new(Trust::new(vec![root.clone()], &shown, &checks)?));
+        Ok(Self { shown, checks, trust })
+    }
+
+    /// Trusts exactly these CAs from now on.
+    ///
+    /// # Errors
+    /// Fails if there is no CA certificate, or one is invalid.
+    pub fn set_roots(&self, roots: Vec<Root>) -> Result<(), TlsSetupError> {
+        self.trust.send_replace(Trust::new(roots, &self.shown, &self.checks)?);
+        Ok(())
+    }
+
+    /// Completes when the CA of a connected peer is no longer trusted. The connection must then be closed.
+    pub fn distrusted(&self, peer: PeerIdentity) -> impl Future<Output = ()> + Send + use<> {
+        let trust = Arc::clone(&self.trust);
+        async move {
+            let is_retired = |trust: &Trust| !trust.roots.iter().any(|root| root.has_issued(&peer));
+            // Waiting cannot fail, because this future owns the sender.
+            let _ = trust.subscribe().wait_for(is_retired).await;
+        }
     }
 
     /// Uses this certificate for all later TLS handshakes.
@@ -132,7 +179,8 @@ impl MutualTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let stream = self.server.accept(stream).await.map_err(HandshakeError::Failed)?;
+        let server = self.trust.borrow().server.clone();
+        let stream = server.accept(stream).await.map_err(HandshakeError::Failed)?;
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let peer = shown.map(PeerIdentity::of).transpose().map_err(HandshakeError::Certificate)?;
         Ok((stream, peer))
@@ -146,15 +194,21 @@ impl MutualTls {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let name = ServerName::try_from(node_dns_name(node, self.cluster));
+        let name = ServerName::try_from(node_dns_name(node, self.checks.cluster));
         let name = name.map_err(|_| HandshakeError::Name(node))?;
-        self.client.connect(name, stream).await.map_err(HandshakeError::Failed)
+        let client = self.trust.borrow().client.clone();
+        client.connect(name, stream).await.map_err(HandshakeError::Failed)
     }
+}
+
+/// The identity of the node that [`MutualTls::connect`] has connected to.
+pub fn connected_peer<S>(stream: &client::TlsStream<S>) -> Option<PeerIdentity> {
+    PeerIdentity::of(stream.get_ref().1.peer_certificates()?.first()?).ok()
 }
 
 impl fmt::Debug for MutualTls {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "MutualTls({})", self.cluster)
+        write!(out, "MutualTls({})", self.checks.cluster)
     }
 }
 
@@ -165,13 +219,14 @@ pub fn is_certificate_revoked(error: &std::io::Error) -> bool {
     matches!(cause, Some(rustls::Error::AlertReceived(rustls::AlertDescription::CertificateRevoked)))
 }
 
-/// Connects without a client certificate, for a joining machine that knows only the CA's fingerprint. Accepts any node
-/// of that CA.
+/// Connects without a client certificate, for a joining machine that has only a token. Accepts a server of the CA with
+/// this fingerprint, if its key is one of `pins`. Tokens from older servers have no pins, and accept any server.
 ///
 /// # Errors
-/// Fails if the peer's certificate is not from that CA.
+/// Fails if the peer's certificate is not from that CA, or the peer is not such a server.
 pub async fn joining_client<S>(
     fingerprint: Sha256Hash,
+    pins: &[KeyPin],
     stream: S,
 ) -> Result<client::TlsStream<S>, JoiningError>
 where
@@ -179,11 +234,21 @@ where
 {
     let client = builder_of_clients()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verify::AnyNodeOf::new(fingerprint)))
+        .with_custom_certificate_verifier(Arc::new(verify::TokenServer::new(fingerprint, pins)))
         .with_no_client_auth();
     // The TLS server name is a placeholder. The verifier uses only the CA's fingerprint.
     let name = ServerName::try_from("blixard").map_err(|_| HandshakeError::Name(NodeId(0)))?;
-    Ok(connector(client).connect(name, stream).await.map_err(HandshakeError::Failed)?)
+    let connected = connector(client).connect(name, stream).await;
+    connected.map_err(|error| join_refusal(&error).map_or(HandshakeError::Failed(error).into(), Into::into))
+}
+
+fn join_refusal(error: &std::io::Error) -> Option<JoinRefusal> {
+    let rustls::Error::InvalidCertificate(rustls::CertificateError::Other(other)) =
+        error.get_ref()?.downcast_ref()?
+    else {
+        return None;
+    };
+    other.0.downcast_ref().cloned()
 }
 
 /// Why a joining machine cannot connect to a server.
@@ -193,6 +258,8 @@ pub enum JoiningError {
     Setup(#[from] TlsSetupError),
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
+    #[error(transparent)]
+    Refused(#[from] JoinRefusal),
 }
 
 fn builder_of_clients() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, TlsSetupError> {

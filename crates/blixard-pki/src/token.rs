@@ -3,12 +3,15 @@
 //! The format is `blixard1.<secret>.<fingerprint>.<address>[,<address>…]`. The secret authenticates the machine, the CA
 //! fingerprint authenticates the cluster, and the addresses locate its servers. Secret and fingerprint are base64url
 //! without padding.
+//!
+//! The addresses are followed by the pins of the servers' keys, each written as the address `key-<hex>.invalid:1`.
+//! Older releases therefore accept the token, and treat a pin as a server that cannot be resolved (RFC 6761).
 
 use std::fmt;
 use std::str::FromStr;
 
 use blixard_types::{NodeAddress, Sha256Hash};
-use data_encoding::BASE64URL_NOPAD;
+use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 
 const PREFIX: &str = "blixard1";
 /// Prefix hashed with every join token secret, to separate it from other hashes.
@@ -32,6 +35,33 @@ impl fmt::Debug for TokenSecret {
     }
 }
 
+/// The first 128 bits of the hash of a server's public key. The CA key is not enough to impersonate a pinned server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyPin([u8; 16]);
+
+impl KeyPin {
+    const PREFIX: &str = "key-";
+    const SUFFIX: &str = ".invalid:1";
+
+    /// The pin of the public key with this hash.
+    #[must_use]
+    pub fn of(key: Sha256Hash) -> Self {
+        Self(key.0.first_chunk().copied().unwrap_or_default())
+    }
+
+    fn parse(text: &str) -> Result<Self, JoinTokenError> {
+        let hex = text.strip_prefix(Self::PREFIX).and_then(|rest| rest.strip_suffix(Self::SUFFIX));
+        let bytes = hex.and_then(|hex| HEXLOWER.decode(hex.as_bytes()).ok()?.try_into().ok());
+        bytes.map(Self).ok_or(JoinTokenError::Damaged { part: "server key" })
+    }
+}
+
+impl fmt::Display for KeyPin {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}{}{}", Self::PREFIX, HEXLOWER.encode(&self.0), Self::SUFFIX)
+    }
+}
+
 /// The token with which a machine finds, authenticates and joins a cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
@@ -41,6 +71,8 @@ pub struct JoinToken {
     pub fingerprint: Sha256Hash,
     /// The addresses of the servers that a joining machine tries, in order.
     pub addresses: Vec<NodeAddress>,
+    /// The keys of the servers to which the secret may be revealed. Empty in a token from an older server.
+    pub pins: Vec<KeyPin>,
 }
 
 /// Why a join token is invalid. The messages do not quote it, because it is a secret.
@@ -53,7 +85,7 @@ pub enum JoinTokenError {
     Prefix,
     #[error("the join token is incomplete: expected {PREFIX}.SECRET.FINGERPRINT.ADDRESS")]
     Incomplete,
-    /// A part of the join token is not 32 bytes of base64url.
+    /// A part of the join token has the wrong length or encoding.
     #[error("the {part} in the join token is damaged")]
     Damaged { part: &'static str },
     #[error("the join token contains an invalid address")]
@@ -71,9 +103,12 @@ impl FromStr for JoinToken {
         let mut parts = rest.ok_or(JoinTokenError::Prefix)?.splitn(3, '.');
         let mut part = || parts.next().filter(|part| !part.is_empty()).ok_or(JoinTokenError::Incomplete);
         let (secret, fingerprint, addresses) = (part()?, part()?, part()?);
-        let addresses = addresses.split(',').map(str::parse).collect::<Result<_, _>>()?;
+        let (pins, addresses): (Vec<_>, Vec<_>) =
+            addresses.split(',').partition(|address| address.ends_with(KeyPin::SUFFIX));
+        let addresses = addresses.into_iter().map(str::parse).collect::<Result<_, _>>()?;
+        let pins = pins.into_iter().map(KeyPin::parse).collect::<Result<_, _>>()?;
         let secret = TokenSecret(bytes("secret", secret)?);
-        Ok(Self { secret, fingerprint: Sha256Hash(bytes("fingerprint", fingerprint)?), addresses })
+        Ok(Self { secret, fingerprint: Sha256Hash(bytes("fingerprint", fingerprint)?), addresses, pins })
     }
 }
 
@@ -84,7 +119,8 @@ fn bytes(part: &'static str, text: &str) -> Result<[u8; 32], JoinTokenError> {
 
 impl fmt::Display for JoinToken {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<&str> = self.addresses.iter().map(NodeAddress::as_str).collect();
+        let pins = self.pins.iter().map(KeyPin::to_string);
+        let addresses: Vec<_> = self.addresses.iter().map(NodeAddress::to_string).chain(pins).collect();
         write!(
             out,
             "{PREFIX}.{}.{}.{}",

@@ -3,18 +3,26 @@
 //! Creates the CA once, renews the node certificate, and notifies the listener of changes. File I/O is blocking,
 //! because the files are a few kilobytes and rarely written.
 
-use std::sync::{Arc, PoisonError, RwLock};
+mod rotation;
+
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use blixard_core::ports::{Clock, UnixMillis};
 use blixard_core::state_machine::command::{Command, MembershipCommand};
 use blixard_core::state_machine::state::{PeerStatus, Role};
-use blixard_pki::{Authority, Credentials, FileError, KeyFiles, SigningRequest};
+use blixard_pki::{
+    Authority, Credentials, FileError, KeyFiles, MutualTls, PeerIdentity, Root, SigningRequest,
+};
 use blixard_proto::v1::AuthorityRequest;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_types::{CertificateSerial, NodeAddress, NodeId, Sha256Hash};
 use tokio::sync::watch;
 use tonic::Status;
+use tonic::transport::Channel;
+
+pub(crate) use rotation::begin_rotation;
+pub use rotation::{RotationServers, TrustError, follow_rotation};
 
 use crate::service::certify;
 use crate::{Server, status};
@@ -35,6 +43,10 @@ pub struct Keyring {
     files: KeyFiles,
     authority: RwLock<Option<Arc<Authority>>>,
     credentials: watch::Sender<Option<Arc<Credentials>>>,
+    /// The TLS configuration whose trusted CAs follow the files.
+    tls: Mutex<Option<MutualTls>>,
+    /// Held while a key or certificate is obtained and stored, so that a slow renewal cannot undo a CA rotation.
+    changing: tokio::sync::Mutex<()>,
 }
 
 impl Keyring {
@@ -45,7 +57,13 @@ impl Keyring {
     pub fn open(files: KeyFiles) -> Result<Self, FileError> {
         let authority = RwLock::new(files.authority()?.map(Arc::new));
         let credentials = watch::Sender::new(files.credentials()?.map(Arc::new));
-        Ok(Self { files, authority, credentials })
+        Ok(Self {
+            files,
+            authority,
+            credentials,
+            tls: Mutex::default(),
+            changing: tokio::sync::Mutex::default(),
+        })
     }
 
     /// The CA, if this server has its key.
@@ -79,9 +97,14 @@ impl Keyring {
         &self.files
     }
 
+    /// The identity in this node's current certificate.
+    pub(crate) fn identity(&self) -> Option<PeerIdentity> {
+        self.credentials.borrow().as_ref().map(|credentials| credentials.identity())
+    }
+
     /// The serial number of this node's current certificate.
     fn shown(&self) -> Option<CertificateSerial> {
-        self.credentials.borrow().as_ref().map(|credentials| credentials.identity().serial)
+        self.identity().map(|identity| identity.serial)
     }
 
     /// Whether the certificate is in the last third of its lifetime, or not yet valid. In the second case a clock was
@@ -127,7 +150,7 @@ async fn propose(server: &Server, command: MembershipCommand) -> Result<(), Stat
     proposed.map(drop).map_err(|failure| status::propose(&failure))
 }
 
-fn internal(error: &(dyn std::error::Error + 'static)) -> Status {
+pub(crate) fn internal(error: &(dyn std::error::Error + 'static)) -> Status {
     Status::internal(blixard_types::chain(error))
 }
 
@@ -146,6 +169,7 @@ async fn renew_by<F>(keyring: &Keyring, certify: impl FnOnce(SigningRequest) -> 
 where
     F: Future<Output = Result<Vec<u8>, Status>>,
 {
+    let _changing = keyring.changing.lock().await;
     let files = keyring.files();
     let key = files.next_key().map_err(|error| internal(&error))?;
     let request = key.signing_request().map_err(|error| internal(&error))?;
@@ -155,12 +179,13 @@ where
     keyring.reload().map_err(|error| internal(&error))
 }
 
-/// Renews this server's certificate before it expires. Runs until dropped.
+/// Renews this server's certificate before it expires, and follows CA rotations. Runs until dropped.
 pub async fn run_certificate_renewal(server: Server) {
     let server = &server;
     let is_revoked = |serial| is_revoked(server, serial);
     let certify = |request| issue_own(server, request);
-    renewal_loop(&server.keyring, server.clock.as_ref(), is_revoked, certify).await;
+    let renewals = renewal_loop(&server.keyring, server.clock.as_ref(), is_revoked, certify);
+    tokio::join!(renewals, rotation::follow_as_server(server));
 }
 
 /// Like `run_certificate_renewal`, for a node that requests its certificates from a server through `certify`.
@@ -242,16 +267,21 @@ pub async fn fetch_authority(server: Server) {
 }
 
 async fn fetch_from(server: &Server, other: NodeId) -> Result<(), Status> {
+    let _changing = server.keyring.changing.lock().await;
     let root = server.keyring.files().root().map_err(|error| internal(&error))?;
     let root = root.ok_or_else(|| Status::internal("the CA certificate is missing"))?;
-    let channel = server.peers.channel(other).await?;
+    let authority = request_key(server.peers.channel(other).await?, root).await?;
+    server.keyring.save_authority(authority).map_err(|error| internal(&error))?;
+    Ok(())
+}
+
+/// Requests the key of the CA that issued the certificate with which `channel` is authenticated.
+async fn request_key(channel: Channel, root: Root) -> Result<Authority, Status> {
     let mut client = PeerServiceClient::new(channel);
     let asked = client.authority(AuthorityRequest {});
     let late = |_| Status::deadline_exceeded("the request timed out");
     let answer = tokio::time::timeout(FETCH_TIMEOUT, asked).await.map_err(late)??.into_inner();
-    let authority = Authority::load(root, &answer.key).map_err(|error| internal(&error))?;
-    server.keyring.save_authority(authority).map_err(|error| internal(&error))?;
-    Ok(())
+    Authority::load(root, &answer.key).map_err(|error| internal(&error))
 }
 
 /// Timeout of a request for the CA key.

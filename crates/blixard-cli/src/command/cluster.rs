@@ -50,6 +50,13 @@ pub(super) async fn remove(session: &mut Session<'_, '_>, args: &RemoveArgs) -> 
         ));
     }
     let answer = session.cluster().remove_node(waiting_call(request, wait)).await?.into_inner();
+    if answer.was_server {
+        session.reporter.warning(format_args!(
+            "{} still has the cluster's CA key; after the removal, run `blixard cluster rotate-ca` as root on \
+             a server",
+            args.node
+        ));
+    }
     let removal = Removal::of(&args.node, answer);
     match session.format {
         Format::Json => json::write(session.out, &removal)?,

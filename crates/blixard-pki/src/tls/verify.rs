@@ -4,6 +4,9 @@
 //! Certificates are revoked by serial number, not by expiry. A cluster that was powered off for a year must be able to
 //! start, and so must a node whose certificate was issued by a clock that was ahead. A certificate outside its validity
 //! period is therefore verified as of the nearest valid instant, and accepted if its serial number belongs to a member.
+//!
+//! Intermediate certificates are ignored. rustls does not enforce the path length of a trust anchor, so the holder of
+//! one CA key could otherwise create an intermediate CA with the name of another.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,10 +21,11 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError};
 use rustls::{RootCertStore, SignatureScheme};
 
-use super::{PeerGate, PeerRefusal, TlsSetupError};
+use super::{JoinRefusal, PeerGate, PeerRefusal, TlsSetupError};
 use crate::authority::Root;
 use crate::name::node_dns_name;
 use crate::peer::PeerIdentity;
+use crate::token::KeyPin;
 
 /// The checks of a peer's certificate in addition to verifying its chain.
 #[derive(Debug, Clone)]
@@ -80,24 +84,32 @@ fn application(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     CertificateError::Other(OtherError(Arc::new(error))).into()
 }
 
-fn roots(certificate: CertificateDer<'static>) -> Result<Arc<RootCertStore>, Error> {
+fn roots<'a, 'der: 'a>(
+    certificates: impl IntoIterator<Item = &'a CertificateDer<'der>>,
+) -> Result<Arc<RootCertStore>, Error> {
     let mut roots = RootCertStore::empty();
-    roots.add(certificate)?;
+    certificates.into_iter().try_for_each(|certificate| roots.add(certificate.clone()))?;
     Ok(Arc::new(roots))
 }
 
 /// Creates the verifier for the certificates of TLS clients. A client without a certificate is accepted as
 /// unauthenticated.
-pub(super) fn clients(root: &Root, checks: Checks) -> Result<Arc<dyn ClientCertVerifier>, TlsSetupError> {
-    let roots = roots(root.certificate().clone()).map_err(TlsSetupError::Root)?;
+pub(super) fn clients(
+    trusted: &[Root],
+    checks: Checks,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsSetupError> {
+    let roots = roots(trusted.iter().map(Root::certificate)).map_err(TlsSetupError::Root)?;
     let chain = WebPkiClientVerifier::builder_with_provider(roots, Arc::new(default_provider()));
     let chain = chain.allow_unauthenticated().build().map_err(TlsSetupError::Verifier)?;
     Ok(Arc::new(Clients { chain, checks }))
 }
 
 /// Creates the verifier for the certificates of TLS servers.
-pub(super) fn servers(root: &Root, checks: Checks) -> Result<Arc<dyn ServerCertVerifier>, TlsSetupError> {
-    let roots = roots(root.certificate().clone()).map_err(TlsSetupError::Root)?;
+pub(super) fn servers(
+    trusted: &[Root],
+    checks: Checks,
+) -> Result<Arc<dyn ServerCertVerifier>, TlsSetupError> {
+    let roots = roots(trusted.iter().map(Root::certificate)).map_err(TlsSetupError::Root)?;
     let chain = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(default_provider()));
     let chain = chain.build().map_err(TlsSetupError::Verifier)?;
     Ok(Arc::new(Servers { chain, checks }))
@@ -121,10 +133,10 @@ impl ClientCertVerifier for Clients {
     fn verify_client_cert(
         &self,
         end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        _: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let chain = |at| self.chain.verify_client_cert(end_entity, intermediates, at);
+        let chain = |at| self.chain.verify_client_cert(end_entity, &[], at);
         self.checks.verified(end_entity, now, chain)
     }
 
@@ -161,13 +173,12 @@ impl ServerCertVerifier for Servers {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
+        _: &[CertificateDer<'_>],
         server_name: &ServerName<'_>,
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let chain =
-            |at| self.chain.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, at);
+        let chain = |at| self.chain.verify_server_cert(end_entity, &[], server_name, ocsp_response, at);
         self.checks.verified(end_entity, now, chain)
     }
 
@@ -194,20 +205,21 @@ impl ServerCertVerifier for Servers {
     }
 }
 
-/// Trusts the CA with this fingerprint. The peer must include the CA certificate in its chain.
+/// Accepts the servers that a join token names. The peer must include the CA certificate in its chain.
 #[derive(Debug)]
-pub(super) struct AnyNodeOf {
+pub(super) struct TokenServer {
     fingerprint: Sha256Hash,
+    pins: Vec<KeyPin>,
     provider: rustls::crypto::CryptoProvider,
 }
 
-impl AnyNodeOf {
-    pub(super) fn new(fingerprint: Sha256Hash) -> Self {
-        Self { fingerprint, provider: default_provider() }
+impl TokenServer {
+    pub(super) fn new(fingerprint: Sha256Hash, pins: &[KeyPin]) -> Self {
+        Self { fingerprint, pins: pins.to_vec(), provider: default_provider() }
     }
 }
 
-impl ServerCertVerifier for AnyNodeOf {
+impl ServerCertVerifier for TokenServer {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -218,12 +230,19 @@ impl ServerCertVerifier for AnyNodeOf {
     ) -> Result<ServerCertVerified, Error> {
         let root = intermediates.iter().find(|sent| Sha256Hash::of(sent) == self.fingerprint);
         let root = root.ok_or(CertificateError::UnknownIssuer)?;
-        let roots = roots(root.clone().into_owned())?;
+        let roots = roots([root])?;
         let chain = WebPkiServerVerifier::builder_with_provider(roots, Arc::new(self.provider.clone()));
         let chain = chain.build().map_err(application)?;
         let peer = PeerIdentity::of(end_entity).map_err(application)?;
         let name = ServerName::try_from(node_dns_name(peer.node, peer.cluster)).map_err(application)?;
-        chain.verify_server_cert(end_entity, intermediates, &name, ocsp_response, now)
+        let verified = chain.verify_server_cert(end_entity, &[], &name, ocsp_response, now)?;
+        if !peer.server {
+            return Err(application(JoinRefusal::NotServer(peer.node)));
+        }
+        if !self.pins.is_empty() && !self.pins.contains(&KeyPin::of(peer.key)) {
+            return Err(application(JoinRefusal::NotPinned(peer.node)));
+        }
+        Ok(verified)
     }
 
     fn verify_tls12_signature(

@@ -1,11 +1,11 @@
 //! Converts the commands that change cluster membership.
 
-use blixard_core::state_machine::command::{AdmitNode, MembershipCommand};
+use blixard_core::state_machine::command::{AdmitNode, MembershipCommand, RotationReport};
 use blixard_core::state_machine::state::Roles;
-use blixard_types::{CertificateSerial, NodeId};
+use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
 
 use super::{ConvertError, hash, hash_bytes, role_to, roles_from};
-use crate::v1::{MembershipChange, membership_change as change};
+use crate::v1::{MembershipChange, RotationPhase, membership_change as change};
 
 /// Converts roles to their proto enum numbers.
 #[must_use]
@@ -42,6 +42,16 @@ pub(super) fn membership_to(command: &MembershipCommand) -> MembershipChange {
         }
         MembershipCommand::RemoveNode { node } => To::RemoveNode(change::RemoveNode { node: node.0 }),
         MembershipCommand::ForgetNode { node } => To::ForgetNode(change::ForgetNode { node: node.0 }),
+        MembershipCommand::BeginRotation { root, origin, restart } => {
+            To::BeginRotation(change::BeginRotation {
+                root: root.clone().into(),
+                origin: origin.0,
+                restart: *restart,
+            })
+        }
+        MembershipCommand::ReportRotation { node, fingerprint, report } => {
+            To::ReportRotation(report_to(*node, *fingerprint, *report))
+        }
     };
     MembershipChange { change: Some(change) }
 }
@@ -76,5 +86,43 @@ pub(super) fn membership_from(message: MembershipChange) -> Result<MembershipCom
         },
         From::RemoveNode(remove) => MembershipCommand::RemoveNode { node: NodeId(remove.node) },
         From::ForgetNode(forget) => MembershipCommand::ForgetNode { node: NodeId(forget.node) },
+        From::BeginRotation(begin) => MembershipCommand::BeginRotation {
+            root: begin.root.to_vec(),
+            origin: NodeId(begin.origin),
+            restart: begin.restart,
+        },
+        From::ReportRotation(report) => MembershipCommand::ReportRotation {
+            node: NodeId(report.node),
+            fingerprint: hash("fingerprint", &report.fingerprint)?,
+            report: report_from(&report)?,
+        },
     })
+}
+
+fn report_to(node: NodeId, fingerprint: Sha256Hash, report: RotationReport) -> change::ReportRotation {
+    let completed = |phase: RotationPhase| change::ReportRotation {
+        node: node.0,
+        fingerprint: hash_bytes(fingerprint),
+        completed: phase.into(),
+        ..change::ReportRotation::default()
+    };
+    match report {
+        RotationReport::Trusts { key, shown } => {
+            change::ReportRotation { key: hash_bytes(key), shown: shown.0, ..completed(RotationPhase::Trust) }
+        }
+        RotationReport::Switched => completed(RotationPhase::Issue),
+        RotationReport::Retired => completed(RotationPhase::Retire),
+    }
+}
+
+fn report_from(report: &change::ReportRotation) -> Result<RotationReport, ConvertError> {
+    match report.completed() {
+        RotationPhase::Trust => Ok(RotationReport::Trusts {
+            key: hash("key", &report.key)?,
+            shown: CertificateSerial(report.shown),
+        }),
+        RotationPhase::Issue => Ok(RotationReport::Switched),
+        RotationPhase::Retire => Ok(RotationReport::Retired),
+        RotationPhase::Unspecified => Err(ConvertError::of("completed", "unknown to this server")),
+    }
 }

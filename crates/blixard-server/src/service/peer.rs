@@ -1,10 +1,12 @@
 //! `PeerService`: requests from other nodes over mutual TLS.
 
+mod rotation;
+
 use blixard_core::cluster::directory::Directory;
 use blixard_core::ports::consensus::{LinearizeError, ProposeError};
 use blixard_core::state_machine::command::{Command, MembershipCommand, Outcome};
 use blixard_core::state_machine::principal::Principal;
-use blixard_pki::{SigningRequest, Subject};
+use blixard_pki::{PeerIdentity, SigningRequest, Subject};
 use blixard_proto::v1::peer_service_server::PeerService;
 use blixard_proto::v1::propose_response::{Applied, OutcomeUnknown, Result as Proposed};
 use blixard_proto::v1::read_index_response::{NoQuorum, Result as Read};
@@ -12,9 +14,13 @@ use blixard_proto::v1::{AnnounceRequest, AnnounceResponse};
 use blixard_proto::v1::{AuthorityRequest, AuthorityResponse, NotLeader, ProposeRequest, ProposeResponse};
 use blixard_proto::v1::{DirectoryRequest, DirectoryResponse, LeaderRequest, LeaderResponse};
 use blixard_proto::v1::{ReadIndexRequest, ReadIndexResponse, RenewRequest, RenewResponse};
+use blixard_proto::v1::{RotationRequest, RotationResponse};
 use blixard_proto::{decode_envelope, directory_to, encode_envelope, node_address, node_name};
 use blixard_types::{CertificateSerial, NodeId};
 use tonic::{Request, Response, Status};
+
+pub(crate) use rotation::answer_rotation;
+pub(super) use rotation::phase_to;
 
 use crate::bootstrap::{Introduction, introduce};
 use crate::{ProposeFailure, Server, status};
@@ -36,6 +42,12 @@ pub struct PeerApi {
 fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> {
     let caller = request.extensions().get::<CallingNode>().map(|CallingNode(node)| *node);
     caller.ok_or_else(|| Status::unauthenticated("this service requires a node certificate"))
+}
+
+/// The caller's verified certificate.
+fn identity<T>(request: &Request<T>) -> Result<PeerIdentity, Status> {
+    let identity = request.extensions().get().copied();
+    identity.ok_or_else(|| Status::unauthenticated("this service requires a node certificate"))
 }
 
 impl PeerApi {
@@ -107,7 +119,7 @@ impl PeerService for PeerApi {
     ) -> Result<Response<AuthorityResponse>, Status> {
         self.server.linearize().await?;
         let node = self.server_calls(&request)?;
-        let authority = self.server.keyring.authority().ok_or_else(no_key)?;
+        let authority = rotation::issuer_of(&self.server, identity(&request)?)?;
         tracing::info!(%node, "sent the CA key to a server");
         Ok(Response::new(AuthorityResponse { key: authority.key_pem() }))
     }
@@ -115,7 +127,8 @@ impl PeerService for PeerApi {
     async fn leader(&self, _: Request<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
         let raft_status = self.server.log.raft_status();
         let leader = raft_status.leader.map(|leader| leader.0);
-        Ok(Response::new(LeaderResponse { term: raft_status.term, leader }))
+        let key = self.server.keyring.identity().map(|identity| identity.key.0.to_vec()).unwrap_or_default();
+        Ok(Response::new(LeaderResponse { term: raft_status.term, leader, key: key.into() }))
     }
 
     async fn directory(
@@ -127,7 +140,16 @@ impl PeerService for PeerApi {
         current.map_err(|error| status::linearize(&error))?;
         let (directory, digest) = directory_to(&self.server.replica.read(Directory::of));
         let directory = (request.into_inner().known != digest.0.as_slice()).then_some(directory);
-        Ok(Response::new(DirectoryResponse { directory, digest: digest.0.to_vec().into() }))
+        let rotating = self.server.replica.read(|state| state.registry.rotation.is_some());
+        Ok(Response::new(DirectoryResponse { directory, digest: digest.0.to_vec().into(), rotating }))
+    }
+
+    async fn rotation(
+        &self,
+        request: Request<RotationRequest>,
+    ) -> Result<Response<RotationResponse>, Status> {
+        let caller = identity(&request)?;
+        answer_rotation(&self.server, caller, request.get_ref()).await.map(Response::new)
     }
 
     async fn announce(

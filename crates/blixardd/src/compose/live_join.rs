@@ -192,7 +192,12 @@ mod tests {
 
     fn token() -> JoinToken {
         let addresses = vec!["127.0.0.1:1".parse().unwrap()];
-        JoinToken { secret: TokenSecret([9; 32]), fingerprint: Sha256Hash([1; 32]), addresses }
+        JoinToken {
+            secret: TokenSecret([9; 32]),
+            fingerprint: Sha256Hash([1; 32]),
+            addresses,
+            pins: Vec::new(),
+        }
     }
 
     #[test]

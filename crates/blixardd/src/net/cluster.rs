@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 
 use blixard_pki::{FileError, MutualTls, PeerGate, TlsSetupError};
-use blixard_server::Keyring;
+use blixard_server::{Keyring, TrustError};
 use blixard_types::NodeAddress;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -38,6 +38,8 @@ pub(crate) enum ClusterError {
     Files(#[from] FileError),
     #[error(transparent)]
     Tls(#[from] TlsSetupError),
+    #[error(transparent)]
+    Trust(#[from] TrustError),
     #[error("the CA certificate is missing")]
     NoRoot,
 }
@@ -59,6 +61,7 @@ pub(crate) async fn await_tls(
     };
     let root = keyring.files().root()?.ok_or(ClusterError::NoRoot)?;
     let made = MutualTls::new(&root, &first, gate)?;
+    keyring.manage_trust(made.clone())?;
     tls.send_replace(Some(made.clone()));
     Ok(made)
 }

@@ -1,4 +1,4 @@
-//! Joins a cluster: connects to a server that matches the token's CA fingerprint, and obtains a certificate.
+//! Joins a cluster: connects to a server that matches the token's CA fingerprint and keys, and obtains a certificate.
 //!
 //! `node.json` is written last, so the node counts as a member only when everything else is stored. An interrupted join
 //! can be repeated, because the cluster accepts the same token again with the same key.
@@ -139,7 +139,7 @@ async fn ask(
     let asked = async {
         let stream = TcpStream::connect((address.host(), address.port())).await;
         let stream = stream.map_err(|error| Failure::Transient(error.to_string()))?;
-        let stream = joining_client(token.fingerprint, stream).await;
+        let stream = joining_client(token.fingerprint, &token.pins, stream).await;
         let stream = stream.map_err(|error| Failure::Transient(handshake(&error)))?;
         let mut only = Some(TokioIo::new(stream));
         let connect = tower::service_fn(move |_: Uri| {

@@ -20,10 +20,11 @@ use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::peer_service_client::PeerServiceClient;
 use blixard_proto::v1::{AnnounceRequest, DirectoryRequest, DirectoryResponse, LeaderRequest, RenewRequest};
 use blixard_proto::{ConvertError, directory_from};
-use blixard_server::{Keyring, run_certificate_renewal_with};
+use blixard_server::{Keyring, RotationServers, follow_rotation, run_certificate_renewal_with};
 use blixard_types::{NodeAddress, NodeId, NodeName};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::Notify;
 use tonic::Status;
 use tonic::transport::Channel;
 
@@ -104,11 +105,13 @@ pub(crate) struct Servers {
     node: NodeId,
     node_directory: NodeDirectoryCache,
     mesh: Mesh,
+    /// Notified when a server reports a CA rotation.
+    rotating: Arc<Notify>,
 }
 
 impl Servers {
     pub(crate) fn new(node: NodeId, node_directory: NodeDirectoryCache, mesh: Mesh) -> Self {
-        Self { node, node_directory, mesh }
+        Self { node, node_directory, mesh, rotating: Arc::default() }
     }
 
     /// Asks all servers for the leader, until a majority agrees or no more responses are expected.
@@ -207,12 +210,15 @@ impl Servers {
         let timed_out = |_| "the request timed out".to_owned();
         let answer = tokio::time::timeout(DIRECTORY_TIMEOUT, asked).await.map_err(timed_out)?;
         let answer = answer.map_err(|status| reason(&status))?.into_inner();
-        let DirectoryResponse { directory: Some(directory), digest } = answer else { return Ok(()) };
+        if answer.rotating {
+            self.rotating.notify_one();
+        }
+        let DirectoryResponse { directory: Some(directory), digest, .. } = answer else { return Ok(()) };
         let directory = directory_from(directory).map_err(|error: ConvertError| error.to_string())?;
         self.node_directory.keep(directory, digest.to_vec()).map_err(|error| blixard_types::chain(&error))
     }
 
-    /// Renews this node's certificate before it expires. Never returns.
+    /// Renews this node's certificate before it expires, and follows CA rotations. Never returns.
     pub(crate) async fn renew(self, keyring: Arc<Keyring>, clock: Arc<dyn Clock>) {
         let servers = &self;
         let issue = |request: SigningRequest| async move {
@@ -222,7 +228,23 @@ impl Servers {
             let answer = tokio::time::timeout(RENEWAL_TIMEOUT, asked).await.map_err(timed_out)??;
             Ok(answer.into_inner().certificate.to_vec())
         };
-        run_certificate_renewal_with(&keyring, clock.as_ref(), issue).await;
+        let rotations = async {
+            loop {
+                servers.rotating.notified().await;
+                follow_rotation(&keyring, servers).await;
+            }
+        };
+        tokio::select! {
+            () = run_certificate_renewal_with(&keyring, clock.as_ref(), issue) => {}
+            () = rotations => {}
+        }
+    }
+}
+
+impl RotationServers for Servers {
+    fn connect(&self) -> BoxFuture<'_, Vec<Channel>> {
+        let servers = self.node_directory.servers().into_iter();
+        Box::pin(std::future::ready(servers.map(|(server, _)| self.mesh.dial(server, None)).collect()))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Shared helpers for multi-node scenarios: creating a cluster and querying its servers.
 
 mod all_killed_under_load;
+mod ca_rotation;
 mod cluster_join;
 mod leader_kill;
 mod minority_partition;
@@ -24,6 +25,7 @@ pub(super) const SCENARIOS: &[Scenario] = &[
     wrong_token::SCENARIO,
     cluster_join::SCENARIO,
     removed_node_certificate::SCENARIO,
+    ca_rotation::SCENARIO,
     leader_kill::SCENARIO,
     all_killed_under_load::SCENARIO,
     minority_partition::SCENARIO,

@@ -18,6 +18,7 @@ use crate::state_machine::state::{
 use crate::state_machine::state::{
     ClusterState, Departure, EventKind, Node, RemovedNode, Role, Roles, Token, TokenUse, Vm,
 };
+use crate::state_machine::version::StateMachineVersion;
 
 impl ClusterState {
     pub(super) fn change_membership(
@@ -25,6 +26,15 @@ impl ClusterState {
         command: &MembershipCommand,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
+        let issues = matches!(
+            command,
+            MembershipCommand::CreateToken { .. }
+                | MembershipCommand::AdmitNode(_)
+                | MembershipCommand::CertifyNode { .. }
+        );
+        if issues && self.registry.rotation.as_ref().is_some_and(|rotation| rotation.switching) {
+            return Err(Refused::RotationInProgress.into());
+        }
         match command {
             MembershipCommand::AdoptAuthority { fingerprint } => self.adopt_authority(*fingerprint, context),
             MembershipCommand::SetAddress { node, address } => self.set_address(*node, address, context),
@@ -36,6 +46,12 @@ impl ClusterState {
             MembershipCommand::CertifyNode { node, shown } => self.certify_node(*node, *shown, context),
             MembershipCommand::RemoveNode { node } => self.remove_node(*node, context),
             MembershipCommand::ForgetNode { node } => self.forget_node(*node, context),
+            MembershipCommand::BeginRotation { root, origin, restart } => {
+                self.begin_rotation(root, *origin, *restart, context)
+            }
+            MembershipCommand::ReportRotation { node, fingerprint, report } => {
+                self.report_rotation(*node, *fingerprint, *report, context)
+            }
         }
     }
 
@@ -146,7 +162,7 @@ impl ClusterState {
 
     /// Issues a node's TLS certificate. The one that the node presented stays valid, along with the newest ones,
     /// because the others may never have reached it.
-    fn certify_node(
+    pub(super) fn certify_node(
         &mut self,
         id: NodeId,
         shown: Option<CertificateSerial>,
@@ -198,8 +214,12 @@ impl ClusterState {
         if node.departure == Departure::NotRequested {
             return Err(Refused::NotLeaving { name: node.name.clone() }.into());
         }
-        let name = node.name.clone();
+        let (name, was_server) = (node.name.clone(), node.roles.contains(&Role::Server));
         self.nodes.remove(&id);
+        if was_server && self.machine_version >= StateMachineVersion::V3 {
+            // Unused tokens pin the server's key, so a joining machine would still reveal them to it.
+            self.registry.tokens.retain(|_, token| token.used.is_some());
+        }
         self.drop_abandoned(|_, _, image| image.node == id);
         self.leave_files_of(id, context);
         self.review_fencing(context);
@@ -209,6 +229,7 @@ impl ClusterState {
             self.registry.removed.pop_front();
         }
         self.note(context, EventKind::NodeRemoved { node: id, name });
+        self.leave_rotation(id, was_server, context);
         Ok(context.changed())
     }
 

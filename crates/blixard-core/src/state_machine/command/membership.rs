@@ -7,7 +7,7 @@ use crate::state_machine::state::Roles;
 /// A change of cluster membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MembershipCommand {
-    /// Sets the cluster's certificate authority. It can be set only once.
+    /// Sets the cluster's first certificate authority. Only a rotation replaces it.
     AdoptAuthority {
         /// SHA-256 of the certificate of the cluster's certificate authority.
         fingerprint: Sha256Hash,
@@ -40,6 +40,38 @@ pub enum MembershipCommand {
     RemoveNode { node: NodeId },
     /// Completes the removal of a node that has left the Raft group, and revokes its certificates.
     ForgetNode { node: NodeId },
+    /// Starts a rotation of the certificate authority (CA). Requires state machine version 3.
+    BeginRotation {
+        /// The new CA's certificate (DER).
+        root: Vec<u8>,
+        /// The server that has the new CA's key.
+        origin: NodeId,
+        /// Whether to replace a rotation that is in progress.
+        restart: bool,
+    },
+    /// Records a node's progress in a CA rotation. Requires state machine version 3.
+    ReportRotation {
+        node: NodeId,
+        /// SHA-256 of the new CA's certificate, which identifies the rotation.
+        fingerprint: Sha256Hash,
+        report: RotationReport,
+    },
+}
+
+/// A node's progress in a CA rotation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RotationReport {
+    /// The node trusts the new CA, and requests a certificate from it.
+    Trusts {
+        /// The hash of the node's signing request.
+        key: Sha256Hash,
+        /// The certificate that the node presented. It stays valid.
+        shown: CertificateSerial,
+    },
+    /// The node presents a certificate from the new CA. If it is a server, it also has the new CA key.
+    Switched,
+    /// The node trusts only the new CA.
+    Retired,
 }
 
 /// A request to add a machine to the cluster as a node.

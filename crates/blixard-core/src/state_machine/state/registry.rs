@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use blixard_types::{CertificateSerial, NodeId, NodeName, Sha256Hash};
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Roles};
+use super::{ClusterState, Roles, Rotation};
 use crate::ports::UnixMillis;
 
 /// Maximum number of stored join tokens.
@@ -38,6 +38,9 @@ pub struct Registry {
     pub tokens: BTreeMap<Sha256Hash, Token>,
     /// The most recently removed nodes, oldest first.
     pub removed: VecDeque<RemovedNode>,
+    /// The rotation of the certificate authority, while one is in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<Rotation>,
 }
 
 /// A stored join token, which allows one machine to join the cluster.

@@ -7,13 +7,15 @@ use blixard_core::state_machine::apply::MembershipRejection;
 use blixard_core::state_machine::command::{Command, MembershipCommand};
 use blixard_core::state_machine::principal::Principal;
 use blixard_core::state_machine::state::{ClusterState, Departure, Node, Role, Roles};
-use blixard_pki::{JoinToken, TokenSecret};
+use blixard_pki::{JoinToken, KeyPin, TokenSecret};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
-use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitResponse};
+use blixard_proto::v1::peer_service_client::PeerServiceClient;
+use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitResponse, LeaderRequest};
 use blixard_proto::v1::{RemoveNodeRequest, RemoveNodeResponse};
 use blixard_proto::{random_id, roles, roles_to};
-use blixard_types::{NodeAddress, NodeId, RequestId};
+use blixard_types::{NodeAddress, NodeId, RequestId, Sha256Hash};
+use futures_util::future::join_all;
 use tonic::{Code, Response, Status};
 
 use super::ClusterApi;
@@ -26,6 +28,9 @@ const REVOKED: &str = "CertificateRevoked";
 
 /// Delay before querying the remaining servers again while a node is being removed.
 const REMOVAL_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Timeout for asking another server for its key. A server that does not respond is left out of the join token.
+const PIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl ClusterApi {
     pub(super) async fn init_cluster(&self) -> Result<InitResponse, Status> {
@@ -65,12 +70,28 @@ impl ClusterApi {
         let expires = self.server.replica.read(|state| Some(state.registry.tokens.get(&token)?.expires));
         let expires = expires
             .ok_or_else(|| Status::already_exists("the request ID was already used by another call"))?;
+        // Collect the keys last, so that the removal of any of these servers revokes the token.
+        let pins = self.server_pins().await;
         Ok(CreateTokenResponse {
-            token: JoinToken { secret, fingerprint, addresses }.to_string(),
+            token: JoinToken { secret, fingerprint, addresses, pins }.to_string(),
             roles: roles_to(&allowed),
             expires_at_ms: expires.0,
             id: super::tokens::token_id(token),
         })
+    }
+
+    /// The keys of this server, and of the other servers that respond and are not leaving.
+    async fn server_pins(&self) -> Vec<KeyPin> {
+        let ask = |server| async move {
+            let mut client = PeerServiceClient::new(self.server.peers.channel(server).await.ok()?);
+            let response =
+                tokio::time::timeout(PIN_TIMEOUT, client.leader(LeaderRequest {})).await.ok()?.ok()?;
+            response.into_inner().key.as_ref().try_into().ok().map(Sha256Hash)
+        };
+        let others = self.server.replica.read(|state| staying(state, self.server.node));
+        let others = join_all(others.into_iter().map(ask)).await;
+        let own = self.server.keyring.identity().map(|identity| identity.key);
+        own.into_iter().chain(others.into_iter().flatten()).map(KeyPin::of).collect()
     }
 
     /// Only a server may create a token for the `server` role, because servers receive the CA key.
@@ -94,9 +115,10 @@ impl ClusterApi {
         let id = RequestId(random_id("request_id", &request.request_id)?);
         self.server.linearize().await?;
         let node = self.server.replica.read(|state| find(state, &request.node))?;
+        let was_server = self.server.is_server(node);
         let remove = Command::Membership(MembershipCommand::RemoveNode { node });
         self.server.ask_for(id, by, remove).await?;
-        self.wait_for_removal(request, node).await
+        Ok(RemoveNodeResponse { was_server, ..self.wait_for_removal(request, node).await? })
     }
 
     /// Waits until the node is removed or the timeout expires.
@@ -142,7 +164,7 @@ impl ClusterApi {
 
     /// Reports whether the node is removed. Only the leader can also report why a removal is still pending.
     async fn departure(&self, request: RemoveNodeRequest, node: NodeId) -> RemoveNodeResponse {
-        let waits = |waiting_on: String| RemoveNodeResponse { gone: false, waiting_on };
+        let waits = |waiting_on: String| RemoveNodeResponse { waiting_on, ..RemoveNodeResponse::default() };
         if self.server.replica.read(|state| !state.nodes.contains_key(&node)) {
             return gone();
         }
@@ -179,7 +201,7 @@ impl ClusterApi {
 }
 
 fn gone() -> RemoveNodeResponse {
-    RemoveNodeResponse { gone: true, waiting_on: String::new() }
+    RemoveNodeResponse { gone: true, ..RemoveNodeResponse::default() }
 }
 
 /// Whether another server rejected this server's certificate, which happens after its removal.

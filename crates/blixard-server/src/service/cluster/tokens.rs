@@ -84,7 +84,8 @@ mod tests {
     fn token_is_found_by_id_or_complete_text() {
         let (secret, addresses) = (TokenSecret([9; 32]), vec!["n1:7440".parse().unwrap()]);
         let hash = secret.hash();
-        let text = JoinToken { secret, fingerprint: Sha256Hash([1; 32]), addresses }.to_string();
+        let text =
+            JoinToken { secret, fingerprint: Sha256Hash([1; 32]), addresses, pins: Vec::new() }.to_string();
         let mut state = ClusterState::default();
         assert!(!find(&state, &text).unwrap_err().message().contains(&text));
         state.registry.tokens.insert(hash, Token { roles: [].into(), expires: UnixMillis(5), used: None });

@@ -102,7 +102,8 @@ pub(crate) fn incoming(
                                 }
                                 continue;
                             };
-                            let expired = Box::pin(until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter)));
+                            let refused = until_refused(Arc::clone(&gate), identity, Arc::clone(&log_limiter));
+                            let expired = Box::pin(first(tls.distrusted(identity), refused));
                             let connection = PeerConnection { stream, peer, expired, _permit: Some(permit) };
                             to_members.send(Ok(connection)).await
                         }
@@ -157,6 +158,13 @@ async fn until_displaced(mut slot: Slot) {
     let _ = timeout(UNAUTHENTICATED_TIMEOUT, slot.evicted()).await;
 }
 
+async fn first(one: impl Future<Output = ()>, other: impl Future<Output = ()>) {
+    tokio::select! {
+        () = one => {}
+        () = other => {}
+    }
+}
+
 async fn until_refused(gate: Arc<dyn PeerGate>, peer: PeerIdentity, log_limiter: Arc<LogLimiter>) {
     loop {
         sleep(REAUTHORIZE_INTERVAL).await;
@@ -194,6 +202,7 @@ impl Connected for PeerConnection {
 pub(crate) fn calling_node(mut request: Request<()>) -> Result<Request<()>, Status> {
     let info = request.extensions().get::<PeerInfo>().and_then(|PeerInfo(peer)| *peer);
     let peer = info.ok_or_else(|| Status::unauthenticated("the caller is not authenticated"))?;
+    request.extensions_mut().insert(peer);
     request.extensions_mut().insert(CallingNode(peer.node));
     request.extensions_mut().insert(PeerCertificate(peer.serial));
     request.extensions_mut().insert(CertifiedServer(peer.server));

@@ -64,11 +64,13 @@ impl Refusals {
 /// Includes the name of the TLS alert, which callers match on.
 pub(super) const REFUSED: &str = "the peer rejected this node's certificate: CertificateRevoked";
 
-/// A connection that records when the peer rejects this node's certificate.
+/// A connection that records when the peer rejects this node's certificate, and ends when the peer's CA is retired.
 pub(super) struct RefusalDetector<S> {
     pub(super) stream: S,
     pub(super) node: NodeId,
     pub(super) refusals: Arc<Refusals>,
+    /// Completes when this node stops trusting the peer's CA.
+    pub(super) distrusted: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Counts a bulk transfer connection against its limit, until the connection is dropped.
     pub(super) _bulk_permit: Option<OwnedSemaphorePermit>,
 }
@@ -79,6 +81,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for RefusalDetector<S> {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if self.distrusted.as_mut().poll(context).is_ready() {
+            // Replace the finished future, which must not be polled again.
+            self.distrusted = Box::pin(std::future::ready(()));
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, into));
         Poll::Ready(read.inspect_err(|error| {
             if is_certificate_revoked(error) {

@@ -178,7 +178,7 @@ mod tests {
     use std::fs;
 
     use blixard_core::ports::UnixMillis;
-    use blixard_types::{CertificateSerial, ClusterId};
+    use blixard_types::{CertificateSerial, ClusterId, Sha256Hash};
 
     use super::*;
 
@@ -203,7 +203,8 @@ mod tests {
     fn peer(node: u64, serial: u64) -> PeerIdentity {
         let (not_before, not_after) = (UnixMillis(0), UnixMillis(1));
         let (node, serial) = (NodeId(node), CertificateSerial(serial));
-        PeerIdentity { node, cluster: ClusterId([7; 16]), serial, server: true, not_before, not_after }
+        let (cluster, issuer, key) = (ClusterId([7; 16]), Sha256Hash([1; 32]), Sha256Hash([2; 32]));
+        PeerIdentity { node, cluster, serial, server: true, not_before, not_after, issuer, key }
     }
 
     fn directory() -> Directory {

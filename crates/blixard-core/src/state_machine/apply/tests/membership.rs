@@ -1,5 +1,7 @@
 //! Tokens, joining, certificates and removal.
 
+mod rotation;
+
 use blixard_types::{CertificateSerial, Sha256Hash};
 
 use super::*;

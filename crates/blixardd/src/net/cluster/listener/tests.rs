@@ -44,6 +44,7 @@ fn node(authority: &Authority, id: u64) -> MutualTls {
 /// A listener and its incoming connections.
 struct Fixture {
     authority: Authority,
+    tls: MutualTls,
     address: SocketAddr,
     incoming: Incoming,
     accept: tokio::task::JoinHandle<()>,
@@ -60,8 +61,9 @@ async fn fixture() -> Fixture {
     let authority = Authority::create(CLUSTER, now()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (incoming, accept) = incoming(listener, node(&authority, 1), Arc::new(Gate::default()));
-    Fixture { authority, address, incoming, accept: tokio::spawn(accept) }
+    let tls = node(&authority, 1);
+    let (incoming, accept) = incoming(listener, tls.clone(), Arc::new(Gate::default()));
+    Fixture { authority, tls, address, incoming, accept: tokio::spawn(accept) }
 }
 
 impl Fixture {
@@ -75,6 +77,19 @@ impl Fixture {
         let PeerInfo(peer) = arrived.unwrap().unwrap().connect_info();
         assert_eq!(peer.unwrap().node, NodeId(2));
     }
+}
+
+#[tokio::test]
+async fn connection_from_retired_ca_is_closed() {
+    let mut fixture = fixture().await;
+    let (member, stream) = (node(&fixture.authority, 2), TcpStream::connect(fixture.address).await.unwrap());
+    let (connected, arrived) =
+        tokio::join!(member.connect(stream, NodeId(1)), fixture.incoming.members.next());
+    let (_connected, mut arrived) = (connected.unwrap(), arrived.unwrap().unwrap());
+    assert!(arrived.read(&mut [0; 1]).now_or_never().is_none());
+    fixture.tls.set_roots(vec![Authority::create(CLUSTER, now()).unwrap().root().clone()]).unwrap();
+    let closed = arrived.read(&mut [0; 1]).now_or_never().unwrap().unwrap_err();
+    assert_eq!(closed.kind(), io::ErrorKind::ConnectionAborted);
 }
 
 #[tokio::test]
@@ -95,7 +110,7 @@ async fn unauthenticated_connections_do_not_block_new_peers() {
     let mut unauthenticated = Vec::new();
     for _ in 0..UNAUTHENTICATED.all + 10 {
         let stream = TcpStream::connect(fixture.address).await.unwrap();
-        let connected = joining_client(fixture.authority.root().fingerprint(), stream);
+        let connected = joining_client(fixture.authority.root().fingerprint(), &[], stream);
         let (connected, arrived) = tokio::join!(connected, fixture.incoming.unauthenticated.next());
         unauthenticated.push((connected.unwrap(), arrived.unwrap().unwrap()));
     }

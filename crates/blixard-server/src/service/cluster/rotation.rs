@@ -1,0 +1,120 @@
+//! Starts a rotation of the certificate authority (CA), and reports its progress. The nodes advance it by themselves.
+
+use blixard_core::state_machine::apply::MembershipRejection;
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, Node};
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_proto::hint::with_hint;
+use blixard_proto::random_id;
+use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
+use blixard_types::RequestId;
+use tonic::{Extensions, Status};
+
+use super::ClusterApi;
+use crate::service::peer::phase_to;
+use crate::service::version;
+use crate::{LocalUser, keyring, status};
+
+const FEATURE: &str = "rotating the certificate authority";
+
+impl ClusterApi {
+    pub(super) async fn rotate(
+        &self,
+        request: RotateCaRequest,
+        by: Option<Principal>,
+    ) -> Result<RotateCaResponse, Status> {
+        let server = &self.server;
+        server.linearize().await?;
+        let exposed = server.replica.read(|state| Some(state.registry.rotation.as_ref()?.exposed));
+        let restart = request.restart || exposed == Some(true);
+        if !request.status_only && (exposed.is_none() || restart) {
+            let id = RequestId(random_id("request_id", &request.request_id)?);
+            server.replica.read(check_nodes)?;
+            keyring::begin_rotation(server, id, by, restart).await?;
+        }
+        Ok(server.replica.read(progress))
+    }
+}
+
+/// Rejects everybody but root on this server's socket. A forwarded request has no local user.
+pub(super) fn require_local_root(extensions: &Extensions) -> Result<(), Status> {
+    if extensions.get() == Some(&LocalUser(0)) {
+        return Ok(());
+    }
+    let refused = Status::permission_denied("only root on a server may rotate the certificate authority");
+    Err(with_hint(refused, "run `sudo blixard cluster rotate-ca` on a server"))
+}
+
+/// Fails unless there is a CA, and every node that has connected can follow a rotation.
+fn check_nodes(state: &ClusterState) -> Result<(), Status> {
+    if state.registry.authority.is_none() {
+        return Err(status::rejection(&MembershipRejection::NoAuthority.into()));
+    }
+    version::require(state, StateMachineVersion::V3, FEATURE)?;
+    let is_older = |node: &&Node| {
+        let version = node.session.as_ref().map(|session| session.facts.machine_version);
+        version.is_some_and(|version| version.max(node.machine_version) < StateMachineVersion::V3)
+    };
+    let older: Vec<_> = certified(state).filter(is_older).map(|node| node.name.as_str()).collect();
+    if older.is_empty() {
+        return Ok(());
+    }
+    let older = older.join(", ");
+    let text = format!("{FEATURE} needs a newer blixardd on {older}");
+    Err(with_hint(Status::failed_precondition(text), &format!("upgrade blixardd on {older}")))
+}
+
+fn certified(state: &ClusterState) -> impl Iterator<Item = &Node> {
+    state.nodes.values().filter(|node| !node.certificates.is_empty())
+}
+
+fn progress(state: &ClusterState) -> RotateCaResponse {
+    let idle = RotateCaResponse {
+        authority: state.registry.authority.map(|hash| hash.0.to_vec().into()).unwrap_or_default(),
+        nodes: certified(state).map(|node| node.name.to_string()).collect(),
+        ..RotateCaResponse::default()
+    };
+    let Some(rotation) = &state.registry.rotation else { return idle };
+    let disputed = rotation.nodes.iter().filter(|(_, node)| node.disputed);
+    RotateCaResponse {
+        authority: rotation.fingerprint().0.to_vec().into(),
+        phase: phase_to(rotation.phase).into(),
+        waiting_for: state.rotation_waits_for().into_iter().map(|node| state.name_of(node)).collect(),
+        disputed: disputed.map(|(&node, _)| state.name_of(node)).collect(),
+        exposed: rotation.exposed,
+        ..idle
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use blixard_proto::hint::hint_of;
+    use blixard_types::{CertificateSerial, NodeId, Sha256Hash};
+
+    use super::*;
+    use crate::leader::leases::tests::bench::{Bench, HOST};
+
+    #[test]
+    fn only_local_root_may_rotate() {
+        let mut extensions = Extensions::default();
+        require_local_root(&extensions).unwrap_err();
+        extensions.insert(LocalUser(1000));
+        require_local_root(&extensions).unwrap_err();
+        extensions.insert(LocalUser(0));
+        require_local_root(&extensions).unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refusal_names_hosts_that_need_upgrade() {
+        let mut state = Bench::elected(None).server.replica.read(ClusterState::clone);
+        state.registry.authority = Some(Sha256Hash([7; 32]));
+        for node in state.nodes.values_mut() {
+            node.certificates.push_back(CertificateSerial(1));
+            node.session.as_mut().unwrap().facts.machine_version = StateMachineVersion::V3;
+        }
+        check_nodes(&state).unwrap();
+        let host = state.nodes.get_mut(&NodeId(HOST)).unwrap();
+        host.session.as_mut().unwrap().facts.machine_version = StateMachineVersion::UNNUMBERED;
+        assert_eq!(hint_of(&check_nodes(&state).unwrap_err()).unwrap(), "upgrade blixardd on n3");
+    }
+}

@@ -1,0 +1,124 @@
+//! Rotating the certificate authority (CA) locks out a removed server, and disturbs no VM.
+
+use anyhow::{Context as _, ensure};
+use blixard_types::lease_watchdog::WATCHDOG_STATUS;
+
+use super::{Kind, LIMIT, await_voters, bootstrap_config, cluster_status, join, text, token};
+use crate::fixture::{self, Fixture};
+use crate::host::Host;
+use crate::scenario::guest::Guest;
+use crate::scenario::{Context, Needs, Scenario};
+use crate::wait::{self, Seen};
+
+pub(super) const SCENARIO: Scenario = Scenario {
+    name: "ca_rotation",
+    shows: "a CA rotation waits for a stopped server, keeps leases and VMs, and locks out a removed server",
+    needs: Needs::Blixard,
+    run,
+};
+
+const CA_CERTIFICATE: &str = "/var/lib/blixard/pki/ca.crt";
+
+fn run(context: &mut Context) -> anyhow::Result<()> {
+    let binaries = context.binaries()?;
+    let hosts = context.test_cluster(4)?.hosts().to_vec();
+    let [first, second, removed, host] = hosts.as_slice() else { anyhow::bail!("expected four hosts") };
+    first.install_blixard_with(&binaries, &bootstrap_config(first, Kind::Builds))?;
+    first.run_ok(&["blixard", "cluster", "init"])?;
+    for (node, kind) in [(second, Kind::Witness), (removed, Kind::Witness), (host, Kind::Host)] {
+        join(node, &binaries, first, kind)?;
+    }
+    await_voters(first, 3)?;
+    first.run_ok(&["blixard", "deploy", &fixture::prepare(first, Fixture::Sleepers(1))?])?;
+    let before = vm_and_lease(host)?;
+    let old_authority = authority(first)?;
+
+    let refused = host.run(&["blixard", "cluster", "rotate-ca"])?.refused()?;
+    ensure!(refused.contains("only root on a server"), "{refused}");
+    removed.run_ok(&["systemctl", "stop", "blixardd"])?;
+    // The stopped server may have been the leader.
+    await_voters(first, 2)?;
+    let waits = format!("has not finished: step 1 of 3: waiting for {} to trust", removed.name());
+    wait::until("the rotation to wait only for the stopped server", LIMIT, || {
+        let error = second.run(&["blixard", "cluster", "rotate-ca", "--timeout", "2s"])?.refused()?;
+        Ok(if error.contains(&waits) { Seen::Done(()) } else { Seen::Instead(error) })
+    })?;
+    removed.run_ok(&["systemctl", "start", "--no-block", "blixardd"])?;
+    await_voters(first, 3)?;
+    await_new_authority(first, &old_authority)?;
+
+    let warning = first.shell(&format!("blixard node remove {} 2>&1", removed.name()))?;
+    ensure!(warning.contains("blixard cluster rotate-ca"), "{warning}");
+    removed.run_ok(&["systemctl", "stop", "blixardd"])?;
+    token(first, &[])?;
+    let daemons = daemon_pids(&[first, second, host])?;
+    second.run_ok(&["blixard", "cluster", "rotate-ca"])?;
+    ensure!(daemon_pids(&[first, second, host])? == daemons, "a daemon was restarted");
+    ensure!(first.run_ok(&["blixard", "-q", "cluster", "token", "list"])?.is_empty(), "a token is left");
+    only_new_keys_are_stored(&[first, second], host, removed)?;
+    old_certificate_is_rejected(&[first, second], removed)?;
+
+    removed.shell("systemctl stop blixardd; mv /var/lib/blixard /var/lib/blixard.was")?;
+    join(removed, &binaries, second, Kind::Witness)?;
+    await_voters(first, 3)?;
+    for node in [second, host] {
+        node.run_ok(&["systemctl", "restart", "blixardd"])?;
+        await_voters(node, 3)?;
+    }
+    ensure!(vm_and_lease(host)? == before, "the VM was restarted or its lease expired: {before:?}");
+    Ok(())
+}
+
+fn authority(server: &Host) -> anyhow::Result<String> {
+    Ok(text(&cluster_status(server, &[])?, "authority").to_owned())
+}
+
+/// Waits until a rotation finishes without a running command.
+fn await_new_authority(server: &Host, old: &str) -> anyhow::Result<()> {
+    wait::until("the rotation to finish", LIMIT, || {
+        let now = authority(server)?;
+        Ok(if now == old { Seen::Instead(now) } else { Seen::Done(()) })
+    })
+}
+
+/// Returns the VM's PID and the ID of the host's lease.
+fn vm_and_lease(host: &Host) -> anyhow::Result<(u32, String)> {
+    let vm = Guest { host, name: "sleeper-1" };
+    vm.await_status("healthy")?;
+    let lease = host.run_ok(&["cat", WATCHDOG_STATUS])?;
+    let pid =
+        host.run_ok(&["systemctl", "show", "--value", "--property=MainPID", "blixard-vm-*-run.service"])?;
+    let pid = pid.trim().parse().ok().filter(|&pid| pid != 0).context("the VM has no process")?;
+    Ok((pid, lease.split(' ').next().unwrap_or_default().to_owned()))
+}
+
+fn daemon_pids(nodes: &[&Host]) -> anyhow::Result<Vec<String>> {
+    nodes.iter().map(|node| node.run_ok(&["systemctl", "show", "--property=MainPID", "blixardd"])).collect()
+}
+
+fn only_new_keys_are_stored(servers: &[&Host], host: &Host, removed: &Host) -> anyhow::Result<()> {
+    let files = |node: &Host| node.shell("cd /var/lib/blixard/pki && echo *");
+    let key = |node: &Host| node.shell("sha256sum /var/lib/blixard/pki/ca.key");
+    ensure!(files(host)?.trim() == "ca.crt node.pem", "{}", files(host)?);
+    for server in servers {
+        ensure!(files(server)?.trim() == "ca.crt ca.key node.pem", "{}", files(server)?);
+        ensure!(key(server)? != key(removed)?, "{} still has the old CA key", server.name());
+    }
+    Ok(())
+}
+
+/// Starts the removed server from its data directory. It is given the new CA certificate, which is public, so that it
+/// does not end the handshake itself.
+fn old_certificate_is_rejected(servers: &[&Host], removed: &Host) -> anyhow::Result<()> {
+    let root = servers.first().context("no servers")?.run_ok(&["cat", CA_CERTIFICATE])?;
+    removed.run_ok(&["mkdir", "/var/lib/blixard/pki/rotation"])?;
+    removed.write("/var/lib/blixard/pki/rotation/new.crt", root, 0o600)?;
+    removed.run_ok(&["systemctl", "start", "blixardd"])?;
+    super::check_no_quorum(removed, &["blixard", "vm", "list"])?;
+    wait::until("the old CA to be rejected", LIMIT, || {
+        let journal =
+            servers.iter().map(|server| server.journal("blixardd")).collect::<anyhow::Result<String>>()?;
+        let is_rejection = |line: &str| line.contains("UnknownIssuer") && line.contains(removed.address());
+        Ok(if journal.lines().any(is_rejection) { Seen::Done(()) } else { Seen::Instead(journal) })
+    })
+}
