@@ -5,6 +5,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -58,11 +59,13 @@ fn busy(path: &Path) -> io::Error {
 /// Locks one lock file. Returns `None` if another process holds the lock and `wait` returns `false`.
 fn lock(name: &Path, wait: &mut impl FnMut() -> bool) -> io::Result<Option<File>> {
     loop {
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(name)?;
+        // The importer's umask is 0, and any user who can open the file could hold the lock.
+        let file =
+            File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(name)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) if file.metadata()?.len() == 0 => return Ok(Some(file)),
-            // A non-empty lock file is stale, so it is reopened below.
-            Err(rustix::io::Errno::WOULDBLOCK) if !wait() => return Ok(None),
+            // A non-empty lock file is stale, so it is reopened. The timeout applies, in case it was never unlinked.
+            Ok(()) | Err(rustix::io::Errno::WOULDBLOCK) if !wait() => return Ok(None),
             Ok(()) | Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
@@ -89,6 +92,21 @@ fn raise_file_limit() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lock_file_is_private() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = lock(&dir.path().join("a.lock"), &mut || false).unwrap().unwrap();
+        assert_eq!(std::os::unix::fs::MetadataExt::mode(&file.metadata().unwrap()) & 0o777, 0o600);
+    }
+
+    #[test]
+    fn stale_lock_file_that_remains_times_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let name = dir.path().join("a.lock");
+        fs::write(&name, "d").unwrap();
+        assert!(lock(&name, &mut || false).unwrap().is_none());
+    }
 
     #[test]
     fn lock_timeout_names_path_and_releases_other_locks() {
