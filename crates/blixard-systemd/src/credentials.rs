@@ -12,7 +12,7 @@ use crate::settings::Setting;
 
 /// systemd keeps each unit's credentials in a subdirectory of this directory.
 pub(crate) const STORE: &str = "/run/credentials";
-/// systemd's size limit for a credential.
+/// systemd's size limit for all credentials of a unit together.
 const SIZE_MAX: u64 = 1 << 20;
 /// The default flag of `BindReadOnlyPaths=`, without `norbind`.
 const MS_REC: u64 = 16384;
@@ -23,6 +23,8 @@ pub(crate) struct Found {
     name: String,
     file: String,
     form: Form,
+    /// The size in bytes. It is 0 for an encrypted file, whose plain size is unknown.
+    size: u64,
 }
 
 /// Whether a credential file is encrypted.
@@ -34,9 +36,17 @@ enum Form {
 
 /// Finds the file of each credential, preferring the encrypted one.
 pub(crate) async fn find(credentials: &[Credential]) -> Result<Vec<Found>, UnitError> {
-    let mut found = Vec::new();
+    let (mut found, mut total) = (Vec::new(), 0);
     for credential in credentials {
-        found.push(find_one(credential).await?);
+        let one = find_one(credential).await?;
+        total += one.size;
+        if total > SIZE_MAX {
+            let problem = format!(
+                "brings the VM's credentials to {total} bytes, above systemd's limit of 1 MiB for all of them"
+            );
+            return Err(UnitError::Credential { name: one.name, file: one.file, problem });
+        }
+        found.push(one);
     }
     Ok(found)
 }
@@ -50,7 +60,10 @@ async fn find_one(Credential { name, file }: &Credential) -> Result<Found, UnitE
             Ok(about) if form == Form::Plain && about.len() > SIZE_MAX => {
                 return Err(unfit("is larger than systemd's limit of 1 MiB".to_owned()));
             }
-            Ok(_) => return Ok(Found { name: name.clone(), file, form }),
+            Ok(about) => {
+                let size = if form == Form::Plain { about.len() } else { 0 };
+                return Ok(Found { name: name.clone(), file, form, size });
+            }
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {}
             Err(error) => return Err(unfit(error.to_string())),
         }
@@ -102,6 +115,19 @@ mod tests {
         cannot load credential key: DIR/web/key is not a regular file
         cannot load credential key: DIR/web/key is larger than systemd's limit of 1 MiB
         ");
+    }
+
+    #[tokio::test]
+    async fn size_limit_applies_to_all_credentials_together() {
+        let dir = tempfile::tempdir().unwrap();
+        let sized = |name: &str, size| {
+            let file = dir.path().join(name);
+            std::fs::File::create(&file).unwrap().set_len(size).unwrap();
+            Credential { name: name.to_owned(), file: file.display().to_string() }
+        };
+        find(&[sized("a", SIZE_MAX - 1), sized("b", 1)]).await.unwrap();
+        let error = find(&[sized("a", SIZE_MAX - 1), sized("b", 2)]).await.unwrap_err().to_string();
+        assert!(error.contains("/b brings the VM's credentials to 1048577 bytes"), "{error}");
     }
 
     #[tokio::test]

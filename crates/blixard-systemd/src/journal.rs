@@ -19,6 +19,9 @@ const ENTRY_MAX: usize = 1 << 20;
 /// Maximum bytes of `journalctl`'s standard error to quote in an error.
 const STDERR_MAX: u64 = 1024;
 
+/// Matches `SD_MESSAGE_JOURNAL_DROPPED`.
+const DROPPED_MATCH: &str = "MESSAGE_ID=a596d6fe7bfa4994828e72309e95d61e";
+
 /// Reads the journal with `journalctl`.
 #[derive(Debug, Clone)]
 pub struct Journalctl {
@@ -48,7 +51,7 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     let lines = query.tail.map_or_else(|| "all".to_owned(), |count| count.to_string());
     let mut arguments = vec![
         "--output=json".to_owned(),
-        "--output-fields=MESSAGE,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID".to_owned(),
+        "--output-fields=MESSAGE,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID,N_DROPPED".to_owned(),
         // Without `--all`, journalctl shows a field above 4 KiB as null.
         "--all".to_owned(),
         "--no-pager".to_owned(),
@@ -65,6 +68,9 @@ fn arguments(unit: &RunUnitName, query: LogQuery) -> Vec<String> {
     arguments.push(format!("_SYSTEMD_UNIT={unit}"));
     arguments.extend(FilesUnitName::beside(unit).map(|files| format!("_SYSTEMD_UNIT={files}")));
     arguments.push("_TRANSPORT=stdout".to_owned());
+    // `+` starts an alternative: journald's own reports of lines that exceeded its rate limit.
+    arguments.extend(["+", "_TRANSPORT=driver", DROPPED_MATCH].map(str::to_owned));
+    arguments.push(format!("OBJECT_SYSTEMD_UNIT={unit}"));
     arguments
 }
 

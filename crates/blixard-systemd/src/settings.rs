@@ -123,6 +123,8 @@ pub(crate) fn execution(
         ("Environment", environment.into()),
         ("StandardOutput", "journal".into()),
         ("StandardError", "journal".into()),
+        // Otherwise a guest could log at emergency priority with `<0>`, which journald writes to all terminals.
+        ("SyslogLevelPrefix", false.into()),
     ]
 }
 

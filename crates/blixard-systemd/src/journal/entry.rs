@@ -17,6 +17,9 @@ struct Entry {
     unit: Option<String>,
     #[serde(rename = "_SYSTEMD_INVOCATION_ID")]
     invocation_id: Option<String>,
+    /// The number of lines that journald dropped. Only its own report has this field.
+    #[serde(rename = "N_DROPPED")]
+    dropped: Option<String>,
 }
 
 /// The value of a journal entry's `MESSAGE` field.
@@ -38,6 +41,8 @@ pub(super) fn parse(entry: &[u8]) -> Option<LogLine> {
         Message::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
         Message::Omitted(()) => String::new(),
     };
+    let gap = |count| format!("[blixard: journald dropped {count} lines here, because of its rate limit]");
+    let text = entry.dropped.map_or(text, gap);
     let microseconds: u64 = entry.microseconds.parse().ok()?;
     // virtiofsd has its own invocation ID, and its lines are interleaved with the console.
     let is_run_unit = entry.unit.as_deref().and_then(RunUnitName::vm).is_some();
@@ -65,6 +70,15 @@ mod tests {
         assert_eq!(
             line,
             Some(LogLine { at: UnixMillis(1_700_000_000_123), text: "up".to_owned(), run_id: None })
+        );
+    }
+
+    #[test]
+    fn dropped_lines_are_reported() {
+        let report = text(r#""Suppressed 42 messages from a.service","N_DROPPED":"42""#);
+        assert_eq!(
+            report.as_deref(),
+            Some("[blixard: journald dropped 42 lines here, because of its rate limit]")
         );
     }
 

@@ -35,7 +35,7 @@ fn query_matches_only_trusted_fields() {
     let followed = LogQuery { tail: Some(20), follow: true, since: None };
     insta::assert_snapshot!(arguments(&unit(), followed).join("\n"), @r"
     --output=json
-    --output-fields=MESSAGE,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID
+    --output-fields=MESSAGE,_SYSTEMD_UNIT,_SYSTEMD_INVOCATION_ID,N_DROPPED
     --all
     --no-pager
     --quiet
@@ -44,6 +44,10 @@ fn query_matches_only_trusted_fields() {
     _SYSTEMD_UNIT=blixard-vm-a-b\x2dc-run.service
     _SYSTEMD_UNIT=blixard-vm-a-b\x2dc-fs.service
     _TRANSPORT=stdout
+    +
+    _TRANSPORT=driver
+    MESSAGE_ID=a596d6fe7bfa4994828e72309e95d61e
+    OBJECT_SYSTEMD_UNIT=blixard-vm-a-b\x2dc-run.service
     ");
     assert!(arguments(&unit(), ALL).contains(&"--lines=all".to_owned()));
 }

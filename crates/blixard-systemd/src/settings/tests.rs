@@ -71,6 +71,7 @@ fn stop_unit_has_hypervisor_sandbox() {
     Environment = ["PATH=/run/current-system/sw/bin:/usr/sbin:/usr/bin:/sbin:/bin", "MAINPID=41"]
     StandardOutput = "journal"
     StandardError = "journal"
+    SyslogLevelPrefix = false
     SyslogIdentifier = "blixard-vm-acme-web\\x2d1-stop.service"
     WorkingDirectory = "/var/lib/blixard/vms/acme/web-1"
     ReadWritePaths = ["/var/lib/blixard/vms/acme/web-1", "/run/blixard-vms/acme/web-1"]

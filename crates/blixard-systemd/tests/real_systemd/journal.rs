@@ -39,6 +39,49 @@ async fn followed_console_has_only_unit_output() -> Result<()> {
 }
 
 #[tokio::test]
+async fn priority_prefix_is_plain_text() -> Result<()> {
+    let Some(machine) = Machine::get("a priority prefix").await? else {
+        return Ok(());
+    };
+    let vm = vm("prefix")?;
+    let (name, query) = (RunUnitName::of(&vm), LogQuery { tail: None, follow: true, since: None });
+    let mut followed = Journalctl::new("journalctl").lines(name.clone(), query).await?;
+    machine.systemd.start(machine.script(&vm, "echo '<6>hello'; echo last; exec sleep 1000")).await?;
+    let texts = until_line(&mut followed, "last").await?;
+    machine.systemd.stop(name).await?;
+    ensure!(texts == ["<6>hello", "last"], "{texts:?}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn rate_limited_lines_leave_visible_gap() -> Result<()> {
+    let Some(machine) = Machine::get("a rate limit").await? else {
+        return Ok(());
+    };
+    let vm = vm("flood")?;
+    let (name, query) = (RunUnitName::of(&vm), LogQuery { tail: None, follow: true, since: None });
+    let drop_ins = format!("/run/systemd/system/{name}.d");
+    std::fs::create_dir_all(&drop_ins)?;
+    std::fs::write(
+        format!("{drop_ins}/limit.conf"),
+        "[Service]\nLogRateLimitIntervalSec=1s\nLogRateLimitBurst=10\n",
+    )?;
+    // systemd caches the list of drop-in directories.
+    #[expect(clippy::disallowed_methods, reason = "the adapter has no reload")]
+    let reloaded = std::process::Command::new("systemctl").arg("daemon-reload").status()?;
+    ensure!(reloaded.success());
+    let mut followed = Journalctl::new("journalctl").lines(name.clone(), query).await?;
+    // journald reports the gap with the first line after the interval.
+    let script = "seq 2000; while sleep 1; do echo last; done";
+    machine.systemd.start(machine.script(&vm, script)).await?;
+    let texts = until_line(&mut followed, "last").await?;
+    machine.systemd.stop(name).await?;
+    std::fs::remove_dir_all(drop_ins)?;
+    ensure!(texts.iter().any(|text| text.starts_with("[blixard: journald dropped ")), "{texts:?}");
+    Ok(())
+}
+
+#[tokio::test]
 async fn silent_unit_has_empty_log() -> Result<()> {
     let Some(_machine) = Machine::get("an empty console").await? else {
         return Ok(());
