@@ -18,11 +18,11 @@ use blixard_core::state_machine::state::{Creation, offers};
 use blixard_core::store::gc_roots::{build_of, generation_root};
 use blixard_types::lease_watchdog::LeaseName;
 use blixard_types::unit::RunUnitName;
-use blixard_types::{Epoch, GenerationNumber, StorePath, VmId, VolumeName, chain};
+use blixard_types::{ClosureRef, Epoch, GenerationNumber, StorePath, VmId, VolumeName, chain};
 use tokio::sync::watch;
 
 use crate::cancel_start::{self, StartOutcome, Wanted};
-use crate::{Host, account, console_tail, epoch_tombstone, state_dir};
+use crate::{Host, account, closure_check, console_tail, epoch_tombstone, state_dir};
 
 /// Delay after a failed action, before the VM is planned again.
 const ACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -260,7 +260,7 @@ enum Attempt {
 
 async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt, Failure> {
     let StartOrder { epoch, run, lease, wanted } = order;
-    let kept = keep(host, vm, run.generation, &run.closure.root).await;
+    let kept = keep(host, vm, run.generation, &run.closure).await;
     if kept.map_err(Failure::host_failed)? == Rooted::NotThere {
         return Ok(Attempt::Lacking);
     }
@@ -314,9 +314,9 @@ pub(crate) async fn keep(
     host: &Host,
     vm: &VmId,
     generation: GenerationNumber,
-    path: &StorePath,
+    closure: &ClosureRef,
 ) -> Result<Rooted, String> {
-    let root = generation_root(vm, generation);
+    let (root, path) = (generation_root(vm, generation), &closure.root);
     // Fast path for a GC root that already exists. Listing all roots for each of hundreds of VMs is slow.
     let own = host.store.share_root(root.clone(), path.clone(), root.clone()).await;
     if own.map_err(|error| chain(&error))? == Sharing::Shared {
@@ -333,7 +333,10 @@ pub(crate) async fn keep(
     if !missing.is_empty() {
         return Ok(Rooted::NotThere);
     }
-    host.store.add_root(root, path.clone()).await.map_err(|error| chain(&error))?;
+    // The comparison runs once per generation, and concurrently, so that it does not delay the start.
+    let compare = closure_check::report_difference(host.store.as_ref(), vm, closure);
+    let (added, ()) = tokio::join!(host.store.add_root(root, path.clone()), compare);
+    added.map_err(|error| chain(&error))?;
     Ok(Rooted::Yes)
 }
 

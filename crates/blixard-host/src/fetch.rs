@@ -29,7 +29,7 @@ pub(crate) async fn fetch(host: Host, vm: VmId, epoch: Epoch, run: RunIntent) ->
 /// not affect the running VM.
 pub(crate) async fn prepare(host: Host, vm: VmId, wanted: WantedClosure, fetches: bool) -> Done {
     let (generation, root) = (wanted.generation, &wanted.closure.root);
-    let outcome = match keep(&host, &vm, generation, root).await {
+    let outcome = match keep(&host, &vm, generation, &wanted.closure).await {
         Ok(Rooted::NotThere) if fetches => try_fetch(&host, &vm, &wanted).await.map(|()| Rooted::Yes),
         rooted => rooted,
     };
@@ -49,7 +49,7 @@ async fn try_fetch(host: &Host, vm: &VmId, wanted: &WantedClosure) -> Result<(),
     let fetched = host.closures.fetch(closure.clone(), sources.clone(), progress(vm)).await;
     let took_ms = host.clock.boot().since(begun);
     let held = fetched.map_err(|error| chain(&error))?;
-    let rooted = keep(host, vm, *generation, &closure.root).await?;
+    let rooted = keep(host, vm, *generation, closure).await?;
     drop(held);
     match rooted {
         Rooted::Yes => {

@@ -9,6 +9,7 @@ mod account;
 mod agent;
 mod cancel_start;
 mod clocks;
+mod closure_check;
 pub mod console;
 mod console_tail;
 mod disk;
@@ -42,7 +43,7 @@ use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_types::spec::Account;
 use tonic::transport::Channel;
 
-pub use agent::{AgentError, run};
+pub use agent::{AgentError, RestartLease, RestartLeaseRequests, run, run_with};
 use files::Files;
 pub use files::Offload;
 
