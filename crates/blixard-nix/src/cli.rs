@@ -19,6 +19,7 @@ use crate::command::{STDOUT_MAX, SandboxProfile};
 use crate::evaluate::{Evaluation, FlakeCall};
 use crate::inputs::Fetcher;
 use crate::query::StoreQueries;
+use crate::released::ReleasedPaths;
 use crate::roots::RootsDir;
 use crate::upload_spool::{SpoolRoot, space};
 use crate::{build, closure, evaluate, garbage, hold, inputs, outputs};
@@ -40,6 +41,8 @@ pub struct NixCliOptions {
     pub roots: PathBuf,
     /// Directory for uploads in progress, private to the daemon.
     pub uploads: PathBuf,
+    /// Directory that records the targets of removed GC roots. Must not be below Nix's `gcroots`.
+    pub released: Option<PathBuf>,
     /// Nix configuration for fetching inputs, for example access tokens. The sandbox user does not need read access.
     pub fetch_conf: Option<PathBuf>,
     pub sources: SourceLimits,
@@ -121,6 +124,7 @@ impl Default for NixCliOptions {
             nix_store: PathBuf::from("nix-store"),
             roots: PathBuf::from(DEFAULT_ROOTS),
             uploads: PathBuf::from(DEFAULT_UPLOADS),
+            released: None,
             fetch_conf: None,
             sources: SourceLimits::default(),
             evaluation: EvaluationLimits::default(),
@@ -135,6 +139,7 @@ pub struct NixCli {
     nix: PathBuf,
     nix_store: PathBuf,
     roots: RootsDir,
+    released: ReleasedPaths,
     spool: Arc<SpoolRoot>,
     fetching: SandboxProfile,
     evaluation: SandboxProfile,
@@ -180,6 +185,7 @@ impl NixCli {
             nix: options.nix,
             nix_store: options.nix_store,
             roots: RootsDir::new(options.roots),
+            released: ReleasedPaths(options.released),
             fetching: SandboxProfile { conf: options.fetch_conf, ..cell("fetch", Network::Host, fetching) },
             evaluation: cell("evaluate", network, evaluation),
             evaluation_limits: options.evaluation,
@@ -191,6 +197,8 @@ impl NixCli {
     /// Removes uploads that a previous daemon left behind. Call it before the first upload starts.
     pub fn sweep_uploads(&self) {
         self.spool.sweep();
+        // Listing forgets the paths that other garbage collections have deleted.
+        self.released.list();
     }
 
     fn queries(&self) -> StoreQueries<'_> {
@@ -313,7 +321,7 @@ impl NixStore for NixCli {
     }
 
     fn remove_root(&self, name: RootName) -> BoxFuture<'_, Result<(), RootError>> {
-        Box::pin(self.roots.remove(name))
+        Box::pin(self.roots.release(name, self.released.clone()))
     }
 
     fn roots(&self) -> BoxFuture<'_, Result<Vec<(RootName, StorePath)>, RootError>> {
@@ -328,5 +336,21 @@ impl GarbageCollector for NixCli {
 
     fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>> {
         Box::pin(self.queries().collect())
+    }
+
+    fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        Box::pin(async move {
+            let (_, garbage) =
+                garbage::own_dead(self.queries(), self.roots.path(), &without, self.released.list()).await?;
+            Ok(garbage)
+        })
+    }
+
+    fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+        Box::pin(async move {
+            let (paths, garbage) =
+                garbage::own_dead(self.queries(), self.roots.path(), &[], self.released.list()).await?;
+            self.queries().delete_all(&paths).await.map(|()| garbage)
+        })
     }
 }

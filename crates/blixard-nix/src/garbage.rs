@@ -11,6 +11,7 @@ use blixard_types::StorePath;
 
 use crate::batches::batches;
 use crate::query::StoreQueries;
+use crate::released::own_garbage;
 
 /// nix-daemon needs a moment to end a build after its client is gone. This many attempts to delete its partial outputs,
 /// with the delay between them, allow five seconds.
@@ -58,18 +59,45 @@ pub(crate) async fn dead(
     dir: &Path,
     without: &[RootName],
 ) -> Result<Garbage, NixCommandError> {
+    let (dead, _) = dead_paths(queries, dir, without).await?;
+    let paths = dead.len() as u64;
+    Ok(Garbage { paths, bytes: bytes(queries, dead.into_iter().collect()).await? })
+}
+
+/// Like `dead`, but only for the closures of `released` and of the given GC roots. Also returns the paths, in the order
+/// in which they can be deleted.
+pub(crate) async fn own_dead(
+    queries: StoreQueries<'_>,
+    dir: &Path,
+    without: &[RootName],
+    mut released: Vec<StorePath>,
+) -> Result<(Vec<StorePath>, Garbage), NixCommandError> {
+    let (dead, targets) = dead_paths(queries, dir, without).await?;
+    released.extend(targets);
+    let own = own_garbage(queries, released, &dead).await?;
+    let garbage = Garbage { paths: own.len() as u64, bytes: bytes(queries, own.clone()).await? };
+    Ok((own, garbage))
+}
+
+/// The store paths that would be garbage without the given GC roots, and the targets of those roots.
+async fn dead_paths(
+    queries: StoreQueries<'_>,
+    dir: &Path,
+    without: &[RootName],
+) -> Result<(BTreeSet<StorePath>, Vec<StorePath>), NixCommandError> {
     let mut dead: BTreeSet<StorePath> = queries.dead().await?.into_iter().collect();
+    let mut targets = Vec::new();
     if !without.is_empty() {
         let links: BTreeSet<String> =
             without.iter().map(|name| dir.join(&name.0).to_string_lossy().into_owned()).collect();
         let roots = queries.all_roots().await?;
         let (going, staying): (Vec<_>, Vec<_>) =
             roots.into_iter().partition(|(link, _)| links.contains(link));
+        targets.extend(going.iter().map(|(_, path)| path.clone()));
         let needed = requisites(queries, staying).await?;
         dead.extend(requisites(queries, going).await?.difference(&needed).cloned());
     }
-    let paths = dead.len() as u64;
-    Ok(Garbage { paths, bytes: bytes(queries, dead.into_iter().collect()).await? })
+    Ok((dead, targets))
 }
 
 async fn requisites(

@@ -17,6 +17,7 @@ mod inputs;
 mod internal_json;
 mod outputs;
 mod query;
+mod released;
 mod root_name;
 mod roots;
 mod upload_spool;

@@ -93,6 +93,15 @@ impl<'a> StoreQueries<'a> {
         succeed(&self.command("--delete").by_daemon().args(["--delete", path.as_str()])).await.map(drop)
     }
 
+    /// Deletes paths, each of which must precede its references. Fails if a root or a running build needs one.
+    pub(crate) async fn delete_all(self, paths: &[StorePath]) -> Result<(), NixCommandError> {
+        for batch in batches(paths, StorePath::as_str) {
+            let command = self.command("--delete").by_daemon().args(["--delete"]);
+            succeed(&command.args(batch.iter().map(StorePath::as_str))).await?;
+        }
+        Ok(())
+    }
+
     /// Runs garbage collection.
     pub(crate) async fn collect(self) -> Result<(), NixCommandError> {
         succeed(&self.command("--gc").by_daemon().args(["--gc"])).await.map(drop)

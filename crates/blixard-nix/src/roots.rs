@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use blixard_core::ports::nix::{RootError, RootName, Sharing};
 use blixard_types::StorePath;
 
+use crate::released::ReleasedPaths;
 use crate::root_name::{DEPTH_MAX, RootFile, is_component};
 
 /// The directory of Blixard's GC roots. Changes are serialized, so that removing an empty subdirectory cannot race with
@@ -58,8 +59,14 @@ impl RootsDir {
     }
 
     /// Removes a GC root's symlink, and any directories that become empty.
+    #[cfg(test)]
     pub(crate) async fn remove(&self, name: RootName) -> Result<(), RootError> {
-        self.change("remove", name, remove).await
+        self.release(name, ReleasedPaths(None)).await
+    }
+
+    /// Removes a GC root's symlink and any directories that become empty, and records the root's target.
+    pub(crate) async fn release(&self, name: RootName, released: ReleasedPaths) -> Result<(), RootError> {
+        self.change("remove", name, move |dir, root| remove(dir, root, &released)).await
     }
 
     /// Lists all GC root symlinks, sorted by name.
@@ -152,13 +159,17 @@ fn add(dir: &Path, root: &RootFile, path: &StorePath) -> io::Result<PathBuf> {
     Ok(within)
 }
 
-fn remove(dir: &Path, root: &RootFile) -> io::Result<()> {
+fn remove(dir: &Path, root: &RootFile, released: &ReleasedPaths) -> io::Result<()> {
     let Reached::Dir(within) = reach(dir, &root.dirs)? else {
         return Ok(());
     };
     remove_file(&unfinished(&within, root))?;
     let link = within.join(&root.file);
     if is_link(&link)? {
+        // A full disk must not prevent the removal, which frees space. A whole-store collection still finds the path.
+        if let Ok(Some(path)) = target(&link) {
+            let _ = released.add(&path);
+        }
         remove_file(&link)?;
         sync(&within)?;
     }

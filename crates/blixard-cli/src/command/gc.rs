@@ -20,6 +20,8 @@ const TIMEOUT: std::time::Duration = std::time::Duration::from_mins(30);
 #[serde(rename_all = "camelCase")]
 struct Collected {
     dry_run: bool,
+    /// Whether the collection was limited to paths that Blixard has released.
+    only_blixard: bool,
     forgotten: Vec<Forgotten>,
     /// Number of garbage store paths, summed over all nodes.
     paths: u64,
@@ -56,9 +58,20 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &GcArgs) -> Result<
         keep: args.keep,
         node: args.node.clone().unwrap_or_default(),
     };
+    if !args.only_blixard {
+        let verb = if args.dry_run { "measuring" } else { "collecting" };
+        session.reporter.line(format_args!(
+            "{verb} the garbage in each node's whole Nix store; use --only-blixard to keep paths that Blixard did not add"
+        ));
+    }
     session.reporter.line("waiting for Nix to scan the stores; this can take several minutes");
-    let answer = session.stores().collect_garbage(waiting_call(request, TIMEOUT)).await?.into_inner();
-    let collected = collected(answer, args.dry_run);
+    let (mut stores, request) = (session.stores(), waiting_call(request, TIMEOUT));
+    let answer = if args.only_blixard {
+        stores.collect_own_garbage(request).await
+    } else {
+        stores.collect_garbage(request).await
+    };
+    let collected = collected(answer?.into_inner(), args);
     match session.format {
         Format::Json => json::write(session.out, &collected)?,
         Format::Table => write(session.out, &collected)?,
@@ -66,7 +79,8 @@ pub(super) async fn run(session: &mut Session<'_, '_>, args: &GcArgs) -> Result<
     failure(&collected).map_or(Ok(()), Err)
 }
 
-fn collected(answer: CollectGarbageResponse, dry_run: bool) -> Collected {
+fn collected(answer: CollectGarbageResponse, args: &GcArgs) -> Collected {
+    let GcArgs { dry_run, only_blixard, .. } = *args;
     let CollectGarbageResponse { node: _, forgotten, paths, bytes, stores } = answer;
     let forgotten = forgotten.into_iter().map(|one| Forgotten {
         vm: one.vm,
@@ -81,11 +95,18 @@ fn collected(answer: CollectGarbageResponse, dry_run: bool) -> Collected {
         roots_left: store.roots_left,
         failed: json::some(store.failed),
     });
-    Collected { dry_run, forgotten: forgotten.collect(), paths, bytes, stores: stores.collect() }
+    Collected {
+        dry_run,
+        only_blixard,
+        forgotten: forgotten.collect(),
+        paths,
+        bytes,
+        stores: stores.collect(),
+    }
 }
 
 fn write(out: &mut Out<'_>, collected: &Collected) -> std::io::Result<()> {
-    let Collected { dry_run, forgotten, paths, bytes, stores } = collected;
+    let Collected { dry_run, forgotten, paths, bytes, stores, .. } = collected;
     let (forgets, removes) = if *dry_run { ("would delete", "WOULD REMOVE") } else { ("deleted", "REMOVED") };
     for Forgotten { vm, generation, nar_size, .. } in forgotten {
         writeln!(out, "{forgets} generation {generation} of {vm} (closure of {})", size(*nar_size))?;
@@ -119,6 +140,7 @@ fn note(store: &Store) -> String {
 
 /// The error for Nix stores whose garbage collection failed or was incomplete.
 fn failure(collected: &Collected) -> Option<Failure> {
+    let flag = if collected.only_blixard { " --only-blixard" } else { "" };
     let failed: Vec<_> = collected.stores.iter().filter(|store| store.failed.is_some()).collect();
     if let [first, others @ ..] = failed.as_slice() {
         let names = others.iter().fold(first.node.clone(), |names, store| names + ", " + &store.node);
@@ -128,13 +150,13 @@ fn failure(collected: &Collected) -> Option<Failure> {
             "garbage collection failed on"
         };
         let error = std::io::Error::other(format!("{done} {names}"));
-        return Some(
-            Failure::new(ErrorKind::Unreachable, error).hint("retry one node with `blixard gc --node NAME`"),
-        );
+        let hint = format!("retry one node with `blixard gc{flag} --node NAME`");
+        return Some(Failure::new(ErrorKind::Unreachable, error).hint(hint));
     }
     let left = collected.stores.iter().find(|store| store.roots_left > 0)?;
     let error = std::io::Error::other(format!("deleted generations still have GC roots on {}", left.node));
-    let hint = format!("run `blixard gc --node {}` again once its daemon has removed the roots", left.node);
+    let hint =
+        format!("run `blixard gc{flag} --node {}` again once its daemon has removed the roots", left.node);
     Some(Failure::new(ErrorKind::Unfinished, error).hint(hint))
 }
 
@@ -162,8 +184,14 @@ mod tests {
         let one = Forgotten { vm: "shop/web".into(), generation: 3, root: String::new(), nar_size: 5 << 20 };
         let gone = Store { failed: Some("node 3 cannot\nbe reached".to_owned()), ..store("c", 0, 0) };
         let stores = vec![store("a", 7, 3 << 29), store("b", 1, 1), gone];
-        let mut collected =
-            Collected { dry_run: true, forgotten: vec![one], paths: 8, bytes: (3 << 29) + 1, stores };
+        let mut collected = Collected {
+            dry_run: true,
+            only_blixard: false,
+            forgotten: vec![one],
+            paths: 8,
+            bytes: (3 << 29) + 1,
+            stores,
+        };
         insta::assert_snapshot!(shown(&collected), @"
         would delete generation 3 of shop/web (closure of 5.0 MiB)
         NODE   WOULD REMOVE   SIZE      NOTE

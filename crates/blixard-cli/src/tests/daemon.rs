@@ -264,12 +264,22 @@ impl VolumeService for Services {
     ) -> Result<Response<ForgetVolumesResponse>, Status> {
         let ForgetVolumesRequest { request_id, vm, name, dry_run } = request.into_inner();
         self.record(format!("forget {vm} {name:?}, dry run {dry_run}, id of {} bytes", request_id.len()));
-        Ok(Response::new(ForgetVolumesResponse { volumes: self.script.forgotten.clone() }))
+        Ok(Response::new(ForgetVolumesResponse {
+            volumes: self.script.forgotten.clone(),
+            warnings: Vec::new(),
+        }))
     }
 }
 
 #[tonic::async_trait]
 impl ClusterService for Services {
+    async fn rotate_ca(
+        &self,
+        _: Request<v1::RotateCaRequest>,
+    ) -> Result<Response<v1::RotateCaResponse>, Status> {
+        Err(Status::unimplemented("rotate_ca"))
+    }
+
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         Ok(Response::new(self.script.status.clone()))
     }
@@ -337,6 +347,23 @@ impl ClusterService for Services {
         Ok(Response::new(self.script.admitted.clone()))
     }
 
+    async fn set_failover(
+        &self,
+        request: Request<blixard_proto::v1::SetFailoverRequest>,
+    ) -> Result<Response<blixard_proto::v1::FailoverStatus>, Status> {
+        let paused = request.into_inner().paused;
+        let [unconfirmed, disarmed] =
+            [paused, !paused].map(|set| Vec::from_iter(set.then(|| "n3".to_owned())));
+        let status = blixard_proto::v1::FailoverStatus::default();
+        Ok(Response::new(blixard_proto::v1::FailoverStatus {
+            paused,
+            paused_by_operator: paused,
+            unconfirmed,
+            disarmed,
+            ..status
+        }))
+    }
+
     async fn declare_lost(
         &self,
         request: Request<DeclareLostRequest>,
@@ -401,6 +428,21 @@ impl StoreService for Services {
         _: Request<CollectGarbageRequest>,
     ) -> Result<Response<CollectGarbageResponse>, Status> {
         Ok(Response::new(self.script.collected.clone()))
+    }
+
+    /// Responds like a daemon that predates the method.
+    async fn collect_own_garbage(
+        &self,
+        _: Request<CollectGarbageRequest>,
+    ) -> Result<Response<CollectGarbageResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn collect_own_store(
+        &self,
+        request: Request<CollectStoreRequest>,
+    ) -> Result<Response<CollectStoreResponse>, Status> {
+        self.collect_store(request).await
     }
 
     async fn collect_store(

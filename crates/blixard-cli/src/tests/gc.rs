@@ -16,3 +16,16 @@ async fn gc_accepts_large_response() {
     assert_eq!(ran.out.matches("deleted generation").count(), 5 << 10, "{}", ran.err);
     assert_eq!(ran.code, 0, "{}", ran.err);
 }
+
+#[tokio::test]
+async fn gc_reports_that_it_collects_whole_store() {
+    let ran = Daemon::start(Script::default()).blixard("gc").await;
+    assert!(ran.err.contains("whole Nix store") && ran.err.contains("--only-blixard"), "{}", ran.err);
+}
+
+#[tokio::test]
+async fn only_blixard_fails_on_older_daemon() {
+    let ran = Daemon::start(Script::default()).blixard("gc --only-blixard").await;
+    assert_eq!((ran.code, ran.out.as_str()), (1, ""), "{}", ran.err);
+    assert!(ran.err.contains("different versions"), "{}", ran.err);
+}

@@ -396,6 +396,12 @@ pub trait GarbageCollector: Send + Sync + 'static {
 
     /// Runs a garbage collection.
     fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>>;
+
+    /// Like `dead`, but only for the closures of paths that have or had a Blixard root.
+    fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
+
+    /// Deletes the paths that `own_dead` measures, and no others.
+    fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>>;
 }
 
 /// The local Nix store.

@@ -28,6 +28,13 @@ use crate::Server;
 pub(super) use local::OwnStore;
 pub use local::{HostStoreApi, host_store_service};
 
+/// Which unreferenced paths a collection removes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    WholeStore,
+    OnlyBlixard,
+}
+
 #[derive(Clone)]
 pub struct StoreApi {
     pub(super) server: Server,
@@ -39,6 +46,37 @@ impl StoreService for StoreApi {
     async fn collect_garbage(
         &self,
         request: Request<CollectGarbageRequest>,
+    ) -> Result<Response<CollectGarbageResponse>, Status> {
+        self.collect_cluster(request, Scope::WholeStore).await
+    }
+
+    async fn collect_own_garbage(
+        &self,
+        request: Request<CollectGarbageRequest>,
+    ) -> Result<Response<CollectGarbageResponse>, Status> {
+        self.collect_cluster(request, Scope::OnlyBlixard).await
+    }
+
+    async fn collect_store(
+        &self,
+        request: Request<CollectStoreRequest>,
+    ) -> Result<Response<CollectStoreResponse>, Status> {
+        self.collect_here(request, Scope::WholeStore).await
+    }
+
+    async fn collect_own_store(
+        &self,
+        request: Request<CollectStoreRequest>,
+    ) -> Result<Response<CollectStoreResponse>, Status> {
+        self.collect_here(request, Scope::OnlyBlixard).await
+    }
+}
+
+impl StoreApi {
+    async fn collect_cluster(
+        &self,
+        request: Request<CollectGarbageRequest>,
+        scope: Scope,
     ) -> Result<Response<CollectGarbageResponse>, Status> {
         let (CollectGarbageRequest { request_id, dry_run, keep, node }, by) = self.server.asked(request)?;
         if matches!(by, Some(Principal::Node { .. })) {
@@ -59,7 +97,7 @@ impl StoreService for StoreApi {
             self.server.ask_for(request, by, Command::ForgetGenerations { keep }).await?;
         }
         let roots = roots.into_iter().map(|RootName(name)| name).collect();
-        let stores = self.collect_on(nodes, &CollectStoreRequest { dry_run, roots }).await;
+        let stores = self.collect_on(nodes, &CollectStoreRequest { dry_run, roots }, scope).await;
         let own = self.server.node;
         let node = self.server.replica.read(|state| state.nodes.get(&own).map(|node| node.name.to_string()));
         Ok(Response::new(CollectGarbageResponse {
@@ -71,15 +109,16 @@ impl StoreService for StoreApi {
         }))
     }
 
-    async fn collect_store(
+    async fn collect_here(
         &self,
         request: Request<CollectStoreRequest>,
+        scope: Scope,
     ) -> Result<Response<CollectStoreResponse>, Status> {
         let caller = request.extensions().get::<CallingNode>();
         if caller.is_some_and(|&CallingNode(node)| !self.server.is_server(node)) {
             return Err(Status::permission_denied("only servers may start garbage collection on a node"));
         }
-        self.store.collect(request.into_inner()).await.map(Response::new)
+        self.store.collect(request.into_inner(), scope).await.map(Response::new)
     }
 }
 

@@ -23,6 +23,7 @@ fn options(config: &Config) -> NixCliOptions {
         nix_store: config.nix.store_command.clone(),
         roots: config.nix.gc_roots.clone(),
         uploads: config.storage.data_dir.join("uploads"),
+        released: Some(config.storage.data_dir.join("released")),
         fetch_conf: config.sources.nix_conf_file.clone(),
         sources: config.sources.limits(),
         evaluation: config.evaluation.limits(),

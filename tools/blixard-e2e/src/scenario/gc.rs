@@ -56,6 +56,21 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(gone == GENERATIONS - 2, "{gone} runners are gone");
     let list = host.run_ok(&["blixard", "vm", "list"])?;
     ensure!(list.contains("healthy"), "the VM is no longer healthy: {list}");
+    only_blixard_keeps_other_garbage(host, &kept)
+}
+
+fn only_blixard_keeps_other_garbage(host: &Host, runners: &[String]) -> anyhow::Result<()> {
+    let garbage = host.shell("date +%s%N > /tmp/garbage; nix-store --add /tmp/garbage")?.trim().to_owned();
+    let valid = || runners.iter().filter(|path| is_valid(host, path)).count();
+    let preview = collect(host, &["--only-blixard", "--keep", "1", "--dry-run"])?;
+    ensure!(valid() == 2, "a dry run removed a runner");
+    let collected = collect(host, &["--only-blixard", "--keep", "1"])?;
+    ensure!(valid() == 1, "{} runners remain: {collected}", valid());
+    ensure!(
+        preview.get("paths") == collected.get("paths"),
+        "the dry run differs: {preview}, then {collected}"
+    );
+    ensure!(is_valid(host, &garbage), "--only-blixard removed a path that Blixard did not add");
     Ok(())
 }
 

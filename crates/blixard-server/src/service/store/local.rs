@@ -12,7 +12,7 @@ use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse};
 use blixard_types::NodeId;
 use tonic::{Request, Response, Status};
 
-use super::CallingNode;
+use super::{CallingNode, Scope};
 use crate::status;
 
 /// How long to wait for the host agent and the builder to remove the roots of forgotten generations.
@@ -32,7 +32,11 @@ impl OwnStore {
     }
 
     /// Collects garbage, or only measures it in a dry run.
-    pub(super) async fn collect(&self, request: CollectStoreRequest) -> Result<CollectStoreResponse, Status> {
+    pub(super) async fn collect(
+        &self,
+        request: CollectStoreRequest,
+        scope: Scope,
+    ) -> Result<CollectStoreResponse, Status> {
         let roots: BTreeSet<RootName> = request.roots.into_iter().map(RootName).collect();
         let mut left = self.present(&roots).await?;
         let without = if request.dry_run {
@@ -41,7 +45,11 @@ impl OwnStore {
             left = self.wait_for_roots(&roots).await?;
             Vec::new()
         };
-        let removed = remove(self.collector.as_ref(), without, request.dry_run).await;
+        let removed = match scope {
+            Scope::WholeStore => remove(self.collector.as_ref(), without, request.dry_run).await,
+            Scope::OnlyBlixard if request.dry_run => self.collector.own_dead(without).await.map(Some),
+            Scope::OnlyBlixard => self.collector.collect_own().await.map(Some),
+        };
         let removed = removed.map_err(|error| status::nix_command(&error))?;
         let Garbage { paths, bytes } = removed.unwrap_or_default();
         let roots_left = left.len() as u64;
@@ -115,15 +123,39 @@ impl StoreService for HostStoreApi {
         Err(Status::failed_precondition("cluster-wide garbage collection must be started on a server"))
     }
 
+    async fn collect_own_garbage(
+        &self,
+        request: Request<CollectGarbageRequest>,
+    ) -> Result<Response<CollectGarbageResponse>, Status> {
+        self.collect_garbage(request).await
+    }
+
     async fn collect_store(
         &self,
         request: Request<CollectStoreRequest>,
+    ) -> Result<Response<CollectStoreResponse>, Status> {
+        self.collect_here(request, Scope::WholeStore).await
+    }
+
+    async fn collect_own_store(
+        &self,
+        request: Request<CollectStoreRequest>,
+    ) -> Result<Response<CollectStoreResponse>, Status> {
+        self.collect_here(request, Scope::OnlyBlixard).await
+    }
+}
+
+impl HostStoreApi {
+    async fn collect_here(
+        &self,
+        request: Request<CollectStoreRequest>,
+        scope: Scope,
     ) -> Result<Response<CollectStoreResponse>, Status> {
         let caller = request.extensions().get::<CallingNode>();
         if !caller.is_some_and(|&CallingNode(node)| (self.is_server)(node)) {
             return Err(Status::permission_denied("only servers may start garbage collection on a node"));
         }
-        self.store.collect(request.into_inner()).await.map(Response::new)
+        self.store.collect(request.into_inner(), scope).await.map(Response::new)
     }
 }
 
@@ -150,6 +182,14 @@ mod tests {
         fn collect(&self) -> BoxFuture<'_, Result<(), NixCommandError>> {
             self.collected.fetch_add(1, Ordering::Relaxed);
             Box::pin(async { Ok(()) })
+        }
+
+        fn own_dead(&self, without: Vec<RootName>) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+            self.dead(without)
+        }
+
+        fn collect_own(&self) -> BoxFuture<'_, Result<Garbage, NixCommandError>> {
+            self.dead(Vec::new())
         }
     }
 

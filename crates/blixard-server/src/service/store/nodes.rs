@@ -7,9 +7,9 @@ use blixard_proto::v1::store_service_client::StoreServiceClient;
 use blixard_proto::v1::{CollectStoreRequest, CollectStoreResponse, StoreGarbage};
 use blixard_types::NodeId;
 use futures_util::future::join_all;
-use tonic::{Request, Status};
+use tonic::{Code, Request, Status};
 
-use super::StoreApi;
+use super::{Scope, StoreApi};
 use crate::service::cluster::find;
 use crate::status;
 
@@ -33,9 +33,10 @@ impl StoreApi {
         &self,
         nodes: Vec<(NodeId, String)>,
         request: &CollectStoreRequest,
+        scope: Scope,
     ) -> Vec<StoreGarbage> {
         let on_each = nodes.into_iter().map(|(node, name)| async move {
-            let asked = tokio::time::timeout(GC_TIMEOUT, self.collect_at(node, request.clone())).await;
+            let asked = tokio::time::timeout(GC_TIMEOUT, self.collect_at(node, request.clone(), scope)).await;
             row(name, asked.unwrap_or_else(|_| Err(timed_out())))
         });
         join_all(on_each).await
@@ -45,14 +46,26 @@ impl StoreApi {
         &self,
         node: NodeId,
         request: CollectStoreRequest,
+        scope: Scope,
     ) -> Result<CollectStoreResponse, Status> {
         if node == self.server.node {
-            return self.store.collect(request).await;
+            return self.store.collect(request, scope).await;
         }
         let mut client = StoreServiceClient::new(self.server.peers.channel(node).await?);
         let mut request = Request::new(request);
         request.set_timeout(GC_TIMEOUT);
-        client.collect_store(request).await.map(tonic::Response::into_inner)
+        let response = match scope {
+            Scope::WholeStore => client.collect_store(request).await,
+            Scope::OnlyBlixard => {
+                client.collect_own_store(request).await.map_err(|status| match status.code() {
+                    Code::Unimplemented => {
+                        Status::unimplemented("its daemon does not support --only-blixard; upgrade it")
+                    }
+                    _ => status,
+                })
+            }
+        };
+        response.map(tonic::Response::into_inner)
     }
 }
 

@@ -1,0 +1,72 @@
+//! Remembers the store paths whose GC roots Blixard has removed, and deletes only their closures.
+//!
+//! Each path is an empty file with the path's base name. The directory must be outside Nix's `gcroots`, where such a
+//! file would be a root.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use blixard_core::ports::nix::NixCommandError;
+use blixard_types::StorePath;
+
+use crate::batches::batches;
+use crate::query::StoreQueries;
+
+/// The directory of released paths. Without one, nothing is remembered.
+#[derive(Debug, Clone)]
+pub(crate) struct ReleasedPaths(pub(crate) Option<PathBuf>);
+
+impl ReleasedPaths {
+    pub(crate) fn add(&self, path: &StorePath) -> io::Result<()> {
+        let Some(dir) = &self.0 else { return Ok(()) };
+        fs::create_dir_all(dir)?;
+        fs::write(dir.join(path.basename()), "")
+    }
+
+    /// Lists the released paths, and forgets those that have left the store.
+    pub(crate) fn list(&self) -> Vec<StorePath> {
+        let entries = self.0.iter().flat_map(fs::read_dir).flatten().flatten();
+        let present = |entry: fs::DirEntry| {
+            let path: StorePath = format!("/nix/store/{}", entry.file_name().to_str()?).parse().ok()?;
+            if path.as_path().symlink_metadata().is_ok() {
+                return Some(path);
+            }
+            // A leftover entry is harmless, and the next call retries.
+            let _ = fs::remove_file(entry.path());
+            None
+        };
+        entries.filter_map(present).collect()
+    }
+}
+
+/// The dead paths in the closures of `released`, each before its references. Paths that other dead paths refer to are
+/// left out, because Nix cannot delete them alone.
+pub(crate) async fn own_garbage(
+    queries: StoreQueries<'_>,
+    released: Vec<StorePath>,
+    dead: &BTreeSet<StorePath>,
+) -> Result<Vec<StorePath>, NixCommandError> {
+    let mut own = closure(queries, released).await?;
+    let is_own: BTreeSet<&StorePath> = own.iter().collect();
+    let foreign = dead.iter().filter(|path| !is_own.contains(path)).cloned().collect();
+    let needed: BTreeSet<StorePath> = closure(queries, foreign).await?.into_iter().collect();
+    own.retain(|path| dead.contains(path) && !needed.contains(path));
+    own.reverse();
+    Ok(own)
+}
+
+/// The closure of the valid ones among `paths`, each path after its references.
+async fn closure(
+    queries: StoreQueries<'_>,
+    mut paths: Vec<StorePath>,
+) -> Result<Vec<StorePath>, NixCommandError> {
+    let invalid: BTreeSet<StorePath> = queries.missing(paths.clone()).await?.into_iter().collect();
+    paths.retain(|path| !invalid.contains(path));
+    let (mut sorted, mut seen) = (Vec::new(), BTreeSet::new());
+    for batch in batches(&paths, StorePath::as_str) {
+        // `--requisites` prints in topological order.
+        sorted.extend(queries.requisites(batch).await?.into_iter().filter(|path| seen.insert(path.clone())));
+    }
+    Ok(sorted)
+}
