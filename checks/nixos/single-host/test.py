@@ -59,6 +59,12 @@ with subtest("an impure deployment is refused, and a failed evaluation has a tra
     machine.succeed("mkdir /root/broken && echo '{ outputs = _: { microvms.a = throw \"typo\"; }; }' > /root/broken/flake.nix")
     assert "while calling the 'throw' builtin" in machine.fail("blixard deploy /root/broken --show-trace 2>&1")
 
+with subtest("only root can back up the node, and a restore needs a stopped daemon"):
+    assert query("cluster backup /root/backup")["vms"] == 2
+    assert machine.succeed("stat -c %a /root/backup").strip() == "600"
+    assert machine.execute("setpriv --reuid=nobody --regid=blixard --clear-groups blixard cluster backup /tmp/backup")[0] == 4
+    assert "blixardd is running" in machine.fail("blixardd recover --from /root/backup 2>&1")
+
 with subtest("a restart of the daemon does not touch the guest"):
     unit = "blixard-vm-default-web-run.service"
     before = machine.succeed(f"systemctl show --value --property=MainPID {unit}")

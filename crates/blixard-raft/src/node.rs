@@ -115,16 +115,25 @@ impl RaftNode {
     /// Makes this node the only voter after its quorum is permanently lost. No process may have the node open. Blocks.
     ///
     /// Applies the whole log to the empty `machine`, including entries that are not known to be committed, because some
-    /// of them may be. `decide` then returns the recovery command to append, or `None` to change nothing.
+    /// of them may be. `decide` then returns the recovery commands to append, or none to change nothing.
     ///
     /// # Errors
     /// Fails if there is no log, this node is not a member, or the log cannot be read or written.
-    pub fn force_single_voter(
+    pub fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
         options: &RaftOptions,
         machine: &dyn ReplicatedMachine,
-        decide: impl FnOnce() -> Option<Vec<u8>>,
+        decide: impl FnOnce() -> C,
     ) -> Result<(), ForceSingleVoterError> {
         recover::force_single_voter(options, machine, decide)
+    }
+
+    /// Creates the log of a single voter in an empty directory, from a checkpoint that ends at `applied`.
+    pub fn create_from_state(
+        options: &RaftOptions,
+        applied: blixard_types::LogPosition,
+        state: &[u8],
+    ) -> Result<(), ForceSingleVoterError> {
+        recover::create_from_state(options, applied, state)
     }
 
     /// Bootstraps a single-node cluster. Does nothing if the node already belongs to a cluster.

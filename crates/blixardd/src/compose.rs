@@ -12,6 +12,7 @@ mod log;
 mod member;
 mod nix;
 mod server;
+mod shutdown;
 
 use blixard_closure::SignerError;
 use blixard_core::ports::units::UnitError;
@@ -22,6 +23,8 @@ use blixard_raft::{NodeStopped, OpenError};
 use blixard_server::ProposeFailure;
 use tokio::signal::unix::{SignalKind, signal};
 
+pub(crate) use self::leftovers::no_vms;
+pub(crate) use self::log::write_marker as write_log_marker;
 use crate::config::Config;
 use crate::file::NEWER_DATA_HINT;
 use crate::identity::{IdentityError, prepare_data_dir};

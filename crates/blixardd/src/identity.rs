@@ -189,8 +189,9 @@ pub(crate) fn lost_log_hint(node: NodeId, data_dir: &Path) -> String {
     let data_dir = data_dir.display();
     format!(
         "If the cluster has other servers, run `blixard node remove {node}` on one of them, move \
-         {data_dir} away, and join again with a token. Otherwise restore `log`, `log.begun`, `checkpoints` \
-         and `pki` from a single backup of {data_dir}, and run `blixardd recover`. Do not restore `vms` \
+         {data_dir} away, and join again with a token. Otherwise move {data_dir}/log away if it exists, \
+         and run `blixardd recover --from FILE` with a backup. If the backup is a copy of {data_dir}, restore `log`, \
+         `log.begun`, `checkpoints` and `pki` from it, and run `blixardd recover`. Do not restore `vms` \
          and `volumes`, which hold the VMs' disks"
     )
 }

@@ -1,6 +1,7 @@
 //! `blixardd`, the Blixard daemon. This crate parses the configuration, wires the other crates together, and maps
 //! errors to exit codes.
 
+mod backup;
 mod binary_cache;
 mod compose;
 mod config;
@@ -55,8 +56,8 @@ enum Part {
     Drain(drain::DrainArguments),
     /// Make this server the only member of its cluster
     ///
-    /// Use this when the other servers are permanently lost, or after restoring this server from a backup. Stop the
-    /// daemon first. Without --confirm, this only shows which data would be lost and which nodes would be removed.
+    /// Use this when the other servers are permanently lost, or with --from to restore a backup. Stop the daemon
+    /// first. Without --confirm, this only shows which data would be lost and which nodes would be cut off.
     Recover(recover::RecoverArguments),
 }
 

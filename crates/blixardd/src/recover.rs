@@ -1,9 +1,10 @@
 //! `blixardd recover`: makes one server the only member of its cluster.
 //!
-//! Use it when the quorum is permanently lost, or after restoring the data directory from a backup. It shows the
+//! Use it when the quorum is permanently lost, or with `--from` to restore a backup. It shows the
 //! consequences, and changes nothing without `--confirm`. It fails while the daemon has the log open.
 
 use std::io::Write as _;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
@@ -12,9 +13,10 @@ use blixard_core::state_machine::command::Envelope;
 use blixard_proto::{ConvertError, encode_envelope};
 use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
 use blixard_server::Replica;
-use blixard_types::RequestId;
+use blixard_types::{NodeName, RequestId};
 use clap::Args;
 
+use crate::backup::{RestoreError, RestoreOptions, restore};
 use crate::config::Config;
 use crate::fail;
 use crate::identity::{FIRST_NODE, IdentityError, NodeFile, check_certificate};
@@ -28,6 +30,15 @@ pub(crate) struct RecoverArguments {
     /// Perform the recovery instead of only showing its effects
     #[arg(long)]
     confirm: bool,
+    /// Restore this file, which `blixard cluster backup` wrote, instead of using this server's log
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Decrypt the backup with the age private key in this file
+    #[arg(long, value_name = "FILE", requires = "from")]
+    identity: Option<PathBuf>,
+    /// Confirm that this node is powered off, so that its VMs may start here and it is removed. Can be repeated
+    #[arg(long, value_name = "NAME")]
+    node_off: Vec<NodeName>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +49,8 @@ enum RecoverError {
     Log(#[from] ForceSingleVoterError),
     #[error(transparent)]
     State(#[from] CannotRecover),
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
     #[error("cannot encode the recovery command")]
     Encode(#[from] ConvertError),
 }
@@ -48,12 +61,15 @@ pub(crate) fn main(config: &Config, arguments: &RecoverArguments) -> ExitCode {
         Ok(summary) => {
             let mut out = std::io::stdout().lock();
             let _ = write!(out, "{summary}");
-            let last = if arguments.confirm {
-                "Recovery complete. Start blixardd."
+            let (heading, last) = if arguments.confirm {
+                ("Recovery complete. Next steps:", "")
             } else {
-                "Nothing was changed. Run again with --confirm to make this server the only member."
+                (
+                    "Steps after the recovery:",
+                    "\nNothing was changed. Run again with --confirm to make this server the only member.\n",
+                )
             };
-            let _ = writeln!(out, "{last}");
+            let _ = write!(out, "\n{heading}\n  {}\n{last}", summary.next_steps().join("\n  "));
             if arguments.confirm { ExitCode::SUCCESS } else { ExitCode::from(EXIT_UNCONFIRMED) }
         }
         Err(error) => fail(&error, 1),
@@ -61,25 +77,37 @@ pub(crate) fn main(config: &Config, arguments: &RecoverArguments) -> ExitCode {
 }
 
 fn recover(config: &Config, arguments: &RecoverArguments) -> Result<Recovery, RecoverError> {
+    let now = SystemClock.wall();
+    if let Some(file) = &arguments.from {
+        let (identity, off, confirm) =
+            (arguments.identity.as_deref(), &arguments.node_off, arguments.confirm);
+        let no_leftovers = || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            Ok(runtime.block_on(crate::compose::no_vms(config))?)
+        };
+        return Ok(restore(config, &RestoreOptions { file, identity, off, confirm, now }, no_leftovers)?);
+    }
     let data_dir = &config.storage.data_dir;
     let node = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
     check_certificate(node, data_dir)?;
     let replica = Replica::default();
-    let now = SystemClock.wall();
+    let decide = || {
+        let recovery = replica
+            .read(|state| recovery::plan(state, node, now)?.with_nodes_off(state, &arguments.node_off))?;
+        let encode = |command| {
+            encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at: now, by: None, command })
+        };
+        let entries = recovery.commands().into_iter().map(encode).collect::<Result<Vec<_>, _>>()?;
+        Ok((recovery, entries))
+    };
     let mut planned = None;
     RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &replica, || {
-        let decided = replica.read(|state| recovery::plan(state, node, now)).map_err(RecoverError::from);
-        let decided = decided.and_then(|recovery| {
-            let (request, command) = (RequestId(KernelEntropy.id()), recovery.command());
-            let entry = encode_envelope(&Envelope { request, at: now, by: None, command })?;
-            Ok((recovery, entry))
-        });
-        let (recovery, entry) = match decided {
-            Ok((recovery, entry)) => (Ok(recovery), arguments.confirm.then_some(entry)),
-            Err(error) => (Err(error), None),
+        let (recovery, entries) = match decide() {
+            Ok((recovery, entries)) => (Ok(recovery), if arguments.confirm { entries } else { Vec::new() }),
+            Err(error) => (Err(error), Vec::new()),
         };
         planned = Some(recovery);
-        entry
+        entries
     })?;
     planned.unwrap_or_else(|| Err(CannotRecover::NoMember(node).into()))
 }

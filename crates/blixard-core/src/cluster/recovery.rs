@@ -3,13 +3,15 @@
 //! Chooses the number of the new incarnation and describes the consequences to the operator. Out of scope: how the
 //! server becomes the only voter.
 
-use std::fmt;
+mod text;
 
-use blixard_types::{Incarnation, NodeId, NodeName, VmId, VolumeId};
+use std::collections::BTreeMap;
+
+use blixard_types::{Incarnation, NodeId, NodeName, RequestId, VmId, VolumeId};
 
 use crate::ports::UnixMillis;
-use crate::state_machine::command::{Command, FenceCommand};
-use crate::state_machine::state::{ClusterState, InPartition, Vm};
+use crate::state_machine::command::{Command, Envelope, FenceCommand, MembershipCommand};
+use crate::state_machine::state::{ClusterState, Deletion, Node, Role, SourceId, Vm};
 
 /// 2020-01-01, in minutes since 1970.
 const EPOCH_MINUTES: u64 = 26_297_280;
@@ -31,8 +33,37 @@ pub struct Recovery {
     pub quarantine_ms: u64,
     /// Volumes on the nodes that the recovery excludes from the cluster. Their VMs wait for them.
     pub volumes: Vec<(VolumeId, NodeName)>,
-    /// VMs that are configured to keep running in a network partition, on the nodes that the recovery excludes.
+    /// VMs that may keep running without a deadline, on the nodes that the recovery excludes.
     pub kept: Vec<(VmId, NodeName)>,
+    /// Excluded hosts that never confirmed a lease deadline. They block all placement.
+    pub unfenced: Vec<NodeName>,
+    /// The excluded nodes that the operator confirms to be off.
+    pub off: Vec<NodeOff>,
+    /// The backup that the state comes from, or `None` for the server's own log.
+    pub backup: Option<BackupSource>,
+    /// After a restore, the volumes that are recorded on the survivor.
+    pub own_volumes: Vec<VolumeId>,
+    /// The flakes that must be deployed again, with the VMs whose closures the survivor may lack.
+    pub flakes: BTreeMap<SourceId, Vec<VmId>>,
+}
+
+/// A node that the operator confirms to be off.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeOff {
+    pub node: NodeId,
+    pub name: NodeName,
+    /// Whether the recovery removes the node. One that still has volumes or VMs stays listed.
+    pub removed: bool,
+}
+
+/// A backup, and the machine that restores it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct BackupSource {
+    pub age_ms: u64,
+    /// The machine's configured name.
+    pub name: NodeName,
+    /// Whether the backup has a node of that name.
+    pub replaces: bool,
 }
 
 /// Why a server cannot recover the cluster.
@@ -42,6 +73,18 @@ pub enum CannotRecover {
     NoCluster,
     #[error("this node ({0}) is not a member of the cluster according to its own state")]
     NoMember(NodeId),
+    #[error("invalid --node-off: the cluster has no node named {0}")]
+    UnknownNode(NodeName),
+    #[error("invalid --node-off: {0} is this server")]
+    SurvivorOff(NodeName),
+}
+
+impl ClusterState {
+    /// Whether a recovery has excluded the node permanently. Any other node is a server or has a certificate.
+    pub fn is_cut_off(&self, node: &Node) -> bool {
+        let has_no_access = node.certificates.is_empty() && !node.roles.contains(&Role::Server);
+        has_no_access && node.session.is_none() && self.incarnation() > Incarnation(1)
+    }
 }
 
 /// Plans a recovery in which `survivor` continues without the other nodes.
@@ -60,18 +103,39 @@ pub fn plan(state: &ClusterState, survivor: NodeId, now: UnixMillis) -> Result<R
         let of = move |name| VolumeId { vm: vm.clone(), name };
         volumes.iter().filter_map(move |(name, volume)| Some((of(name.clone()), gone(volume.node)?)))
     });
-    let kept = state.vms.iter().filter(|(_, vm)| vm.in_partition != InPartition::Stops);
-    let moves = |vm: &&Vm| vm.run.host().is_some() && vm.in_partition == InPartition::Stops;
+    let kept = state.vms.iter().filter(|(_, vm)| vm.run.host().is_some() && state.outlives_recovery(vm));
+    let moves = |vm: &&Vm| vm.run.host().is_some() && !state.outlives_recovery(vm);
     Ok(Recovery {
         survivor,
         incarnation: next_incarnation(state.incarnation(), now),
         newest_ms: state.events.iter().last().map(|event| now.since(event.at)),
         cut_off: state.nodes.keys().filter_map(|&id| gone(id)).collect(),
         placed: state.vms.values().filter(moves).count(),
-        quarantine_ms: state.fencing.recovery_quarantine_ms(),
+        quarantine_ms: state.recovery_quarantine_ms(),
         volumes: volumes.collect(),
         kept: kept.filter_map(|(id, vm)| Some((id.clone(), gone(vm.run.host()?)?))).collect(),
+        unfenced: state.unfenced().filter_map(gone).collect(),
+        off: Vec::new(),
+        backup: None,
+        own_volumes: Vec::new(),
+        flakes: flakes(state, |vm| !has_closure(survivor, vm)),
     })
+}
+
+/// Whether the state records a copy of the VM's target closure on the node.
+fn has_closure(node: NodeId, vm: &Vm) -> bool {
+    let built = vm.target_generation().is_some_and(|target| target.builder == Some(node));
+    let runs = vm.run.host() == Some(node) && vm.run.generation() == Some(vm.target);
+    built || runs || vm.standbys.iter().any(|copy| copy.node == node && copy.has.contains(&vm.target))
+}
+
+/// Groups the VMs that match `include` by their flake.
+fn flakes(state: &ClusterState, include: impl Fn(&Vm) -> bool) -> BTreeMap<SourceId, Vec<VmId>> {
+    let mut flakes = BTreeMap::<_, Vec<_>>::new();
+    for (id, vm) in state.vms.iter().filter(|(_, vm)| vm.deletion == Deletion::Keep && include(vm)) {
+        flakes.entry(vm.source.clone()).or_default().push(id.clone());
+    }
+    flakes
 }
 
 /// Returns an incarnation higher than `last`. It is derived from the time, because another recovery may have started
@@ -88,49 +152,71 @@ impl Recovery {
         let (incarnation, survivor) = (self.incarnation, Some(self.survivor));
         Command::Fence(FenceCommand::BeginIncarnation { incarnation, survivor })
     }
-}
 
-impl fmt::Display for Recovery {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let newest =
-            self.newest_ms.map_or_else(|| "of unknown age".to_owned(), |ms| format!("{} s old", ms / 1000));
-        writeln!(
-            out,
-            "The newest event on this server is {newest}. Changes that were committed without this server \
-             are lost."
-        )?;
-        if !self.cut_off.is_empty() {
-            let names: Vec<&str> = self.cut_off.iter().map(NodeName::as_str).collect();
-            writeln!(
-                out,
-                "These nodes will be cut off permanently, and their certificates revoked: {}. Make sure \
-                 that none of them is still running: this server does not see what they commit, so a VM \
-                 could run twice. To reuse one, delete its data directory and join it with a new token.",
-                names.join(", ")
-            )?;
+    /// All commands of the recovery, in order: [`Self::command`], and those for the nodes that are off.
+    #[must_use]
+    pub fn commands(&self) -> Vec<Command> {
+        let lost = self.off.iter().map(|off| Command::Fence(FenceCommand::DeclareLost { node: off.node }));
+        let removed = self.off.iter().filter(|off| off.removed).map(|off| remove(off.node));
+        std::iter::once(self.command()).chain(lost).chain(removed).collect()
+    }
+
+    /// Adds the operator's confirmation that these nodes are off.
+    ///
+    /// # Errors
+    /// Fails if a name is unknown, or is the survivor's.
+    pub fn with_nodes_off(mut self, state: &ClusterState, names: &[NodeName]) -> Result<Self, CannotRecover> {
+        for name in names {
+            let (node, _) =
+                state.node_by_name(name).ok_or_else(|| CannotRecover::UnknownNode(name.clone()))?;
+            if node == self.survivor {
+                return Err(CannotRecover::SurvivorOff(name.clone()));
+            }
+            if !self.off.iter().any(|off| off.node == node) {
+                self.off.push(NodeOff { node, name: name.clone(), removed: false });
+            }
         }
-        writeln!(
-            out,
-            "{} will be rescheduled, at the earliest {} s after this server becomes the leader.",
-            blixard_types::text::count(self.placed, "VM"),
-            self.quarantine_ms.div_ceil(1000)
-        )?;
-        for (volume, node) in &self.volumes {
-            writeln!(
-                out,
-                "Volume {volume} is on {node}. Its VM waits until you run `blixard volume forget \
-                 {volume}`."
-            )?;
+        // `apply` decides which nodes can be removed, so try the commands on a copy.
+        let (mut trial, mut request) = (state.clone(), 0_u128);
+        // A remembered request with the same ID would return its old outcome.
+        trial.requests = crate::state_machine::state::RequestLog::default();
+        let mut accepts = |command| {
+            request += 1;
+            let envelope =
+                Envelope { request: RequestId(request.to_be_bytes()), at: UnixMillis(0), by: None, command };
+            trial.apply(&envelope, state.applied).is_ok()
+        };
+        for command in self.commands() {
+            accepts(command);
         }
-        for (vm, node) in &self.kept {
-            writeln!(
-                out,
-                "{vm} keeps running in a partition. To move it, run `blixard node lost {node} --confirm`."
-            )?;
+        for off in &mut self.off {
+            off.removed = accepts(remove(off.node));
         }
-        Ok(())
+        Ok(self)
+    }
+
+    /// Marks the state as restored from a backup. The machine then has no closures, whatever the state records.
+    #[must_use]
+    pub fn with_backup(self, state: &ClusterState, source: BackupSource) -> Self {
+        let own_volumes = state.volumes.iter().flat_map(|(vm, volumes)| {
+            let own = volumes.iter().filter(|(_, volume)| volume.node == self.survivor);
+            own.map(|(name, _)| VolumeId { vm: vm.clone(), name: name.clone() })
+        });
+        Self {
+            backup: Some(source),
+            own_volumes: own_volumes.collect(),
+            flakes: flakes(state, |_| true),
+            ..self
+        }
     }
 }
+
+fn remove(node: NodeId) -> Command {
+    Command::Membership(MembershipCommand::RemoveNode { node })
+}
+
+#[cfg(test)]
+mod operator_tests;
 
 #[cfg(test)]
 mod tests {
@@ -158,7 +244,7 @@ mod tests {
         let told = recovery.to_string();
         for words in [
             "revoked: n2.",
-            "2 VMs will be rescheduled, at the earliest 37 s",
+            "2 VMs will be rescheduled, at the earliest 130 s",
             "Volume default/db:data is on n2",
         ] {
             assert!(told.contains(words), "no {words:?} in: {told}");
@@ -231,7 +317,7 @@ mod tests {
         let epoch = cluster.vm("web").last_epoch.next().0;
         cluster.ok(session(1, 2, facts(4096)));
         assert_eq!(cluster.apply(place("web", 1, epoch)), Err(Rejection::Quarantine));
-        assert_eq!(cluster.state.fencing.quarantine_ms(), 37_000, "although the current timings give 7.5 s");
+        assert_eq!(cluster.state.fencing.quarantine_ms(), 129_925, "although the current timings give 7.5 s");
     }
 
     #[test]

@@ -65,6 +65,7 @@ pub fn describe_failure(
     let Run::Unplaced { why: Unplaced::Failed { reason, at, host_failed, .. } } = &vm.run else {
         return String::new();
     };
+    let reason = &if *host_failed { with_node_names(state, reason) } else { reason.clone() };
     let next = match waiting {
         None => return reason.clone(),
         Some(WaitingOn::Backoff { failures, until }) => {
@@ -83,11 +84,25 @@ pub fn describe_failure(
     format!("{cause} ({next}){console}")
 }
 
+/// Replaces the node IDs in a fetch error with names, which the reporting host does not know.
+fn with_node_names(state: &ClusterState, reason: &str) -> String {
+    state.nodes.iter().fold(reason.to_owned(), |text, (id, node)| {
+        text.replace(&format!(" node {id}: "), &format!(" node {}: ", node.name))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::fixture::{Cluster, failed, place, report, spec, vm};
     use crate::scheduler;
+
+    #[test]
+    fn fetch_error_names_peers() {
+        let cluster = Cluster::with_hosts(&[(1, 1000), (2, 1000)]);
+        let named = with_node_names(&cluster.state, "no peer: node 2: timed out; node 12: timed out");
+        assert_eq!(named, "no peer: node n2: timed out; node 12: timed out");
+    }
 
     #[test]
     fn failure_shows_status_and_attempt_before_console() {

@@ -24,7 +24,7 @@ impl std::fmt::Debug for HeldClosure {
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
     /// There is no peer to fetch from.
-    #[error("no other node has the closure")]
+    #[error("no other node has the closure; run `blixard deploy` to rebuild it")]
     NoPeers,
     /// Every peer failed or sent invalid data.
     #[error("no peer could serve the closure: {}", list(.0))]

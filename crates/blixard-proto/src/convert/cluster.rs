@@ -14,7 +14,7 @@ pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
         id: id.0,
         name: node.name.to_string(),
         roles: node.roles.iter().map(|&role| role_to(role).into()).collect(),
-        state: node_state(node).into(),
+        state: listed_state(state, node).into(),
         facts: node.session.as_ref().map(|session| facts_to(&session.facts)),
         vms: state.vms.values().filter(|vm| vm.run.host() == Some(id)).count() as u64,
         used_memory_mib: used.memory_mib,
@@ -26,6 +26,12 @@ pub fn node_view(state: &ClusterState, id: NodeId, node: &Node) -> v1::Node {
         leads: false,
         last_seen_ms: None,
     }
+}
+
+/// A node that a recovery has cut off is lost, even before its heartbeat timeout has passed.
+fn listed_state(state: &ClusterState, node: &Node) -> v1::NodeState {
+    let is_lost = state.is_cut_off(node) && node.departure == Departure::NotRequested;
+    if is_lost { v1::NodeState::Lost } else { node_state(node) }
 }
 
 /// Returns the lifecycle state of a node.

@@ -227,7 +227,7 @@ impl RaftNode {
 pub(super) struct OnDisk {
     pub(super) found: FoundLog,
     pub(super) meta: SnapshotMeta,
-    checkpoints: CheckpointStore,
+    pub(super) checkpoints: CheckpointStore,
 }
 
 impl OnDisk {

@@ -10,7 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use blixard_core::ports::consensus::{ApplyHalt, ReplicatedMachine};
+use blixard_core::ports::consensus::{ApplyHalt, Checkpoint, ReplicatedMachine, RestoreError};
+use blixard_types::LogPosition;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
@@ -19,7 +20,7 @@ use super::open::{LOG_FILE, OnDisk, OpenError, disk_at};
 use crate::disk::DiskFile;
 use crate::log::{ExtendError, LogOpenError};
 use crate::options::RaftOptions;
-use crate::types::{Cmd, Entry, LogId, Membership, Vote, log_id, position};
+use crate::types::{Cmd, Entry, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id, position};
 
 /// Why a server cannot be made the only Raft voter during a recovery.
 #[derive(Debug, thiserror::Error)]
@@ -40,10 +41,10 @@ pub enum ForceSingleVoterError {
     Write(#[from] ExtendError),
 }
 
-pub(super) fn force_single_voter(
+pub(super) fn force_single_voter<C: IntoIterator<Item = Vec<u8>>>(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
-    decide: impl FnOnce() -> Option<Vec<u8>>,
+    decide: impl FnOnce() -> C,
 ) -> Result<(), ForceSingleVoterError> {
     let path = options.data_dir.join(LOG_FILE);
     // Opening would initialise an empty file as a log, which would hide that the real log is missing.
@@ -54,10 +55,10 @@ pub(super) fn force_single_voter(
 }
 
 /// Like `force_single_voter`, with the log file that `disk` returns.
-pub(super) fn stand_alone_on(
+pub(super) fn stand_alone_on<C: IntoIterator<Item = Vec<u8>>>(
     options: &RaftOptions,
     machine: &dyn ReplicatedMachine,
-    decide: impl FnOnce() -> Option<Vec<u8>>,
+    decide: impl FnOnce() -> C,
     disk: impl FnOnce(&Path) -> Result<Box<dyn DiskFile>, OpenError>,
 ) -> Result<(), ForceSingleVoterError> {
     let OnDisk { found, meta, .. } = OnDisk::read(options, machine, disk)?;
@@ -73,16 +74,50 @@ pub(super) fn stand_alone_on(
     let me = members.get_node(&node).cloned().ok_or(ForceSingleVoterError::NoMember)?;
     let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, me)]));
     let alone = alone.map_err(|_| ForceSingleVoterError::NoMember)?;
-    let Some(command) = decide() else { return Ok(()) };
+    let mut payloads: Vec<_> =
+        decide().into_iter().map(|command| EntryPayload::Normal(Cmd(Bytes::from(command)))).collect();
+    if payloads.is_empty() {
+        return Ok(());
+    }
+    payloads.push(EntryPayload::Membership(alone));
     let last = newest(found.last(), meta.last_log_id);
     let cast = found.vote().map_or(0, |vote| vote.leader_id.term());
     let term = 1 + cast.max(last.map_or(0, |id| position(id).term));
     let next = last.map_or(0, |id| id.index + 1);
-    let entries = [
-        Entry { log_id: log_id(term, next), payload: EntryPayload::Normal(Cmd(Bytes::from(command))) },
-        Entry { log_id: log_id(term, next + 1), payload: EntryPayload::Membership(alone) },
-    ];
+    let entry = |(index, payload)| Entry { log_id: log_id(term, index), payload };
+    let entries: Vec<_> = (next..).zip(payloads).map(entry).collect();
     Ok(found.extend(last, &Vote::new(term, node), &entries)?)
+}
+
+pub(super) fn create_from_state(
+    options: &RaftOptions,
+    applied: LogPosition,
+    state: &[u8],
+) -> Result<(), ForceSingleVoterError> {
+    let OnDisk { found, checkpoints, .. } = OnDisk::read(options, &NoState, disk_at)?;
+    let (node, last) = (options.node.0, Some(log_id(applied.term, applied.index)));
+    let alone = Membership::new(vec![BTreeSet::from([node])], BTreeMap::from([(node, options.peer.clone())]));
+    let alone = alone.map_err(|_| ForceSingleVoterError::NoMember)?;
+    let meta = SnapshotMeta { last_log_id: last, last_membership: StoredMembership::new(last, alone) };
+    checkpoints.save(meta, state).map_err(OpenError::from)?;
+    Ok(found.extend(last, &Vote::new(applied.term + 1, node), &[])?)
+}
+
+/// The state machine of a directory that must be empty.
+struct NoState;
+
+impl ReplicatedMachine for NoState {
+    fn apply(&self, position: LogPosition, _: &[u8]) -> Result<Vec<u8>, ApplyHalt> {
+        Err(ApplyHalt { position, reason: "the directory already has a log".to_owned() })
+    }
+
+    fn checkpoint(&self) -> Checkpoint {
+        Box::new(Vec::new)
+    }
+
+    fn restore(&self, _: &[u8]) -> Result<(), RestoreError> {
+        Err(RestoreError { reason: "the directory already has a checkpoint".to_owned() })
+    }
 }
 
 fn newest(log: Option<LogId>, checkpoint: Option<LogId>) -> Option<LogId> {

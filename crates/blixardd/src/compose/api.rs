@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use blixard_closure::ClosureServer;
 use blixard_host::{Host, console, import};
+use blixard_proto::v1::backup_service_server::BackupServiceServer;
 use blixard_proto::v1::host_service_server::HostServiceServer;
 use blixard_proto::v1::join_service_server::{JoinService, JoinServiceServer};
 use blixard_proto::v1::local_service_server::LocalServiceServer;
@@ -18,6 +19,7 @@ use tonic::transport::server::Router;
 
 use super::RunError;
 use super::live_join::LocalApi;
+use crate::backup::BackupApi;
 use crate::net::cluster::{self, Incoming, StateGate, Tls, calling_node, servers_only};
 use crate::net::incoming::incoming;
 use crate::net::socket::{SocketAccess, admit_root};
@@ -30,6 +32,7 @@ const UNAUTHENTICATED_MESSAGE_MAX: usize = 16 << 10;
 pub(super) struct SocketServices {
     pub(super) services: Services,
     pub(super) stores: StoreService,
+    pub(super) backups: BackupApi,
     pub(super) local_api: Arc<LocalApi>,
     pub(super) agent: Option<Host>,
     pub(super) state_dir: PathBuf,
@@ -41,7 +44,7 @@ pub(super) async fn local(
     listener: tokio::net::UnixListener,
     access: SocketAccess,
 ) -> Result<(), RunError> {
-    let SocketServices { services, stores, local_api, agent, state_dir } = served;
+    let SocketServices { services, stores, backups, local_api, agent, state_dir } = served;
     let host: InterceptedService<HostServiceServer<_>, _> =
         InterceptedService::new(services.host, admit_root as fn(_) -> _);
     tonic::transport::Server::builder()
@@ -53,6 +56,7 @@ pub(super) async fn local(
         .add_service(services.cluster)
         .add_service(stores)
         .add_service(host)
+        .add_service(BackupServiceServer::new(backups))
         .add_service(LocalServiceServer::from_arc(local_api))
         .add_service(import::service(agent))
         .add_service(console::service(Arc::new(Journalctl::new("journalctl")), &state_dir))

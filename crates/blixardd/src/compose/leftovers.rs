@@ -23,7 +23,7 @@ pub(super) async fn none(config: &Config) -> Result<(), RunError> {
 }
 
 /// Fails if there are leftover guests or volumes. Closures are harmless once their cluster is known to be gone.
-pub(super) async fn no_vms(config: &Config) -> Result<(), RunError> {
+pub(crate) async fn no_vms(config: &Config) -> Result<(), RunError> {
     let data_dir = &config.storage.data_dir;
     no_guests(data_dir).await?;
     Ok(no_volumes(&config.host.state_dir, data_dir)?)

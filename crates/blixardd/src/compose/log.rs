@@ -43,7 +43,7 @@ pub(super) fn check_not_lost(data_dir: &Path, member: Option<&NodeFile>) -> Resu
 }
 
 /// Durably writes the file that marks that the Raft log has been created.
-fn write_marker(data_dir: &Path) -> io::Result<()> {
+pub(crate) fn write_marker(data_dir: &Path) -> io::Result<()> {
     let marker = data_dir.join(MARKER);
     if marker.exists() {
         return Ok(());

@@ -20,7 +20,9 @@ use tokio::task::JoinSet;
 use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
 use super::nix::nix;
+use super::shutdown::Shutdown;
 use super::{Next, RunError, api, background, log, member};
+use crate::backup::BackupApi;
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
 use crate::disk::DataDisk;
@@ -43,13 +45,15 @@ pub(super) async fn run(
     }
     let (tls, tls_of_mesh) = watch::channel(None);
     let replica = Arc::new(Replica::default());
-    let mesh = Mesh::new(tls_of_mesh, member::addresses(config, member.as_ref(), &replica));
+    let mesh = Mesh::new(tls_of_mesh, member::addresses(config, member.as_ref(), &replica))
+        .with_keepalive(config.fencing.keepalive());
     let raft = log::open(config, member.as_ref(), &replica, &mesh).await?;
     let local_api = LocalApi::new(config, member.is_none().then(|| Arc::clone(&replica)));
     let opened = Opened { raft: &raft, replica, member, mesh, tls };
+    let shutdown = Shutdown::default();
     let ended = tokio::select! {
-        ended = serve(config, opened, Arc::clone(&local_api)) => ended.map(|()| Next::Exit),
-        () = stop_signal => Ok(Next::Exit),
+        ended = serve(config, opened, Arc::clone(&local_api), &shutdown) => ended.map(|()| Next::Exit),
+        () = shutdown.after(stop_signal) => Ok(Next::Exit),
         () = local_api.restart_requested() => Ok(Next::Restart),
     };
     tracing::info!("shutting down; VMs keep running");
@@ -67,7 +71,12 @@ struct Opened<'a> {
 }
 
 /// Runs all tasks of a server. The daemon stops when the first one ends.
-async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) -> Result<(), RunError> {
+async fn serve(
+    config: &Config,
+    opened: Opened<'_>,
+    local_api: Arc<LocalApi>,
+    shutdown: &Shutdown,
+) -> Result<(), RunError> {
     let Opened { raft, replica, member, mesh, tls } = opened;
     let systemd = Arc::new(Systemd::connect().await?);
     let nix = nix(config, &systemd);
@@ -104,6 +113,7 @@ async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) ->
     let served = api::SocketServices {
         services: made.clone(),
         stores: stores.clone(),
+        backups: BackupApi(server.clone()),
         local_api,
         agent: host.clone(),
         state_dir: config.host.state_dir.clone(),
@@ -124,8 +134,9 @@ async fn serve(config: &Config, opened: Opened<'_>, local_api: Arc<LocalApi>) ->
         parts.spawn(background(cache.serve()));
     }
     if let Some(host) = host {
-        parts.spawn(async { Ok(blixard_host::run(host).await?) });
+        parts.spawn(shutdown.clone().run_agent(host));
     }
+    parts.spawn(shutdown.clone().guard_quorum(server.clone()));
     for duty in [
         Box::pin(leader::run(server.clone())) as std::pin::Pin<Box<dyn Future<Output = ()> + Send>>,
         Box::pin(leader::members::run(server.clone())),

@@ -128,6 +128,7 @@ impl ClusterState {
         let id = definition.vm.clone();
         let change = if self.vms.contains_key(&id) { VmChange::Changed } else { VmChange::Added };
         let retired = self.retired_epoch;
+        let rule = self.partition_rule(&definition.spec, self.vms.get(&id).and_then(|vm| vm.run.host()));
         let vm = self.vms.entry(id.clone()).or_insert_with(|| new_vm(deploy, retired));
         let before = std::mem::replace(&mut vm.source, deploy.source.clone());
         let same =
@@ -145,9 +146,17 @@ impl ClusterState {
             // Record the new builder, which has the closure and has signed it. The previous one may be gone
             // permanently.
             let (generation, by) = (vm.target, deploy.builder.as_ref().map(|signature| signature.node));
+            // The host may have failed for lack of the closure, which this deployment has just built.
+            let retries = self.machine_version >= StateMachineVersion::V3
+                && by.is_some()
+                && matches!(vm.run, Run::Unplaced { why: Unplaced::Failed { host_failed: true, .. } });
+            if retries {
+                vm.reset_failures();
+                vm.run = Run::Unplaced { why: Unplaced::Stopped };
+            }
             if let Some(known) = vm.generations.get_mut(&generation)
                 && let Some(node) = by
-                && known.builder != by
+                && (known.builder != by || retries)
             {
                 (known.builder, known.deployment) = (by, deploy.deployment);
                 self.note(context, EventKind::Rebuilt { vm: id.clone(), generation, node });
@@ -167,7 +176,7 @@ impl ClusterState {
             revision: context.revision,
             health_history: HealthHistory::None,
         };
-        runs_next(vm, definition.spec.keeps_in_partition());
+        runs_next(vm, rule);
         vm.generations.insert(number, generation);
         (vm.target, vm.preparing, vm.rollback) = (number, None, None);
         // Failures of earlier generations do not count against a new one.

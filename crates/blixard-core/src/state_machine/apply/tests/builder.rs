@@ -126,3 +126,22 @@ fn rebuild_updates_builder_without_new_generation() {
     }));
     assert_eq!(cluster.vm("web").target_generation().unwrap().deployment, DeploymentId([8; 16]));
 }
+
+#[test]
+fn unchanged_deployment_clears_fetch_failure_from_version_3() {
+    use crate::fixture::{facts, place, report, session};
+    use crate::state_machine::state::{Run, Unplaced, VmReport};
+    use crate::state_machine::version::StateMachineVersion;
+    for (version, cleared) in [(StateMachineVersion::V2, false), (StateMachineVersion::V3, true)] {
+        let mut cluster = cluster();
+        cluster.state.machine_version = version;
+        cluster.ok(session(2, 1, facts(4096)));
+        cluster.ok(Command::Deploy(signed(BUILDER)));
+        cluster.ok(place("web", 2, 1));
+        let (generation, reason) = (cluster.vm("web").target, "no other node has the closure".to_owned());
+        cluster.ok(report(2, "web", 1, VmReport::HostFailed { generation, reason }));
+        cluster.ok(Command::Deploy(signed(BUILDER)));
+        let failed = matches!(cluster.vm("web").run, Run::Unplaced { why: Unplaced::Failed { .. } });
+        assert_eq!((!failed, cluster.vm("web").tries() == 0), (cleared, cleared), "{version}");
+    }
+}

@@ -1,0 +1,128 @@
+//! `blixard cluster backup`: writes the file that the daemon streams.
+
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::Path;
+
+use atomic_write_file::AtomicWriteFile;
+use atomic_write_file::unix::OpenOptionsExt as _;
+use blixard_proto::v1::backup_service_client::BackupServiceClient;
+use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
+use tokio_stream::{Stream, StreamExt as _};
+use tonic::{Code, Status};
+
+use super::{Session, call};
+use crate::args::backup::BackupArgs;
+use crate::error::{ErrorKind, Failure};
+use crate::output::units::size;
+use crate::output::{Format, count, json};
+
+pub(super) async fn run(session: &mut Session<'_, '_>, args: BackupArgs) -> Result<(), Failure> {
+    let BackupArgs { file, recipients } = args;
+    let encrypted = !recipients.is_empty();
+    let mut client = BackupServiceClient::new(session.channel.clone());
+    let response = client.create_backup(call(CreateBackupRequest { recipients })).await.map_err(rejected)?;
+    let BackupSummary { revision, nodes, vms, size: bytes } = save(&file, response.into_inner()).await?;
+    let file = file.display().to_string();
+    match session.format {
+        Format::Json => json::write(
+            session.out,
+            &serde_json::json!({
+                "file": file, "revision": revision, "nodes": nodes, "vms": vms, "bytes": bytes, "encrypted": encrypted,
+            }),
+        ),
+        Format::Table => {
+            let (nodes, vms, bytes) = (count(nodes, "node"), count(vms, "VM"), size(bytes));
+            let form = if encrypted { "encrypted" } else { "not encrypted; keep it secret" };
+            Ok(writeln!(
+                session.out,
+                "{file}: backed up {nodes} and {vms} at revision {revision} ({bytes}, {form})"
+            )?)
+        }
+    }
+}
+
+fn rejected(status: Status) -> Failure {
+    if status.code() != Code::Unimplemented {
+        return status.into();
+    }
+    Failure::new(ErrorKind::Refused, "this node's daemon cannot create backups")
+        .hint("run the command on a node with the `server` role")
+        .hint("if this node is a server, upgrade blixardd; compare the versions with `blixard version`")
+}
+
+/// Writes the stream to `path`. An earlier backup is replaced only once the new one is complete and durable.
+async fn save(
+    path: &Path,
+    mut stream: impl Stream<Item = Result<CreateBackupResponse, Status>> + Unpin,
+) -> Result<BackupSummary, Failure> {
+    let unwritable =
+        |error| Failure::new(ErrorKind::Usage, error).context(format!("cannot write {}", path.display()));
+    let mut file = create(path).map_err(unwritable)?;
+    let (mut summary, mut written) = (None, 0);
+    while let Some(message) = stream.next().await {
+        let message = message?;
+        summary = summary.or(message.summary);
+        file.write_all(&message.chunk).map_err(unwritable)?;
+        written += message.chunk.len() as u64;
+    }
+    let incomplete = || Failure::new(ErrorKind::Internal, "the daemon sent an incomplete backup");
+    let summary = summary.filter(|summary| summary.size == written).ok_or_else(incomplete)?;
+    file.commit().map_err(unwritable)?;
+    Ok(summary)
+}
+
+fn create(path: &Path) -> io::Result<AtomicWriteFile> {
+    // The final rename would replace a device or a link such as /dev/stdout.
+    if path.symlink_metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(io::Error::other("it exists and is not a regular file"));
+    }
+    AtomicWriteFile::options().preserve_mode(false).preserve_owner(false).mode(0o600).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    fn first(size: u64) -> CreateBackupResponse {
+        let summary = Some(BackupSummary { size, ..BackupSummary::default() });
+        CreateBackupResponse { summary, chunk: "new".into() }
+    }
+
+    #[tokio::test]
+    async fn backup_replaces_readable_file_with_private_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup");
+        fs::write(&path, "old").unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        let second = CreateBackupResponse { summary: None, chunk: "er".into() };
+        save(&path, tokio_stream::iter([Ok(first(5)), Ok(second)])).await.unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "newer");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+    }
+
+    #[tokio::test]
+    async fn interrupted_backup_keeps_earlier_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("backup");
+        fs::write(&path, "old").unwrap();
+        for messages in [vec![], vec![Ok(first(5))], vec![Ok(first(3)), Err(Status::unavailable("stopped"))]]
+        {
+            save(&path, tokio_stream::iter(messages)).await.unwrap_err();
+            assert_eq!(fs::read_to_string(&path).unwrap(), "old");
+            assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "a temporary file remains");
+        }
+    }
+
+    #[tokio::test]
+    async fn symlink_is_not_replaced() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("link");
+        std::os::unix::fs::symlink("elsewhere", &path).unwrap();
+        let failure = save(&path, tokio_stream::iter([Ok(first(3))])).await.unwrap_err();
+        assert_eq!(failure.causes().collect::<Vec<_>>(), ["it exists and is not a regular file"]);
+    }
+}

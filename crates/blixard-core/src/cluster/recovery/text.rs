@@ -1,0 +1,126 @@
+//! The text that `blixardd recover` prints: the consequences of a recovery, and the steps that follow it.
+
+use std::fmt;
+
+use blixard_types::NodeName;
+use blixard_types::text::count;
+
+use super::{BackupSource, Recovery};
+
+fn list<'a>(names: impl IntoIterator<Item = &'a NodeName>) -> String {
+    names.into_iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
+}
+
+impl fmt::Display for Recovery {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.write_source(out)?;
+        if !self.cut_off.is_empty() {
+            writeln!(
+                out,
+                "These nodes will be cut off permanently, and their certificates revoked: {}. Make sure \
+                 that none of them is still running: this server does not see what they commit, so a VM \
+                 could run twice. To reuse one, delete its data directory and join it with a new token.",
+                list(&self.cut_off)
+            )?;
+        }
+        if self.backup.is_some() {
+            writeln!(
+                out,
+                "Warning: the backup cannot know of a later pause of failover, or of later nodes and VMs. Such VMs \
+                 may run without a deadline, so every other machine of the cluster must be off or disconnected."
+            )?;
+        }
+        writeln!(
+            out,
+            "{} will be rescheduled, at the earliest {} s after this server becomes the leader.",
+            count(self.placed, "VM"),
+            self.quarantine_ms.div_ceil(1000)
+        )?;
+        for (vm, node) in self.kept.iter().filter(|(_, node)| !self.is_off(node)) {
+            writeln!(
+                out,
+                "{vm} may still run on {node} without a deadline. It waits until you confirm that {node} is off."
+            )?;
+        }
+        for node in self.unfenced.iter().filter(|node| !self.is_off(node)) {
+            writeln!(
+                out,
+                "{node} has no lease deadline. No VM starts until you confirm that {node} is off."
+            )?;
+        }
+        for (volume, node) in &self.volumes {
+            writeln!(
+                out,
+                "Volume {volume} is on {node}. Its VM waits until you run `blixard volume forget {volume}`."
+            )?;
+        }
+        if self.off.iter().any(|node| node.removed) {
+            let removed = self.off.iter().filter(|node| node.removed).map(|node| &node.name);
+            writeln!(out, "These nodes are confirmed to be off, and will be removed: {}.", list(removed))?;
+        }
+        if self.cut_off.iter().any(|node| !self.is_off(node)) {
+            let unconfirmed = list(self.cut_off.iter().filter(|node| !self.is_off(node)));
+            writeln!(
+                out,
+                "These nodes stay listed as lost, unless you pass --node-off NAME for each: {unconfirmed}."
+            )?;
+        }
+        Ok(())
+    }
+}
+
+impl Recovery {
+    fn is_off(&self, name: &NodeName) -> bool {
+        self.off.iter().any(|node| node.name == *name)
+    }
+
+    fn write_source(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Some(BackupSource { age_ms, name, replaces }) = &self.backup else {
+            let newest = self
+                .newest_ms
+                .map_or_else(|| "of unknown age".to_owned(), |ms| format!("{} s old", ms / 1000));
+            return writeln!(
+                out,
+                "The newest event on this server is {newest}. Changes that were committed without this server \
+                 are lost."
+            );
+        };
+        writeln!(out, "The backup is {} s old. Later changes are lost.", age_ms / 1000)?;
+        if !replaces {
+            return writeln!(out, "This machine becomes the new node {name}.");
+        }
+        writeln!(
+            out,
+            "This machine replaces the node {name}. This requires --node-off {name}, which confirms that no other \
+             machine is running as {name}."
+        )?;
+        self.own_volumes.iter().try_for_each(|volume| {
+            writeln!(out, "Volume {volume} must be on this machine. If it is lost, run `blixard volume forget {volume}`.")
+        })
+    }
+
+    /// The commands that the operator runs after the recovery, one per line, with comments.
+    #[must_use]
+    pub fn next_steps(&self) -> Vec<String> {
+        let mut steps = vec!["systemctl start blixardd".to_owned()];
+        let listed = |name: &&NodeName| !self.off.iter().any(|node| node.name == **name && node.removed);
+        for node in self.cut_off.iter().filter(listed) {
+            if !self.is_off(node) {
+                steps.push(format!("blixard node lost {node} --confirm  # only once {node} is off"));
+            }
+            for (volume, _) in self.volumes.iter().filter(|(_, on)| on == node) {
+                steps
+                    .push(format!("blixard volume forget {volume} --confirm  # the VM gets an empty volume"));
+            }
+            steps.push(format!("blixard node remove {node}"));
+        }
+        for (flake, vms) in &self.flakes {
+            // A local path on another node counts as another flake.
+            let flag = if flake.is_local() { " --take-over" } else { "" };
+            let vms: Vec<String> = vms.iter().map(ToString::to_string).collect();
+            let quoted = flake.as_str().replace('\'', r"'\''");
+            steps.push(format!("blixard deploy '{quoted}'{flag}  # rebuilds {}", vms.join(", ")));
+        }
+        steps
+    }
+}

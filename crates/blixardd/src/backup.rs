@@ -1,0 +1,13 @@
+//! Backups: the file format, its encryption, the RPC that creates a backup, and the restore.
+
+mod encryption;
+mod format;
+mod install;
+mod restore;
+mod service;
+
+pub(crate) use restore::{RestoreError, RestoreOptions, restore};
+pub(crate) use service::BackupApi;
+
+#[cfg(test)]
+mod tests;

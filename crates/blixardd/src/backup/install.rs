@@ -1,0 +1,78 @@
+//! Writes a restored cluster to the data directory.
+//!
+//! The new files are prepared in a staging directory, and the old ones are moved aside. The log is the first file to
+//! leave and the last to arrive. After a crash in between, the daemon reports a lost log instead of starting with
+//! mixed files, and the restore can be repeated.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+
+use blixard_core::cluster::recovery::CannotRecover;
+use blixard_core::ports::UnixMillis;
+use blixard_core::ports::consensus::ReplicatedMachine as _;
+use blixard_pki::{Authority, KeyFiles, NodeKey, Subject};
+use blixard_raft::{RaftNode, RaftOptions};
+use blixard_server::Replica;
+use blixard_types::NodeId;
+
+use super::restore::Cause;
+use crate::compose::write_log_marker;
+use crate::identity::{NodeFile, prepare_data_dir};
+
+const STAGING: &str = "restore.tmp";
+/// The files that tie a data directory to a cluster. The log comes first.
+const CLUSTER_FILES: [&str; 6] = ["log", "checkpoints", "pki", "node.json", "directory.json", "join.json"];
+
+pub(super) fn install(
+    data_dir: &Path,
+    replica: &Replica,
+    node: NodeId,
+    authority: Option<&Authority>,
+    now: UnixMillis,
+) -> Result<(), Cause> {
+    let staging = data_dir.join(STAGING);
+    if staging.exists() {
+        fs::remove_dir_all(&staging)?;
+    }
+    prepare_data_dir(&staging)?;
+    stage(&staging, replica, node, authority, now)?;
+    write_log_marker(data_dir)?;
+    if CLUSTER_FILES.iter().any(|name| data_dir.join(name).exists()) {
+        let aside = data_dir.join(format!("before-restore-{}", now.0));
+        prepare_data_dir(&aside)?;
+        CLUSTER_FILES.iter().try_for_each(|name| move_durably(name, data_dir, &aside))?;
+    }
+    CLUSTER_FILES.iter().rev().try_for_each(|name| move_durably(name, &staging, data_dir))?;
+    Ok(fs::remove_dir(staging)?)
+}
+
+fn stage(
+    staging: &Path,
+    replica: &Replica,
+    node: NodeId,
+    authority: Option<&Authority>,
+    now: UnixMillis,
+) -> Result<(), Cause> {
+    let (identity, applied, serial) =
+        replica.read(|state| (state.identity, state.applied, state.registry.highest_serial));
+    let cluster = identity.ok_or(CannotRecover::NoCluster)?.cluster;
+    RaftNode::create_from_state(&RaftOptions::new(node, staging), applied, &replica.checkpoint()())?;
+    // With this file, the daemon ignores a join token in its configuration.
+    NodeFile { version: NodeFile::VERSION, node, cluster, servers: Vec::new() }.write(staging)?;
+    let Some(authority) = authority else { return Ok(()) };
+    let (files, key) = (KeyFiles::below(staging), NodeKey::generate()?);
+    let certificate =
+        authority.issue(&key.signing_request()?, Subject { node, cluster, serial, server: true }, now)?;
+    files.save_authority(authority)?;
+    Ok(files.save_credentials(&key, &certificate)?)
+}
+
+/// Moves a file or directory, if it exists.
+fn move_durably(name: &str, from: &Path, to: &Path) -> io::Result<()> {
+    match fs::rename(from.join(name), to.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error),
+        Ok(()) => [to, from].into_iter().try_for_each(|dir| File::open(dir)?.sync_all()),
+    }
+}

@@ -1,0 +1,191 @@
+//! `blixardd recover --from`: turns a backup into the data directory of a cluster's only server.
+//!
+//! The machine keeps its configured name. If the backup has a node of that name, the machine replaces that node and
+//! inherits its volumes. Otherwise it becomes a new node. All commands are applied in memory first, so a plan or an
+//! error changes nothing on disk.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use blixard_core::cluster::recovery::{self, CannotRecover, Recovery};
+use blixard_core::ports::consensus::ReplicatedMachine as _;
+use blixard_core::ports::{Entropy as _, UnixMillis};
+use blixard_core::state_machine::command::{Command, Envelope, MembershipCommand};
+use blixard_core::state_machine::state::{Departure, Role};
+use blixard_pki::{Authority, Root};
+use blixard_proto::encode_envelope;
+use blixard_raft::{ForceSingleVoterError, RaftNode, RaftOptions};
+use blixard_server::Replica;
+use blixard_types::{LogPosition, NodeId, NodeName, RequestId, chain};
+
+use super::encryption::decrypt;
+use super::format::{Backup, StoredAuthority};
+use super::install::install;
+use crate::config::Config;
+use crate::identity::{FIRST_NODE, IdentityError, NodeFile, node_name};
+use crate::system::KernelEntropy;
+
+/// Maximum size of a backup file. A device such as /dev/zero never ends.
+const FILE_MAX_BYTES: u64 = 1 << 30;
+
+pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
+
+pub(crate) struct RestoreOptions<'a> {
+    pub(crate) file: &'a Path,
+    pub(crate) identity: Option<&'a Path>,
+    /// The nodes that the operator confirms to be off.
+    pub(crate) off: &'a [NodeName],
+    pub(crate) confirm: bool,
+    pub(crate) now: UnixMillis,
+}
+
+/// Why a backup was not restored.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RestoreError {
+    #[error("cannot use the backup {}", .0.display())]
+    File(PathBuf, #[source] Cause),
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    #[error(transparent)]
+    State(#[from] CannotRecover),
+    #[error("only a server can restore a backup; add `server` to node.roles")]
+    NotServer,
+    #[error("blixardd is running; stop it first: systemctl stop blixardd")]
+    Running,
+    #[error(
+        "this machine has a cluster with VMs, volumes or other nodes. To recover that cluster, leave out --from. To \
+         discard it, move {}/log away", .0.display()
+    )]
+    InUse(PathBuf),
+    #[error("cannot read this machine's current cluster. To discard it, move {}/log away", .0.display())]
+    Log(PathBuf, #[source] Box<ForceSingleVoterError>),
+    #[error("this machine has leftovers of another node")]
+    Leftovers(#[source] Cause),
+    #[error(
+        "this machine would replace the node {0} and start its VMs. Make sure that no other machine is running as \
+         {0}, and confirm that with --node-off {0}"
+    )]
+    Unconfirmed(NodeName),
+    #[error(
+        "node {0} was being removed when the backup was created; set another node.name in the configuration"
+    )]
+    Leaving(NodeName),
+    #[error("cannot apply the recovery to the backup's state")]
+    Apply(#[source] Cause),
+    #[error("cannot write to {}; fix the cause and run the command again", .0.display())]
+    Write(PathBuf, #[source] Cause),
+}
+
+/// Plans the restore, and performs it if confirmed. `no_leftovers` fails if the machine has guests or volumes.
+pub(crate) fn restore(
+    config: &Config,
+    options: &RestoreOptions<'_>,
+    no_leftovers: impl FnOnce() -> Result<(), Cause>,
+) -> Result<Recovery, RestoreError> {
+    let unusable = |cause| RestoreError::File(options.file.to_owned(), cause);
+    let Loaded { replica, authority, created } = load(options).map_err(unusable)?;
+    let name = node_name(config.node.name.clone())?;
+    if name.is_number() {
+        return Err(IdentityError::Number(name).into());
+    }
+    check_machine(config)?;
+    let known = replica.read(|state| state.node_by_name(&name).map(|(id, node)| (id, node.departure)));
+    let node = match known {
+        Some((_, Departure::Requested)) => return Err(RestoreError::Leaving(name)),
+        Some(_) if options.confirm && !options.off.contains(&name) => {
+            return Err(RestoreError::Unconfirmed(name));
+        }
+        Some((node, _)) => node,
+        None => {
+            no_leftovers().map_err(RestoreError::Leftovers)?;
+            replica.read(|state| state.registry.highest_node.next())
+        }
+    };
+    let apply = |command| apply(&replica, command, options.now).map_err(RestoreError::Apply);
+    apply(Command::RegisterNode { node, name: name.clone(), roles: config.node.roles.clone() })?;
+    let others: Vec<_> = options.off.iter().filter(|off| **off != name).cloned().collect();
+    let recovery = replica.read(|state| {
+        let recovery = recovery::plan(state, node, options.now)?.with_nodes_off(state, &others)?;
+        let replaces = known.is_some();
+        let source = recovery::BackupSource { age_ms: options.now.since(created), name, replaces };
+        Ok::<_, CannotRecover>(recovery.with_backup(state, source))
+    })?;
+    recovery.commands().into_iter().try_for_each(apply)?;
+    if authority.is_some() {
+        // A node has two valid certificates. Issuing two revokes both of a replaced machine's.
+        let certify = Command::Membership(MembershipCommand::CertifyNode { node, shown: None });
+        [certify.clone(), certify].into_iter().try_for_each(apply)?;
+    }
+    if options.confirm {
+        let data_dir = &config.storage.data_dir;
+        let installed = install(data_dir, &replica, node, authority.as_ref(), options.now);
+        installed.map_err(|cause| RestoreError::Write(data_dir.clone(), cause))?;
+    }
+    Ok(recovery)
+}
+
+/// A verified backup.
+struct Loaded {
+    replica: Replica,
+    authority: Option<Authority>,
+    created: UnixMillis,
+}
+
+fn load(options: &RestoreOptions<'_>) -> Result<Loaded, Cause> {
+    let mut file = Vec::new();
+    File::open(options.file)?.take(FILE_MAX_BYTES + 1).read_to_end(&mut file)?;
+    if file.len() as u64 > FILE_MAX_BYTES {
+        return Err(io::Error::other("the file is larger than the limit of 1 GiB").into());
+    }
+    let Backup { header, state } = Backup::decode(&decrypt(file, options.identity)?)?;
+    let replica = Replica::default();
+    replica.restore(&state)?;
+    let authority = match header.authority {
+        Some(StoredAuthority { certificate_der, key_pem }) => {
+            Some(Authority::load(Root::new(certificate_der)?, &key_pem)?)
+        }
+        None => None,
+    };
+    if authority.as_ref().map(|ca| ca.root().fingerprint()) != replica.read(|state| state.registry.authority)
+    {
+        return Err("the file's CA does not belong to its cluster".into());
+    }
+    Ok(Loaded { replica, authority, created: header.created })
+}
+
+/// Checks that this machine is a stopped server whose own cluster, if it has one, is empty.
+fn check_machine(config: &Config) -> Result<(), RestoreError> {
+    let data_dir = &config.storage.data_dir;
+    if !config.node.roles.contains(&Role::Server) {
+        return Err(RestoreError::NotServer);
+    }
+    if UnixStream::connect(&config.api.socket).is_ok() {
+        return Err(RestoreError::Running);
+    }
+    let node: NodeId = NodeFile::read(data_dir)?.map_or(FIRST_NODE, |member| member.node);
+    let own = Replica::default();
+    match RaftNode::force_single_voter(&RaftOptions::new(node, data_dir), &own, || None) {
+        Ok(()) | Err(ForceSingleVoterError::NoLog(_) | ForceSingleVoterError::NoMember) => {}
+        Err(ForceSingleVoterError::Open(blixard_raft::OpenError::InUse { .. })) => {
+            return Err(RestoreError::Running);
+        }
+        Err(error) => return Err(RestoreError::Log(data_dir.clone(), Box::new(error))),
+    }
+    let is_empty = own.read(|state| {
+        state.vms.is_empty()
+            && state.volumes.is_empty()
+            && state.abandoned.is_empty()
+            && state.nodes.len() <= 1
+    });
+    if is_empty { Ok(()) } else { Err(RestoreError::InUse(data_dir.clone())) }
+}
+
+/// Applies a command as the next log entry, and fails if it is rejected.
+pub(super) fn apply(replica: &Replica, command: Command, at: UnixMillis) -> Result<(), Cause> {
+    let last = replica.read(|state| state.applied);
+    let entry = encode_envelope(&Envelope { request: RequestId(KernelEntropy.id()), at, by: None, command })?;
+    let outcome = replica.apply(LogPosition { index: last.index + 1, ..last }, &entry)?;
+    blixard_proto::decode_outcome(&outcome)?.map(drop).map_err(|rejection| chain(&rejection).into())
+}

@@ -1,0 +1,117 @@
+//! `BackupService`: creates a backup from the running server's replica.
+
+use std::sync::Arc;
+
+use blixard_core::ports::consensus::ReplicatedMachine as _;
+use blixard_core::state_machine::state::ClusterState;
+use blixard_pki::Authority;
+use blixard_proto::hint::with_hint;
+use blixard_proto::v1::backup_service_server::BackupService;
+use blixard_proto::v1::{BackupSummary, CreateBackupRequest, CreateBackupResponse};
+use blixard_server::{LocalUser, Replica, Server};
+use blixard_types::chain;
+use tonic::{Extensions, Request, Response, Status};
+
+use super::encryption::{EncryptionError, encrypt};
+use super::format::{Backup, Header, StoredAuthority};
+
+/// Bytes per message, far below gRPC's default limit of 4 MiB.
+const CHUNK_BYTES: usize = 1 << 20;
+
+type Chunks = tokio_stream::Iter<std::vec::IntoIter<Result<CreateBackupResponse, Status>>>;
+
+pub(crate) struct BackupApi(pub(crate) Server);
+
+#[tonic::async_trait]
+impl BackupService for BackupApi {
+    type CreateBackupStream = Chunks;
+
+    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Chunks>, Status> {
+        check_root(request.extensions())?;
+        let server = &self.0;
+        server.consensus.linearize().await.map_err(|error| {
+            let status = Status::unavailable(format!("cannot create a consistent backup: {error}"));
+            with_hint(status, "check the servers with `blixard cluster status`")
+        })?;
+        let (replica, authority, created) =
+            (Arc::clone(&server.replica), server.keyring.authority(), server.clock.wall());
+        let recipients = request.into_inner().recipients;
+        let work = move || create(&replica, authority.as_deref(), created, &recipients);
+        let (summary, file) = tokio::task::spawn_blocking(work).await.map_err(|error| internal(&error))??;
+        tracing::info!(revision = summary.revision, "created a backup");
+        let mut summary = Some(summary);
+        let message =
+            |chunk: &[u8]| CreateBackupResponse { summary: summary.take(), chunk: chunk.to_vec().into() };
+        Ok(Response::new(tokio_stream::iter(
+            file.chunks(CHUNK_BYTES).map(message).map(Ok).collect::<Vec<_>>(),
+        )))
+    }
+}
+
+/// Membership in `api.group` is not enough, because a backup contains the CA key.
+pub(super) fn check_root(extensions: &Extensions) -> Result<(), Status> {
+    if matches!(extensions.get(), Some(LocalUser(0))) {
+        return Ok(());
+    }
+    let status = Status::permission_denied("only root may create a backup, because it contains the CA key");
+    Err(with_hint(status, "run the command with sudo"))
+}
+
+/// Encodes and encrypts the replica's current state.
+pub(super) fn create(
+    replica: &Replica,
+    authority: Option<&Authority>,
+    created: blixard_core::ports::UnixMillis,
+    recipients: &[String],
+) -> Result<(BackupSummary, Vec<u8>), Status> {
+    let state = replica.checkpoint()();
+    // The live replica may have advanced, so inspect a copy. This also proves that the checkpoint can be restored.
+    let copy = Replica::default();
+    copy.restore(&state).map_err(|error| internal(&error))?;
+    if copy.read(|state| state.registry.rotation.as_ref().is_some_and(|rotation| rotation.switching)) {
+        let status = Status::failed_precondition("cannot create a backup during a rotation of the CA");
+        return Err(with_hint(status, "run `blixard cluster rotate-ca` to wait for the rotation"));
+    }
+    let authority = copy.read(|state| stored_authority(state, authority))?;
+    let file =
+        Backup { header: Header { created, authority }, state }.encode().map_err(|error| internal(&error))?;
+    let file = encrypt(file, recipients).map_err(|error| match error {
+        EncryptionError::Write(_) => internal(&error),
+        EncryptionError::Mixed => Status::invalid_argument(error.to_string()),
+        EncryptionError::Recipient(_) => with_hint(
+            Status::invalid_argument(error.to_string()),
+            "pass the key that `age-keygen -y KEYFILE` prints; it starts with age1",
+        ),
+    })?;
+    let summary = copy.read(|state| BackupSummary {
+        revision: state.applied.revision().0,
+        nodes: state.nodes.len() as u64,
+        vms: state.vms.len() as u64,
+        size: file.len() as u64,
+    });
+    Ok((summary, file))
+}
+
+/// The CA that the state names, or `None` before `cluster init`.
+fn stored_authority(
+    state: &ClusterState,
+    held: Option<&Authority>,
+) -> Result<Option<StoredAuthority>, Status> {
+    if state.registry.rotation.is_some() {
+        let status = Status::failed_precondition("cannot create a backup while the CA is being rotated");
+        return Err(with_hint(status, "finish the rotation with `blixard cluster rotate-ca`, and retry"));
+    }
+    let Some(fingerprint) = state.registry.authority else { return Ok(None) };
+    let Some(authority) = held.filter(|held| held.root().fingerprint() == fingerprint) else {
+        let status = Status::unavailable("this server does not have the cluster's CA key yet");
+        return Err(with_hint(status, "retry in a few seconds, or run the command on another server"));
+    };
+    Ok(Some(StoredAuthority {
+        certificate_der: authority.root().der().to_vec(),
+        key_pem: authority.key_pem(),
+    }))
+}
+
+fn internal(error: &(dyn std::error::Error + 'static)) -> Status {
+    Status::internal(chain(error))
+}
