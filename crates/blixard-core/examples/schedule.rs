@@ -78,8 +78,11 @@ fn with_hosts() -> Cluster {
             nix_version: String::new(),
             policy: HostPolicy { labels, ..HostPolicy::default() },
             shared: [].into(),
+            machine_version: SUPPORTED_VERSIONS.newest,
+            restart_lease_ms: 0,
         };
-        let session = Command::OpenSession { node, daemon: daemon(id), boot: String::new(), facts };
+        let session =
+            Command::OpenSession { node, daemon: daemon(id), boot: String::new(), facts: Box::new(facts) };
         cluster.apply(session);
     }
     let held = cluster.state.fencing.since.unwrap();

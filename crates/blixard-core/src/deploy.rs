@@ -2,5 +2,6 @@
 
 pub mod dry_run;
 pub mod microvm_nix;
+pub mod partition;
 pub mod rollout;
 pub mod validate;

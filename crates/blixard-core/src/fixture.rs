@@ -63,6 +63,8 @@ pub(crate) fn facts(memory_mib: u64) -> NodeFacts {
         nix_version: String::new(),
         policy: HostPolicy::default(),
         shared: [].into(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: 0,
     }
 }
 
@@ -208,7 +210,12 @@ pub(crate) fn register(node: u64, roles: &[Role]) -> Command {
 }
 
 pub(crate) fn session(node: u64, start: u64, facts: NodeFacts) -> Command {
-    Command::OpenSession { node: NodeId(node), daemon: daemon(node, start), boot: "boot".to_owned(), facts }
+    Command::OpenSession {
+        node: NodeId(node),
+        daemon: daemon(node, start),
+        boot: "boot".to_owned(),
+        facts: Box::new(facts),
+    }
 }
 
 /// A state with an implicit log. Each command gets the next position and a unique request ID.

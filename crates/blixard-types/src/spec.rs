@@ -9,6 +9,7 @@ mod claim;
 mod device;
 mod health;
 mod parse;
+mod partition;
 mod placement;
 mod share;
 mod units;

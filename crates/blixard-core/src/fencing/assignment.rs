@@ -155,7 +155,9 @@ impl Index {
             let (generation, closure) = (vm.target, generation.closure.clone());
             let sources = self.sources(state, &closure, host);
             let volumes = volumes(state, id, spec);
-            Intent::Run(Box::new(RunIntent { generation, closure, spec: spec.clone(), sources, volumes }))
+            let mut spec = spec.clone();
+            spec.placement.on_partition = vm.in_partition.for_host(&spec);
+            Intent::Run(Box::new(RunIntent { generation, closure, spec, sources, volumes }))
         })
     }
 
@@ -173,9 +175,9 @@ impl Index {
             }
         }
         let mut found = BTreeSet::new();
+        let is_member = |node: &NodeId| state.nodes.get(node).is_some_and(|node| !state.is_cut_off(node));
         let others = builders.into_iter().chain(hosts).filter(|&node| node != host);
-        let mut sources: Vec<_> =
-            others.filter(|node| state.nodes.contains_key(node) && found.insert(*node)).collect();
+        let mut sources: Vec<_> = others.filter(|node| is_member(node) && found.insert(*node)).collect();
         // Lost nodes are the last sources to fetch from, because connecting to them times out slowly.
         sources.sort_by_key(|node| state.nodes.get(node).is_some_and(|node| node.presence == Presence::Lost));
         sources

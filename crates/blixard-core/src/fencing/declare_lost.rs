@@ -34,18 +34,13 @@ pub enum Objection {
     /// The host has no lease deadline, so nothing stops its VMs.
     #[error("the host's lease never expires, so its VMs will run twice unless it is powered off")]
     NoLease,
-    /// These VMs are configured to keep running when their host is cut off from the cluster.
-    #[error("{} in a partition: {} on another host immediately, and run twice unless this host is powered off", keep(.0), run(.0))]
+    /// These VMs keep running when their host is cut off from the cluster.
+    #[error("{} may still be running on this host, and would then run twice; make sure that the host is powered off", names(.0))]
     Kept(Vec<VmId>),
 }
 
-fn keep(vms: &[VmId]) -> String {
-    let names: Vec<String> = vms.iter().map(ToString::to_string).collect();
-    format!("{} {}", names.join(", "), if vms.len() == 1 { "keeps running" } else { "keep running" })
-}
-
-fn run(vms: &[VmId]) -> &'static str {
-    if vms.len() == 1 { "it will start" } else { "they will start" }
+fn names(vms: &[VmId]) -> String {
+    vms.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
 impl Objection {
@@ -57,25 +52,26 @@ impl Objection {
     }
 }
 
-/// All objections to declaring a node lost. There are none for a node that is already lost or is not a host.
+/// All objections to declaring a node lost. A node that is already lost has at most the one about VMs that keep running.
 #[must_use]
 pub fn objections(state: &ClusterState, id: NodeId, answers: Reachability) -> Vec<Objection> {
-    let Some(node) = state.nodes.get(&id).filter(|node| node.presence == Presence::Present) else {
+    let Some(node) = state.nodes.get(&id).filter(|node| node.fence != Fence::None) else {
         return Vec::new();
     };
-    if node.fence == Fence::None {
-        return Vec::new();
-    }
     let here: Vec<_> = state.vms.iter().filter(|(_, vm)| vm.run.host() == Some(id)).collect();
     let kept = here.iter().filter(|(_, vm)| vm.in_partition != InPartition::Stops);
     let kept: Vec<VmId> = kept.map(|(vm, _)| (*vm).clone()).collect();
+    let kept = (!kept.is_empty()).then_some(Objection::Kept(kept));
+    if node.presence != Presence::Present {
+        return kept.into_iter().collect();
+    }
     let other = |(&other, of): (&NodeId, &Node)| other != id && takes_vms(of);
     let alone = !state.nodes.iter().any(other);
     let all = [
         (answers == Reachability::Reachable).then_some(Objection::StillReachable),
         (alone && !here.is_empty()).then_some(Objection::OnlyHost { vms: here.len() }),
-        (node.fence == Fence::Open).then_some(Objection::NoLease),
-        (!kept.is_empty()).then_some(Objection::Kept(kept)),
+        (node.fence != Fence::Armed).then_some(Objection::NoLease),
+        kept,
     ];
     all.into_iter().flatten().collect()
 }

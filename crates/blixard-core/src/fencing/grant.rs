@@ -30,6 +30,8 @@ pub struct Heartbeat {
     /// Revision of the grant whose deadline the lease watchdog enforces for all fenced VMs on this host. `None` if
     /// there is no such grant.
     pub fenced_by: Option<Revision>,
+    /// Whether the daemon is about to stop, and requests an extended lease.
+    pub stopping: bool,
 }
 
 /// A VM that runs on a host.
@@ -52,7 +54,8 @@ pub struct Grant {
     pub incarnation: Incarnation,
     /// The revision of the cluster state that the leader computed this heartbeat reply from.
     pub revision: Revision,
-    /// Lease duration, counted from when the heartbeat was *sent*. `None` while the cluster has one host.
+    /// Lease duration, counted from when the heartbeat was *sent*. `None` while the cluster has one host,
+    /// or failover is paused.
     pub lease_ms: Option<u64>,
     pub pace: HostTimings,
     pub content: GrantContent,
@@ -65,6 +68,8 @@ pub struct HostTimings {
     pub heartbeat_ms: u64,
     /// The grace period (G): the time that the kernel may take to kill all VMs after the lease expires.
     pub grace_ms: u64,
+    /// The extended lease that the daemon can request before it stops. 0 if the cluster grants it none.
+    pub restart_lease_ms: u64,
 }
 
 impl Default for HostTimings {
@@ -76,7 +81,7 @@ impl Default for HostTimings {
 impl HostTimings {
     #[must_use]
     pub const fn of(timings: &LeaseTimings) -> Self {
-        Self { heartbeat_ms: timings.heartbeat_ms, grace_ms: timings.grace_ms }
+        Self { heartbeat_ms: timings.heartbeat_ms, grace_ms: timings.grace_ms, restart_lease_ms: 0 }
     }
 }
 

@@ -12,10 +12,13 @@
 //! sent the heartbeat. So a leader with an untrusted clock (lease rule R9) still grants leases, but declares no host
 //! lost.
 
+mod extensions;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{DaemonId, NodeId, Revision};
 
+use self::extensions::Extensions;
 use super::clock::Trust;
 use crate::fencing::grant::Heartbeat;
 use crate::ports::BootMillis;
@@ -29,9 +32,13 @@ use crate::state_machine::state::{ClusterState, Fence, LeaderStamp, Node, Presen
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderLeases {
     stamp: LeaderStamp,
-    /// Heartbeat timeouts run from this instant at the earliest: the start of the leadership, or the last late tick.
+    /// Heartbeat timeouts run from this instant at the earliest: the start of the leadership, or the last tick that
+    /// was late or had no quorum.
     from: BootMillis,
     ticked: BootMillis,
+    /// When the latest quorum round succeeded.
+    quorum_at: BootMillis,
+    extensions: Extensions,
     /// Per host, when the newest heartbeat that may have been answered was received.
     answered: BTreeMap<NodeId, BootMillis>,
     /// When each host became subject to the heartbeat timeout.
@@ -82,6 +89,8 @@ impl LeaderLeases {
             stamp,
             from: now,
             ticked: now,
+            quorum_at: now,
+            extensions: Extensions::default(),
             answered: BTreeMap::new(),
             watched: BTreeMap::new(),
             declaring_lost: BTreeSet::new(),
@@ -103,8 +112,20 @@ impl LeaderLeases {
         self.trust = trust;
     }
 
+    /// Records that a quorum round has just succeeded. Heartbeat timeouts advance only while rounds do (lease rule R13).
+    pub fn quorum_confirmed(&mut self, now: BootMillis) {
+        self.quorum_at = self.quorum_at.max(now);
+    }
+
+    /// Whether the leader must start a quorum round of its own, because no heartbeat has caused one recently.
+    #[must_use]
+    pub fn needs_quorum_round(&self, state: &ClusterState, now: BootMillis) -> bool {
+        let timings = &state.fencing.timings;
+        now.since(self.quorum_at).saturating_add(timings.tick_ms) > timings.lease_ms / 4
+    }
+
     /// Decides whether to grant a heartbeat that was received at `received`. `state` must include the read index of a
-    /// quorum round that started after that. Returns the lease duration, or `None` while there is one host.
+    /// quorum round that started after that. Returns the lease duration, or `None` for no deadline.
     ///
     /// # Errors
     /// Fails if the host may not get a grant now. The caller must then send none.
@@ -133,7 +154,10 @@ impl LeaderLeases {
         }
         let answered = self.answered.entry(node).or_default();
         *answered = received.max(*answered);
-        Ok(state.fencing.lease_ms())
+        let Some(lease_ms) = state.lease_ms() else { return Ok(None) };
+        let extension = host.extension.filter(|one| heartbeat.stopping && one.daemon == heartbeat.daemon);
+        let extended_ms = extension.and_then(|extension| self.extensions.grant(node, extension, received));
+        Ok(Some(lease_ms.max(extended_ms.unwrap_or(0))))
     }
 
     /// The Raft command to propose because of a host's heartbeat, whether or not the host's lease is renewed.
@@ -144,8 +168,19 @@ impl LeaderLeases {
         if host.presence == Presence::Lost {
             return Some(FenceCommand::NodeBack { node, stamp: self.stamp });
         }
+        let holds = heartbeat.holds.filter(|&(incarnation, _)| incarnation == state.incarnation());
+        if let Some(pause) = &state.pause {
+            let confirms =
+                pause.unconfirmed.contains(&node) && holds.is_some_and(|(_, held)| held >= pause.since);
+            return confirms.then_some(FenceCommand::ConfirmPause { node, since: pause.since });
+        }
+        let is_extended = host.extension.is_some_and(|extension| extension.daemon == daemon);
+        if heartbeat.stopping && !is_extended && state.restart_lease_ms(node) > 0 {
+            return Some(FenceCommand::ExtendLease { node, daemon });
+        }
         let held = heartbeat.fenced_by?;
-        let armed = host.fence == Fence::Open && state.fencing.since.is_some_and(|since| held >= since);
+        let is_unarmed = host.fence == Fence::Open || (host.fence == Fence::Disarmed && holds.is_some());
+        let armed = is_unarmed && state.fencing.since.is_some_and(|since| held >= since);
         armed.then_some(FenceCommand::FenceArmed { node, daemon, held })
     }
 
@@ -153,13 +188,20 @@ impl LeaderLeases {
     /// until [`Self::node_lost_resolved`] is called.
     pub fn tick(&mut self, state: &ClusterState, now: BootMillis) -> Vec<Duty> {
         let late = now.since(self.ticked) > state.fencing.timings.lease_ms / 2;
+        let has_quorum = now.since(self.quorum_at) <= state.fencing.timings.lease_ms / 2;
         self.ticked = now;
         // If this leader stalled, heartbeats may have been queued for as long, so the timeouts restart. They also
-        // restart while the clock is untrusted.
-        if late || self.trust == Trust::Off {
+        // restart while the clock is untrusted, and without a quorum, when the leader itself may be cut off.
+        if late || !has_quorum || self.trust == Trust::Off {
             self.from = now;
         }
         let mut duties = self.expired_waits(state, now);
+        let (expired, stamp) = (self.extensions.expired(state, self.from, now), self.stamp);
+        duties.extend(expired.into_iter().map(|(node, since)| FenceCommand::EndExtension {
+            node,
+            since,
+            stamp,
+        }));
         for (&node, host) in &state.nodes {
             // No host's lease is renewed during the quarantine after a recovery or restore, so no host can time out.
             if !can_be_lost(host) || state.fencing.quarantine == Quarantine::Waiting {
@@ -168,6 +210,7 @@ impl LeaderLeases {
             }
             let since = *self.watched.entry(node).or_insert(now);
             if self.ms_since_heartbeat(node, since, now) > state.fencing.heartbeat_timeout_ms()
+                && host.extension.is_none()
                 && self.declaring_lost.insert(node)
             {
                 duties.push(FenceCommand::NodeLost { node, stamp: self.stamp });

@@ -26,6 +26,12 @@ pub const LEAST_GRACE_MS: u64 = 200;
 /// Maximum for any configured timing: one day.
 const LONGEST_MS: u64 = 86_400_000;
 
+/// The default lease of a host whose daemon is stopped on purpose, as in an upgrade.
+pub const RESTART_LEASE_MS: u64 = 120_000;
+
+/// The longest lease of a host whose daemon is stopped on purpose: one hour. The host cannot fail over meanwhile.
+pub const RESTART_LEASE_MAX_MS: u64 = 3_600_000;
+
 /// How often a host sends heartbeats, how long its lease lasts, and when it is declared lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

@@ -7,6 +7,7 @@
 mod claims;
 mod deploy;
 mod evaluation;
+mod failover;
 mod fence;
 mod lifecycle;
 mod membership;
@@ -16,6 +17,7 @@ mod rejection;
 mod relocation;
 mod retention;
 mod rollback;
+mod rotation;
 mod standby;
 mod version;
 mod volume;

@@ -14,7 +14,7 @@ use blixard_types::{
 use blixard_types::{NodeName, RequestId, Revision, Sha256Hash, Spec, StorePath, VmId};
 use serde::{Deserialize, Serialize};
 
-pub use membership::{AdmitNode, MembershipCommand};
+pub use membership::{AdmitNode, MembershipCommand, RotationReport};
 
 use crate::ports::UnixMillis;
 use crate::state_machine::principal::Principal;
@@ -66,7 +66,7 @@ pub enum Command {
         /// The kernel's boot ID, which changes when the machine reboots.
         boot: String,
         /// The node's hardware and policy.
-        facts: NodeFacts,
+        facts: Box<NodeFacts>,
     },
     /// Publishes a node's signing key.
     SetNodeKey { node: NodeId, key: NodeKey },

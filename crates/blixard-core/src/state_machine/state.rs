@@ -6,10 +6,12 @@
 mod device;
 mod evaluation;
 mod event;
+mod failover;
 mod fencing;
 mod node;
 mod registry;
 mod request;
+mod rotation;
 mod sharing;
 mod source;
 mod standby;
@@ -33,6 +35,7 @@ pub use evaluation::{CachedVm, EvaluationKey};
 pub use evaluation::{EVALUATIONS_KEPT, EVALUATIONS_MAX_BYTES, Evaluation, EvaluationCache};
 pub(crate) use event::Subject;
 pub use event::{Compacted, EVENTS_KEPT, Event, EventKind, EventLog};
+pub use failover::{LeaseExtension, Pause};
 pub use fencing::{Deadlines, Eligibility, Fence, Fencing, LeaderStamp, Presence, Quarantine};
 pub use node::{
     CPU_OVERCOMMIT, Capacity, DAEMONS_REMEMBERED, Departure, Node, NodeFacts, Resource, Role, Roles, Session,
@@ -41,6 +44,7 @@ pub use node::{HostPolicy, Shortage};
 pub use registry::{CERTIFICATES_KEPT, REMOVED_REMEMBERED, TOKEN_REMEMBERED_MS, TOKEN_TTL_MAX_MS};
 pub use registry::{PeerStatus, Registry, RemovedNode, TOKENS_MAX, Token, TokenUse};
 pub use request::{REQUESTS_KEPT_MS, REQUESTS_MAX, RequestLog};
+pub use rotation::{Rotation, RotationPhase, RotationProgress};
 pub use sharing::{DirectoryUse, NoShare, ShareRequirement, Sharing};
 pub use source::{SourceId, SourceIdError};
 pub use standby::{ClosureThere, Standby, Standbys};
@@ -81,6 +85,9 @@ pub struct ClusterState {
     /// The cluster-wide lease settings and status.
     #[serde(default)]
     pub fencing: Fencing,
+    /// Set while failover is paused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pause: Option<Pause>,
     /// The rebalance in progress, if any: VM moves that even out the hosts' load.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalancing: Option<Rebalancing>,

@@ -22,7 +22,7 @@ pub struct StateMachineVersion(pub u32);
 /// Increment `newest` for every change to how `apply` handles an entry that could already be in a log, and guard the
 /// change with [`ClusterState::machine_version`]. Raise `oldest` when the code for old versions is removed.
 pub const SUPPORTED_VERSIONS: SupportedVersions =
-    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V2 };
+    SupportedVersions { oldest: StateMachineVersion(1), newest: StateMachineVersion::V3 };
 
 /// An inclusive range of state machine versions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +56,10 @@ impl StateMachineVersion {
     /// Adds the commands `RevokeToken` and `KillVm`, records when a VM started, and clears a rollback when the flake is
     /// reverted.
     pub const V2: Self = Self(2);
+
+    /// Fences only VMs that can move, and adds pausing of failover, lease extensions, `onPartition = "replace"`, prompt
+    /// rollback and the rotation of the certificate authority.
+    pub const V3: Self = Self(3);
 
     #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
     pub(crate) fn is_unnumbered(&self) -> bool {

@@ -174,7 +174,7 @@ fn command_from(command: envelope::Command) -> Result<Command, ConvertError> {
             node: NodeId(open.node),
             daemon: DaemonId(random_id("daemon_id", &open.daemon_id)?),
             boot: open.boot_id,
-            facts: facts_from(open.facts)?,
+            facts: Box::new(facts_from(open.facts)?),
         },
         From::SetNodeKey(set) => {
             let key =

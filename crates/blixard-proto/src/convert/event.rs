@@ -29,17 +29,13 @@ fn base_view(event: &Event) -> v1::Event {
     let vm = |kind: &str, vm: &VmId| v1::Event { vm: vm.to_string(), ..of(kind) };
     let run = |kind: &str, id: &VmId, epoch: Epoch| v1::Event { epoch: Some(epoch.0), ..vm(kind, id) };
     match &event.kind {
-        EventKind::NodeRegistered { node: id, name } => {
-            v1::Event { detail: name.to_string(), ..node("node-registered", *id) }
-        }
-        EventKind::NodeLeaving { node: id, name } => {
-            v1::Event { detail: name.to_string(), ..node("node-leaving", *id) }
-        }
-        EventKind::NodeRemoved { node: id, name } => {
-            v1::Event { detail: name.to_string(), ..node("node-removed", *id) }
-        }
+        EventKind::NodeRegistered { node: id, name } => with(node("node-registered", *id), name.to_string()),
+        EventKind::NodeLeaving { node: id, name } => with(node("node-leaving", *id), name.to_string()),
+        EventKind::NodeRemoved { node: id, name } => with(node("node-removed", *id), name.to_string()),
         EventKind::TokenCreated { .. } => of("token-created"),
         EventKind::TokenRevoked => of("token-revoked"),
+        EventKind::CaRotationBegun => of("ca-rotation-begun"),
+        EventKind::CaRotated => of("ca-rotated"),
         EventKind::SessionOpened { node: id } => node("session-opened", *id),
         EventKind::GenerationAdded { vm: id, generation } => {
             v1::Event { generation: Some(generation.0), ..vm("generation-added", id) }
@@ -50,7 +46,7 @@ fn base_view(event: &Event) -> v1::Event {
             ..vm("returned", id)
         },
         EventKind::DesiredSet { vm: id, desired } => {
-            v1::Event { detail: format!("{desired:?}").to_lowercase(), ..vm("desired-set", id) }
+            with(vm("desired-set", id), format!("{desired:?}").to_lowercase())
         }
         EventKind::RestartRequested { vm: id } => vm("restart-requested", id),
         EventKind::MoveRequested { vm: id, node } => {
@@ -88,25 +84,28 @@ fn base_view(event: &Event) -> v1::Event {
         EventKind::NodeLost { node: id } => node("node-lost", *id),
         EventKind::NodeBack { node: id } => node("node-back", *id),
         EventKind::NodeFenced { node: id } => node("node-fenced", *id),
+        EventKind::FailoverPaused { server } => {
+            v1::Event { node: server.map(|id| id.0), ..of("failover-paused") }
+        }
+        EventKind::FailoverResumed => of("failover-resumed"),
+        EventKind::LeaseExtended { node: id, lease_ms } => {
+            with(node("lease-extended", *id), format!("{lease_ms} ms"))
+        }
         EventKind::EligibilitySet { node: id, eligibility } => {
-            v1::Event { detail: eligibility_view(eligibility), ..node("admission-set", *id) }
+            with(node("admission-set", *id), eligibility_view(eligibility))
         }
         EventKind::LeaseTimingsSet { timings } => {
-            v1::Event { detail: format!("{} ms", timings.lease_ms), ..of("lease-times-set") }
+            with(of("lease-times-set"), format!("{} ms", timings.lease_ms))
         }
         EventKind::RebalanceBegun { moves } => {
-            v1::Event { detail: blixard_types::text::count(*moves, "move"), ..of("rebalance-begun") }
+            with(of("rebalance-begun"), blixard_types::text::count(*moves, "move"))
         }
         EventKind::RebalanceEnded => of("rebalance-ended"),
         EventKind::PreemptionSet { preemption } => {
-            v1::Event { detail: format!("{preemption:?}").to_lowercase(), ..of("preemption-set") }
+            with(of("preemption-set"), format!("{preemption:?}").to_lowercase())
         }
-        EventKind::Preempted { vm: id, by } => {
-            v1::Event { detail: format!("for {by}"), ..vm("preempted", id) }
-        }
-        EventKind::IncarnationBegun { incarnation } => {
-            v1::Event { detail: incarnation.to_string(), ..of("incarnation-begun") }
-        }
+        EventKind::Preempted { vm: id, by } => with(vm("preempted", id), format!("for {by}")),
+        EventKind::IncarnationBegun { incarnation } => with(of("incarnation-begun"), incarnation.to_string()),
         EventKind::DeletionRequested { vm: id } => vm("deletion-requested", id),
         EventKind::Deleted { vm: id } => vm("deleted", id),
         EventKind::VolumeDeletionRequested { vm: id, volume, node } => {
@@ -119,6 +118,10 @@ fn base_view(event: &Event) -> v1::Event {
             volume_event_view(vm("volume-forgotten", id), volume, *node)
         }
     }
+}
+
+fn with(event: v1::Event, detail: String) -> v1::Event {
+    v1::Event { detail, ..event }
 }
 
 fn volume_event_view(event: v1::Event, volume: &VolumeName, node: NodeId) -> v1::Event {

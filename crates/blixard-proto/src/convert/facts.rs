@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use blixard_core::state_machine::state::{
     CPU_OVERCOMMIT, DirectoryUse, HostPolicy, NodeFacts, SharedStorage, Sharing,
 };
+use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_types::VolumeName;
 use blixard_types::spec::Hypervisor;
 
@@ -28,6 +29,8 @@ pub(crate) fn facts_to(facts: &NodeFacts) -> v1::NodeFacts {
             .iter()
             .map(|(name, storage)| (name.to_string(), *storage == SharedStorage::Fenced))
             .collect(),
+        machine_version: facts.machine_version.0,
+        restart_lease_ms: facts.restart_lease_ms,
     }
 }
 
@@ -66,6 +69,8 @@ pub(crate) fn facts_from(facts: Option<v1::NodeFacts>) -> Result<NodeFacts, Conv
         nix_version: facts.nix_version,
         policy: facts.terms.map(policy_from).transpose()?.unwrap_or_default(),
         shared: facts.shared_volumes.into_iter().map(shared_from).collect::<Result<_, _>>()?,
+        machine_version: StateMachineVersion(facts.machine_version),
+        restart_lease_ms: facts.restart_lease_ms,
     })
 }
 

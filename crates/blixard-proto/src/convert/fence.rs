@@ -35,6 +35,19 @@ pub(crate) fn fence_to(command: &FenceCommand) -> v1::FenceCommand {
         FenceCommand::EndQuarantine { stamp } => {
             To::EndQuarantine(message::EndQuarantine { authority: Some(stamp_to(stamp)) })
         }
+        FenceCommand::PauseFailover { server } => To::PauseFailover(failover_to(server)),
+        FenceCommand::ResumeFailover { server } => To::ResumeFailover(failover_to(server)),
+        FenceCommand::ConfirmPause { node, since } => {
+            To::ConfirmPause(message::ConfirmPause { node: node.0, since: since.0 })
+        }
+        FenceCommand::ExtendLease { node, daemon } => {
+            let daemon_id = bytes::Bytes::copy_from_slice(&daemon.0);
+            To::ExtendLease(message::ExtendLease { node: node.0, daemon_id })
+        }
+        FenceCommand::EndExtension { node, since, stamp } => {
+            let authority = Some(stamp_to(stamp));
+            To::EndExtension(message::EndExtension { node: node.0, since: since.0, authority })
+        }
         FenceCommand::Drain { node, max_parallel, within_ms } => {
             To::Drain(message::Drain { node: node.0, max_parallel, within_ms })
         }
@@ -79,6 +92,20 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
         From::EndQuarantine(end) => {
             FenceCommand::EndQuarantine { stamp: stamp_from(end.authority.as_ref())? }
         }
+        From::PauseFailover(pause) => FenceCommand::PauseFailover { server: pause.server.map(NodeId) },
+        From::ResumeFailover(resume) => FenceCommand::ResumeFailover { server: resume.server.map(NodeId) },
+        From::ConfirmPause(confirm) => {
+            FenceCommand::ConfirmPause { node: NodeId(confirm.node), since: Revision(confirm.since) }
+        }
+        From::ExtendLease(extend) => FenceCommand::ExtendLease {
+            node: NodeId(extend.node),
+            daemon: DaemonId(random_id("daemon_id", &extend.daemon_id)?),
+        },
+        From::EndExtension(end) => FenceCommand::EndExtension {
+            node: NodeId(end.node),
+            since: Revision(end.since),
+            stamp: stamp_from(end.authority.as_ref())?,
+        },
         From::Drain(message::Drain { node, max_parallel, within_ms }) => {
             FenceCommand::Drain { node: NodeId(node), max_parallel, within_ms }
         }
@@ -87,6 +114,10 @@ pub(crate) fn fence_from(command: v1::FenceCommand) -> Result<FenceCommand, Conv
             eligibility: eligibility_from(set.admission, set.max_parallel, set.deadline_ms.map(UnixMillis))?,
         },
     })
+}
+
+fn failover_to(server: Option<NodeId>) -> message::Failover {
+    message::Failover { server: server.map(|node| node.0) }
 }
 
 fn stamp_to(stamp: LeaderStamp) -> message::Authority {
@@ -176,6 +207,12 @@ mod tests {
             FenceCommand::BeginIncarnation { incarnation: Incarnation(2), survivor: None },
             FenceCommand::BeginIncarnation { incarnation: Incarnation(3), survivor: Some(NodeId(2)) },
             FenceCommand::EndQuarantine { stamp },
+            FenceCommand::PauseFailover { server: None },
+            FenceCommand::PauseFailover { server: Some(node) },
+            FenceCommand::ResumeFailover { server: Some(node) },
+            FenceCommand::ConfirmPause { node, since: Revision(8) },
+            FenceCommand::ExtendLease { node, daemon: DaemonId([9; 16]) },
+            FenceCommand::EndExtension { node, since: Revision(8), stamp },
             FenceCommand::Drain { node, max_parallel: 2, within_ms: None },
             FenceCommand::Drain { node, max_parallel: 0, within_ms: Some(0) },
         ];

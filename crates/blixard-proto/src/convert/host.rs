@@ -86,6 +86,7 @@ pub fn encode_heartbeat(heartbeat: &Heartbeat) -> v1::Heartbeat {
         running: heartbeat.running.iter().map(running).collect(),
         holds: heartbeat.holds.map(held),
         fenced_by: heartbeat.fenced_by.map(|revision| revision.0),
+        stopping: heartbeat.stopping,
     }
 }
 
@@ -106,6 +107,7 @@ pub fn decode_heartbeat(hello: &Hello, heartbeat: v1::Heartbeat) -> Result<Heart
         running: heartbeat.running.into_iter().map(running).collect::<Result<_, ConvertError>>()?,
         holds: heartbeat.holds.map(|held| (Incarnation(held.incarnation), Revision(held.revision))),
         fenced_by: heartbeat.fenced_by.map(Revision),
+        stopping: heartbeat.stopping,
     })
 }
 
@@ -126,6 +128,7 @@ pub fn encode_grant(grant: &Grant) -> Result<v1::Grant, ConvertError> {
         lease_ms: grant.lease_ms,
         heartbeat_ms: Some(grant.pace.heartbeat_ms),
         grace_ms: Some(grant.pace.grace_ms),
+        restart_lease_ms: grant.pace.restart_lease_ms,
         content: Some(content),
     })
 }
@@ -143,6 +146,7 @@ pub fn decode_grant(grant: v1::Grant) -> Result<Grant, ConvertError> {
     let pace = HostTimings {
         heartbeat_ms: grant.heartbeat_ms.unwrap_or(usual.heartbeat_ms),
         grace_ms: grant.grace_ms.unwrap_or(usual.grace_ms),
+        restart_lease_ms: grant.restart_lease_ms,
     };
     Ok(Grant {
         n: grant.n,

@@ -67,11 +67,12 @@ impl Spec {
     /// is not reported as having unknown keys.
     pub fn from_json(json: &Value) -> Result<Self, SpecError> {
         check_schema(json)?;
-        let spec: Self = serde_path_to_error::deserialize(json).map_err(|error| {
+        let mut spec: Self = serde_path_to_error::deserialize(json).map_err(|error| {
             let key = error.path().to_string();
             let key = if key == "." { "spec".to_owned() } else { key };
             SpecError { key, problem: SpecProblem::Shape(error.into_inner().to_string()) }
         })?;
+        spec.default_on_partition(json);
         spec.validate()?;
         Ok(spec)
     }
@@ -89,6 +90,7 @@ impl Spec {
         super::share::check(&self.shares)?;
         super::device::check(&self.devices)?;
         self.check_credentials()?;
+        self.check_replace()?;
         self.check_labels()
     }
 

@@ -9,7 +9,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct Placement {
-    /// What a host does with the VM when it loses contact with the cluster.
+    /// What a host does with the VM when it loses contact with the cluster. `stop` kills it, so that it can start on
+    /// another host. `keep` leaves it running, and it does not fail over. `auto` is `keep` for a VM with a local volume
+    /// and no shared volume, and otherwise `stop`. `replace` leaves it running and also starts it on another host, so
+    /// it may run twice; that is refused for tasks, and for VMs with lasting volumes or a MAC address on a network.
+    #[schemars(extend("default" = "auto"))]
     pub on_partition: OnPartition,
     /// Conditions that the host's labels must meet.
     pub constraints: Vec<Constraint>,
@@ -65,6 +69,10 @@ pub enum OnPartition {
     Stop,
     /// Keep the VM running. It does not fail over to another host.
     Keep,
+    /// Like `keep` for a VM that cannot move, because it has a local volume and no shared volume. Otherwise like `stop`.
+    Auto,
+    /// Keep the VM running, and start a replacement on another host. The old instance stops when its host reconnects.
+    Replace,
 }
 
 /// A condition on a host's labels.

@@ -45,8 +45,9 @@ fn vm_is_assigned_until_host_reports_end() {
     check(&cluster, Some((1, run(2, "b", 200))), &[1, 2]);
     cluster.ok(report(1, "web", 1, failed(2, "boom")));
     check(&cluster, None, &[1, 2]);
+    // The failure has rolled the VM back.
     cluster.ok(place("web", 1, 2));
-    check(&cluster, Some((2, run(2, "b", 200))), &[1, 2]);
+    check(&cluster, Some((2, run(1, "a", 100))), &[1, 2]);
     cluster.ok(delete("web"));
     check(&cluster, Some((2, Intent::Stop)), &[1, 2]);
     cluster.ok(report(1, "web", 2, VmReport::Stopped));

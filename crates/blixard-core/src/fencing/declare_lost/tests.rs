@@ -65,14 +65,14 @@ fn unfenced_vms_warn_of_running_twice() {
         [
             "! no other host accepts VMs, so the 1 VM of this host would not run until it returns",
             "the host's lease never expires, so its VMs will run twice unless it is powered off",
-            "default/web keeps running in a partition: it will start on another host immediately, and run \
-             twice unless this host is powered off",
+            "default/web may still be running on this host, and would then run twice; make sure that the host is \
+             powered off",
         ]
     );
     let two = Objection::Kept(vec![vm("a"), vm("b")]).to_string();
     assert_eq!(
         two,
-        "default/a, default/b keep running in a partition: they will start on another host immediately, \
-         and run twice unless this host is powered off"
+        "default/a, default/b may still be running on this host, and would then run twice; make sure that the \
+         host is powered off"
     );
 }

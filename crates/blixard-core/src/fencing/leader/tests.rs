@@ -1,5 +1,7 @@
 //! Grants and lost hosts on the leader, one lease rule at a time.
 
+mod outages;
+
 use blixard_types::{Epoch, Incarnation, NodeId, Revision};
 
 use super::*;
@@ -33,6 +35,7 @@ fn heartbeat(node: u64) -> Heartbeat {
         running: Vec::new(),
         holds: None,
         fenced_by: None,
+        stopping: false,
     }
 }
 
@@ -62,6 +65,7 @@ fn two_hosts() -> Cluster {
 fn tick_until(leases: &mut LeaderLeases, cluster: &Cluster, from: u64, until: u64) -> Vec<Duty> {
     let mut duties = Vec::new();
     for now in (from..=until).step_by(250) {
+        leases.quorum_confirmed(BootMillis(now));
         duties = leases.tick(&cluster.state, BootMillis(now));
     }
     duties

@@ -17,6 +17,7 @@ mod cluster;
 mod event;
 mod fault;
 mod machine;
+mod outage;
 mod raft;
 mod rng;
 mod server;
@@ -49,4 +50,18 @@ enum Flaw {
     StartAcrossLeases,
     /// A start executes after its epoch has ended.
     EpochsStayOpen,
+    /// A leader runs the heartbeat timeouts while it has no quorum.
+    TimeoutWithoutQuorum,
+    /// Pausing failover removes the deadlines, but leaves the hosts armed.
+    ArmedWhilePaused,
+    /// Resuming failover arms the hosts before they have confirmed a deadline.
+    ArmedAtResume,
+    /// A stopping daemon is granted an extended lease that is not in the log.
+    UncommittedExtension,
+    /// A lease extension is forgotten when the host's next daemon connects.
+    ExtensionEndsAtRestart,
+    /// A host keeps an `auto` VM running, although the state records that its epoch is fenced.
+    HostInfersKeep,
+    /// A VM that must not run twice is treated like one with `onPartition = "replace"`.
+    ReplacedWithoutOptIn,
 }

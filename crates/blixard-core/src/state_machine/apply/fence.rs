@@ -58,6 +58,14 @@ impl ClusterState {
             FenceCommand::SetEligibility { node, eligibility } => {
                 self.set_eligibility(node, eligibility, context)
             }
+            FenceCommand::PauseFailover { server } => self.pause_failover(server, context),
+            FenceCommand::ResumeFailover { server } => Ok(self.resume_failover(server, context)),
+            FenceCommand::ConfirmPause { node, since } => Ok(self.confirm_pause(node, since, context)),
+            FenceCommand::ExtendLease { node, daemon } => self.extend_lease(node, daemon, context),
+            FenceCommand::EndExtension { node, since, stamp } => {
+                self.check_leader_stamp(stamp, context)?;
+                Ok(self.end_extension(node, since, context))
+            }
         }
     }
 
@@ -87,11 +95,16 @@ impl ClusterState {
         if host.presence == Presence::Present && host.fence != Fence::Armed {
             return Err(Rejection::NoDeadline { node });
         }
+        if host.extension.is_some() {
+            return Err(Rejection::LeaseExtended { node });
+        }
         let declared = host.presence == Presence::DeclaredLost;
         host.presence = Presence::Lost;
         self.note(context, EventKind::NodeLost { node });
-        // Lease expiry only ends fenced VMs. The operator's confirmation also ends those that may keep running.
-        let over = |which| which == InPartition::Stops || declared;
+        // The timeout ends fenced VMs, and those that may run twice. The operator's confirmation ends all.
+        let over = |_: &Self, vm: &Vm| {
+            declared || matches!(vm.in_partition, InPartition::Stops | InPartition::Replaced)
+        };
         self.end_placements(Some(node), over, context);
         Ok(context.changed())
     }
@@ -124,18 +137,21 @@ impl ClusterState {
             host.presence = Presence::DeclaredLost;
             self.note(context, EventKind::NodeDeclaredLost { node });
         }
-        let ended = self.end_placements(Some(node), |which| waited || which == InPartition::MayRun, context);
+        let over = |_: &Self, vm: &Vm| {
+            waited || matches!(vm.in_partition, InPartition::MayRun | InPartition::Replaced)
+        };
+        let ended = self.end_placements(Some(node), over, context);
         Ok(if newly || ended > 0 { context.changed() } else { Outcome::Unchanged })
     }
 
-    /// Ends the epochs of the VMs on one host, or on all hosts, whose partition behaviour matches `which`.
+    /// Ends the epochs of the VMs on one host, or on all hosts, that match `which`.
     fn end_placements(
         &mut self,
         of: Option<NodeId>,
-        which: impl Fn(InPartition) -> bool,
+        which: impl Fn(&Self, &Vm) -> bool,
         context: ApplyContext,
     ) -> usize {
-        let placed = self.vms.iter().filter(|(_, vm)| which(vm.in_partition));
+        let placed = self.vms.iter().filter(|(_, vm)| which(self, vm));
         let placed: Vec<(VmId, Epoch, NodeId)> = placed
             .filter_map(|(id, vm)| match vm.run {
                 Run::Placed { node, epoch, .. } if of.is_none_or(|of| of == node) => {
@@ -157,17 +173,17 @@ impl ClusterState {
         held: Revision,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
-        let since = self.fencing.since;
+        let since = self.fencing.since.filter(|_| self.pause.is_none());
         let host = self.known_node(node)?;
         if host.session.as_ref().is_none_or(|session| session.daemon != daemon) {
             return Err(Rejection::StaleSession { node });
         }
         // Only leases granted from revision `since` onwards have a deadline. An older one dates from when there was one
-        // host.
+        // host, or from before the end of a pause.
         if since.is_none_or(|since| held < since) {
             return Err(Rejection::NoDeadline { node });
         }
-        if host.fence != Fence::Open {
+        if !matches!(host.fence, Fence::Open | Fence::Disarmed) {
             return Ok(Outcome::Unchanged);
         }
         host.fence = Fence::Armed;
@@ -217,16 +233,22 @@ impl ClusterState {
         identity.incarnation = incarnation;
         self.fencing.quarantine = Quarantine::Waiting;
         self.note(context, EventKind::IncarnationBegun { incarnation });
-        self.end_placements(None, |which| which == InPartition::Stops, context);
+        self.end_placements(None, |state, vm| !state.outlives_recovery(vm), context);
+        if survivor.is_some() {
+            self.fencing.max_heartbeat_timeout_ms = self.recovery_quarantine_ms();
+        } else if let extended_ms @ 1.. = self.longest_restart_lease_ms() {
+            let timeout_ms = self.extension_timeout_ms(extended_ms);
+            self.fencing.max_heartbeat_timeout_ms = self.fencing.max_heartbeat_timeout_ms.max(timeout_ms);
+        }
         // Sessions belong to the previous incarnation, so every daemon must open a new one.
         self.nodes.values_mut().for_each(|node| node.session = None);
         let floor = Epoch(floor_of(incarnation));
         self.retired_epoch = self.retired_epoch.max(floor);
         self.vms.values_mut().for_each(|vm| vm.last_epoch = vm.last_epoch.max(floor));
         if let Some(survivor) = survivor {
-            self.fencing.max_heartbeat_timeout_ms = self.fencing.recovery_quarantine_ms();
             self.cut_off_all_but(survivor, incarnation);
             self.review_version();
+            self.review_pause(context);
         }
         Ok(context.changed())
     }
@@ -242,6 +264,8 @@ impl ClusterState {
         }
         let registry = &mut self.registry;
         registry.tokens.clear();
+        // A backup lacks the keys of a CA rotation. One that has issued no certificate yet can be abandoned.
+        registry.rotation.take_if(|rotation| !rotation.switching);
         registry.highest_serial = registry.highest_serial.max(CertificateSerial(floor_of(incarnation)));
         // Node IDs are shown to users, so they stay small. If two recoveries issue the same ID, the certificates
         // differ.
@@ -297,6 +321,7 @@ impl ClusterState {
             }
             _ => {}
         }
+        self.review_pause(context);
     }
 
     /// A node's fence state once it has these roles. A host that joins other hosts starts armed, because it has never
@@ -307,15 +332,14 @@ impl ClusterState {
         match (before, runs_vms) {
             (Fence::None, true) if self.hosts().any(|host| host != id) => Fence::Armed,
             (Fence::None, true) => Fence::Open,
-            (Fence::Open | Fence::Armed, false) if !runs => Fence::None,
+            (Fence::Open | Fence::Armed | Fence::Disarmed, false) if !runs => Fence::None,
             (before, _) => before,
         }
     }
 }
 
-/// The partition behaviour of a VM's epoch once it is to run a generation with this setting.
-pub(super) fn in_partition(vm: &Vm, keeps: bool) -> InPartition {
-    let next = if keeps { InPartition::MayRun } else { InPartition::Stops };
+/// The partition behaviour of a VM's epoch once it is to run a generation that behaves like `next`.
+pub(super) fn in_partition(vm: &Vm, next: InPartition) -> InPartition {
     let before = vm.run.host().map(|_| vm.in_partition);
     if before.is_none_or(|before| before == next) { next } else { InPartition::Either }
 }
@@ -323,8 +347,8 @@ pub(super) fn in_partition(vm: &Vm, keeps: bool) -> InPartition {
 /// Updates the partition behaviour for a new target generation. The behaviour is fixed per placement, so a change
 /// requests a restart. Otherwise the epoch would stay `Either` indefinitely, and the VM would not fail over from a lost
 /// host.
-pub(super) fn runs_next(vm: &mut Vm, keeps: bool) {
-    vm.in_partition = in_partition(vm, keeps);
+pub(super) fn runs_next(vm: &mut Vm, next: InPartition) {
+    vm.in_partition = in_partition(vm, next);
     if vm.in_partition == InPartition::Either && vm.run.host().is_some() && vm.wanted() {
         vm.restart = vm.restart.asked();
     }

@@ -3,6 +3,7 @@
 use blixard_types::{ClusterId, DaemonId, Incarnation, NodeId, NodeName};
 
 use super::{ApplyContext, Rejection};
+use crate::fencing::timings::RESTART_LEASE_MAX_MS;
 use crate::state_machine::command::Outcome;
 use crate::state_machine::signature::NodeKey;
 use crate::state_machine::state::{
@@ -74,9 +75,15 @@ impl ClusterState {
         facts: &NodeFacts,
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
+        let mut facts = facts.clone();
+        facts.restart_lease_ms = facts.restart_lease_ms.min(RESTART_LEASE_MAX_MS);
+        // Older servers do not decode these facts. The leader opens the session again once the version is active.
+        if self.machine_version < StateMachineVersion::V3 {
+            (facts.machine_version, facts.restart_lease_ms) = (StateMachineVersion::UNNUMBERED, 0);
+        }
         let node = self.nodes.get_mut(&id).ok_or(Rejection::UnknownNode { node: id })?;
         let same =
-            |session: &Session| session.daemon == daemon && session.boot == boot && session.facts == *facts;
+            |session: &Session| session.daemon == daemon && session.boot == boot && session.facts == facts;
         if node.session.as_ref().is_some_and(same) {
             return Ok(Outcome::Unchanged);
         }
@@ -91,8 +98,7 @@ impl ClusterState {
                 node.replaced.pop_front();
             }
         }
-        let (boot, facts) = (boot.to_owned(), facts.clone());
-        let session = Session { daemon, boot, facts, opened: context.revision };
+        let session = Session { daemon, boot: boot.to_owned(), facts, opened: context.revision };
         if node.session.replace(session).is_none_or(|before| before.daemon != daemon) {
             self.daemon_begins(id);
         }

@@ -67,6 +67,9 @@ pub enum Rejection {
     /// Only a host whose lease has a deadline can be marked as lost by a heartbeat timeout.
     #[error("node {node} holds no lease with a deadline")]
     NoDeadline { node: NodeId },
+    /// The host may hold an extended lease, so it cannot be declared lost yet.
+    #[error("node {node} may still hold the extended lease of its stopped daemon")]
+    LeaseExtended { node: NodeId },
     /// An operator declared the host lost, and its lease may not have expired yet.
     #[error("node {node} was declared lost, and its lease may not have expired yet")]
     DeclaredLost { node: NodeId },
@@ -193,6 +196,12 @@ pub enum MembershipRejection {
     /// A cluster has only one certificate authority.
     #[error("the cluster already has a different certificate authority")]
     OtherAuthority,
+    /// Joining, renewal and a second rotation must wait until the CA rotation has finished.
+    #[error("a rotation of the certificate authority is in progress")]
+    RotationInProgress,
+    /// The report belongs to another CA rotation, or skips a phase.
+    #[error("the report does not match the current rotation of the certificate authority")]
+    RotationMismatch,
     #[error("a join token needs at least one role")]
     TokenWithoutRoles,
     /// The join token's lifetime is zero or too long.

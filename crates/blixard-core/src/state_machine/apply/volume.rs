@@ -12,6 +12,7 @@ use crate::state_machine::command::{Deploy, Outcome, VmDefinition, VolumeCommand
 use crate::state_machine::state::{
     ClusterState, Creation, EventKind, Phase, PinReason, Run, Unplaced, Vm, Volume, VolumeDisposition,
 };
+use crate::state_machine::version::StateMachineVersion;
 
 /// A volume that is larger than its flake specifies, for example after a reverted commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -335,6 +336,11 @@ impl ClusterState {
         context: ApplyContext,
     ) -> Result<Outcome, Rejection> {
         let abandoned = self.volumes_to_abandon(id, only)?;
+        if let Some((node, epoch)) = self.placement_ended_by_forget(id)
+            && abandoned.keys().any(|name| self.uses(id, name))
+        {
+            self.end(id, epoch, Unplaced::Lost { node }, context);
+        }
         for (volume, node) in &abandoned {
             let (vm, volume, node) = (id.clone(), volume.clone(), *node);
             self.note(context, EventKind::VolumeForgotten { vm, volume, node });
@@ -380,9 +386,18 @@ impl ClusterState {
             None if found.is_empty() => return Err(Refused::None { vm: id.clone() }.into()),
             _ => {}
         }
-        if let Some(name) = found.keys().find(|name| self.uses(id, name)) {
+        let in_use = found.keys().find(|name| self.uses(id, name));
+        if let Some(name) = in_use.filter(|_| self.placement_ended_by_forget(id).is_none()) {
             return Err(Refused::InUse { id: named(id, name), placed: true }.into());
         }
         Ok(found)
+    }
+
+    /// The placement on a lost host that ends if the VM's volumes are abandoned. The VM may still be running there.
+    #[must_use]
+    pub fn placement_ended_by_forget(&self, id: &VmId) -> Option<(NodeId, Epoch)> {
+        let vm = self.vms.get(id).filter(|_| self.machine_version >= StateMachineVersion::V3)?;
+        let Run::Placed { epoch, .. } = vm.run else { return None };
+        Some((self.may_run_on_lost_host(vm)?, epoch))
     }
 }

@@ -61,4 +61,30 @@ pub enum FenceCommand {
     },
     /// Sets whether new VMs may be placed on a host.
     SetEligibility { node: NodeId, eligibility: Eligibility },
+    /// Removes the deadlines from all leases, and stops declaring hosts lost. Requires state machine version 3.
+    PauseFailover {
+        /// The server that is shutting down although the quorum depends on it, or `None` for an operator's request.
+        server: Option<NodeId>,
+    },
+    /// Ends a pause of failover.
+    ResumeFailover {
+        /// The server that is back, which withdraws only its own reason. `None`, an operator's request, withdraws all.
+        server: Option<NodeId>,
+    },
+    /// A host has received a lease without a deadline.
+    ConfirmPause {
+        node: NodeId,
+        /// The revision at which that pause of failover began.
+        since: Revision,
+    },
+    /// A host's daemon is stopping, and may be granted a longer lease. Requires state machine version 3.
+    ExtendLease { node: NodeId, daemon: DaemonId },
+    /// A host's extended lease has expired.
+    EndExtension {
+        node: NodeId,
+        /// The revision that recorded the extension, because another may have followed.
+        since: Revision,
+        /// The leadership that waited for the lease to expire.
+        stamp: LeaderStamp,
+    },
 }

@@ -42,6 +42,10 @@ pub enum EventKind {
     TokenCreated { roles: Roles, expires: UnixMillis },
     /// A join token was revoked.
     TokenRevoked,
+    /// A rotation of the certificate authority started.
+    CaRotationBegun,
+    /// Every node has stopped trusting the previous certificate authority.
+    CaRotated,
     /// A daemon started on a node.
     SessionOpened { node: NodeId },
     /// A deployment added a generation to a VM.
@@ -96,6 +100,12 @@ pub enum EventKind {
     NodeBack { node: NodeId },
     /// A host now enforces its lease: its VMs are killed if the lease expires.
     NodeFenced { node: NodeId },
+    /// Failover was paused by an operator, or for a server that is shutting down.
+    FailoverPaused { server: Option<NodeId> },
+    /// Failover was resumed.
+    FailoverResumed,
+    /// A host may hold a longer lease, because its daemon is stopping.
+    LeaseExtended { node: NodeId, lease_ms: u64 },
     /// A node was cordoned, drained or reopened.
     #[serde(rename = "admission-set")]
     EligibilitySet {
@@ -151,6 +161,7 @@ impl EventKind {
             | Self::NodeLost { node }
             | Self::NodeBack { node }
             | Self::NodeFenced { node }
+            | Self::LeaseExtended { node, .. }
             | Self::EligibilitySet { node, .. } => Subject::Node(*node),
             Self::GenerationAdded { vm, .. }
             | Self::Rollback { vm, .. }
@@ -173,9 +184,13 @@ impl EventKind {
             | Self::VolumeDeletionRequested { vm, .. }
             | Self::VolumeDeleted { vm, .. }
             | Self::VolumeForgotten { vm, .. } => Subject::Vm(vm),
-            Self::IncarnationBegun { .. } => Subject::Everything,
+            Self::IncarnationBegun { .. } | Self::FailoverPaused { .. } | Self::FailoverResumed => {
+                Subject::Everything
+            }
             Self::TokenCreated { .. }
             | Self::TokenRevoked
+            | Self::CaRotationBegun
+            | Self::CaRotated
             | Self::LeaseTimingsSet { .. }
             | Self::RebalanceBegun { .. }
             | Self::RebalanceEnded

@@ -10,7 +10,7 @@ use blixard_types::{Incarnation, NodeId, Revision};
 use serde::{Deserialize, Serialize};
 
 use super::ClusterState;
-use crate::fencing::{LeaseTimings, Profile};
+use crate::fencing::LeaseTimings;
 use crate::ports::UnixMillis;
 
 /// The replicated, cluster-wide settings and status of host leases.
@@ -83,6 +83,9 @@ pub enum Fence {
     Open,
     /// All of the host's leases had a deadline, or the host has confirmed that it holds such a lease.
     Armed,
+    /// The host may hold a lease without a deadline, because failover is or was paused. Unlike `Open`, this does not
+    /// block placements on other hosts.
+    Disarmed,
 }
 
 /// Whether a host is considered alive, or has been marked as lost.
@@ -124,12 +127,6 @@ impl Fencing {
         self.deadlines == Deadlines::Granted || self.quarantine == Quarantine::Waiting
     }
 
-    /// The duration of the next lease that the leader grants, or `None` if leases do not expire.
-    #[must_use]
-    pub fn lease_ms(&self) -> Option<u64> {
-        self.since.map(|_| self.timings.lease_ms)
-    }
-
     /// W: the heartbeat timeout that covers every lease that may still be valid (lease rule R12).
     #[must_use]
     pub fn heartbeat_timeout_ms(&self) -> u64 {
@@ -142,13 +139,6 @@ impl Fencing {
     #[must_use]
     pub fn quarantine_ms(&self) -> u64 {
         self.heartbeat_timeout_ms().max(self.max_heartbeat_timeout_ms)
-    }
-
-    /// How long VM placement waits for old leases to expire after a recovery. The survivor's state may be arbitrarily
-    /// old and miss later timings, so this is at least the timeout of the slowest profile.
-    #[must_use]
-    pub fn recovery_quarantine_ms(&self) -> u64 {
-        self.quarantine_ms().max(Profile::Relaxed.timings().heartbeat_timeout_ms)
     }
 }
 

@@ -6,7 +6,7 @@ use blixard_types::spec::{Hypervisor, LABEL_NODE};
 use blixard_types::{CertificateSerial, DaemonId, NodeAddress, NodeName, Revision, TenantName, VolumeName};
 use serde::{Deserialize, Serialize};
 
-use super::{Eligibility, Fence, Presence, SharedStorage, Sharing, Usage};
+use super::{Eligibility, Fence, LeaseExtension, Presence, SharedStorage, Sharing, Usage};
 use crate::state_machine::signature::NodeKey;
 use crate::state_machine::version::StateMachineVersion;
 
@@ -65,6 +65,9 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
     #[serde(rename = "rules")]
     pub machine_version: StateMachineVersion,
+    /// The longer lease that the host may hold since its daemon was stopped on purpose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub extension: Option<LeaseExtension>,
 }
 
 /// Whether a node is being removed.
@@ -96,6 +99,7 @@ impl Node {
             departure: Departure::NotRequested,
             key: None,
             machine_version: StateMachineVersion::UNNUMBERED,
+            extension: None,
         }
     }
 }
@@ -143,6 +147,17 @@ pub struct NodeFacts {
     /// The shared volumes that the host has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared: BTreeMap<VolumeName, SharedStorage>,
+    /// The newest state machine version whose rules the host's daemon supports. Recorded from version 3.
+    #[serde(default, skip_serializing_if = "StateMachineVersion::is_unnumbered")]
+    pub machine_version: StateMachineVersion,
+    /// The lease that the host's daemon requests when it is stopped on purpose, or 0. Recorded from version 3.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restart_lease_ms: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// Which VMs a host accepts, according to its configuration.

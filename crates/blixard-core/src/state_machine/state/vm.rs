@@ -262,6 +262,8 @@ pub enum InPartition {
     /// The VM may stop or keep running when its host is cut off from the cluster: this epoch had target generations of
     /// both kinds.
     Either,
+    /// The VM may keep running, but is placed elsewhere once its host is lost (`onPartition = "replace"`).
+    Replaced,
 }
 
 /// One version of a VM: a closure and a spec.

@@ -1,5 +1,6 @@
 //! Tests that every command round-trips, and that invalid input is rejected without a panic.
 
+use blixard_core::state_machine::command::RotationReport;
 use blixard_core::state_machine::command::{
     AdmitNode, FenceCommand, MembershipCommand, PlacementCommand, VolumeCommand,
 };
@@ -107,6 +108,7 @@ fn membership() -> Vec<Command> {
             address: address.map(|address| address.parse().unwrap()),
         })
     };
+    let report = |report| MembershipCommand::ReportRotation { node, fingerprint: hash("ca"), report };
     let all = vec![
         MembershipCommand::AdoptAuthority { fingerprint: hash("ca") },
         MembershipCommand::SetAddress { node, address: "[fd00::1]:1".parse().unwrap() },
@@ -118,6 +120,10 @@ fn membership() -> Vec<Command> {
         MembershipCommand::RemoveNode { node: NodeId(0) },
         MembershipCommand::ForgetNode { node },
         MembershipCommand::RevokeToken { token: hash("token") },
+        MembershipCommand::BeginRotation { root: vec![1, 2], origin: node, restart: true },
+        report(RotationReport::Trusts { key: hash("key"), shown: CertificateSerial(3) }),
+        report(RotationReport::Switched),
+        report(RotationReport::Retired),
     ];
     let (revision, digest) = (Revision(u64::MAX), hash("state"));
     let audits = [StateMachineVersion::UNNUMBERED, StateMachineVersion(u32::MAX)]
@@ -152,6 +158,8 @@ fn facts(cpus: u32, kvm: bool) -> NodeFacts {
             },
             devices: ["0000:01:00.0".to_owned()].into(),
         },
+        machine_version: StateMachineVersion::V3,
+        restart_lease_ms: 120_000,
         shared: [
             ("media".parse().unwrap(), SharedStorage::Fenced),
             ("more".parse().unwrap(), SharedStorage::Unfenced),
@@ -168,7 +176,12 @@ fn commands() -> Vec<Command> {
         name: "alpha".parse().unwrap(),
         roles: roles.iter().copied().collect(),
     };
-    let session = |boot: &str, facts| Command::OpenSession { node, daemon, boot: boot.to_owned(), facts };
+    let session = |boot: &str, facts| Command::OpenSession {
+        node,
+        daemon,
+        boot: boot.to_owned(),
+        facts: Box::new(facts),
+    };
     let delete = |files, source: Option<&str>, base_revision: Option<u64>| {
         let source = source.map(|source| source.parse().unwrap());
         Command::DeleteVm { vm: vm.clone(), files, source, base_revision: base_revision.map(Revision) }
@@ -274,6 +287,8 @@ fn kind(command: &Command) -> usize {
             MembershipCommand::RemoveNode { .. } => 16,
             MembershipCommand::ForgetNode { .. } => 17,
             MembershipCommand::RevokeToken { .. } => 20,
+            MembershipCommand::BeginRotation { .. } => 600,
+            MembershipCommand::ReportRotation { .. } => 601,
         },
     }
 }
@@ -282,7 +297,7 @@ fn kind(command: &Command) -> usize {
 fn every_command_round_trips() {
     let commands = commands();
     let kinds: std::collections::BTreeSet<_> = commands.iter().map(kind).collect();
-    assert_eq!(kinds.len(), 27);
+    assert_eq!(kinds.len(), 29);
     for command in commands {
         let envelope = envelope(command);
         let bytes = encode_envelope(&envelope).unwrap();

@@ -1,6 +1,7 @@
 //! Round-trip tests for heartbeats, grants and reports.
 
 use blixard_core::state_machine::state::{HealthStatus, HostPolicy, SharedStorage};
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_types::{ClosureRef, Sha256Hash, Spec};
 use prost::Message;
 
@@ -24,6 +25,8 @@ fn hello() -> Hello {
         nix_version: String::new(),
         policy: HostPolicy::default(),
         shared: [("media".parse().unwrap(), SharedStorage::Fenced)].into(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: 120_000,
     };
     Hello { node: NodeId(2), daemon: DaemonId([5; 16]), boot: "boot".to_owned(), facts }
 }
@@ -77,7 +80,7 @@ fn set() -> AssignmentSet {
 
 fn grant(lease_ms: Option<u64>, content: GrantContent) -> Grant {
     let (incarnation, revision) = (Incarnation(2), Revision(99));
-    let pace = HostTimings { heartbeat_ms: 300, grace_ms: 500 };
+    let pace = HostTimings { heartbeat_ms: 300, grace_ms: 500, restart_lease_ms: 9000 };
     Grant { n: 5, term: 3, incarnation, revision, lease_ms, pace, content }
 }
 
@@ -96,7 +99,16 @@ fn heartbeat_round_trips_with_sender_from_hello() {
     ] {
         let Hello { node, daemon, boot, .. } = hello();
         let fenced_by = holds.map(|(_, revision)| revision);
-        let heartbeat = Heartbeat { node, boot, daemon, n: u64::MAX, running, holds, fenced_by };
+        let heartbeat = Heartbeat {
+            node,
+            boot,
+            daemon,
+            n: u64::MAX,
+            running,
+            holds,
+            fenced_by,
+            stopping: holds.is_some(),
+        };
         assert_eq!(decode_heartbeat(&hello(), wire(&encode_heartbeat(&heartbeat))), Ok(heartbeat));
     }
 }

@@ -44,6 +44,8 @@ pub(super) struct Agent {
     sequence: u64,
     pub(super) server: usize,
     unanswered: u32,
+    /// Whether the daemon is about to stop, and requests an extended lease.
+    pub(super) stopping: bool,
     pub(super) pushed: Option<Rc<AssignmentSet>>,
 }
 
@@ -60,6 +62,7 @@ impl Agent {
             sequence: 0,
             server,
             unanswered: 0,
+            stopping: false,
             pushed: None,
         }
     }
@@ -94,6 +97,7 @@ impl Model {
             running: Vec::new(),
             holds,
             fenced_by: holds.filter(|_| fenced && until).map(|(_, revision)| revision),
+            stopping: agent.stopping,
         };
         let delay = self.task();
         self.step(node, delay, Step::SendHeartbeat(heartbeat.into()));
@@ -184,6 +188,14 @@ impl Model {
             return;
         }
         for vm in self.stopping.clone() {
+            let machine = &self.machines[node];
+            if machine
+                .processes
+                .get(&vm)
+                .is_some_and(|run| machine.unfenced.contains(&(vm.clone(), run.epoch)))
+            {
+                continue;
+            }
             let latency =
                 if self.rng.one_in(2) { self.grace_ms * 1000 } else { self.rng.below(self.grace_ms * 1000) };
             self.kill(node, &vm, self.now + latency);
@@ -247,7 +259,7 @@ impl Model {
             (Intent::Run(_), None) if over.is_some_and(|over| wanted <= over) => {
                 self.end_epoch(node, &vm, wanted);
             }
-            (Intent::Run(_), None) => {
+            (Intent::Run(run), None) => {
                 let granted = agent.gate.may_start(now) || agent.pushed.is_some();
                 let era = match agent.ready {
                     Ready::Lease(era) => Some(era),
@@ -255,6 +267,9 @@ impl Model {
                     Ready::NotYet => return,
                 };
                 if granted {
+                    if self.runs_unfenced(vm.name().as_str(), &run.spec) {
+                        self.machines[node].unfenced.insert((vm.clone(), wanted));
+                    }
                     self.order(node, era.is_none(), Order::Start { vm, epoch: wanted, era, daemon });
                 }
             }

@@ -9,12 +9,13 @@ use super::Flaw;
 use super::agent::Agent;
 use super::event::{Event, Message, Step};
 use super::machine::{Daemon, Machine, MachineClock};
+use super::outage::{Exceptions, PINNED};
 use super::raft::{Base, Disk, Raft};
 use super::rng::Rng;
-use crate::fixture::{Cluster, definition, deploy, facts, register, session, spec, vm};
+use crate::fixture::{Cluster, definition, deploy, register, session, spec, vm};
 use crate::ports::{BootMillis, UnixMillis};
 use crate::state_machine::command::{Command, Envelope};
-use crate::state_machine::state::{ClusterState, Role};
+use crate::state_machine::state::{ClusterState, NodeFacts, Role};
 
 pub(super) const SECOND: u64 = 1_000_000;
 
@@ -46,6 +47,7 @@ pub(super) struct Model {
     pub(super) machines: Vec<Machine>,
     pub(super) flaw: Option<Flaw>,
     pub(super) fault_level: FaultLevel,
+    pub(super) exceptions: Exceptions,
     pub(super) blocked: BTreeSet<(usize, usize)>,
     pub(super) lineage: u64,
     pub(super) backup: ClusterState,
@@ -70,7 +72,17 @@ pub(super) struct Model {
 impl Model {
     /// Starts with one host, whose VMs have no deadline. The other hosts join later.
     pub(super) fn new(seed: u64, flaw: Option<Flaw>, fault_level: FaultLevel) -> Self {
+        Self::with(Exceptions::of(seed, flaw), seed, flaw, fault_level)
+    }
+
+    pub(super) fn with(
+        exceptions: Exceptions,
+        seed: u64,
+        flaw: Option<Flaw>,
+        fault_level: FaultLevel,
+    ) -> Self {
         let mut cluster = Cluster::with_hosts(&[(1, 10_000)]);
+        exceptions.prepare(&mut cluster, flaw);
         for name in VMS {
             cluster.deploy(name, "a", spec(100));
         }
@@ -87,6 +99,7 @@ impl Model {
             machines: Vec::new(),
             flaw,
             fault_level,
+            exceptions,
             blocked: BTreeSet::new(),
             lineage: 0,
             backup: state,
@@ -114,6 +127,7 @@ impl Model {
                 bound: false,
                 over: BTreeMap::new(),
                 processes: BTreeMap::new(),
+                unfenced: BTreeSet::new(),
             });
         }
         for node in 0..MACHINES {
@@ -130,6 +144,10 @@ impl Model {
         model.slow_task = [12, 80, 400][model.rng.pick(3)];
         model.slow_net = [10, 40, 200][model.rng.pick(3)];
         model.may_be_late(seed);
+        if exceptions == Exceptions::All {
+            model.faults &= !super::fault::NEED_DEADLINES;
+            model.stopping.push(vm(PINNED));
+        }
         if fault_level == FaultLevel::Chaos {
             model.at(20 * SECOND, Event::Fault);
         }
@@ -408,8 +426,8 @@ pub(super) fn node_index(node: NodeId) -> usize {
     usize::try_from(node.0).unwrap() - 1
 }
 
-pub(super) fn hello(node: usize, daemon: DaemonId) -> Command {
-    let Command::OpenSession { facts, boot, .. } = session(1, 1, facts(10_000)) else { unreachable!() };
+pub(super) fn hello(node: usize, daemon: DaemonId, facts: NodeFacts) -> Command {
+    let Command::OpenSession { facts, boot, .. } = session(1, 1, facts) else { unreachable!() };
     Command::OpenSession { node: node_id(node), daemon, boot, facts }
 }
 

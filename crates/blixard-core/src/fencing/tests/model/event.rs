@@ -95,6 +95,10 @@ pub(super) enum Step {
     LeaderTick,
     HeartbeatTimer,
     AgentTimer,
+    /// The daemon was stopped on purpose and exits. The next one starts after this many microseconds.
+    Exit {
+        down: u64,
+    },
     /// Sends a heartbeat that was built earlier.
     SendHeartbeat(Rc<Heartbeat>),
     /// The quorum round for a heartbeat has finished. `stamp` is the leadership that received the heartbeat.

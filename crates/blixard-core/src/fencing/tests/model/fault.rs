@@ -6,6 +6,7 @@ use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, VMS, next_position, node_id};
 use super::event::Event;
 use super::machine::MachineClock;
+use super::outage::Exceptions;
 use super::raft::{Base, Disk, Payload, Raft};
 use crate::fencing::Profile;
 use crate::fixture::{desired, register, restart};
@@ -26,6 +27,7 @@ const FAULTS: u64 = 17;
 const CHANGE_TIMINGS: u64 = 13;
 
 /// Bit sets of fault kinds.
+pub(super) const NEED_DEADLINES: u64 = 1 << 14 | 1 << 16;
 pub(super) const PAUSES: u64 = 1 << 3 | 1 << 4;
 pub(super) const CUTS_ENDS_AND_ORDERS: u64 = 1 << 0 | 1 << 1 | 1 << 5 | 1 << 6 | 1 << 10 | 1 << 11;
 
@@ -37,6 +39,9 @@ impl Model {
         let next = self.rng.range(SECOND / 10, 3 * SECOND);
         self.at(self.now + next, Event::Fault);
         let node = self.rng.pick(MACHINES);
+        if self.exceptions != Exceptions::None && self.rng.one_in(4) {
+            return self.plan_outage(node);
+        }
         let kind = self.rng.below(FAULTS);
         if self.faults & 1 << kind == 0 {
             return;
@@ -67,7 +72,7 @@ impl Model {
         self.propose_at(self.now, server, command);
     }
 
-    fn block(&mut self, from: usize, to: usize, until: u64) {
+    pub(super) fn block(&mut self, from: usize, to: usize, until: u64) {
         self.blocked.insert((from, to));
         self.at(until, Event::Reconnect { from, to });
     }
@@ -272,6 +277,10 @@ impl Model {
             for node in 1..MACHINES {
                 let joins = register(node as u64 + 1, &[Role::Host]);
                 self.propose_at(self.now + 65 * SECOND, server, joins);
+            }
+            if self.exceptions == Exceptions::All {
+                let resume = Command::Fence(FenceCommand::ResumeFailover { server: None });
+                self.propose_at(self.now + 65 * SECOND, server, resume);
             }
             for name in VMS {
                 self.propose_at(self.now + 70 * SECOND, server, desired(name, Desired::Running));

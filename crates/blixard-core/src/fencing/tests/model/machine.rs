@@ -1,6 +1,6 @@
 //! A simulated machine: its clock, processes, lease watchdog and disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use blixard_types::{Epoch, VmId};
 
@@ -84,6 +84,8 @@ pub(super) struct Machine {
     /// Epoch tombstones: the newest ended epoch of each VM. No start at that epoch or an older one executes.
     pub(super) over: BTreeMap<VmId, Epoch>,
     pub(super) processes: BTreeMap<VmId, Process>,
+    /// The epochs that were started outside the reach of the lease watchdog.
+    pub(super) unfenced: BTreeSet<(VmId, Epoch)>,
 }
 
 impl Watchdog {

@@ -8,6 +8,7 @@ use blixard_types::{Incarnation, NodeId, Revision};
 use super::Flaw;
 use super::cluster::{FaultLevel, MACHINES, Model, SECOND, hello, node_id, node_index, shown};
 use super::event::{Event, Message, Step};
+use super::outage::{self, Exceptions};
 use super::raft::{Output, Payload, Raft, RaftMessage};
 use crate::fencing::assignment::{AssignmentSet, assignments_of};
 use crate::fencing::grant::{Grant, GrantContent, Heartbeat, HostTimings};
@@ -24,6 +25,8 @@ const RAFT_EVERY: u64 = SECOND / 10;
 pub(super) struct Leading {
     pub(super) leases: LeaderLeases,
     waiting: Vec<(u64, Rc<Heartbeat>, BootMillis)>,
+    /// The newest quorum round that has succeeded.
+    confirmed: u64,
     granted: BTreeMap<NodeId, ((Incarnation, Revision), AssignmentSet)>,
 }
 
@@ -69,6 +72,7 @@ impl Model {
                 self.write_heartbeat(node, every_ms);
             }
             Step::AgentTimer => self.agent_timer(node),
+            Step::Exit { down } => self.restart_daemon(node, down),
             Step::SendHeartbeat(heartbeat) => self.send_heartbeat(node, heartbeat),
             Step::Assemble { heartbeat, received, stamp } => {
                 self.assemble(node, &heartbeat, received, stamp);
@@ -168,7 +172,7 @@ impl Model {
             if self.flaw == Some(Flaw::NoGraceAtElection) {
                 leases.skip_grace(&self.raft(node).state);
             }
-            let leading = Leading { leases, waiting: Vec::new(), granted: BTreeMap::new() };
+            let leading = Leading { leases, waiting: Vec::new(), confirmed: 0, granted: BTreeMap::new() };
             self.machines[node].daemon.as_mut().unwrap().leading = Some(leading);
         }
         self.confirm(node);
@@ -192,6 +196,7 @@ impl Model {
                 *stamp = LeaderStamp { incarnation: state.incarnation(), term: position.term };
             }
             let outcome = state.apply(&envelope, position);
+            outage::inject(self.flaw, &envelope.command, state);
             if let Some(leading) = &mut daemon.leading
                 && let Command::Fence(FenceCommand::NodeLost { node, .. }) = envelope.command
             {
@@ -205,6 +210,8 @@ impl Model {
                     Command::Fence(FenceCommand::FenceArmed { .. }) => "armed",
                     Command::Fence(FenceCommand::CommitLeaseTimings { .. }) => "settled",
                     Command::Fence(FenceCommand::EndQuarantine { .. }) => "quarantine over",
+                    Command::Fence(FenceCommand::ConfirmPause { .. }) => "pause confirmed",
+                    Command::Fence(FenceCommand::EndExtension { .. }) => "extension over",
                     Command::Place { .. } => "placed",
                     _ => "applied",
                 };
@@ -236,6 +243,7 @@ impl Model {
         };
         let stamp = leading.leases.stamp();
         let duty = leading.leases.heard(&daemon.raft.state, &heartbeat);
+        let duty = duty.filter(|_| !heartbeat.stopping || self.flaw != Some(Flaw::UncommittedExtension));
         if self.flaw == Some(Flaw::LeaderLease) {
             let delay = self.task();
             self.step(node, delay, Step::Assemble { heartbeat: Rc::clone(&heartbeat), received, stamp });
@@ -253,11 +261,15 @@ impl Model {
 
     /// Schedules a grant, after a random delay, for each heartbeat whose quorum round has finished.
     fn confirm(&mut self, node: usize) {
+        let now = self.clock(node);
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
         let confirmed = daemon.raft.confirmed(&machine.disk);
         let Some(leading) = &mut daemon.leading else { return };
         let stamp = leading.leases.stamp();
+        if std::mem::replace(&mut leading.confirmed, confirmed) < confirmed {
+            leading.leases.quorum_confirmed(now);
+        }
         let ready: Vec<_> = leading.waiting.extract_if(.., |(round, ..)| *round <= confirmed).collect();
         for (_, heartbeat, received) in ready {
             let delay = self.task();
@@ -270,13 +282,16 @@ impl Model {
         let (Some(leading), state) = (&mut daemon.leading, &daemon.raft.state) else { return };
         let to = heartbeat.node;
         let lease_ms = match leading.leases.grant(state, heartbeat, received, stamp) {
+            Ok(Some(_)) if heartbeat.stopping && self.flaw == Some(Flaw::UncommittedExtension) => {
+                Some(state.restart_lease_ms(to))
+            }
             Ok(lease_ms) => lease_ms,
             Err(GrantDenied::StaleSession { .. }) => {
                 let daemon = heartbeat.daemon;
                 if state.nodes.get(&to).is_some_and(|host| host.replaced.contains(&daemon)) {
                     return self.send(node, node_index(to), Message::Replaced { daemon });
                 }
-                let hello = hello(node_index(to), daemon);
+                let hello = hello(node_index(to), daemon, self.exceptions.facts(self.flaw));
                 return self.propose_soon(node, hello);
             }
             Err(_) => return,
@@ -294,8 +309,25 @@ impl Model {
         self.step(node, delay, Step::SendGrant { node: to, daemon, grant: grant.into() });
     }
 
+    /// Starts a quorum round if no heartbeat has caused one recently. A run with a flaw and no exceptions always assumes
+    /// a quorum, like a leader of the first release. That declares more hosts lost, which exposes the flaw sooner.
+    fn check_quorum(&mut self, node: usize, now: BootMillis) {
+        let machine = &mut self.machines[node];
+        let daemon = machine.daemon.as_mut().unwrap();
+        let Some(leading) = &mut daemon.leading else { return };
+        if self.flaw.is_some() && self.exceptions == Exceptions::None {
+            leading.leases.quorum_confirmed(now);
+        } else if leading.leases.needs_quorum_round(&daemon.raft.state, now) {
+            daemon.raft.begin_round(node);
+            let sent = daemon.raft.ask(node, &machine.disk);
+            self.send_raft(node, sent);
+            self.confirm(node);
+        }
+    }
+
     fn leader_tick(&mut self, node: usize) {
         let (now, wall) = (self.clock(node), self.wall());
+        self.check_quorum(node, now);
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
         let tick_ms = daemon.raft.state.fencing.timings.tick_ms;
@@ -315,6 +347,9 @@ impl Model {
             }
         }
         for command in commands {
+            if matches!(command, Command::Fence(FenceCommand::NodeLost { .. })) {
+                self.note("timed out");
+            }
             self.propose_soon(node, command);
         }
         self.step(node, tick_ms * 1000, Step::LeaderTick);

@@ -1,7 +1,10 @@
 //! Model runs: faults never break the invariant, each injected flaw does, and tolerated delays kill no VM.
 
 use super::Flaw;
-use super::cluster::{FaultLevel, Model, SECOND, VMS, node_index};
+use super::cluster::{FaultLevel, MACHINES, Model, SECOND, VMS, node_index};
+use super::outage::{Exceptions, PINNED, REPLACED};
+use crate::fixture::vm;
+use crate::state_machine::command::{Command, FenceCommand};
 
 /// When fault injection ends, and when the cluster must have converged.
 const FAULTS_END: u64 = 100 * SECOND;
@@ -63,9 +66,18 @@ fn at_most_one_machine_runs_each_vm_under_faults() {
     }
     // The runs prove nothing unless they reach each of these events.
     if seeds().end - seeds().start >= SEEDS {
-        for what in
-            ["start", "lapse", "lost", "back", "armed", "settled", "quarantine over", "voters changed"]
-        {
+        for what in [
+            "start",
+            "lapse",
+            "lost",
+            "back",
+            "armed",
+            "settled",
+            "quarantine over",
+            "voters changed",
+            "pause confirmed",
+            "extension over",
+        ] {
             assert!(seen.get(what).is_some_and(|&count| count > 3), "{what}: {seen:?}");
         }
     }
@@ -150,6 +162,102 @@ fn oracle_detects_start_outliving_its_lease() {
 #[test]
 fn oracle_detects_start_outliving_its_epoch() {
     is_found(Flaw::EpochsStayOpen, 2395);
+}
+
+#[test]
+fn oracle_detects_armed_host_during_pause() {
+    is_found(Flaw::ArmedWhilePaused, 38);
+}
+
+#[test]
+fn oracle_detects_arming_without_confirmation() {
+    is_found(Flaw::ArmedAtResume, 35);
+}
+
+#[test]
+fn oracle_detects_uncommitted_extension() {
+    is_found(Flaw::UncommittedExtension, 17);
+}
+
+#[test]
+fn oracle_detects_extension_forgotten_at_restart() {
+    is_found(Flaw::ExtensionEndsAtRestart, 78);
+}
+
+#[test]
+fn oracle_detects_host_inferring_keep() {
+    is_found(Flaw::HostInfersKeep, 30);
+}
+
+#[test]
+fn oracle_detects_replacement_without_opt_in() {
+    is_found(Flaw::ReplacedWithoutOptIn, 30);
+}
+
+/// A cluster without faults, once all hosts have joined and all VMs run.
+fn calm(exceptions: Exceptions, seed: u64, flaw: Option<Flaw>) -> Model {
+    let mut model = Model::with(exceptions, seed, flaw, FaultLevel::Calm);
+    model.run_until(40 * SECOND);
+    assert_eq!(model.unsettled(), None, "seed {seed}");
+    model
+}
+
+#[test]
+fn leader_without_quorum_times_out_no_host() {
+    for seed in few().take(3) {
+        for (flaw, times_out) in [(None, false), (Some(Flaw::TimeoutWithoutQuorum), true)] {
+            let mut model = calm(Exceptions::None, seed, flaw);
+            model.cut_all_links(20 * SECOND);
+            model.run_until(90 * SECOND);
+            assert_eq!(model.seen.contains_key("timed out"), times_out, "seed {seed}: {:?}", model.seen);
+            assert_eq!(model.unsettled(), None, "seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn outage_kills_only_movable_vms_and_none_while_paused() {
+    for (seed, paused) in few().take(3).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let mut model = calm(Exceptions::All, seed, None);
+        if paused {
+            model.propose_at(model.now, 0, Command::Fence(FenceCommand::PauseFailover { server: None }));
+        }
+        model.run_until(43 * SECOND);
+        model.cut_all_links(20 * SECOND);
+        model.run_until(62 * SECOND);
+        let runs = ["web", PINNED].map(|name| model.host_of(name).is_some());
+        assert_eq!(runs, [paused, true], "seed {seed}");
+    }
+}
+
+#[test]
+fn replaced_vm_overlaps_only_until_its_host_reconnects() {
+    let mut model = calm(Exceptions::All, 0, None);
+    let instances =
+        |model: &Model| model.machines.iter().filter(|one| one.executes(&vm(REPLACED), model.now)).count();
+    let host = model.host_of(REPLACED).unwrap();
+    for other in (0..MACHINES).filter(|&other| other != host) {
+        model.block(host, other, 70 * SECOND);
+        model.block(other, host, 70 * SECOND);
+    }
+    model.run_until(69 * SECOND);
+    assert_eq!(instances(&model), 2);
+    model.run_until(100 * SECOND);
+    assert_eq!((instances(&model), model.unsettled(), model.violation), (1, None, None));
+}
+
+#[test]
+fn daemon_stopped_on_purpose_keeps_its_vms() {
+    for seed in few().take(3) {
+        let mut model = calm(Exceptions::Extensions, seed, None);
+        let host = model.host_of("web").unwrap();
+        let process = |model: &Model| model.machines[host].processes.get(&vm("web")).map(|run| run.serial);
+        let before = process(&model);
+        model.stop_daemon(host, 3 * SECOND, 10 * SECOND);
+        model.run_until(90 * SECOND);
+        assert_eq!((process(&model), model.seen.get("lost")), (before, None), "seed {seed}");
+        assert!(model.seen.contains_key("extension over"), "seed {seed}");
+    }
 }
 
 #[test]

@@ -1,0 +1,86 @@
+//! The default and the limits of `placement.onPartition`.
+
+use serde_json::Value;
+
+use super::{InterfaceKind, OnPartition, Spec, SpecError, SpecProblem, VmKind, VolumeKind};
+
+impl Spec {
+    fn has_volume(&self, kind: VolumeKind) -> bool {
+        self.volumes.iter().any(|volume| volume.kind == kind)
+    }
+
+    /// Applies the default, `auto`, to a spec that was read from `json`. `auto` is stored only where it differs from
+    /// `stop`, so that all other specs keep the digests that they had when `stop` was the default.
+    pub(super) fn default_on_partition(&mut self, json: &Value) {
+        let is_unset = json.pointer("/placement/onPartition").is_none();
+        if is_unset || self.placement.on_partition == OnPartition::Auto {
+            let cannot_move = self.has_volume(VolumeKind::Local) && !self.has_volume(VolumeKind::Shared);
+            self.placement.on_partition = if cannot_move { OnPartition::Auto } else { OnPartition::Stop };
+        }
+    }
+
+    /// Checks that two instances of a `replace` VM can run at the same time without harm.
+    pub(super) fn check_replace(&self) -> Result<(), SpecError> {
+        let rule = if self.placement.on_partition != OnPartition::Replace {
+            return Ok(());
+        } else if self.kind == VmKind::Task {
+            "a task must not run twice; use `stop`"
+        } else if self.has_volume(VolumeKind::Local) || self.has_volume(VolumeKind::Shared) {
+            "two instances cannot use one local or shared volume; make the volume `ephemeral`, or use `auto`"
+        } else if self.interfaces.iter().any(|interface| interface.kind != InterfaceKind::User) {
+            "two instances would have the same MAC address; use an interface of kind `user`, or use `stop`"
+        } else {
+            return Ok(());
+        };
+        let problem = SpecProblem::Rule { value: "replace".to_owned(), rule };
+        Err(SpecError { key: "placement.onPartition".to_owned(), problem })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn parse(policy: Option<&str>, volumes: &[&str], extra: &Value) -> Result<Spec, SpecError> {
+        let volume =
+            |kind: &&str| json!({ "name": kind, "image": format!("{kind}.img"), "sizeMib": 8, "kind": kind });
+        let volumes: Vec<Value> = volumes.iter().map(volume).collect();
+        let mut spec =
+            json!({ "schema": 1, "resources": { "vcpus": 1, "memoryMib": 64 }, "volumes": volumes });
+        if let Some(policy) = policy {
+            spec["placement"] = json!({ "onPartition": policy });
+        }
+        spec.as_object_mut().unwrap().extend(extra.as_object().unwrap().clone());
+        Spec::from_json(&spec)
+    }
+
+    #[test]
+    fn auto_is_stored_only_for_vm_that_cannot_move() {
+        let stored = |policy, volumes| parse(policy, volumes, &json!({})).unwrap().placement.on_partition;
+        for policy in [None, Some("auto")] {
+            assert_eq!(stored(policy, &["local"]), OnPartition::Auto);
+            for volumes in [&[][..], &["ephemeral"], &["shared"], &["local", "shared"]] {
+                assert_eq!(stored(policy, volumes), OnPartition::Stop, "{volumes:?}");
+            }
+        }
+        assert_eq!(stored(Some("stop"), &["local"]), OnPartition::Stop);
+    }
+
+    #[test]
+    fn replace_is_refused_where_two_instances_collide() {
+        let network =
+            |kind| json!({ "interfaces": [{ "kind": kind, "id": "vm-a", "mac": "02:00:00:00:00:01" }] });
+        parse(Some("replace"), &["ephemeral"], &network("user")).unwrap();
+        for (volumes, extra, words) in [
+            (&[][..], json!({ "kind": "task" }), "a task"),
+            (&["local"], json!({}), "volume"),
+            (&["shared"], json!({}), "volume"),
+            (&[], network("tap"), "MAC address"),
+        ] {
+            let error = parse(Some("replace"), volumes, &extra).unwrap_err().to_string();
+            assert!(error.starts_with("placement.onPartition: ") && error.contains(words), "{error}");
+        }
+    }
+}
