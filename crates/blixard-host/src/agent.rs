@@ -11,6 +11,7 @@
 mod lease;
 mod messages;
 mod observe;
+mod restart_lease;
 mod sleep_inhibitor;
 mod sweep;
 #[cfg(test)]
@@ -31,7 +32,7 @@ use blixard_proto::v1::HostMessage;
 use blixard_types::unit::GOING_DOWN;
 use blixard_types::{Epoch, GenerationNumber, VmId};
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::Instant;
 
@@ -43,6 +44,7 @@ use crate::server_stream::{self, LinkEvent};
 use crate::{Host, clocks, fetch, state_dir};
 use lease::Lease;
 use observe::Observation;
+pub use restart_lease::{RestartLease, RestartLeaseRequests};
 use sleep_inhibitor::Wake;
 use sweep::Sweep;
 
@@ -68,6 +70,14 @@ pub enum AgentError {
 /// # Errors
 /// Fails if the GC roots cannot be listed or another daemon takes over the session.
 pub async fn run(host: Host) -> Result<(), AgentError> {
+    run_with(host, RestartLease::new().1).await
+}
+
+/// Like [`run`], and extends the host's lease when the daemon announces that it is about to stop.
+///
+/// # Errors
+/// See [`run`].
+pub async fn run_with(host: Host, stops: RestartLeaseRequests) -> Result<(), AgentError> {
     let found = sweep::look(&host).await?;
     let (sender, events) = mpsc::channel(EVENTS_QUEUED);
     let state_dirs = state_dir::all(host.files()).await;
@@ -77,7 +87,7 @@ pub async fn run(host: Host) -> Result<(), AgentError> {
     let mut agent = Agent::new(host, state_dirs, lost);
     agent.apply_sweep(found);
     agent.lease.resume_from(reading);
-    agent.run(events).await
+    agent.run(events, stops).await
 }
 
 /// Whether the host is shutting down. Guest exits are then not failures, and nothing is started. The servers only see
@@ -102,6 +112,8 @@ struct Agent {
     /// Notifies the task that holds the stream to the leader that it must reconnect.
     lost: Arc<Notify>,
     lease: Lease,
+    /// Set while the daemon is about to stop and waits for an extended lease.
+    stopping: Option<oneshot::Sender<()>>,
     /// When the next heartbeat is due.
     heartbeat_at: Instant,
     /// When the oldest unanswered heartbeat was sent.
@@ -147,6 +159,7 @@ impl Agent {
             server: None,
             lost,
             lease: Lease::default(),
+            stopping: None,
             heartbeat_at: Instant::now(),
             unanswered: None,
             reports: Reports::default(),
@@ -163,7 +176,11 @@ impl Agent {
         }
     }
 
-    async fn run(mut self, mut events: mpsc::Receiver<LinkEvent>) -> Result<(), AgentError> {
+    async fn run(
+        mut self,
+        mut events: mpsc::Receiver<LinkEvent>,
+        mut stops: RestartLeaseRequests,
+    ) -> Result<(), AgentError> {
         let mut changes = self.host.units.changes().fuse();
         // Whether the agent must reconcile its VMs again. A signal from systemd alone is no reason: it has no data until
         // the agent has queried the unit, and many VMs cause many signals.
@@ -185,6 +202,7 @@ impl Agent {
                     Some(event) => self.on_links(event, &mut events)?,
                     None => return Ok(()),
                 },
+                Some(reply) = stops.0.recv() => self.on_stopping(reply),
                 Some(done) = self.work.join_next() => self.on_worked(done),
                 Some(seen) = self.observing.join_next() => self.on_observed(seen.ok()),
                 change = changes.select_next_some() => {

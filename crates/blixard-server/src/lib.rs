@@ -32,11 +32,13 @@ use blixard_types::{NodeAddress, NodeId};
 pub use election::{leader_other_than, succession};
 pub use forward::{Forwarding, PeerChannels};
 pub use keyring::{Keyring, fetch_authority, run_certificate_renewal, run_certificate_renewal_with};
+pub use keyring::{RotationServers, TrustError, follow_rotation};
 pub use leader::leases::LeaseManagerHandle;
 pub use principal::LocalUser;
 pub use proposer::{ProposeFailure, Proposer};
 pub use replica::{Changes, NoMoreChanges, Replica, StateDigest};
 pub use service::console::ConsoleAccess;
+pub use service::failover::{pause_before_shutdown, resume_after_restart};
 pub use service::{Bounded, CallingNode, HostStoreApi, PeerCertificate, Services, StoreService};
 pub use service::{host_store_service, services, store_service};
 

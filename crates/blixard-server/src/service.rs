@@ -4,12 +4,13 @@ mod bounded;
 mod cluster;
 pub(crate) mod console;
 mod deploy;
+pub(crate) mod failover;
 mod host;
 mod join;
 mod peer;
 mod placement;
 mod store;
-mod version;
+pub(crate) mod version;
 mod vm;
 mod volume;
 
@@ -40,7 +41,7 @@ use crate::status;
 
 pub use bounded::Bounded;
 pub use peer::{CallingNode, PeerCertificate};
-pub(crate) use peer::{certify, no_key};
+pub(crate) use peer::{answer_rotation, certify, no_key};
 pub use store::{HostStoreApi, host_store_service};
 
 /// The stream of responses of a streaming gRPC method.

@@ -54,6 +54,7 @@ pub(crate) fn rejection(rejection: &Rejection) -> Status {
         | Rejection::Unfit { .. }
         | Rejection::OtherLeadership { .. }
         | Rejection::NoDeadline { .. }
+        | Rejection::LeaseExtended { .. }
         | Rejection::DeclaredLost { .. }
         | Rejection::HostLost { .. }
         | Rejection::Cordoned { .. }
@@ -120,7 +121,11 @@ fn membership(rejection: &MembershipRejection) -> Status {
             "list them with `blixard volume list`, then run `blixard volume delete` to delete or `blixard \
              volume forget` to abandon each",
         ),
+        MembershipRejection::RotationInProgress => {
+            precondition("run `blixard cluster rotate-ca` on a server to see which nodes it waits for")
+        }
         MembershipRejection::OtherAuthority
+        | MembershipRejection::RotationMismatch
         | MembershipRejection::TokenKnown
         | MembershipRejection::Leaving { .. }
         | MembershipRejection::NotLeaving { .. } => Status::failed_precondition(text),

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use blixard_core::deploy::validate::is_supported;
 use blixard_core::ports::BoxFuture;
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts, Sharing};
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_core::store::disk_reserve::Space;
 use blixard_host::DiskGauge;
 use blixard_types::spec::Hypervisor;
@@ -43,6 +44,8 @@ pub(crate) fn facts(config: &Config) -> NodeFacts {
         nix_version: nix_version(&config.nix.store_command),
         policy: policy(config),
         shared: config.host.shared(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: config.fencing.restart_lease_ms(),
     }
 }
 

@@ -37,6 +37,8 @@ pub(super) struct Lease {
     leaseless: BTreeSet<VmId>,
     /// Whether the watchdog failure has been logged.
     warned: bool,
+    /// Whether the last lease that the lease watchdog confirmed had no deadline.
+    was_endless: Option<bool>,
 }
 
 /// The result of sending a new deadline to the lease watchdog.
@@ -100,6 +102,11 @@ impl Lease {
         Duration::from_millis(timeout_ms(self.pace.heartbeat_ms, self.lasts_ms))
     }
 
+    /// Whether the lease has a deadline, and the leader would grant a stopping daemon a later one.
+    pub(super) fn can_be_extended(&self) -> bool {
+        self.lasts_ms.is_some_and(|lasts_ms| lasts_ms < self.pace.restart_lease_ms)
+    }
+
     pub(super) fn heartbeat_every(&self) -> Duration {
         Duration::from_millis(self.pace.heartbeat_ms)
     }
@@ -143,7 +150,13 @@ impl Agent {
                     self.end_runs();
                 }
                 if order(self.gate.term()) != Some(until) {
-                    self.feed();
+                    return self.feed();
+                }
+                self.check_extension();
+                // A pause or resume of failover waits for this host's confirmation.
+                let is_endless = until == Until::Endless;
+                if self.lease.was_endless.replace(is_endless) == Some(!is_endless) {
+                    self.send_heartbeat();
                 }
             }
             Some(Fed { until, held: Err(error), .. }) => {

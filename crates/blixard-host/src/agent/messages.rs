@@ -92,6 +92,7 @@ impl Agent {
             running: self.units.values().filter_map(running).collect(),
             holds: self.gate.holds(),
             fenced_by: self.fenced_by(),
+            stopping: self.stopping.is_some(),
         };
         self.send(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
     }
@@ -144,7 +145,7 @@ mod tests {
             incarnation: Incarnation(1),
             revision: Revision(1),
             lease_ms: Some(2000),
-            pace: HostTimings { heartbeat_ms: 300, grace_ms: 500 },
+            pace: HostTimings { heartbeat_ms: 300, grace_ms: 500, restart_lease_ms: 9000 },
             content: GrantContent::Whole(AssignmentSet::default()),
         });
 

@@ -9,6 +9,7 @@ use blixard_core::ports::closure::{ClosureFetcher, FetchError, FetchProgress, He
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::ports::{BootMillis, BoxFuture, Clock, RawMillis};
 use blixard_core::state_machine::state::{Creation, HostPolicy, NodeFacts};
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_fakes::accounts::FakeAccounts;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::devices::contract::{DISK, FIXTURE};
@@ -82,6 +83,8 @@ fn facts() -> NodeFacts {
         nix_version: String::new(),
         policy: HostPolicy::default(),
         shared: [].into(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: 0,
     }
 }
 

@@ -3,13 +3,16 @@
 use std::collections::BTreeSet;
 
 use blixard_core::deploy::dry_run;
+use blixard_core::deploy::partition::keep_former_default;
 use blixard_core::deploy::validate::{ValidatedVm, ValidationError, admit};
 use blixard_core::ports::nix::{EvaluateError, Evaluated, NixStore, group_vm_errors};
 use blixard_core::state_machine::command::{CacheEvaluation, TakeOver};
 use blixard_core::state_machine::state::{ClusterState, EvaluationKey};
+use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_core::store::gc_roots::{build_root, upload_root};
 use blixard_proto::hint::with_hint;
 use blixard_proto::v1::deploy_event::{self, Building, Evaluating, Event};
+use blixard_types::spec::OnPartition;
 use blixard_types::{DeploymentId, StorePath, UploadId};
 use tonic::Status;
 
@@ -17,6 +20,7 @@ use super::define::{Defined, define};
 use super::eval_cache::{self, Recalled, lookup};
 use super::{DeployOrder, Events, emit, sink, size};
 use crate::roots::{BuildsInFlight, UploadGuard};
+use crate::service::version;
 use crate::{Builder, Server, status};
 
 /// VM definitions that are ready to propose, and the evaluation cache entry to store for them.
@@ -99,15 +103,24 @@ pub(super) async fn admitted(
     events: &Events,
 ) -> Result<(Recalled, Option<CacheEvaluation>), Status> {
     let key = eval_cache::key(builder, order);
-    let found = match lookup(server, builder, key).await.map_err(|error| status::nix_command(&error))? {
-        Some(recalled) => {
-            emit(events, Event::Recalled(deploy_event::Recalled {})).await;
-            (recalled, None)
-        }
-        None => evaluate(builder, order, key, events).await?,
-    };
-    size::check(order, &found.0.vms)?;
-    Ok(found)
+    let (mut found, mut memory) =
+        match lookup(server, builder, key).await.map_err(|error| status::nix_command(&error))? {
+            Some(recalled) => {
+                emit(events, Event::Recalled(deploy_event::Recalled {})).await;
+                (recalled, None)
+            }
+            None => evaluate(builder, order, key, events).await?,
+        };
+    if server.replica.read(|state| keep_former_default(state, &mut found.vms)) {
+        // A cache entry refers to the deployed specs, which now differ from the evaluated ones.
+        memory = None;
+    }
+    if let Some(one) = found.vms.iter().find(|vm| vm.spec.placement.on_partition == OnPartition::Replace) {
+        let feature = format!("VM {}: `placement.onPartition = \"replace\"`", one.vm);
+        server.replica.read(|state| version::require(state, StateMachineVersion::V3, &feature))?;
+    }
+    size::check(order, &found.vms)?;
+    Ok((found, memory))
 }
 
 /// Rejects VMs that another node deployed from the same local path, unless a take-over was requested.

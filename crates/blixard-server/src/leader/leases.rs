@@ -124,9 +124,9 @@ struct LeaseManager {
     /// The quorum round in flight, if any. It cannot serve the heartbeats in `waiting`, because it began before they
     /// arrived.
     rounds: FuturesUnordered<BoxFuture<'static, Round>>,
-    /// Whether a quorum round has failed since the last tick. The first round of a term is then not retried until the
-    /// next tick, because it may fail immediately, for example during a leadership transfer.
-    round_failed: bool,
+    /// Whether a quorum round has ended since the last tick. No round without heartbeats starts until the next tick,
+    /// because it may fail immediately, for example during a leadership transfer.
+    round_done: bool,
     duties: Duties,
     watch: ClockWatch,
     trust: Trust,
@@ -139,14 +139,14 @@ pub async fn run(server: Server, asks: LeaseRequests, timings: Option<LeaseTimin
     let LeaseRequests(mut asks) = asks;
     let duties = Duties::new(&server);
     let (rounds, watch, trust) = (FuturesUnordered::new(), ClockWatch::default(), Trust::Steady);
-    let (leases, waiting, round_failed, transfer_at) = (None, Vec::new(), false, None);
+    let (leases, waiting, round_done, transfer_at) = (None, Vec::new(), false, None);
     let mut manager = LeaseManager {
         server,
         timings,
         leases,
         waiting,
         rounds,
-        round_failed,
+        round_done,
         duties,
         watch,
         trust,
@@ -198,7 +198,7 @@ impl LeaseManager {
         self.waiting.push(ask);
     }
 
-    /// Starts one quorum round for all waiting heartbeats, or the first round of a new term.
+    /// Starts one quorum round for all waiting heartbeats. Without any, starts one if the quorum is not known to hold.
     fn begin_round(&mut self) {
         let Some(term) = self.leads() else {
             self.leases = None;
@@ -209,8 +209,11 @@ impl LeaseManager {
             }
             return;
         };
-        let begun = self.leases.as_ref().is_some_and(|leases| leases.stamp().term == term);
-        let idle = self.waiting.is_empty() && (begun || self.round_failed);
+        let now = self.server.clock.boot();
+        let leases = self.leases.as_ref().filter(|leases| leases.stamp().term == term);
+        let is_due = leases
+            .is_none_or(|leases| self.server.replica.read(|state| leases.needs_quorum_round(state, now)));
+        let idle = self.waiting.is_empty() && (!is_due || self.round_done);
         if !self.rounds.is_empty() || idle {
             return;
         }
@@ -223,6 +226,7 @@ impl LeaseManager {
 
     fn answer(&mut self, round: Round) {
         let Round { term, asks, outcome } = round;
+        self.round_done = true;
         // The quorum round counts only if this server led the same term before and after it.
         let led = outcome.and_then(|()| {
             let raft_status = self.server.log.raft_status();
@@ -230,7 +234,6 @@ impl LeaseManager {
             if same { Ok(()) } else { Err(LinearizeError::NotLeader { leader: raft_status.leader }) }
         });
         if let Err(error) = led {
-            self.round_failed = true;
             for ask in asks {
                 let _ = ask.reply.send(Err(error.clone().into()));
             }
@@ -247,10 +250,13 @@ impl LeaseManager {
                 leases.insert(fresh())
             }
         };
+        leases.quorum_confirmed(now);
         for GrantRequest { heartbeat, received, reply } in asks {
             let answer = self.server.replica.read(|state| {
                 let lease_ms = leases.grant(state, &heartbeat, received, stamp)?;
-                let (revision, pace) = (state.applied.revision(), HostTimings::of(&state.fencing.timings));
+                let (revision, restart_lease_ms) =
+                    (state.applied.revision(), state.restart_lease_ms(heartbeat.node));
+                let pace = HostTimings { restart_lease_ms, ..HostTimings::of(&state.fencing.timings) };
                 let set = self.server.replica.assignments(state, heartbeat.node);
                 Ok(Granting { term, incarnation, revision, lease_ms, pace, set })
             });
@@ -260,7 +266,7 @@ impl LeaseManager {
 
     fn tick(&mut self) {
         let now = self.server.clock.boot();
-        self.round_failed = false;
+        self.round_done = false;
         self.check_clock();
         let Some(term) = self.leads() else { return };
         let Some(leases) = self.leases.as_mut().filter(|leases| leases.stamp().term == term) else {

@@ -145,6 +145,8 @@ mod tests {
             nix_version: String::new(),
             policy: HostPolicy::default(),
             shared: [].into(),
+            machine_version: SUPPORTED_VERSIONS.newest,
+            restart_lease_ms: 0,
         }
     }
 
@@ -162,7 +164,11 @@ mod tests {
         );
         apply(&mut state, assigned, register(HOST, "n1"));
         let (daemon, boot) = (DaemonId([1; 16]), "boot".to_owned());
-        apply(&mut state, assigned, Command::OpenSession { node: HOST, daemon, boot, facts: facts() });
+        apply(
+            &mut state,
+            assigned,
+            Command::OpenSession { node: HOST, daemon, boot, facts: Box::new(facts()) },
+        );
         apply(&mut state, assigned, deploy());
         state
     }

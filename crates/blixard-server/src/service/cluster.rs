@@ -3,6 +3,7 @@
 mod change;
 mod eligibility;
 mod last_seen;
+mod rotation;
 mod status;
 mod tokens;
 mod watch;
@@ -11,15 +12,16 @@ use std::sync::Arc;
 
 use blixard_core::ports::members::{Member, MemberRole};
 use blixard_proto::node_view;
-use blixard_proto::v1::NodeState;
 use blixard_proto::v1::cluster_service_server::ClusterService;
 use blixard_proto::v1::{CreateTokenRequest, CreateTokenResponse, InitRequest, InitResponse};
 use blixard_proto::v1::{DeclareLostRequest, DeclareLostResponse, SetAdmissionRequest, SetAdmissionResponse};
+use blixard_proto::v1::{FailoverStatus, NodeState, SetFailoverRequest};
 use blixard_proto::v1::{ListNodesRequest, ListNodesResponse, RemoveNodeRequest, RemoveNodeResponse};
 use blixard_proto::v1::{ListTokensRequest, ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse};
 use blixard_proto::v1::{
     MemberRole as ShownRole, StatusRequest, StatusResponse, WatchRequest, WatchResponse,
 };
+use blixard_proto::v1::{RotateCaRequest, RotateCaResponse};
 use blixard_types::NodeId;
 use tonic::{Request, Response, Status};
 
@@ -109,6 +111,15 @@ impl ClusterService for ClusterApi {
         self.revoke(request, by).await.map(Response::new)
     }
 
+    async fn rotate_ca(
+        &self,
+        request: Request<RotateCaRequest>,
+    ) -> Result<Response<RotateCaResponse>, Status> {
+        rotation::require_local_root(request.extensions())?;
+        let (request, by) = self.server.asked(request)?;
+        self.rotate(request, by).await.map(Response::new)
+    }
+
     async fn remove_node(
         &self,
         request: Request<RemoveNodeRequest>,
@@ -131,6 +142,14 @@ impl ClusterService for ClusterApi {
     ) -> Result<Response<DeclareLostResponse>, Status> {
         let (request, by) = self.server.asked(request)?;
         self.request_declare_lost(request, by).await.map(Response::new)
+    }
+
+    async fn set_failover(
+        &self,
+        request: Request<SetFailoverRequest>,
+    ) -> Result<Response<FailoverStatus>, Status> {
+        let (request, by) = self.server.asked(request)?;
+        super::failover::set(&self.server, request, by).await.map(Response::new)
     }
 
     type WatchStream = ResponseStream<WatchResponse>;

@@ -11,6 +11,8 @@ use blixard_core::fencing::grant::{Grant, GrantContent, Heartbeat};
 use blixard_core::ports::consensus::LinearizeError;
 use blixard_core::state_machine::apply::Rejection;
 use blixard_core::state_machine::command::Command;
+use blixard_core::state_machine::state::{ClusterState, Session};
+use blixard_core::state_machine::version::StateMachineVersion;
 use blixard_proto::v1::host_service_server::HostService;
 use blixard_proto::v1::{HostMessage, News, ReportAnswer, ServerMessage, host_message, server_message};
 use blixard_proto::{Hello, HostReport, SESSION_TAKEN};
@@ -70,6 +72,7 @@ async fn attend(
     let mut notified = Notified::Nothing;
     let mut reports = FuturesUnordered::new();
     let mut renewals = FuturesUnordered::new();
+    let mut newest = hello.clone();
     loop {
         futures_util::select_biased! {
             message = incoming.next().fuse() => match message.transpose()?.map(|message| message.message) {
@@ -78,6 +81,9 @@ async fn attend(
                     // The heartbeat timeout counts from this instant, so read the clock first.
                     let received = server.clock.boot();
                     let heartbeat = decode_heartbeat(&hello, heartbeat)?;
+                    if renewals.is_empty() && server.replica.read(|state| lacks_version(state, &newest)) {
+                        renewals.push(renew_session(server.proposer(), newest.clone()));
+                    }
                     let leases = server.leases.clone();
                     asked.push(async move { (leases.ask(heartbeat.clone(), received).await, heartbeat) });
                 }
@@ -91,6 +97,7 @@ async fn attend(
                     if (again.node, again.daemon) != (hello.node, hello.daemon) {
                         return Err(Status::permission_denied("the node and daemon of a stream cannot change"));
                     }
+                    newest = again.clone();
                     renewals.push(renew_session(server.proposer(), again));
                 }
                 Some(None) => return Err(Status::invalid_argument("expected a heartbeat or a report")),
@@ -129,6 +136,7 @@ async fn attend(
 struct Granted {
     stamp: (Incarnation, Revision),
     set: Arc<AssignmentSet>,
+    has_deadline: bool,
 }
 
 /// Which change notifications the host has been sent since the last heartbeat reply.
@@ -142,12 +150,22 @@ enum Notified {
     MoreSince,
 }
 
-/// Whether the host's VM assignments differ from those in the last heartbeat reply.
+/// Whether the host's VM assignments, or the presence of a lease deadline, differ from the last heartbeat reply.
 fn assignments_changed(granted: Option<&Granted>, server: &Server, hello: &Hello) -> bool {
     granted.is_none_or(|last| {
         let now = server.replica.read(|state| server.replica.assignments(state, hello.node));
-        !Arc::ptr_eq(&now, &last.set) && now != last.set
+        let has_deadline = server.replica.read(|state| state.lease_ms().is_some());
+        has_deadline != last.has_deadline || (!Arc::ptr_eq(&now, &last.set) && now != last.set)
     })
+}
+
+/// Whether the host opened its session before the cluster could record which rules the host supports.
+fn lacks_version(state: &ClusterState, hello: &Hello) -> bool {
+    let session = state.nodes.get(&hello.node).and_then(|node| node.session.as_ref());
+    let is_outdated = |open: &Session| {
+        open.daemon == hello.daemon && open.facts.machine_version != hello.facts.machine_version
+    };
+    state.machine_version >= StateMachineVersion::V3 && session.is_some_and(is_outdated)
 }
 
 async fn send(
@@ -175,7 +193,7 @@ async fn open_session(
     }
     let Hello { node, daemon, boot, facts } = hello.clone();
     let proposer = server.proposer();
-    let command = Command::OpenSession { node, daemon, boot, facts };
+    let command = Command::OpenSession { node, daemon, boot, facts: Box::new(facts) };
     let opened = proposer.propose(proposer.fresh_request(), command).await;
     match opened {
         Ok(_) => Ok(hello),
@@ -191,7 +209,7 @@ async fn open_session(
 /// Records changed host facts. A failure does not end the stream, because opening a new stream would need a working log
 /// too.
 async fn renew_session(proposer: Proposer, Hello { node, daemon, boot, facts }: Hello) {
-    let command = Command::OpenSession { node, daemon, boot, facts };
+    let command = Command::OpenSession { node, daemon, boot, facts: Box::new(facts) };
     // The host sends its changed facts only once, so retry after `TooManyCalls`.
     if let Err(failure) = proposer.propose_with_retry(proposer.fresh_request(), command).await {
         tracing::warn!(%node, %failure, "cannot record the host's changed facts");
@@ -227,7 +245,7 @@ fn grant(heartbeat: &Heartbeat, granting: Granting, granted: &mut Option<Granted
     } else {
         GrantContent::Whole(AssignmentSet::clone(&set))
     };
-    *granted = Some(Granted { stamp: (incarnation, revision), set });
+    *granted = Some(Granted { stamp: (incarnation, revision), set, has_deadline: lease_ms.is_some() });
     Grant { n: heartbeat.n, term, incarnation, revision, lease_ms, pace, content }
 }
 

@@ -7,7 +7,7 @@ use tonic::Status;
 
 /// Fails unless the cluster has reached the version that `feature` needs. The active version never decreases, so the
 /// check still holds when the command is applied.
-pub(super) fn require(
+pub(crate) fn require(
     state: &ClusterState,
     needed: StateMachineVersion,
     feature: &str,

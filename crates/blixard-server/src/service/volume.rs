@@ -113,9 +113,13 @@ impl VolumeService for VolumeApi {
             )
         });
         let volumes = found.map_err(|refused| status::rejection(&refused))?;
+        let warnings = self.server.replica.read(|state| {
+            let host = state.name_of(state.placement_ended_by_forget(&vm)?.0);
+            Some(format!("{vm} may still be running on {host}, and would then run twice; make sure that {host} is powered off"))
+        });
         if !request.dry_run {
             self.propose(&request.request_id, by, VolumeCommand::Forget { vm, volume: name }).await?;
         }
-        Ok(Response::new(ForgetVolumesResponse { volumes }))
+        Ok(Response::new(ForgetVolumesResponse { volumes, warnings: warnings.into_iter().collect() }))
     }
 }

@@ -26,6 +26,7 @@ use tonic::service::InterceptorLayer;
 use super::agent::{AgentDeps, agent};
 use super::live_join::LocalApi;
 use super::nix::nix;
+use super::shutdown::Shutdown;
 use super::{RunError, background, log};
 use crate::binary_cache::BinaryCache;
 use crate::config::Config;
@@ -52,21 +53,23 @@ pub(super) async fn run(
              does not work for its VMs"
         );
     }
+    let shutdown = Shutdown::default();
     let ended = tokio::select! {
-        ended = serve(config, member) => ended,
-        () = stop_signal => Ok(()),
+        ended = serve(config, member, &shutdown) => ended,
+        () = shutdown.after(stop_signal) => Ok(()),
     };
     tracing::info!("shutting down; VMs keep running");
     ended
 }
 
 /// Runs all tasks of a host that is not a server. The daemon stops when the first one ends.
-async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
+async fn serve(config: &Config, member: NodeFile, shutdown: &Shutdown) -> Result<(), RunError> {
     let (data_dir, node) = (&config.storage.data_dir, member.node);
     let (tls, tls_of_mesh) = watch::channel(None);
     let node_directory = NodeDirectoryCache::open(data_dir, &member)?;
     let (addresses, elsewhere) = (node_directory.clone(), config.cluster.peers.clone());
-    let mesh = Mesh::new(tls_of_mesh, Arc::new(move |node| addresses.address(node, &elsewhere)));
+    let mesh = Mesh::new(tls_of_mesh, Arc::new(move |node| addresses.address(node, &elsewhere)))
+        .with_keepalive(config.fencing.keepalive());
     let servers = Servers::new(node, node_directory.clone(), mesh.clone());
     let keyring = Arc::new(Keyring::open(KeyFiles::below(data_dir))?);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
@@ -87,7 +90,7 @@ async fn serve(config: &Config, member: NodeFile) -> Result<(), RunError> {
     let access = Arc::new(servers.clone());
     let host = agent(config, AgentDeps { node, servers: access, mesh, systemd, nix, clock })?;
     parts.spawn(local(servers, LocalApi::new(config, None), host.clone(), listener, socket_access));
-    parts.spawn(async { Ok(blixard_host::run(host).await?) });
+    parts.spawn(shutdown.clone().run_agent(host));
     notify::ready();
     tracing::info!(socket = %config.api.socket.display(), "blixardd is ready (host without the server role)");
     match parts.join_next().await {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
+use blixard_core::fencing::timings::{RESTART_LEASE_MAX_MS, RESTART_LEASE_MS};
 use blixard_core::fencing::{LeaseTimings, Profile};
+use blixard_peer::Keepalive;
 use blixard_raft::ElectionTiming;
 use serde::Deserialize;
 
@@ -24,12 +26,14 @@ pub(crate) struct Fencing {
     pub(crate) heartbeat_timeout_ms: Option<u64>,
     /// How often the leader checks the heartbeat timeouts.
     pub(crate) tick_ms: Option<u64>,
+    /// How long this host's VMs keep running after its daemon was stopped on purpose. 0 takes no extended lease.
+    pub(crate) restart_lease_ms: Option<u64>,
 }
 
 impl Fencing {
     /// The configured lease timings, or `None` to keep the cluster's current ones.
     pub(crate) fn timings(&self) -> Option<LeaseTimings> {
-        if *self == Self::default() {
+        if *self == (Self { restart_lease_ms: self.restart_lease_ms, ..Self::default() }) {
             return None;
         }
         let usual = self.profile.unwrap_or_default().timings();
@@ -41,6 +45,17 @@ impl Fencing {
             tick_ms: self.tick_ms.unwrap_or(usual.tick_ms),
             election_ms: usual.election_ms,
         })
+    }
+
+    /// The lease that this host requests when its daemon is stopped on purpose.
+    pub(crate) fn restart_lease_ms(&self) -> u64 {
+        self.restart_lease_ms.unwrap_or(RESTART_LEASE_MS)
+    }
+
+    /// The keepalive timeouts of connections to other nodes.
+    pub(crate) fn keepalive(&self) -> Keepalive {
+        let for_lease = |timings: LeaseTimings| Keepalive::for_lease(Duration::from_millis(timings.lease_ms));
+        self.timings().map(for_lease).unwrap_or_default()
     }
 
     /// Raft election timing. The relaxed profile is for servers that are far apart.
@@ -57,6 +72,9 @@ impl Fencing {
 
     /// Validates these settings. Returns the first invalid configuration key and the reason.
     pub(super) fn problem(&self) -> Option<(&'static str, String)> {
+        if self.restart_lease_ms() > RESTART_LEASE_MAX_MS {
+            return Some(("fencing.restart_lease_ms", "must be at most one hour".to_owned()));
+        }
         let timings = self.timings()?;
         timings.check().err().map(|error| ("fencing", error.to_string()))
     }

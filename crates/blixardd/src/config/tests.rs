@@ -50,6 +50,7 @@ fn reference_file_shows_every_key_and_default() {
         grace_ms: Some(timings.grace_ms),
         heartbeat_timeout_ms: Some(timings.heartbeat_timeout_ms),
         tick_ms: Some(timings.tick_ms),
+        restart_lease_ms: Some(120_000),
     };
     (expected.builder.max_jobs, expected.builder.cores) = (Some(4), Some(2));
     expected.transfer.fetch_bytes_per_s = Some(50_000_000);
@@ -61,7 +62,7 @@ fn reference_file_shows_every_key_and_default() {
     assert_eq!(parse(documented).unwrap(), Config::default());
     // Update this count when adding a key to the reference file.
     let keys = text.lines().filter(|line| line.contains(" = ") && !line.starts_with('#')).count();
-    assert_eq!(keys, 58);
+    assert_eq!(keys, 59);
 }
 
 #[test]
@@ -352,4 +353,11 @@ fn durations_and_sizes_accept_units() {
         let error = parse(&format!("[host]\ndisk_mib = {invalid}")).unwrap_err();
         assert!(error.contains("a whole number of MiB, such as 102400"), "{error}");
     }
+}
+
+#[test]
+fn restart_lease_is_bounded_and_leaves_cluster_timings_alone() {
+    let fencing = parse("[fencing]\nrestart_lease_ms = \"5m\"").unwrap().fencing;
+    assert_eq!((fencing.restart_lease_ms(), fencing.timings()), (300_000, None));
+    assert!(parse("[fencing]\nrestart_lease_ms = \"2h\"").is_err());
 }

@@ -334,3 +334,14 @@ async fn timing_change_commits_after_old_leases_expire() {
     };
     assert!(bench.log.commands().iter().any(settles), "{:?}", bench.log.commands());
 }
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_timeout_restarts_when_quorum_returns() {
+    let bench = Bench::leading().await;
+    bench.pass_without_quorum(20_000).await;
+    bench.log.end_round(Ok(())).await;
+    bench.pass(W - TICK).await;
+    assert_eq!(bench.log.commands(), []);
+    bench.pass(2 * TICK).await;
+    assert_eq!(bench.log.commands(), [lost(1)]);
+}

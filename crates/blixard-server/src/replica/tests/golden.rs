@@ -46,6 +46,8 @@ fn facts() -> NodeFacts {
         nix_version: "2.26".to_owned(),
         policy: HostPolicy::default(),
         shared: [].into(),
+        machine_version: StateMachineVersion::UNNUMBERED,
+        restart_lease_ms: 0,
     }
 }
 
@@ -92,7 +94,7 @@ fn members() -> Vec<Command> {
         let (node, name, boot) = (NodeId(node), format!("n{node}").parse().unwrap(), "boot".to_owned());
         log.push(Command::RegisterNode { node, name, roles: [Role::Server, Role::Host].into() });
         log.push(Command::AnnounceVersion { node, newest: StateMachineVersion(1) });
-        log.push(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: facts() });
+        log.push(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: Box::new(facts()) });
     }
     let held = Revision(6);
     log.extend([1, 2].map(|node| {
@@ -335,4 +337,30 @@ fn version_2_log_matches_golden_digests() {
     78 yK+T/KuHJ2i3 Changed
     77 tak2TK0WL1c5 Changed
     ");
+}
+
+#[test]
+fn version_3_log_matches_golden_digests() {
+    let announce = |node| Command::AnnounceVersion { node: NodeId(node), newest: StateMachineVersion::V3 };
+    let facts =
+        Box::new(NodeFacts { machine_version: StateMachineVersion::V3, restart_lease_ms: 9000, ..facts() });
+    let (node, daemon) = (NodeId(1), daemon(1));
+    let upgrade = vec![
+        announce(1),
+        announce(2),
+        Command::OpenSession { node, daemon, boot: "boot".to_owned(), facts },
+        deploy("pinned", "pinned-1", |spec| spec.placement.on_partition = OnPartition::Auto),
+        deploy("twice", "twice-1", |spec| spec.placement.on_partition = OnPartition::Replace),
+        place("pinned", 1, 1),
+        place("twice", 1, 1),
+    ];
+    let outages = [
+        FenceCommand::ExtendLease { node, daemon },
+        FenceCommand::PauseFailover { server: Some(node) },
+        FenceCommand::PauseFailover { server: None },
+        FenceCommand::ResumeFailover { server: None },
+    ];
+    let log = [members(), upgrade, instances(), outages.map(Command::Fence).to_vec(), troubles()].concat();
+    let digests = made_of(log);
+    insta::assert_snapshot!(Sha256Hash::of(digests.as_bytes()), @"sha256-9Uorw23CZNyq4EXgOqvd1X5cYDZaiK9KilcXaWlzjLM=");
 }

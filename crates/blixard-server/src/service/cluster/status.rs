@@ -86,6 +86,7 @@ impl ClusterApi {
             vms_healthy: state.vms.values().filter(|vm| healthy(&vm.run)).count() as u64,
             nodes: state.nodes.len() as u64,
             authority: state.registry.authority.map(|hash| hash.0.to_vec().into()).unwrap_or_default(),
+            failover: Some(crate::service::failover::view(state)),
             preemption: Some(state.preemption == Preemption::On),
             ..StatusResponse::default()
         });

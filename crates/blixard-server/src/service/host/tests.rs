@@ -7,6 +7,7 @@ use blixard_core::ports::consensus::{Applied, Consensus, ProposeError, RaftStatu
 use blixard_core::ports::{BootMillis, BoxFuture, BoxStream, Clock, Entropy, RawMillis, UnixMillis};
 use blixard_core::state_machine::command::Outcome;
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts, VmReport};
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_proto::{decode_envelope, encode_outcome};
 use blixard_types::{DaemonId, Epoch, LogPosition, NodeId, RequestId};
 use futures_util::stream;
@@ -87,6 +88,8 @@ fn facts() -> NodeFacts {
         nix_version: String::new(),
         policy: HostPolicy::default(),
         shared: BTreeMap::new(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: 0,
     }
 }
 

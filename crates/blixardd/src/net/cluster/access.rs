@@ -77,7 +77,7 @@ impl ClosureAccess {
 
     fn channel_to(&self, node: NodeId) -> Channel {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let dial = || self.mesh.dial_with(node, None, |endpoint| windowed(endpoint, self.window));
+        let dial = || self.mesh.dial_transfer(node, None, |endpoint| windowed(endpoint, self.window));
         channels.entry(node).or_insert_with(dial).clone()
     }
 }

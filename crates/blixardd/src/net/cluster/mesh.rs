@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_core::ports::peer::PeerAddress;
-use blixard_peer::{Channels, DialError, Dialer, GrpcPeers};
-use blixard_pki::MutualTls;
+use blixard_peer::{Channels, DialError, Dialer, GrpcPeers, Keepalive};
+use blixard_pki::{MutualTls, connected_peer};
 use blixard_server::PeerChannels;
 use blixard_types::{NodeAddress, NodeId};
 use hyper_util::rt::TokioIo;
@@ -34,7 +34,7 @@ pub(crate) type Addresses = Arc<dyn Fn(NodeId) -> Option<NodeAddress> + Send + S
 
 /// Creates and caches channels to other nodes.
 #[derive(Clone)]
-pub(crate) struct Mesh(Arc<Inner>);
+pub(crate) struct Mesh(Arc<Inner>, Keepalive);
 
 struct Inner {
     tls: watch::Receiver<Option<MutualTls>>,
@@ -49,28 +49,35 @@ impl Mesh {
     pub(crate) fn new(tls: watch::Receiver<Option<MutualTls>>, addresses: Addresses) -> Self {
         let (channels, refusals) = (Mutex::default(), Arc::default());
         let bulk_permits = Arc::new(Semaphore::new(BULK_CONNECTIONS_MAX));
-        Self(Arc::new(Inner { tls, addresses, channels, refusals, bulk_permits }))
+        Self(Arc::new(Inner { tls, addresses, channels, refusals, bulk_permits }), Keepalive::default())
+    }
+
+    /// Sets the keepalive timeouts of the channels that are created afterwards.
+    pub(crate) fn with_keepalive(self, keepalive: Keepalive) -> Self {
+        Self(self.0, keepalive)
     }
 
     /// Creates a channel with a dedicated connection. `hint` is used if the node's address is unknown.
     pub(crate) fn dial(&self, node: NodeId, hint: Option<NodeAddress>) -> Channel {
-        self.dial_with(node, hint, |endpoint| endpoint)
+        self.lazy_channel(node, hint, None, |endpoint| self.1.control(endpoint))
     }
 
-    /// Like `dial`, with custom endpoint settings.
-    pub(crate) fn dial_with(
+    /// Like `dial`, for a transfer: it survives a stall of the network, and has custom endpoint settings.
+    pub(crate) fn dial_transfer(
         &self,
         node: NodeId,
         hint: Option<NodeAddress>,
         change: impl FnOnce(Endpoint) -> Endpoint,
     ) -> Channel {
-        self.lazy_channel(node, hint, None, change)
+        self.lazy_channel(node, hint, None, |endpoint| change(self.1.bulk(endpoint)))
     }
 
     /// Creates a channel for client streams. It has a dedicated connection, because unread data fills a connection's
     /// window and blocks its other streams.
     pub(crate) fn dial_bulk(&self, node: NodeId) -> Channel {
-        self.lazy_channel(node, None, Some(Arc::clone(&self.0.bulk_permits)), |endpoint| endpoint)
+        self.lazy_channel(node, None, Some(Arc::clone(&self.0.bulk_permits)), |endpoint| {
+            self.1.bulk(endpoint)
+        })
     }
 
     fn lazy_channel(
@@ -125,7 +132,10 @@ impl Inner {
             let stream = TcpStream::connect((address.host(), address.port())).await?;
             stream.set_nodelay(true)?;
             let stream = tls.connect(stream, node).await.map_err(io::Error::other)?;
-            Ok(RefusalDetector { stream, node, refusals: Arc::clone(&self.refusals), _bulk_permit: place })
+            let peer =
+                connected_peer(&stream).ok_or_else(|| io::Error::other("the peer has no certificate"))?;
+            let (refusals, distrusted) = (Arc::clone(&self.refusals), Box::pin(tls.distrusted(peer)));
+            Ok(RefusalDetector { stream, node, refusals, distrusted, _bulk_permit: place })
         };
         timeout(CONNECT_TIMEOUT, connected).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))
     }
@@ -150,6 +160,10 @@ impl Dialer for Mesh {
     fn channel(&self, peer: &PeerAddress) -> Result<Channel, DialError> {
         // The Raft membership may lack the bootstrap node's address. The address in the state takes precedence.
         Ok(self.dial(peer.node, peer.address.parse().ok()))
+    }
+
+    fn bulk_channel(&self, peer: &PeerAddress) -> Result<Channel, DialError> {
+        Ok(self.dial_transfer(peer.node, peer.address.parse().ok(), |endpoint| endpoint))
     }
 }
 

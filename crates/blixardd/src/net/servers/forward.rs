@@ -5,9 +5,11 @@
 use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use blixard_core::ports::BoxFuture;
 use blixard_proto::principal::PRINCIPAL;
+use blixard_proto::v1::deploy_service_server;
 use blixard_server::LocalUser;
 use blixard_types::NodeId;
 use tonic::Status;
@@ -16,7 +18,12 @@ use tonic::codegen::Service;
 use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 
-use super::Servers;
+use super::{NoServer, Servers};
+
+/// How long a call of a deployment waits for a server to respond. A deployment makes several calls, and a stall of the
+/// network between two of them must not abort it. Other calls fail at once.
+const DEPLOY_SERVER_TIMEOUT: Duration = Duration::from_secs(8);
+const SERVER_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// A proxy for the gRPC service `S`.
 pub(crate) struct Forwarded<S> {
@@ -66,9 +73,21 @@ fn set_principal<B>(here: NodeId, request: &mut Request<B>) {
     }
 }
 
+/// Returns the first server that responds within [`DEPLOY_SERVER_TIMEOUT`].
+async fn await_server(servers: &Servers) -> Result<NodeId, NoServer> {
+    let deadline = tokio::time::Instant::now() + DEPLOY_SERVER_TIMEOUT;
+    loop {
+        match servers.any().await {
+            Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(SERVER_RETRY_DELAY).await,
+            found => return found,
+        }
+    }
+}
+
 /// Forwards a call without retrying, because a call that was in flight may have been executed.
 async fn forward_call(servers: Servers, request: Request<Body>) -> Result<Response<Body>, Status> {
-    let server = servers.any().await?;
+    let deploys = request.uri().path().split('/').nth(1) == Some(deploy_service_server::SERVICE_NAME);
+    let server = if deploys { await_server(&servers).await? } else { servers.any().await? };
     let mut channel = servers.mesh.dial_bulk(server);
     let lost = |error| {
         Status::unavailable(format!(

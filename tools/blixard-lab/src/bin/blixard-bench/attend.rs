@@ -9,6 +9,7 @@ use anyhow::Context as _;
 use blixard_core::fencing::assignment::{AssignmentSet, Intent};
 use blixard_core::fencing::grant::{GrantContent, Heartbeat, RunningVm};
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_proto::v1::host_service_client::HostServiceClient;
 use blixard_proto::v1::{HostMessage, host_message, server_message};
 use blixard_proto::{Hello, decode_grant, encode_heartbeat, encode_hello};
@@ -115,6 +116,8 @@ fn hello(node: NodeId) -> Hello {
         nix_version: "2.26".to_owned(),
         policy: HostPolicy::default(),
         shared: [].into(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: 0,
     };
     let daemon = DaemonId(u128::from(node.0).to_be_bytes());
     Hello { node, daemon, boot: "11111111-2222-3333-4444-555555555555".to_owned(), facts }
@@ -137,39 +140,40 @@ async fn host(channel: Channel, node: NodeId, phase: Duration) -> anyhow::Result
     let (mut held, mut holds) = (AssignmentSet::default(), None);
     loop {
         tokio::select! {
-            _ = pace.tick() => {
-                n += 1;
-                seen.sent(n);
-                let heartbeat = Heartbeat {
-                    node,
-                    boot: hello.boot.clone(),
-                    daemon: hello.daemon,
-                    n,
-                    running: running(&held),
-                    holds,
-                    fenced_by: holds.map(|(_, revision)| revision),
-                };
-                let message = say(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
-                if messages.send(message).await.is_err() {
-                    return Ok(seen.ended());
-                }
-            }
-            answer = answers.message() => match answer {
-                Ok(Some(message)) => {
-                    if let Some(server_message::Message::Grant(grant)) = message.message {
-                        let grant = decode_grant(grant)?;
-                        seen.answered(grant.n);
-                        holds = Some((grant.incarnation, grant.revision));
-                        if let GrantContent::Whole(set) = grant.content {
-                            seen.whole += 1;
-                            held = set;
-                        }
-                    }
-                }
-                // The leader has finished measuring.
-                Ok(None) | Err(_) => return Ok(seen.ended()),
-            }
-        }
+                   _ = pace.tick() => {
+                       n += 1;
+                       seen.sent(n);
+                       let heartbeat = Heartbeat {
+                           node,
+                           boot: hello.boot.clone(),
+                           daemon: hello.daemon,
+                           n,
+                           running: running(&held),
+                           holds,
+                           fenced_by: holds.map(|(_, revision)| revision),
+        stopping: false,
+                       };
+                       let message = say(host_message::Message::Heartbeat(encode_heartbeat(&heartbeat)));
+                       if messages.send(message).await.is_err() {
+                           return Ok(seen.ended());
+                       }
+                   }
+                   answer = answers.message() => match answer {
+                       Ok(Some(message)) => {
+                           if let Some(server_message::Message::Grant(grant)) = message.message {
+                               let grant = decode_grant(grant)?;
+                               seen.answered(grant.n);
+                               holds = Some((grant.incarnation, grant.revision));
+                               if let GrantContent::Whole(set) = grant.content {
+                                   seen.whole += 1;
+                                   held = set;
+                               }
+                           }
+                       }
+                       // The leader has finished measuring.
+                       Ok(None) | Err(_) => return Ok(seen.ended()),
+                   }
+               }
     }
 }
 

@@ -70,7 +70,7 @@ impl Bench {
             let (node, name) = (NodeId(node), format!("n{node}").parse().unwrap());
             log.append(Command::RegisterNode { node, name, roles: [role].into() });
             let boot = "boot".to_owned();
-            log.append(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: facts() });
+            log.append(Command::OpenSession { node, daemon: daemon(node.0), boot, facts: Box::new(facts()) });
         }
         let (leases, asks) = LeaseManagerHandle::new();
         let clock = Arc::new(TestClock { started: Instant::now(), slewed: AtomicU64::new(0) });
@@ -143,8 +143,22 @@ impl Bench {
         asked.answer().await.expect("a response after the round")
     }
 
-    /// Advances time in steps.
+    /// Advances time in steps. Once a round of this term has succeeded, so do those that check the quorum meanwhile.
     pub(crate) async fn pass(&self, ms: u64) {
+        for _ in 0..ms / STEP {
+            let begun = self.log.rounds_begun();
+            self.pass_without_quorum(STEP).await;
+            if self
+                .log
+                .inner(|inner| inner.rounds_begun > begun && inner.confirmed == Some(inner.raft_status.term))
+            {
+                self.log.end_round(Ok(())).await;
+            }
+        }
+    }
+
+    /// Advances time in steps, while no round ends.
+    pub(crate) async fn pass_without_quorum(&self, ms: u64) {
         for _ in 0..ms / STEP {
             tokio::time::advance(Duration::from_millis(STEP)).await;
             settle().await;
@@ -186,6 +200,7 @@ pub(crate) fn heartbeat(node: u64) -> Heartbeat {
         running,
         holds,
         fenced_by,
+        stopping: false,
     }
 }
 
@@ -200,6 +215,8 @@ fn facts() -> NodeFacts {
         disk_mib: None,
         hypervisors: [].into(),
         shared: std::collections::BTreeMap::new(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: 0,
         nix_version: String::new(),
         policy: HostPolicy::default(),
     }
@@ -226,6 +243,8 @@ struct Inner {
     index: u64,
     rounds: VecDeque<oneshot::Sender<Result<(), LinearizeError>>>,
     rounds_begun: usize,
+    /// The term in which a round last succeeded.
+    confirmed: Option<u64>,
     results: VecDeque<ProposalResult>,
     proposed: Vec<(RequestId, Command)>,
 }
@@ -240,6 +259,7 @@ impl Log {
             index: 0,
             rounds: VecDeque::new(),
             rounds_begun: 0,
+            confirmed: None,
             results: VecDeque::new(),
             proposed: Vec::new(),
         };
@@ -279,6 +299,9 @@ impl Log {
     pub(crate) async fn end_round(&self, outcome: Result<(), LinearizeError>) {
         settle().await;
         let round = self.inner(|inner| inner.rounds.pop_front()).expect("a pending round");
+        if outcome.is_ok() {
+            self.inner(|inner| inner.confirmed = Some(inner.raft_status.term));
+        }
         round.send(outcome).expect("a task waiting for the round");
         settle().await;
     }

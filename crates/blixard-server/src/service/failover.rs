@@ -1,0 +1,136 @@
+//! Pauses and resumes failover: at an operator's request, and around the shutdown of a server that the quorum needs.
+
+use std::time::Duration;
+
+use blixard_core::fencing::timings::timeout_ms;
+use blixard_core::state_machine::command::{Command, FenceCommand};
+use blixard_core::state_machine::principal::Principal;
+use blixard_core::state_machine::state::{ClusterState, Fence, Node, Presence};
+use blixard_core::state_machine::version::StateMachineVersion;
+use blixard_proto::random_id;
+use blixard_proto::v1::cluster_service_client::ClusterServiceClient;
+use blixard_proto::v1::{FailoverStatus, SetFailoverRequest, StatusRequest};
+use blixard_types::{NodeId, RequestId, chain};
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::version;
+use crate::Server;
+
+/// How long a stopping server waits for another voter to respond, before it assumes that the voter is down.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a stopping server waits for its pause to be committed. There may be no quorum left to lose.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
+const RESUME_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+pub(super) fn view(state: &ClusterState) -> FailoverStatus {
+    let hosts = |which: &dyn Fn(&Node) -> bool| -> Vec<String> {
+        state.nodes.values().filter(|node| which(node)).map(|node| node.name.to_string()).collect()
+    };
+    let extended = hosts(&|node| node.extension.is_some());
+    let Some(pause) = &state.pause else {
+        let disarmed = hosts(&|node| node.fence == Fence::Disarmed && node.presence == Presence::Present);
+        return FailoverStatus { disarmed, extended, ..FailoverStatus::default() };
+    };
+    FailoverStatus {
+        paused: true,
+        paused_by_operator: pause.by_operator,
+        paused_for: pause.for_servers.iter().map(|&node| state.name_of(node)).collect(),
+        unconfirmed: pause.unconfirmed.iter().map(|&node| state.name_of(node)).collect(),
+        disarmed: Vec::new(),
+        extended,
+    }
+}
+
+pub(super) async fn set(
+    server: &Server,
+    request: SetFailoverRequest,
+    by: Option<Principal>,
+) -> Result<FailoverStatus, Status> {
+    let id = RequestId(random_id("request_id", &request.request_id)?);
+    server.linearize().await?;
+    server.replica.read(|state| version::require(state, StateMachineVersion::V3, "pausing failover"))?;
+    let command = if request.paused {
+        FenceCommand::PauseFailover { server: None }
+    } else {
+        FenceCommand::ResumeFailover { server: None }
+    };
+    server.ask_for(id, by, Command::Fence(command)).await?;
+    await_hosts(server).await?;
+    Ok(server.replica.read(view))
+}
+
+/// Waits until every host has followed a pause or a resume, or has had the time for it and is unreachable.
+async fn await_hosts(server: &Server) -> Result<(), Status> {
+    let wait_ms = server.replica.read(|state| timeout_ms(state.fencing.timings.heartbeat_ms, None));
+    let have_followed = |state: &ClusterState| {
+        let FailoverStatus { unconfirmed, disarmed, .. } = view(state);
+        unconfirmed.is_empty() && disarmed.is_empty()
+    };
+    server.wait(wait_ms, have_followed).await
+}
+
+/// Pauses failover if the cluster loses its quorum when this server stops. Otherwise every lease would expire.
+pub async fn pause_before_shutdown(server: &Server) {
+    let can_pause = |state: &ClusterState| {
+        state.machine_version >= StateMachineVersion::V3 && state.fencing.since.is_some()
+    };
+    if !server.replica.read(can_pause) || !is_needed_for_quorum(server).await {
+        return;
+    }
+    let (proposer, pause) = (server.proposer(), FenceCommand::PauseFailover { server: Some(server.node) });
+    match timeout(
+        COMMIT_TIMEOUT,
+        proposer.propose_with_retry(proposer.fresh_request(), Command::Fence(pause)),
+    )
+    .await
+    {
+        Ok(Ok(_)) => tracing::info!("the quorum needs this server, so failover is paused until it is back"),
+        Ok(Err(failure)) => return tracing::warn!(reason = chain(&failure), "cannot pause failover"),
+        Err(_) => return tracing::warn!("cannot pause failover, because there is no quorum"),
+    }
+    let waited = await_hosts(server).await;
+    let hosts = server.replica.read(view).unconfirmed.join(", ");
+    if waited.is_err() || !hosts.is_empty() {
+        tracing::warn!(hosts, "these hosts have not confirmed the pause, so their leases may expire");
+    }
+}
+
+async fn is_needed_for_quorum(server: &Server) -> bool {
+    let voters = server.log.raft_status().voters;
+    let others = voters.iter().filter(|&&voter| voter != server.node);
+    let responses = join_all(others.map(|&voter| responds(server, voter))).await;
+    voters.contains(&server.node) && responses.into_iter().filter(|&up| up).count() <= voters.len() / 2
+}
+
+async fn responds(server: &Server, voter: NodeId) -> bool {
+    let asked = async {
+        let channel = server.peers.channel(voter).await?;
+        ClusterServiceClient::new(channel)
+            .status(StatusRequest { stale: true, ..StatusRequest::default() })
+            .await
+    };
+    matches!(timeout(PROBE_TIMEOUT, asked).await, Ok(Ok(_)))
+}
+
+/// Withdraws the pause of this server's last shutdown. Drop this future before calling [`pause_before_shutdown`].
+pub async fn resume_after_restart(server: Server) {
+    let mut changes = server.replica.changes();
+    let is_awaited = |state: &ClusterState| {
+        state.pause.as_ref().is_some_and(|pause| pause.for_servers.contains(&server.node))
+    };
+    loop {
+        changes.mark_unchanged();
+        if server.replica.read(is_awaited) {
+            let (proposer, resume) =
+                (server.proposer(), FenceCommand::ResumeFailover { server: Some(server.node) });
+            if let Err(failure) = proposer.propose(proposer.fresh_request(), Command::Fence(resume)).await {
+                tracing::debug!(reason = chain(&failure), "cannot resume failover yet");
+            }
+            tokio::time::sleep(RESUME_RETRY_DELAY).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
