@@ -10,6 +10,7 @@ use blixard_types::{Epoch, NodeId, VmId};
 
 use crate::invariants::Violation;
 use crate::machine::Executed;
+use crate::outages::may_run_twice;
 use crate::shared::Shared;
 
 /// All VM executions so far. Clones share the same state.
@@ -26,11 +27,14 @@ impl Executions {
     /// Checks a new execution against everything that is running.
     pub(crate) fn begun(&self, node: NodeId, run: &Executed, shared: &Shared) {
         let (vm, epoch) = (run.vm.to_string(), run.epoch.0);
+        let is_exclusive = !may_run_twice(&shared.profile, &run.vm);
         // The log ends a placement only after its host has blocked further starts or lost its lease.
-        if shared.event_history.is_over(&run.vm, run.epoch) {
+        if is_exclusive && shared.event_history.is_over(&run.vm, run.epoch) {
             shared.invariants.violate(Violation::RunsAfterEpochEnded { vm: vm.clone(), epoch, node });
         }
-        for (&other, machine) in shared.sim_machines.iter().filter(|(other, _)| **other != node) {
+        for (&other, machine) in
+            shared.sim_machines.iter().filter(|(other, _)| is_exclusive && **other != node)
+        {
             for there in machine.running().iter().filter(|there| there.vm == run.vm) {
                 let on = [(other, there.epoch.0), (node, epoch)];
                 shared.invariants.violate(Violation::RunsTwice { vm: vm.clone(), on });

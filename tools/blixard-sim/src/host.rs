@@ -6,6 +6,7 @@ use blixard_core::ports::BoxFuture;
 use blixard_core::ports::consensus::SharedConsensus;
 use blixard_core::ports::health::{CheckFailure, HealthProbe};
 use blixard_core::state_machine::state::{HostPolicy, NodeFacts};
+use blixard_core::state_machine::version::SUPPORTED_VERSIONS;
 use blixard_fakes::devices::FakeDevices;
 use blixard_fakes::journal::FakeJournal;
 use blixard_fakes::sleep_inhibitor::FakeSleepInhibitor;
@@ -32,7 +33,12 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
     let (net, sim_machines) = (shared.net.clone(), Arc::clone(&shared.sim_machines));
     let channels = Channels::new(net.clone(), node);
     Host {
-        hello: Hello { node, daemon: DaemonId(server.entropy.id()), boot: machine.boot_id(), facts: facts() },
+        hello: Hello {
+            node,
+            daemon: DaemonId(server.entropy.id()),
+            boot: machine.boot_id(),
+            facts: facts(shared),
+        },
         name: format!("n{node}"),
         layout: machine.layout(),
         servers: Arc::new(Leader { log: Arc::clone(&server.log), channels }),
@@ -54,7 +60,7 @@ pub(crate) fn compose(shared: &Shared, server: &Server, machine: &SimMachine) ->
     }
 }
 
-fn facts() -> NodeFacts {
+fn facts(shared: &Shared) -> NodeFacts {
     NodeFacts {
         cpus: CPUS,
         memory_mib: MEMORY_MIB,
@@ -67,6 +73,12 @@ fn facts() -> NodeFacts {
         nix_version: String::new(),
         policy: HostPolicy::default(),
         shared: [].into(),
+        machine_version: SUPPORTED_VERSIONS.newest,
+        restart_lease_ms: if shared.profile.has_planned_outages() {
+            crate::outages::RESTART_LEASE_MS
+        } else {
+            0
+        },
     }
 }
 

@@ -128,6 +128,10 @@ struct State {
     starting: Vec<Starting>,
     /// When the kill that follows a lease expiry completes.
     killed_at: Option<Duration>,
+    /// Whether the lease watchdog has been sent a deadline.
+    had_deadline: bool,
+    /// Whether a pause of failover has removed that deadline.
+    was_paused: bool,
 }
 
 impl State {
@@ -142,6 +146,8 @@ impl State {
             jobs: Vec::new(),
             starting: Vec::new(),
             killed_at: None,
+            had_deadline: false,
+            was_paused: false,
         }
     }
 

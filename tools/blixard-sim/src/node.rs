@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use blixard_core::ports::consensus::{Consensus as _, ReplicatedMachine};
 use blixard_core::ports::members::Membership as _;
-use blixard_host::{AgentError, Host};
+use blixard_host::{AgentError, Host, RestartLease, RestartLeaseRequests};
 use blixard_raft::{Offload, Peer, RaftNode, RaftOptions};
 use blixard_server::Replica;
 use blixard_server::roots::BuildsInFlight;
@@ -106,7 +106,16 @@ fn start_server(
     tasks.spawn(server::serve(server.clone(), builds.clone(), ends));
     if let Some(machine) = shared.machine(id) {
         server::start_duties((shared, node), &server, builds, requests, tasks);
-        tasks.spawn(run_agent(shared.clone(), host::compose(shared, &server, &machine)));
+        let (lease, stops) = RestartLease::new();
+        tasks.spawn(run_agent(shared.clone(), host::compose(shared, &server, &machine), stops));
+        if shared.profile.has_planned_outages() {
+            tasks.spawn(crate::outages::stop_on_request(
+                shared.clone(),
+                server.clone(),
+                machine.clone(),
+                lease,
+            ));
+        }
     }
     if shared.phase() == Phase::Forming && id == NodeId(1) {
         tasks.spawn(server::prepare(shared.clone(), server.clone()));
@@ -115,9 +124,9 @@ fn start_server(
 }
 
 /// The daemon exits when its host agent does, and is then restarted.
-async fn run_agent(shared: Shared, host: Host) {
+async fn run_agent(shared: Shared, host: Host, stops: RestartLeaseRequests) {
     let id = host.hello.node;
-    let Err(error) = blixard_host::run(host).await else { return };
+    let Err(error) = blixard_host::run_with(host, stops).await else { return };
     let replaced = matches!(error, AgentError::Replaced);
     let reason = format!("the host agent exited: {:#}", anyhow::Error::from(error));
     if replaced {

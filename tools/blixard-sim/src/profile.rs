@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use Fault::{
-    Crash, CrashAll, CutOff, Daemon, Exit, Full, HandOver, Heal, Lossy, Members, OneWay, PowerCut, Slow,
-    Split, Storm, SyncsFail,
+    Crash, CrashAll, CutAll, CutOff, Daemon, Exit, Full, HandOver, Heal, Lossy, Members, OneWay, PowerCut,
+    Slow, Split, Stop, Storm, SyncsFail,
 };
 
 /// Faults for servers, including servers that are also hosts.
@@ -107,6 +107,10 @@ pub enum Fault {
     Exit,
     /// A burst of writes makes servers drop their older events.
     Storm,
+    /// All links are cut, as when a switch reboots.
+    CutAll,
+    /// A daemon is stopped on purpose. Such a run also pauses failover, and has VMs that outlive their lease.
+    Stop,
 }
 
 /// A rule that is broken on purpose, to verify that the simulation detects it.
@@ -130,12 +134,23 @@ pub enum BrokenRule {
     OutlivesItsLease,
     /// A start does not check the epoch tombstone.
     IgnoresTombstone,
+    /// A stopping daemon extends its lease without the leader.
+    ExtendsUncommitted,
+    /// After a pause of failover, the lease watchdog confirms deadlines that it does not enforce.
+    IgnoresResume,
+    /// Every VM is treated like one with `onPartition = "replace"`.
+    ReplacesEveryVm,
 }
 
 impl FaultProfile {
     /// Returns whether to use openraft's default of restoring leadership, which Blixard disables.
     pub(crate) fn restores_leadership(&self) -> bool {
         self.broken == Some(BrokenRule::RestoresLeadership)
+    }
+
+    /// Returns whether daemons are stopped on purpose, and failover is paused.
+    pub(crate) fn has_planned_outages(&self) -> bool {
+        self.faults.iter().any(|&(fault, _)| fault == Stop)
     }
 
     /// Returns this profile with a rule broken.
@@ -159,6 +174,7 @@ impl FaultProfile {
             Self::cluster(),
             Self::renewal(),
             Self::fencing(),
+            Self::outages(),
         ]
     }
 
@@ -233,6 +249,12 @@ impl FaultProfile {
         let faults = vec![(CutOff, 6), (OneWay, 2), (Daemon, 2), (Crash, 1), (HandOver, 1), (Heal, 3)];
         let (chaos, pause) = (Duration::from_secs(20), (500, 5000));
         Self { name: "fencing", chaos, pause, faults, ..Self::cluster() }
+    }
+
+    /// Like `fencing`, while daemons are stopped on purpose and failover is paused and resumed.
+    pub fn outages() -> Self {
+        let faults = vec![(Stop, 5), (CutOff, 5), (CutAll, 1), (Daemon, 1), (Crash, 1), (Heal, 4)];
+        Self { name: "outages", faults, ..Self::fencing() }
     }
 
     /// Members are added and removed, with network faults and crashes.

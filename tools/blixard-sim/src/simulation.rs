@@ -323,7 +323,8 @@ impl Simulation {
         self.shared.set_status(id, Status::Down);
         self.sim.crash(host(id));
         // Hosts sometimes stay down long enough to be declared lost.
-        let long = self.shared.profile.program.hosts() && self.rng.chance(350);
+        let needs_loss = self.shared.profile.broken == Some(BrokenRule::ExtendsUncommitted);
+        let long = self.shared.profile.program.hosts() && (needs_loss || self.rng.chance(350));
         let after = if long { self.rng.millis(2500, 9000) } else { self.rng.millis(20, 1500) };
         self.restarts.insert(id, self.sim.elapsed() + after);
     }

@@ -14,12 +14,13 @@ use blixard_proto::v1::deploy_event::Event;
 use blixard_proto::v1::deploy_service_client::DeployServiceClient;
 use blixard_proto::v1::vm_service_client::VmServiceClient;
 use blixard_proto::v1::{Admission, DeployRequest, Desired, FlakeSource};
-use blixard_proto::v1::{CreateTokenRequest, InitRequest, RemoveNodeRequest};
+use blixard_proto::v1::{CreateTokenRequest, InitRequest, RemoveNodeRequest, SetFailoverRequest};
 use blixard_proto::v1::{DeleteVmRequest, RestartVmRequest, SetAdmissionRequest, SetDesiredRequest};
 use blixard_types::{NodeId, VmId};
 use bytes::Bytes;
 use tonic::{Code, Status};
 
+use crate::profile::BrokenRule;
 use crate::rng::SeededRng;
 use crate::server::Channels;
 use crate::shared::{Phase, Shared};
@@ -97,6 +98,8 @@ enum UserRequest {
     Remove(NodeId),
     /// Create a join token.
     Token,
+    PauseFailover,
+    ResumeFailover,
 }
 
 fn name(vm: u64) -> String {
@@ -126,6 +129,11 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
         workload.retry_until_accepted(&UserRequest::Token).await;
     }
     workload.retry_until_accepted(&UserRequest::Deploy((1..=VMS).collect())).await;
+    if shared.profile.broken == Some(BrokenRule::IgnoresResume) {
+        for request in [UserRequest::PauseFailover, UserRequest::ResumeFailover] {
+            workload.retry_until_accepted(&request).await;
+        }
+    }
     shared.workload.0.deployed.store(true, Ordering::Relaxed);
     while shared.phase() < Phase::Healed {
         tokio::time::sleep(workload.rng.millis(200, 2500)).await;
@@ -145,6 +153,9 @@ pub(crate) async fn run(shared: Shared, me: NodeId) -> turmoil::Result {
     let leaving = workload.leaving();
     for node in shared.remaining().into_iter().filter(|&node| Some(node) != leaving) {
         workload.retry_until_accepted(&UserRequest::Open(node)).await;
+    }
+    if shared.profile.has_planned_outages() {
+        workload.retry_until_accepted(&UserRequest::ResumeFailover).await;
     }
     workload.renew().await;
     workload.retry_until_accepted(&UserRequest::Deploy((1..=VMS).collect())).await;
@@ -167,6 +178,15 @@ impl Workload {
                 UserRequest::Drain(leaving)
             } else {
                 UserRequest::Remove(leaving)
+            });
+        }
+        // No host is lost during a pause, which would hide a broken rule.
+        let profile = &self.shared.profile;
+        if profile.has_planned_outages() && profile.broken.is_none() && self.rng.chance(400) {
+            return Some(if self.rng.chance(350) {
+                UserRequest::PauseFailover
+            } else {
+                UserRequest::ResumeFailover
             });
         }
         Some(match self.rng.below(100) {
@@ -249,7 +269,7 @@ impl Workload {
     fn flake(&self, vms: &[u64]) -> FlakeSource {
         let version = self.shared.fresh_value();
         let flake = vms.iter().map(|vm| {
-            let spec = serde_json::json!({
+            let mut spec = serde_json::json!({
                 "schema": 1,
                 "resources": { "vcpus": 1, "memoryMib": 512 },
                 "health": {
@@ -257,6 +277,7 @@ impl Workload {
                     "checks": [{ "kind": "tcp", "address": format!("10.0.0.{vm}:80") }],
                 },
             });
+            crate::outages::adapt_spec(&self.shared.profile, *vm, &mut spec);
             FakeVm::version(&name(*vm), &version.to_string(), spec)
         });
         let flake = FakeFlake::Vms(flake.collect());
@@ -307,6 +328,10 @@ impl Workload {
             UserRequest::Remove(node) => {
                 let body = RemoveNodeRequest { request_id, node: node.to_string(), wait_ms: 0 };
                 drop(cluster.remove_node(body).await?);
+            }
+            UserRequest::PauseFailover | UserRequest::ResumeFailover => {
+                let paused = *action == UserRequest::PauseFailover;
+                drop(cluster.set_failover(SetFailoverRequest { request_id, paused }).await?);
             }
             UserRequest::Token => return self.make_token(request_id).await,
             UserRequest::Drain(node) => {

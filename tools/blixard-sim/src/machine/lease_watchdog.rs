@@ -7,6 +7,7 @@ use blixard_core::ports::lease_watchdog::{LeaseWatchdog, WatchdogError};
 use blixard_types::lease_watchdog::{LeaseName, Until};
 
 use super::SimMachine;
+use crate::profile::BrokenRule;
 
 /// Poll interval while the previous watchdog is still killing VMs.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -21,7 +22,14 @@ impl LeaseWatchdog for Watchdog {
             while self.0.state().is_killing() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let watchdog = self.0.state().watchdog.clone();
+            let (watchdog, until) = {
+                let mut state = self.0.state();
+                // The first lease without a deadline is that of a single host.
+                state.was_paused |= state.had_deadline && until == Until::Endless;
+                state.had_deadline |= until != Until::Endless;
+                let ignores = state.was_paused && state.broken == Some(BrokenRule::IgnoresResume);
+                (state.watchdog.clone(), if ignores { Until::Endless } else { until })
+            };
             watchdog.hold(until).await
         })
     }

@@ -59,6 +59,11 @@ impl Simulation {
             Fault::Members => self.change_members(&nodes),
             Fault::Daemon => self.kill_some_daemon(one),
             Fault::Exit => self.exit_one(one),
+            Fault::CutAll => nodes.iter().for_each(|&node| self.split(&[node])),
+            Fault::Stop => {
+                self.event(&format!("the daemon of node {one} is asked to stop"));
+                self.shared.stop_signals.send(one);
+            }
             Fault::Storm => {
                 self.event("a write storm begins");
                 self.shared.call_for_storm();

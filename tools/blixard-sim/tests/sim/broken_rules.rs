@@ -74,3 +74,27 @@ fn ignoring_epoch_tombstone_is_detected() {
     let profile = FaultProfile { faults, pause: (400, 2500), ..FaultProfile::cluster() };
     assert_detected_from(profile, BrokenRule::IgnoresTombstone, 1, HOST_SEEDS);
 }
+
+/// Partitions in a run with planned outages, but in which no daemon is stopped.
+const PARTITIONS: &[(Fault, u64)] = &[(Fault::CutOff, 1), (Fault::Stop, 0)];
+
+/// A short run with one of these faults, and enough time for a host to be declared lost.
+fn outages(faults: &[(Fault, u64)]) -> FaultProfile {
+    let chaos = std::time::Duration::from_secs(6);
+    FaultProfile { faults: faults.to_vec(), chaos, pause: (7000, 8000), ..FaultProfile::outages() }
+}
+
+#[test]
+fn uncommitted_lease_extension_is_detected() {
+    assert_detected_from(outages(&[(Fault::Stop, 1)]), BrokenRule::ExtendsUncommitted, 1, HOST_SEEDS);
+}
+
+#[test]
+fn missing_deadline_after_resume_is_detected() {
+    assert_detected_from(outages(PARTITIONS), BrokenRule::IgnoresResume, 1, HOST_SEEDS);
+}
+
+#[test]
+fn replacement_without_opt_in_is_detected() {
+    assert_detected_from(outages(PARTITIONS), BrokenRule::ReplacesEveryVm, 1, HOST_SEEDS);
+}

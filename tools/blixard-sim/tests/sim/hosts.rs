@@ -1,6 +1,6 @@
 //! Despite crashes and partitions, every VM runs on at most one host at a time, and finally on its assigned host.
 
-use blixard_sim::FaultProfile;
+use blixard_sim::{BrokenRule, Fault, FaultProfile, run};
 
 use super::run_clean;
 
@@ -16,4 +16,20 @@ fn vms_never_run_twice_and_recover_after_healing() {
 #[test]
 fn server_is_replaced_while_vms_move_under_faults() {
     run_clean(&FaultProfile::renewal(), 1..=1);
+}
+
+#[test]
+fn planned_outages_run_no_vm_twice() {
+    let reports = run_clean(&FaultProfile::outages(), 1..=1);
+    assert!(reports.iter().flat_map(|report| &report.events).any(|event| event.contains("exits on request")));
+}
+
+#[test]
+fn no_host_is_lost_after_all_links_were_down() {
+    let chaos = std::time::Duration::from_secs(6);
+    let profile = FaultProfile { faults: vec![(Fault::CutAll, 1)], chaos, ..FaultProfile::fencing() };
+    assert_eq!(run_clean(&profile, 1..=1)[0].hosts_lost, 0);
+    // The control: a leader that assumes a quorum counts the outage against the other hosts.
+    let assumes = profile.breaking(BrokenRule::GrantsUnasked);
+    assert!((1..=5).any(|seed| run(&assumes, seed).hosts_lost > 0));
 }
