@@ -221,6 +221,10 @@ in
   macvtap = ofGuest {
     interfaces = [ (tap // { kind = "macvtap"; }) ];
   } "blixard.vm.interfaces: macvtap is not supported yet";
+  replaced-with-mac-address = ofGuest {
+    interfaces = [ tap ];
+    placement.onPartition = "replace";
+  } "may run the VM twice";
   label-of-17-letters = ofGuest {
     volumes = [ (volume // { label = "aaaaaaaaaaaaaaaaa"; }) ];
   } "blixard.vm.volumes";

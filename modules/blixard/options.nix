@@ -142,6 +142,7 @@ in
             grace_ms = key (duration types.ints.positive) "Time allowed for the kernel to kill all VMs after the lease expires, in milliseconds.";
             silence_ms = key (duration types.ints.positive) "Heartbeat timeout after which a host is declared lost and its VMs start elsewhere, in milliseconds.";
             tick_ms = key (duration types.ints.positive) "Interval at which the leader checks for heartbeat timeouts, in milliseconds.";
+            restart_lease_ms = key (duration types.ints.unsigned) "How long this host's VMs keep running after its daemon is stopped on purpose, in milliseconds. The host does not fail over meanwhile. 0 turns this off. If null, it is two minutes.";
           };
           cluster = table {
             listen = key types.str "Address to listen on for other nodes, such as `[::]:7440`. If null, the node accepts no cluster connections.";

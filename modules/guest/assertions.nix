@@ -42,10 +42,20 @@ in
     (check
       (
         cfg.volumes == [ ]
-        || cfg.placement.onPartition == "stop"
+        || cfg.placement.onPartition != "keep"
         || lib.all ({ kind, ... }: kind != "shared") cfg.volumes
       )
       "blixard.vm.placement.onPartition: a VM that keeps running during a partition must not write to a shared volume; use \"stop\"."
+    )
+    (check
+      (
+        cfg.placement.onPartition == "replace"
+        ->
+          cfg.kind != "task"
+          && lib.all ({ kind, ... }: kind == "ephemeral") cfg.volumes
+          && lib.all ({ kind, ... }: kind == "user") cfg.interfaces
+      )
+      "blixard.vm.placement.onPartition: \"replace\" may run the VM twice, so it is refused for tasks, for local and shared volumes, and for interfaces with a MAC address on a network; use \"auto\"."
     )
     (check (cfg.hypervisor != "qemu" || cfg.resources.memoryMib != 2048)
       "blixard.vm.memory: QEMU hangs with exactly 2048 MiB (microvm-nix/microvm.nix issue 171); use 2047 or 2049."

@@ -50,6 +50,12 @@ let
 
   spec = {
     schema = 1;
+    # `auto` is the default. Older builders do not know that value, but accept a missing key.
+    placement =
+      if cfg.placement.onPartition == "auto" then
+        removeAttrs cfg.placement [ "onPartition" ]
+      else
+        cfg.placement;
     notify = plain.supportsNotifySocket or false;
     canShutdown = plain.canShutdown or false;
     interfaces = map (
@@ -83,7 +89,6 @@ let
     "stopTimeoutMs"
     "health"
     "restart"
-    "placement"
     "update"
     "account"
     "vsockCid"
@@ -118,7 +123,9 @@ in
         pkgs.runCommand "microvm-${config.networking.hostName}"
           {
             passAsFile = [ "spec" ];
-            spec = builtins.toJSON cfg.spec;
+            # This copy is only informative. It shows the former default for `auto`, because another text would change
+            # the store path of every runner and restart every guest.
+            spec = builtins.toJSON (lib.recursiveUpdate { placement.onPartition = "stop"; } cfg.spec);
             passthru = plain.passthru or { } // {
               blixard = cfg.spec;
             };
