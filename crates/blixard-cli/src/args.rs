@@ -2,10 +2,13 @@
 //!
 //! VM names and flake references are validated here, before any call to the daemon.
 
+pub(crate) mod backup;
 pub(crate) mod cluster;
 mod duration;
 pub(crate) mod events;
+pub(crate) mod failover;
 pub(crate) mod node;
+pub(crate) mod rotate_ca;
 pub(crate) mod selector;
 pub(crate) mod vm;
 pub(crate) mod volume;
@@ -115,10 +118,10 @@ pub(crate) enum Command {
     /// Stream new cluster events until interrupted.
     #[command(after_help = "Example:\n  blixard watch --node beta")]
     Watch(EventFilter),
-    /// Run Nix garbage collection on the nodes.
+    /// Collect garbage in each node's whole Nix store.
     ///
-    /// This collects each node's whole Nix store, including unrooted paths that Blixard did not create. The closures of
-    /// kept VM generations are never removed.
+    /// This also removes unrooted paths that Blixard did not add, unless you pass `--only-blixard`. The closures of kept
+    /// VM generations are never removed.
     Gc(GcArgs),
     /// Show a summary of the cluster.
     #[command(after_help = "Example:\n  blixard status -o json")]
@@ -167,6 +170,9 @@ pub(crate) struct GcArgs {
     /// Delete all but the newest N generations of each VM. The target and the running generation are always kept.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) keep: Option<u64>,
+    /// Remove only the closures and sources that Blixard no longer needs, and keep all other garbage.
+    #[arg(long)]
+    pub(crate) only_blixard: bool,
     /// Collect only this node's store. `--keep` still applies to the whole cluster.
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,

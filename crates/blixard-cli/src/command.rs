@@ -1,5 +1,6 @@
 //! Dispatches commands, and holds the helpers that they share.
 
+mod backup;
 mod change;
 mod clients;
 mod cluster;
@@ -9,6 +10,7 @@ mod doctor;
 mod drain;
 mod events;
 mod explain;
+mod failover;
 mod gc;
 mod import;
 mod join;
@@ -17,6 +19,7 @@ mod node;
 mod packaging;
 mod placement;
 mod progress;
+mod rotate_ca;
 mod status;
 mod targets;
 mod token;
@@ -158,6 +161,9 @@ async fn cluster_command(session: &mut Session<'_, '_>, command: ClusterCommand)
         ClusterCommand::Token(TokenCommand::Revoke { token }) => token::revoke(session, &token).await,
         // `cluster join` never gets here, because `run` handles it itself.
         ClusterCommand::Join { .. } => Ok(()),
+        ClusterCommand::Failover(command) => failover::run(session, command).await,
+        ClusterCommand::Backup(args) => backup::run(session, args).await,
+        ClusterCommand::RotateCa(args) => rotate_ca::run(session, args).await,
         ClusterCommand::Status { digest } => cluster::status(session, digest).await,
         ClusterCommand::Preemption { to } => placement::preemption(session, to).await,
     }

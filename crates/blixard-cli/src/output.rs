@@ -3,6 +3,7 @@
 pub(crate) mod cluster;
 pub(crate) mod explain;
 mod facts;
+pub(crate) mod failover;
 pub(crate) mod json;
 mod labels;
 pub(crate) mod node;

@@ -10,6 +10,7 @@ mod doctor;
 mod drain;
 mod errors;
 mod explain;
+mod failover;
 mod filters;
 mod gc;
 mod help;

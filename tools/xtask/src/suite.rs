@@ -17,7 +17,9 @@ const MAX_LANES: usize = 4;
 /// listed here runs in CI.
 const LONG: &[&str] = &[
     "all_killed_under_load",
+    "backup_restore",
     "builder_killed",
+    "ca_rotation",
     "corrupt_peer",
     "crash_loop",
     "credentials",
@@ -25,6 +27,7 @@ const LONG: &[&str] = &[
     "daemon_killed_mid_import",
     "daemon_restart_short",
     "drain",
+    "failover_paused",
     "fence_under_load",
     "garbage",
     "gc_all_nodes",
@@ -52,8 +55,10 @@ const LONG: &[&str] = &[
     "server_disk_full",
     "services_gone",
     "store_full",
+    "switch_reboot",
     "task",
     "transfer_limits",
+    "two_machines",
     "upgrade_from_released",
     "volume_sticks",
     "wrong_token",

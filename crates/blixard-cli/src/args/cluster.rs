@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::backup::BackupArgs;
 use super::duration::duration;
+use super::failover::FailoverCommand;
+use super::rotate_ca::RotateCaArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -32,6 +35,10 @@ pub(crate) enum ClusterCommand {
     /// Manage join tokens.
     #[command(subcommand)]
     Token(TokenCommand),
+    #[command(subcommand)]
+    Failover(FailoverCommand),
+    Backup(BackupArgs),
+    RotateCa(RotateCaArgs),
     /// Show or set whether VMs may preempt VMs of lower priority.
     ///
     /// Preemption is off by default. When it is on, a VM with `placement.preempts` that fits on no host stops VMs of

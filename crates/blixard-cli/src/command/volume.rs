@@ -110,6 +110,9 @@ pub(super) async fn forget(session: &mut Session<'_, '_>, args: &ForgetVolumesAr
         dry_run,
     };
     let answer = session.volumes().forget(call(request)).await?.into_inner();
+    for warning in &answer.warnings {
+        session.reporter.warning(format_args!("{}", crate::output::one_line(warning)));
+    }
     let forgotten = Forgotten::of(answer, dry_run);
     match session.format {
         Format::Json => json::write(session.out, &forgotten)?,

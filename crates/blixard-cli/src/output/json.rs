@@ -319,6 +319,8 @@ pub(crate) struct Status {
     pub(crate) vms_healthy: u64,
     pub(crate) nodes_by_state: BTreeMap<&'static str, u64>,
     pub(crate) vms_by_status: BTreeMap<&'static str, u64>,
+    /// Null if the server is too old to pause failover.
+    pub(crate) failover: Option<super::failover::Failover>,
 }
 
 /// The JSON output of `blixard deploy`.
@@ -455,6 +457,7 @@ impl From<v1::StatusResponse> for Status {
             vms_healthy: status.vms_healthy,
             nodes_by_state: BTreeMap::new(),
             vms_by_status: BTreeMap::new(),
+            failover: status.failover.map(Into::into),
         }
     }
 }

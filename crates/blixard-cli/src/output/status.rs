@@ -13,6 +13,10 @@ pub(crate) fn status(out: &mut Out<'_>, status: &Status) -> io::Result<()> {
     out.field("VMs", counts(out, status.vms, &status.vms_by_status))?;
     out.field("Leader", status.leader.as_deref().unwrap_or("none"))?;
     out.field("Voters", status.voters.join(", "))?;
+    if let Some(failover) = &status.failover {
+        let parts: Vec<String> = std::iter::once(failover.summary()).chain(failover.exceptions()).collect();
+        out.field("Failover", parts.join("; "))?;
+    }
     out.field("Cluster", &status.cluster_id)?;
     out.field("Answered by", &status.node)?;
     out.field("Version", one_line(&status.version))?;

@@ -27,7 +27,7 @@ async fn help_lists_commands_and_exit_codes() {
       rebalance    Rebalance VMs across nodes with as few moves as possible
       events       Show cluster events, oldest first
       watch        Stream new cluster events until interrupted
-      gc           Run Nix garbage collection on the nodes
+      gc           Collect garbage in each node's whole Nix store
       status       Show a summary of the cluster
       doctor       Check that this machine can run Blixard, and suggest a fix for each problem
       version      Print the versions of this program and of the daemon

@@ -29,6 +29,8 @@ pub(super) fn nodes() -> ListNodesResponse {
             devices: vec!["0000:01:00.0".to_owned()],
         }),
         shared_volumes: [].into(),
+        machine_version: 3,
+        restart_lease_ms: 120_000,
     };
     let first = Node {
         id: 1,
@@ -244,7 +246,8 @@ async fn status_counts_nodes_and_vms_by_state() {
         "failed": 1,
         "healthy": 3,
         "succeeded": 1
-      }
+      },
+      "failover": null
     }
     --- exit 0
     "#);

@@ -36,7 +36,7 @@ impl ClusterApi {
     }
 }
 
-/// Rejects everybody but root on this server's socket. A forwarded request has no local user.
+/// Rejects every caller but root on this server's socket. A forwarded request has no local user.
 pub(super) fn require_local_root(extensions: &Extensions) -> Result<(), Status> {
     if extensions.get() == Some(&LocalUser(0)) {
         return Ok(());
