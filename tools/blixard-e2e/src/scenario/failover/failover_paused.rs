@@ -73,7 +73,7 @@ fn partition_during_pause(
     runners::deploy(queried, &[Runner::sleeper("new")])?;
     status::check_none_lost(queried)?;
 
-    // The host has not confirmed a deadline, so it may run its VMs for ever.
+    // The host has not confirmed a deadline, so it may run its VMs indefinitely.
     set_failover(queried, "resume", "failover resumed")?;
     trio.check_running_for(OUTAGE, &runs)?;
     let failover = status::failover(queried)?;

@@ -36,7 +36,7 @@ fn run(context: &mut Context) -> anyhow::Result<()> {
     ensure!(printed.contains("exited with status 3") && printed.contains("no such disk"), "{printed}");
     ensure!(status::count_events(host, "failed")? == 1, "the generation was placed again after its burst");
 
-    // Its starts are further apart than the window, so systemd restarts it for ever.
+    // Its starts are further apart than the window, so systemd restarts it indefinitely.
     let spec = "health.deadlineMs = 5000; restart = { burst = 2; withinMs = 1000; };";
     let printed = check_rollback(host, Runner { script: "sleep 1; exit 3", spec, ..good }, 3)?;
     ensure!(printed.contains("before the health deadline"), "{printed}");
