@@ -191,6 +191,26 @@ fn status(
     waiting: Option<&WaitingOn>,
     now: Option<UnixMillis>,
 ) -> (VmStatus, String) {
+    let (status, reason) = reported_status(state, id, vm, waiting, now);
+    let Some(host) = state.may_run_on_lost_host(vm).map(|host| state.name_of(host)) else {
+        return (status, reason);
+    };
+    // The host's last report is out of date, and the VM must not be shown as healthy.
+    let is_ending = matches!(status, VmStatus::Deleting | VmStatus::Stopping);
+    let reason = format!(
+        "{host} is lost and may still be running it; if {host} is powered off, run `blixard node lost {host} --confirm`"
+    );
+    (if is_ending { status } else { VmStatus::Unhealthy }, reason)
+}
+
+/// Returns a VM's status and its reason according to its host's last report.
+fn reported_status(
+    state: &ClusterState,
+    id: &VmId,
+    vm: &Vm,
+    waiting: Option<&WaitingOn>,
+    now: Option<UnixMillis>,
+) -> (VmStatus, String) {
     let nothing = String::new();
     if vm.deletion == Deletion::Requested {
         return (VmStatus::Deleting, discard_reason(state, id, vm));

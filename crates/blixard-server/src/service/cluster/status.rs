@@ -83,7 +83,11 @@ impl ClusterApi {
             applied_index: index(raft_status.applied).unwrap_or_default(),
             snapshot_index: index(raft_status.snapshot),
             vms: state.vms.len() as u64,
-            vms_healthy: state.vms.values().filter(|vm| healthy(&vm.run)).count() as u64,
+            vms_healthy: state
+                .vms
+                .values()
+                .filter(|vm| healthy(&vm.run) && state.may_run_on_lost_host(vm).is_none())
+                .count() as u64,
             nodes: state.nodes.len() as u64,
             authority: state.registry.authority.map(|hash| hash.0.to_vec().into()).unwrap_or_default(),
             failover: Some(crate::service::failover::view(state)),

@@ -163,6 +163,10 @@ fn stays_placed_on_lost_host(
     })?;
     let shown = json(queried, &["vm", "show", VM])?;
     ensure!(shown.get("node").is_some_and(|node| node == host.name()), "{shown}");
+    ensure!(shown.get("status").is_some_and(|status| status == "unhealthy"), "{shown}");
+    let preview =
+        queried.run_ok(&["sh", "-c", &format!("blixard node lost {} --dry-run 2>&1", host.name())])?;
+    ensure!(preview.contains("may still be running"), "{preview}");
     trio.await_end(&run)?;
     host.boot()?;
     super::super::cluster::await_voters(host, 3)?;
