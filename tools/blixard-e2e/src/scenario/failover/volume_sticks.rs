@@ -165,7 +165,7 @@ fn stays_placed_on_lost_host(
     ensure!(shown.get("node").is_some_and(|node| node == host.name()), "{shown}");
     ensure!(shown.get("status").is_some_and(|status| status == "unhealthy"), "{shown}");
     let preview =
-        queried.run_ok(&["sh", "-c", &format!("blixard node lost {} --dry-run 2>&1", host.name())])?;
+        queried.run_ok(&["sh", "-c", &format!("blixard node lost {} 2>&1 || true", host.name())])?;
     ensure!(preview.contains("may still be running"), "{preview}");
     trio.await_end(&run)?;
     host.boot()?;
