@@ -330,6 +330,7 @@ impl Model {
                     self.check(&vm);
                 }
             }
+            Event::PowerOff { node } => self.crash(node),
             Event::Boot { node } => self.boot(node),
             Event::StartDaemon { node, boot } => {
                 let machine = &self.machines[node];

@@ -49,6 +49,10 @@ pub(super) enum Event {
     Suspend {
         node: usize,
     },
+    /// The operator powers a machine off.
+    PowerOff {
+        node: usize,
+    },
     Boot {
         node: usize,
     },

@@ -112,7 +112,7 @@ impl Model {
         }
     }
 
-    fn crash(&mut self, node: usize) {
+    pub(super) fn crash(&mut self, node: usize) {
         let down = self.rng.spread(30 * SECOND).max(300_000);
         let machine = &mut self.machines[node];
         if !machine.up {
@@ -237,13 +237,27 @@ impl Model {
 
     /// The precondition of a restore: the state knows every host that runs VMs without a deadline.
     fn may_be_restored(&self, state: &ClusterState) -> bool {
-        self.machines.iter().enumerate().all(|(at, machine)| {
-            let lasts = machine.processes.values().any(|process| process.dies_at.is_none());
-            let endless = machine.watchdog.is_none_or(|watchdog| watchdog.deadline.is_none());
-            let granted = machine.daemon.as_ref().is_some_and(|daemon| daemon.agent.is_endless());
+        (0..MACHINES).all(|at| {
             let fence = state.nodes.get(&node_id(at)).map(|node| node.fence);
-            !(lasts && endless || granted) || fence.is_some_and(|fence| fence != Fence::Armed)
+            !self.has_no_deadline(at) || fence.is_some_and(|fence| fence != Fence::Armed)
         })
+    }
+
+    /// Whether a machine runs VMs without a lease deadline, or has a grant to do so.
+    fn has_no_deadline(&self, node: usize) -> bool {
+        let machine = &self.machines[node];
+        let lasts = machine.processes.values().any(|process| process.dies_at.is_none());
+        let endless = machine.watchdog.is_none_or(|watchdog| watchdog.deadline.is_none());
+        let granted = machine.daemon.as_ref().is_some_and(|daemon| daemon.agent.is_endless());
+        lasts && endless || granted
+    }
+
+    /// The precondition of `node lost --confirm` for a host that the state shows as unarmed: if it has no deadline, the
+    /// operator has powered it off. Armed hosts are still declared lost while they run.
+    pub(super) fn confirm_unarmed_host_is_off(&mut self, node: usize) {
+        if self.has_no_deadline(node) {
+            self.at(self.now, Event::PowerOff { node });
+        }
     }
 
     fn new_incarnation(&mut self, mut state: ClusterState) -> ClusterState {

@@ -16,7 +16,7 @@ use crate::fencing::{GrantDenied, LeaderLeases};
 use crate::ports::BootMillis;
 use crate::scheduler;
 use crate::state_machine::command::{Command, Envelope, FenceCommand};
-use crate::state_machine::state::{ClusterState, LeaderStamp};
+use crate::state_machine::state::{ClusterState, Fence, LeaderStamp};
 
 const RAFT_EVERY: u64 = SECOND / 10;
 
@@ -183,6 +183,7 @@ impl Model {
         let machine = &mut self.machines[node];
         let daemon = machine.daemon.as_mut().unwrap();
         let mut placed = false;
+        let mut declared_unarmed = Vec::new();
         for (position, entry) in daemon.raft.unapplied(&machine.disk) {
             let state = &mut daemon.raft.state;
             let Payload::Command(envelope) = &entry.payload else {
@@ -194,6 +195,11 @@ impl Model {
                 (self.flaw, &mut envelope.command)
             {
                 *stamp = LeaderStamp { incarnation: state.incarnation(), term: position.term };
+            }
+            if let Command::Fence(FenceCommand::DeclareLost { node }) = envelope.command
+                && state.nodes.get(&node).is_some_and(|host| host.fence == Fence::Open)
+            {
+                declared_unarmed.push(node_index(node));
             }
             let outcome = state.apply(&envelope, position);
             outage::inject(self.flaw, &envelope.command, state);
@@ -220,6 +226,9 @@ impl Model {
                     eprintln!("{} {position} {:?}", shown(self.now), envelope.command);
                 }
             }
+        }
+        for host in declared_unarmed {
+            self.confirm_unarmed_host_is_off(host);
         }
         if placed && self.flaw == Some(Flaw::Pushed) && self.raft(node).leads() {
             for to in 0..MACHINES {

@@ -84,6 +84,12 @@ fn at_most_one_machine_runs_each_vm_under_faults() {
     println!("{seen:?}");
 }
 
+/// In this seed a restore leaves a single host, which has no deadline, and the operator declares it lost.
+#[test]
+fn host_without_deadline_is_replaced_once_it_is_off() {
+    assert_eq!(chaos_run(7509, None).1, Ok(()));
+}
+
 /// The violation that the oracle finds during or shortly after fault injection.
 fn violation(seed: u64, flaw: Flaw) -> Option<String> {
     let mut model = new(seed, Some(flaw), FaultLevel::Chaos);
