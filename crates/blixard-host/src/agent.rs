@@ -60,7 +60,8 @@ pub enum AgentError {
     /// The existing GC roots cannot be listed, so the agent cannot manage them.
     #[error(transparent)]
     Roots(#[from] blixard_core::ports::nix::RootError),
-    /// Another, dead daemon of this node holds the node's session with the cluster. A restarted daemon gets a new one.
+    /// A late message from this node's previous daemon took over the node's session with the cluster. This daemon must
+    /// restart to get a new session.
     #[error("another daemon of this node has taken over its session")]
     Replaced,
 }
@@ -90,8 +91,8 @@ pub async fn run_with(host: Host, stops: RestartLeaseRequests) -> Result<(), Age
     agent.run(events, stops).await
 }
 
-/// Whether the host is shutting down. Guest exits are then not failures, and nothing is started. The servers only see
-/// the heartbeats stop and resume.
+/// Whether the host is shutting down. Guest exits are then not failures, and no VM is started. The servers are not
+/// notified: they only see the host's heartbeats stop and resume.
 fn shutdown_marker_exists() -> bool {
     Path::new(GOING_DOWN).exists()
 }
@@ -106,7 +107,7 @@ struct Agent {
     state_dirs: BTreeSet<VmId>,
     sweep: Sweep,
     wake: Wake,
-    /// When the start of each running VM began.
+    /// The wall-clock time at which the agent began to start each running VM.
     started_at: BTreeMap<VmId, UnixMillis>,
     server: Option<mpsc::Sender<HostMessage>>,
     /// Notifies the task that holds the stream to the leader that it must reconnect.
@@ -119,7 +120,7 @@ struct Agent {
     /// When the oldest unanswered heartbeat was sent.
     unanswered: Option<Instant>,
     reports: Reports,
-    /// VMs whose last status report the leader rejected. They wait for its next heartbeat reply.
+    /// VMs whose last status report the leader rejected. These VMs wait for the leader's next heartbeat reply.
     refused: BTreeSet<VmId>,
     work: JoinSet<Done>,
     /// The closure fetches in progress for each VM, so that they can be cancelled.
@@ -193,7 +194,7 @@ impl Agent {
             }
             due = true;
             let again_at = self.again_at.unwrap_or_else(|| Instant::now() + PLAN_INTERVAL);
-            // Branches that keep the lease alive come first. No branch is always ready, so none starves.
+            // Branches that renew the host's lease come first. No branch is always ready, so none starves.
             tokio::select! {
                 biased;
                 () = tokio::time::sleep_until(self.heartbeat_at) => self.send_heartbeat(),
@@ -246,7 +247,7 @@ impl Agent {
         }
     }
 
-    /// Whether the host is shutting down. Logs this once, to explain why nothing happens if the host stays up.
+    /// Whether the host is shutting down. Logs this once, to explain why no VM starts if the shutdown never completes.
     fn is_shutting_down(&mut self) -> bool {
         let down = shutdown_marker_exists();
         if down && !self.down {
@@ -255,7 +256,7 @@ impl Agent {
                  `systemctl start blixard-drain` to resume"
             );
         }
-        // The host's shutdown was cancelled. Guests that exited because of it have not completed their work.
+        // The host's shutdown was cancelled. Guests that exited during it must not count as completed.
         if self.down && !down {
             for (vm, unit) in self.units.iter().filter(|(_, unit)| unit.state == UnitState::Completed) {
                 self.memories.entry(vm.clone()).or_default().fenced = unit.epoch;
@@ -324,7 +325,8 @@ impl Agent {
                 let preparation = Preparation { epoch, generation, outcome: None };
                 self.memories.entry(vm.clone()).or_default().preparation = Some(preparation);
                 self.rooted.insert((vm.clone(), generation));
-                let task = self.work.spawn(fetch::prepare(host, vm.clone(), *wanted, fetch));
+                let purpose = fetch::Purpose::of(&vm, self.gate.assignments());
+                let task = self.work.spawn(fetch::prepare(host, vm.clone(), *wanted, fetch, purpose));
                 self.preparations.insert(vm, task);
             }
             Action::CancelFetch => {
@@ -423,7 +425,7 @@ impl Agent {
             }
             Done::NotFetched { vm, ended } => {
                 self.fetches.remove(&vm);
-                // An earlier daemon may have requested a start that PID 1 has not executed yet.
+                // Stop the VM anyway: an earlier daemon may have requested a start that systemd has not executed yet.
                 self.begin(vm, Action::Stop(StopCause::Ended(ended)), now);
             }
             Done::Prepared { vm, outcome } => {
@@ -440,7 +442,7 @@ impl Agent {
             }
             Done::Ended { vm, mut ended } => {
                 self.started_at.remove(&vm);
-                // Truncate here, so that the planned, reported and acknowledged reasons are identical.
+                // Truncate the VM's exit reason now, so that it equals the reason that the leader acknowledges.
                 ended.reason.truncate(cut_reason(&ended.reason).len());
                 let memory = self.memories.entry(vm.clone()).or_default();
                 memory.running = None;
@@ -468,7 +470,7 @@ impl Agent {
                 (memory.work, memory.discarded) = (Work::Idle, Some(epoch));
             }
             Done::VolumeDeleted { vm, volume, instance } => {
-                // The state directory may be empty now, and is removed if the VM no longer exists.
+                // The VM's state directory may be empty now. The next plan removes it if the VM no longer exists.
                 self.state_dirs.insert(vm.clone());
                 let memory = self.memories.entry(vm).or_default();
                 memory.work = Work::Idle;
@@ -478,8 +480,8 @@ impl Agent {
                 if state_dir {
                     self.state_dirs.remove(&vm);
                 }
-                // Also forget GC roots that could not be removed, so that the VM is not blocked. The next sweep finds
-                // them.
+                // Also forget GC roots that could not be removed, so that the VM is not blocked. The next periodic scan
+                // finds them.
                 for generation in generations {
                     self.rooted.remove(&(vm.clone(), generation));
                 }
