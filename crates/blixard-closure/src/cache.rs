@@ -44,7 +44,8 @@ use self::route::Route;
 
 /// Maximum number of concurrent connections. Further ones wait in the accept queue.
 const CONNECTIONS_MAX: usize = 256;
-/// Maximum number of NARs being packed at once. Each occupies a thread that blocks on its reader.
+/// Maximum number of NARs being packed at once. Each occupies a thread that blocks while the HTTP client is not
+/// reading.
 const NARS_MAX: usize = 32;
 /// Timeout for receiving the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,7 +58,7 @@ type Answer = Response<BoxBody<Bytes, std::io::Error>>;
 pub struct CacheOptions {
     /// Name of the signing key in clients' `trusted-public-keys`.
     pub key_name: String,
-    /// Token that clients must present. Without one, the cache is open.
+    /// Token that clients must present. Without one, anyone can read the binary cache.
     pub token: Option<String>,
 }
 
@@ -193,7 +194,7 @@ impl Cache {
     }
 }
 
-/// Parses arbitrary text as a request path and as a range.
+/// Fuzzing entry point: parses arbitrary text as a URL path and as an HTTP `Range` header.
 #[cfg(feature = "fuzzing")]
 pub(crate) fn fuzz(text: &str) {
     let _ = Route::of(text);

@@ -4,9 +4,9 @@
 //! manifest (any peer, verified) ─▶ importer lists missing paths ─▶ check free space
 //!   ─▶ all peers in parallel, from one queue ─▶ importer verifies and unpacks ─▶ register ─▶ hold
 //! ```
-//! Memory is bounded: each peer has a window of bytes, a few chunks wait for the importer, and back-pressure reaches
-//! the sender's disk. Out of scope: `blixard_core::store::transfer` decides which peer is asked for which path, and
-//! when a peer is dropped.
+//! The importer is the privileged process that writes to the store. Memory is bounded: each peer has an HTTP/2 flow
+//! control window, a few chunks wait for the importer, and back-pressure reaches the sender's disk. Out of scope:
+//! `blixard_core::store::transfer` decides which peer is asked for which path, and when a peer is dropped.
 
 mod manifest;
 mod peer;

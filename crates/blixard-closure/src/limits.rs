@@ -12,8 +12,8 @@ use crate::nar::CHUNK;
 /// A peer that sends nothing for this long is treated as failed.
 pub(crate) const STALLED_AFTER: Duration = Duration::from_secs(10);
 
-/// The request is retried if a peer has not started serving after this long. A peer at its upload limit queues callers,
-/// so this is several minutes.
+/// A request for store paths is retried if a peer has not started serving after this long. A peer at its upload limit
+/// queues callers, so this is several minutes.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_mins(5);
 
 /// Limits for fetching closures.
@@ -34,11 +34,13 @@ impl Default for FetchLimits {
 }
 
 impl FetchLimits {
-    /// Minimum memory per peer. A quarter of it must hold a batch of frames, a piece and a chunk.
+    /// Minimum memory per peer. A quarter of it must hold one network chunk, one parsed part of a NAR, and one batch of
+    /// messages to the importer process.
     pub const MEMORY_MIN: u64 = 2 << 20;
     /// Maximum number of peers per closure fetch. Each needs a thread, and more would not be faster.
     pub const PEERS_MAX: usize = 16;
-    /// Lowest allowed download rate limit, in bytes per second: one chunk per stall timeout.
+    /// Lowest allowed download rate limit, in bytes per second: one chunk within the time after which a silent peer
+    /// counts as failed.
     pub const BYTES_PER_S_MIN: u64 = CHUNK as u64 / STALLED_AFTER.as_secs() + 1;
 
     fn share(&self) -> u64 {

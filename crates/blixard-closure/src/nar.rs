@@ -1,4 +1,4 @@
-//! NAR encoding and decoding.
+//! Encodes and decodes NARs (Nix archives), the serialized form of store paths.
 //!
 //! Packs a path into bounded chunks, parses a stream into pieces, and unpacks pieces into a tree while hashing it.
 //!

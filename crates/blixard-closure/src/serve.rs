@@ -46,7 +46,7 @@ pub struct ClosureServer {
     caller: Caller,
     limits: ServeLimits,
     uploads: Arc<Semaphore>,
-    /// Upload slots per node. Bounded by the size of the cluster.
+    /// Limits the concurrent closure uploads to each node. The map has at most one entry per node of the cluster.
     of_nodes: Arc<Mutex<BTreeMap<NodeId, Arc<Semaphore>>>>,
     pace: Option<Arc<Mutex<RateLimiter>>>,
 }
@@ -133,7 +133,7 @@ struct UploadSlot {
     _all: OwnedSemaphorePermit,
 }
 
-/// The stream of NARs to one caller. Dropping it stops the packer.
+/// The stream of NARs to one caller. Dropping it stops the thread that packs them.
 pub struct Parts {
     parts: mpsc::Receiver<Result<NarPart, Status>>,
     _work: JoinSet<()>,
@@ -183,7 +183,8 @@ impl ClosureService for ClosureServer {
     }
 }
 
-/// Forwards path requests in order. Any other message ends the stream with an error.
+/// Forwards a caller's requests for store paths, in order, to the thread that packs NARs. Any other message ends the
+/// stream with an error.
 async fn forward_requests(mut requests: Streaming<FetchRequest>, wants: mpsc::Sender<Work>) {
     while let Some(request) = requests.next().await {
         let work = match request.map(|request| request.request) {

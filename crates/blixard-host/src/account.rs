@@ -38,7 +38,8 @@ fn check(named: &Account, given: &[Account]) -> Result<(), NoAccount> {
     if given.contains(named) { Ok(()) } else { Err(NoAccount::NotAllowed { user, group }) }
 }
 
-/// Removes the VM's dedicated account. A leftover record is harmless and disappears at the next boot.
+/// Removes the VM's dedicated account. If that fails, the leftover user record is harmless and disappears at the next
+/// boot.
 pub(crate) async fn close(host: &Host, vm: &VmId) {
     if let Err(error) = host.accounts.close(vm.clone()).await {
         tracing::warn!(%vm, error = chain(&error), "cannot remove the account of a stopped VM");

@@ -1,4 +1,5 @@
-//! A cancellable unit start. A guest that notifies systemd may take its whole deadline to boot.
+//! A cancellable unit start. A guest that notifies systemd when it is ready may keep the start pending until its boot
+//! timeout.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub(crate) enum Wanted {
 pub(crate) enum StartOutcome {
     /// The VM's systemd unit was started.
     Yes,
-    /// The VM's start was cancelled, and may have left something behind.
+    /// The VM's start was cancelled, and its unit or devices may need cleaning up.
     Cancelled,
 }
 
@@ -38,7 +39,7 @@ pub(crate) async fn start(
     let mut starting = units.start(unit);
     let cancelled = async {
         if wanted.wait_for(|wanted| *wanted == Wanted::NoMore).await.is_err() {
-            // The sender is gone, so the start can no longer be cancelled.
+            // The agent dropped the cancellation channel, so the VM's start can no longer be cancelled.
             std::future::pending::<()>().await;
         }
     };

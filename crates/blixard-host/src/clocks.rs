@@ -1,7 +1,7 @@
 //! Passes the last clock reading to the next daemon, which has not run long enough to detect a slewed clock by itself.
 //!
-//! The file is next to the epoch tombstones under `/run`, so it never survives a reboot. It exists only while the last
-//! grant has a deadline.
+//! The file is next to the epoch tombstones under `/run`, so it never survives a reboot. It exists only while the
+//! host's lease has a deadline.
 
 use std::io::{ErrorKind, Result};
 

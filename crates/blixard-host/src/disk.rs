@@ -3,8 +3,8 @@
 //! Shrinkage is reported only at daemon startup. Images are sparse, so a growing journal could otherwise cost a
 //! restarting VM the capacity that it already had.
 //!
-//! The update is sent on the open stream. Opening a new one would make the lease depend on a write to the log, whose
-//! disk may be full.
+//! The update is sent on the open stream to the leader. Opening a new one would make the host's lease depend on a write
+//! to the Raft log, whose disk may be full.
 
 use std::time::Duration;
 
@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use crate::DiskGauge;
 
 const MEASURE_INTERVAL: Duration = Duration::from_mins(10);
-/// Minimum growth of the host's disk capacity that is reported to the leader. Each report is a log entry, and builds
-/// and sweeps change the free space constantly.
+/// Minimum growth of the host's disk capacity that is reported to the leader. Each report is a Raft log entry, and
+/// builds and garbage collection change the free space constantly.
 const CHANGE_MIB: u64 = 1 << 10;
 /// To be reported, growth of the disk capacity must also be at least 1/64 of the last reported capacity.
 const CHANGE_PART: u64 = 64;

@@ -1,5 +1,5 @@
-//! Epoch tombstones. One file per VM records the highest epoch that has ended on this host. `blixard-lease run` refuses
-//! to start that epoch or an older one.
+//! Epoch tombstones. One file per VM records the highest epoch (placement number) that has ended on this host.
+//! `blixard-lease run` refuses to start that epoch or an older one.
 //!
 //! The files are under `/run`, so they outlive the daemon and are gone after a reboot, when nothing runs.
 //!
@@ -34,7 +34,7 @@ pub(crate) async fn end(files: Files<'_>, vm: &VmId, epoch: Epoch) -> Result<()>
             let next = format!(".next-{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
             let next = Path::new(&mark).with_file_name(next);
             let made = write(&next, &epoch.to_string()).and_then(|()| std::fs::rename(&next, mark));
-            // Otherwise each attempt on a full file system would leave a temporary file.
+            // Remove the temporary file after a failure, or each attempt on a full file system would leave one behind.
             made.inspect_err(|_| drop(std::fs::remove_file(&next)))
         })
         .await

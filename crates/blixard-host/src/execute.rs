@@ -1,4 +1,4 @@
-//! Executes the actions of a plan. Each function runs as a task next to the agent.
+//! Executes the host agent's actions on VMs, such as start, stop and cleanup. Each action runs as a separate task.
 
 pub(crate) mod shutdown;
 
@@ -66,7 +66,7 @@ pub(crate) enum Done {
     Stopped {
         vm: VmId,
     },
-    /// The action failed and may have left something behind. The VM must be observed and planned again.
+    /// The action failed, and the VM's state is unknown. The agent must query its systemd unit and decide again.
     Unknown {
         vm: VmId,
     },
@@ -129,8 +129,8 @@ pub(crate) async fn start(host: Host, vm: VmId, order: StartOrder) -> Done {
     };
     let Failure { exit, reason, made } = failure;
     tracing::warn!(%vm, %epoch, %generation, reason, "cannot start VM");
-    // Clean up before reporting that nothing runs. If that fails, the outcome is unknown and the next observation
-    // decides.
+    // Clean up before reporting that the VM does not run. If the cleanup fails, the next query of the VM's systemd unit
+    // determines its state.
     match end_epoch(&host, &vm, epoch).await {
         Ok(()) => {
             end_volumes(&host, &vm).await;
@@ -152,8 +152,8 @@ async fn end_volumes(host: &Host, vm: &VmId) {
     }
 }
 
-/// Removes the volumes created for a start that failed because of the host. The next placement creates new instances,
-/// so each attempt would otherwise leave an image behind.
+/// Removes the volumes created for a start that failed because of the host. The VM's next placement creates new
+/// volumes, so each attempt would otherwise leave an image behind.
 async fn remove_new_volumes(host: &Host, vm: &VmId, epoch: Epoch, made: Vec<VolumeName>) {
     for volume in made {
         if let Err(error) = host.volumes.delete(vm.clone(), volume.clone(), epoch).await {
@@ -200,7 +200,7 @@ struct NewDisks {
 
 impl NewDisks {
     fn of(StartOrder { epoch, run, .. }: &StartOrder, made: &[VolumeName]) -> Self {
-        // Volumes reserved by an earlier placement stay reserved, whatever happens to this one.
+        // Skip volumes that an earlier placement of the VM reserved. They stay reserved even if this start fails.
         let new = run
             .volumes
             .iter()
@@ -284,7 +284,7 @@ async fn try_start(host: &Host, vm: &VmId, order: &StartOrder) -> Result<Attempt
 async fn make_taps(host: &Host, vm: &VmId, run: &RunIntent) -> Result<Vec<Vec<String>>, Failure> {
     let taps = taps(&run.spec, host.layout.bridge.as_deref());
     if !taps.is_empty() {
-        // The units of a run that exited may still be about to remove taps with these names.
+        // Wait for the systemd units of the VM's previous run, which may still remove tap devices with these names.
         host.units.stop(RunUnitName::of(vm)).await.map_err(|error| Failure::of_host(&error))?;
     }
     let removals = taps.iter().map(|tap| host.networks.removal(tap)).collect();
@@ -328,12 +328,12 @@ pub(crate) async fn keep(
             return Ok(Rooted::Yes);
         }
     }
-    // Check this first, because a missing path is the only failure that a fetch can fix.
+    // Check for a missing closure before adding its GC root, because that is the only failure that a fetch can fix.
     let missing = host.store.missing(vec![path.clone()]).await.map_err(|error| chain(&error))?;
     if !missing.is_empty() {
         return Ok(Rooted::NotThere);
     }
-    // The comparison runs once per generation, and concurrently, so that it does not delay the start.
+    // Compare the closure with the builder's once per generation, and concurrently, so that the VM starts no later.
     let compare = closure_check::report_difference(host.store.as_ref(), vm, closure);
     let (added, ()) = tokio::join!(host.store.add_root(root, path.clone()), compare);
     added.map_err(|error| chain(&error))?;
@@ -438,7 +438,7 @@ pub(crate) async fn delete_volume(host: Host, vm: VmId, volume: VolumeName, inst
     }
 }
 
-/// Removes unneeded GC roots. The next sweep finds any that could not be removed.
+/// Removes unneeded GC roots. The next periodic scan finds any that could not be removed.
 ///
 /// For a VM that has left this host, also removes what an earlier daemon may have left: network interfaces, and the
 /// state directory if it holds no files.

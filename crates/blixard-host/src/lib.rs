@@ -1,7 +1,8 @@
 //! The host agent, which runs exactly the VMs that the leader assigns to this node.
 //!
 //! It observes systemd units, gets each VM's next action from [`blixard_core::host::reconcile`], and executes it: add
-//! GC roots, start, stop, check and report. It also passes every grant to the lease watchdog.
+//! GC roots, start, stop, check and report. It also passes every lease deadline from the leader to the lease watchdog,
+//! which kills VMs when the lease expires.
 //!
 //! Out of scope: scheduling, and the adapters for systemd and Nix.
 

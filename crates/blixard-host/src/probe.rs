@@ -1,4 +1,4 @@
-//! Runs a spec's health checks over the host's network.
+//! Runs a VM's health checks over the host's network.
 
 use std::time::Duration;
 

@@ -19,8 +19,8 @@ use crate::{DiskGauge, Host, ServerAccess, disk};
 /// Number of messages to the leader that are buffered: a heartbeat, and a burst of one report per VM.
 const MESSAGES_QUEUED: usize = 256;
 
-/// Maximum size of an incoming message. A grant holds the specs of all of a host's VMs, up to 32 KiB each. With tonic's
-/// default of 4 MiB, a large host would receive no grants and be fenced.
+/// Maximum size of an incoming message. A heartbeat reply holds the specs of all of a host's VMs, up to 32 KiB each.
+/// With tonic's default of 4 MiB, a large host could not renew its lease, and its VMs would be killed.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 const FAST_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -73,7 +73,7 @@ pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: A
         match attend(&*host.servers, host.gauge.as_deref(), &mut host.hello, &events, &lost).await {
             Ended::Lost => (tries, refused) = (0, false),
             Ended::Moved => {
-                // Reconnect immediately, because the election has used up part of the lease.
+                // Reconnect immediately, because the leader election has used up part of the host's lease.
                 tries = 0;
                 continue;
             }
@@ -88,7 +88,7 @@ pub(crate) async fn run(mut host: Host, events: mpsc::Sender<LinkEvent>, lost: A
                 tokio::time::sleep(REVOKED_RETRY_DELAY).await;
             }
             Ended::Replaced => {
-                // A closed channel means that the agent is gone already.
+                // Ignore a failed send, which means that the host agent has already stopped.
                 let _ = events.send(LinkEvent::Replaced).await;
                 return;
             }
@@ -106,7 +106,7 @@ async fn attend(
     events: &mpsc::Sender<LinkEvent>,
     lost: &Notify,
 ) -> Ended {
-    // Subscribe before choosing the server, so that no leader change is missed.
+    // Subscribe to leader changes before choosing a server, so that none is missed.
     let mut moved = servers.moved();
     let opened = tokio::select! {
         biased;

@@ -24,7 +24,7 @@ use crate::peer::PeerIdentity;
 const AUTHORITY_LIFETIME: Duration = Duration::days(20 * 365);
 /// Validity of a node certificate. It is long enough for a node that is powered off for months.
 const NODE_LIFETIME: Duration = Duration::days(365);
-/// The organizational unit in the certificates of servers.
+/// The organizational unit (OU) in a certificate's subject that marks the node as a server.
 pub(crate) const SERVERS: &str = "servers";
 /// How far certificates are backdated, to tolerate clock skew between nodes.
 const CLOCK_SLACK: Duration = Duration::hours(1);
@@ -37,7 +37,7 @@ pub struct Root {
     name: Sha256Hash,
 }
 
-/// The bytes are not a certificate.
+/// The bytes given as the CA certificate are not an X.509 certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot parse the CA certificate")]
 pub struct RootError;
@@ -86,7 +86,7 @@ pub struct Subject {
     pub node: NodeId,
     pub cluster: ClusterId,
     pub serial: CertificateSerial,
-    /// Whether the node is a server, for peers whose state does not know the node yet.
+    /// Whether the node is a server. Peers rely on this until their copy of the cluster state includes the node.
     pub server: bool,
 }
 
@@ -115,7 +115,7 @@ pub enum IssueError {
     /// The certificate signing request is malformed, or its signature is invalid.
     #[error("the certificate signing request is invalid")]
     Request(#[source] rcgen::Error),
-    #[error("cannot sign the certificate")]
+    #[error("the CA cannot sign the node certificate")]
     Sign(#[source] rcgen::Error),
 }
 

@@ -109,7 +109,7 @@ impl KeyFiles {
     pub fn credentials(&self) -> Result<Option<Credentials>, FileError> {
         let (Some(root), Some(text)) = (self.root()?, self.read(NODE)?) else { return Ok(None) };
         let der = certificate(&text).ok_or_else(|| FileError::NoCertificate(self.path(NODE)))?;
-        // During a rotation, the certificate may come from the next CA.
+        // While the CA is being replaced, this node's certificate may already come from the new CA.
         let identity = PeerIdentity::of(&der.as_slice().into()).ok();
         let is_issuer = |next: &Root| identity.is_some_and(|identity| next.has_issued(&identity));
         let root = self.next_roots()?.into_iter().find(is_issuer).unwrap_or(root);
@@ -117,8 +117,8 @@ impl KeyFiles {
         credentials.map(Some).map_err(|cause| FileError::Credentials { path: self.path(NODE), cause })
     }
 
-    /// Returns the key that awaits its certificate, and generates and stores it if necessary. A retry after an
-    /// interruption therefore uses the same key.
+    /// Returns the private key for this node's next certificate. The key is generated and stored on first use. A retry
+    /// after an interruption therefore uses the same key.
     pub fn next_key(&self) -> Result<NodeKey, FileError> {
         self.read_or_generate_key(NEXT_KEY)
     }
@@ -149,7 +149,7 @@ impl KeyFiles {
         self.write(NODE, &(key.0.serialize_pem() + &pem("CERTIFICATE", certificate)))
     }
 
-    /// Removes `next.key`. Call this after its certificate is stored.
+    /// Removes `next.key`, the private key for a requested certificate. Call this after that certificate is stored.
     pub fn remove_next_key(&self) -> Result<(), FileError> {
         match fs::remove_file(self.path(NEXT_KEY)) {
             Err(cause) if cause.kind() != io::ErrorKind::NotFound => {

@@ -19,6 +19,6 @@ pub fn node_dns_name(node: NodeId, cluster: ClusterId) -> String {
 pub(crate) fn parse_node_dns_name(name: &str) -> Option<(NodeId, ClusterId)> {
     let (node, rest) = name.strip_prefix("node-")?.split_once('.')?;
     let parsed = (NodeId(node.parse().ok()?), rest.strip_suffix(".blixard")?.parse().ok()?);
-    // Accept only the canonical form, without leading zeros or a sign.
+    // Accept only the canonical DNS name, whose node ID has no leading zeros or sign.
     (node_dns_name(parsed.0, parsed.1) == name).then_some(parsed)
 }

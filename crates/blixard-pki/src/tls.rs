@@ -3,7 +3,7 @@
 //! Both sides present a certificate from the cluster's CA, and ask a [`PeerGate`] whether the other is still a member.
 //! The client also verifies that it reached the intended node.
 //!
-//! Only TLS 1.3 is supported. Session resumption is disabled, because it would bypass the gate.
+//! Only TLS 1.3 is supported. Session resumption is disabled, because it would bypass that membership check.
 
 mod verify;
 
@@ -39,8 +39,8 @@ pub trait PeerGate: fmt::Debug + Send + Sync + 'static {
     /// Fails if the node was removed or its certificate was replaced.
     fn admits(&self, peer: &PeerIdentity) -> Result<(), PeerRefusal>;
 
-    /// Whether this certificate is known to belong to a member. Only then is it accepted outside its validity period,
-    /// because a node that was offline or had a wrong clock must connect to renew it.
+    /// Whether this certificate is known to belong to a member. Only such a certificate is accepted outside its
+    /// validity period, because a node that was offline or had a wrong clock must connect to renew it.
     fn counts(&self, peer: &PeerIdentity) -> bool;
 }
 
@@ -71,9 +71,9 @@ pub enum TlsSetupError {
     /// The CA certificate cannot be used as a trust anchor.
     #[error("the CA certificate is invalid")]
     Root(#[source] rustls::Error),
-    #[error("cannot create a verifier from the CA certificate")]
+    #[error("cannot set up the verification of peers with the CA certificate")]
     Verifier(#[source] rustls::server::VerifierBuilderError),
-    /// rustls rejected the settings.
+    /// The TLS library rejected the configuration.
     #[error("cannot configure TLS")]
     Settings(#[source] rustls::Error),
 }
@@ -85,7 +85,7 @@ pub enum HandshakeError {
     #[error("the TLS handshake failed")]
     Failed(#[source] std::io::Error),
     /// The peer's certificate names no node. This cannot happen after successful verification.
-    #[error("the certificate names no node")]
+    #[error("the peer's certificate does not identify a node of the cluster")]
     Certificate(#[source] crate::peer::PeerCertificateError),
     /// The node's name is not a valid DNS name. This cannot happen, because Blixard generates the name.
     #[error("node {0} has no valid DNS name")]
@@ -157,7 +157,8 @@ impl MutualTls {
         let trust = Arc::clone(&self.trust);
         async move {
             let is_retired = |trust: &Trust| !trust.roots.iter().any(|root| root.has_issued(&peer));
-            // Waiting cannot fail, because this future owns the sender.
+            // Waiting for a change of the trusted CAs cannot fail, because this future keeps the channel's sender
+            // alive.
             let _ = trust.subscribe().wait_for(is_retired).await;
         }
     }
@@ -220,7 +221,8 @@ pub fn is_certificate_revoked(error: &std::io::Error) -> bool {
 }
 
 /// Connects without a client certificate, for a joining machine that has only a token. Accepts a server of the CA with
-/// this fingerprint, if its key is one of `pins`. Tokens from older servers have no pins, and accept any server.
+/// this fingerprint, if the hash of its public key is in `pins`. Tokens from older servers have no pins, and accept any
+/// server.
 ///
 /// # Errors
 /// Fails if the peer's certificate is not from that CA, or the peer is not such a server.

@@ -4,8 +4,9 @@
 //! fingerprint authenticates the cluster, and the addresses locate its servers. Secret and fingerprint are base64url
 //! without padding.
 //!
-//! The addresses are followed by the pins of the servers' keys, each written as the address `key-<hex>.invalid:1`.
-//! Older releases therefore accept the token, and treat a pin as a server that cannot be resolved (RFC 6761).
+//! The addresses are followed by pins, which are hashes of the servers' public keys, each written as the address
+//! `key-<hex>.invalid:1`. Older releases therefore accept the token, and treat a pin as a server that cannot be
+//! resolved (RFC 6761).
 
 use std::fmt;
 use std::str::FromStr;
@@ -43,7 +44,7 @@ impl KeyPin {
     const PREFIX: &str = "key-";
     const SUFFIX: &str = ".invalid:1";
 
-    /// The pin of the public key with this hash.
+    /// Shortens the hash of a server's public key to the form that a join token contains.
     #[must_use]
     pub fn of(key: Sha256Hash) -> Self {
         Self(key.0.first_chunk().copied().unwrap_or_default())
@@ -71,7 +72,8 @@ pub struct JoinToken {
     pub fingerprint: Sha256Hash,
     /// The addresses of the servers that a joining machine tries, in order.
     pub addresses: Vec<NodeAddress>,
-    /// The keys of the servers to which the secret may be revealed. Empty in a token from an older server.
+    /// The key hashes of the servers to which a joining machine may send the token's secret. Empty in a token from an
+    /// older server.
     pub pins: Vec<KeyPin>,
 }
 

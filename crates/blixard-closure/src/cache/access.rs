@@ -9,7 +9,7 @@ impl Token {
         Self(token)
     }
 
-    /// Whether the `Authorization` header carries the token.
+    /// Whether the `Authorization` header carries the binary cache's access token.
     pub(super) fn admits(&self, shown: Option<&[u8]>) -> bool {
         let Some((scheme, rest)) = shown.and_then(split) else { return false };
         match scheme.to_ascii_lowercase().as_slice() {

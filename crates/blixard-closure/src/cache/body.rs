@@ -55,7 +55,7 @@ struct Window {
 }
 
 impl Window {
-    /// Returns the part of the next chunk that is within the range, if any.
+    /// Returns the part of the response's next chunk that is within the requested byte range, if any.
     fn cut(&mut self, mut chunk: Bytes) -> Option<Bytes> {
         let skipped = usize::try_from(self.skip).unwrap_or(usize::MAX).min(chunk.len());
         chunk.advance(skipped);

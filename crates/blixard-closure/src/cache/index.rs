@@ -29,7 +29,7 @@ impl PathIndex {
 
     /// Returns the path with this hash if it may be served, or an error if the store query fails.
     pub(super) async fn find(&self, hash: &str) -> Result<Option<PathRecord>, String> {
-        // The lock makes a burst of requests after a change rebuild the index only once.
+        // Holding the lock makes a burst of requests rebuild the index only once after the GC roots change.
         let mut listed = self.listed.lock().await;
         let roots = self.store.roots().await.map_err(|error| blixard_types::chain(&error))?;
         if roots != listed.roots {

@@ -19,7 +19,7 @@ use super::stream::{self, StreamEnd};
 use crate::limits::{ANSWER_MAX, STALLED_AFTER};
 use crate::nar::parse::Chunk;
 
-/// Fetches from the peer until the closure is complete or the peer is dropped.
+/// Fetches store paths from one peer until the closure is complete or the peer is excluded for failing.
 pub(super) async fn run(session: Arc<Session>, index: PeerIndex, node: NodeId) {
     loop {
         let Err(fault) = stream(&session, index, node).await else { return };
@@ -62,7 +62,8 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     let _ = wants.try_send(fetch_closure(&session.closure));
     let mut client = ClosureServiceClient::new(channel);
     // Request no path before the peer has responded. A requested path is reserved for this peer, and the peer responds
-    // only when it has a free slot. Two hosts could otherwise deadlock, each holding the slot that the other waits for.
+    // only when it is below its limit of concurrent uploads. Two hosts could otherwise deadlock, each holding the
+    // upload slot that the other waits for.
     let answer = tokio::time::timeout(ANSWER_MAX, client.fetch(ReceiverStream::new(requests))).await;
     let late =
         |_| PeerFault::Broken(format!("the peer did not start serving within {} s", ANSWER_MAX.as_secs()));
@@ -76,7 +77,7 @@ async fn stream(session: &Arc<Session>, index: PeerIndex, node: NodeId) -> Resul
     match worker.await {
         Ok(StreamEnd::Malformed { path, reason }) => Err(lied(session, path, &reason)),
         Ok(StreamEnd::Drained) => streamed,
-        // The importer reports the cause, and the fetch ends with that error.
+        // The importer process has failed. It reports the cause, and the closure fetch ends with that error.
         Ok(StreamEnd::NoImporter) | Err(_) => std::future::pending().await,
     }
 }
@@ -121,8 +122,8 @@ async fn receive(
                 }
             }
             _ = changes.changed() => {}
-            // The parser rejected the data. Without this branch, a peer with no outstanding requests would never be
-            // dropped, and its paths would not be requested from another.
+            // The NAR parser rejected the peer's data. Without this branch, a peer with no outstanding requests would
+            // never be dropped, and its paths would not be requested from another.
             () = chunks.closed() => return Ok(()),
         }
     }

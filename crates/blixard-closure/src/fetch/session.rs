@@ -27,7 +27,7 @@ pub(super) struct Session {
     transfer: Mutex<Transfer>,
     /// For each peer, why the importer rejected its data, until the peer's task has handled the rejection.
     refusals: Mutex<BTreeMap<PeerIndex, String>>,
-    /// Notified when `transfer` or `refusals` changes.
+    /// Wakes the peers' tasks when the progress of the fetch (`transfer`) or `refusals` changes.
     changes: watch::Sender<u64>,
 }
 
@@ -155,7 +155,7 @@ async fn register(import: &mut Import) -> Result<(), FetchError> {
     loop {
         match import.answers.recv().await {
             Some(Answer::Registered) => return Ok(()),
-            // The result for a duplicate of a store path that was still in flight.
+            // Ignore the importer's result for a store path that a second peer was still sending.
             Some(Answer::Landed { .. } | Answer::Refused { .. }) => {}
             other => {
                 return Err(told.map_or_else(|_| unexpected(other.clone()), |()| unexpected(other.clone())));

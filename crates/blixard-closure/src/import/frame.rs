@@ -1,6 +1,6 @@
 //! The frame format from the daemon to the importer: kind, stream ID, length and payload. Numbers are little-endian.
 //!
-//! Out of scope: the order of frames.
+//! This module does not check that frames arrive in a valid order.
 
 use std::io::{self, Read};
 

@@ -45,9 +45,9 @@ pub struct ImporterOptions {
 pub enum ImporterError {
     #[error("the closure importer lost contact with the daemon")]
     Pipe(#[source] std::io::Error),
-    #[error("invalid message from the daemon: {0}")]
+    #[error("the closure importer received an invalid message from the daemon: {0}")]
     Protocol(String),
-    #[error("the path records do not match the requested closure: {0}")]
+    #[error("the list of store paths does not match the requested closure: {0}")]
     Records(String),
     #[error("the closure importer cannot {step}")]
     Store {
@@ -84,7 +84,7 @@ fn import(
 ) -> Result<(), ImporterError> {
     let Some(manifest) = read_manifest(input)? else { return Ok(()) };
     let paths: Vec<&StorePath> = manifest.records().iter().map(|record| &record.path).collect();
-    // On a host that has never used Nix, this also creates the store.
+    // On a host that has never used Nix, starting nix-daemon for temporary GC roots also creates the store.
     let mut roots =
         TempRoots::open(&options.nix_daemon).map_err(ImporterError::store("connect to nix-daemon"))?;
     let store = place::open_store().map_err(ImporterError::store("make the store writable"))?;
@@ -204,7 +204,7 @@ fn read_closure(text: &[u8]) -> Option<(StorePath, Sha256Hash)> {
     Some((record::path(root)?, digest.parse().ok()?))
 }
 
-/// Encodes a closure reference for the first frame.
+/// Encodes a closure reference as the first message to the importer process.
 pub(crate) fn closure_line(closure: &ClosureRef) -> String {
     format!("{} {}", closure.root.basename(), closure.closure_digest)
 }

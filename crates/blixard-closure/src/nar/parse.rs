@@ -6,7 +6,7 @@ use bytes::{Buf as _, Bytes};
 use nix_archive::nar::{Error, Event, decode_events_reader};
 use tokio::sync::mpsc;
 
-/// Maximum file data per piece, in bytes.
+/// Maximum bytes of file data in one parsed element of a NAR.
 const DATA_MAX: usize = 128 << 10;
 
 /// One element of a parsed NAR: a part of the file tree that it contains. The root's name is empty.

@@ -21,10 +21,10 @@ const TARGET_MAX: usize = 4095;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnpackError {
-    /// The pieces do not form a valid store tree. The sender is at fault.
+    /// The NAR does not describe a valid file tree for the Nix store. The peer that sent it is at fault.
     #[error("invalid NAR: {0}")]
     Bad(String),
-    /// A local write failed. The sender is not at fault.
+    /// Writing to the local Nix store failed. The peer that sent the NAR is not at fault.
     #[error("cannot write the unpacked NAR to the Nix store")]
     Write(#[source] io::Error),
 }
@@ -70,7 +70,7 @@ impl<'a> Unpacker<'a> {
         }
     }
 
-    /// Unpacks the next piece. After an error, the tree must be discarded.
+    /// Unpacks the next element of the NAR. After an error, the partly unpacked file tree must be discarded.
     pub(crate) fn take(&mut self, piece: Piece<'_>) -> Result<(), UnpackError> {
         match piece {
             Piece::Directory { name } => self.directory(name)?,

@@ -1,5 +1,6 @@
-//! The agent's side of fencing: passes every grant to the lease watchdog, and treats VMs that ran under an expired
-//! lease as killed. The rules are in [`blixard_core::fencing`].
+//! The agent's side of fencing: passes every lease deadline from the leader to the lease watchdog, which kills VMs when
+//! the lease expires, and treats VMs that ran under an expired lease as killed. The rules are in
+//! [`blixard_core::fencing`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::{Host, epoch_tombstone};
 pub(super) struct Lease {
     pub(super) host: HostLease,
     pub(super) pace: HostTimings,
-    /// The duration (L) of the newest lease that the leader granted, if that lease expires.
+    /// The duration of the newest lease that the leader granted, if that lease expires.
     lasts_ms: Option<u64>,
     watch: ClockWatch,
     trust: Trust,
@@ -35,7 +36,7 @@ pub(super) struct Lease {
     pub(super) feeding: JoinSet<Fed>,
     /// VMs that were started without a lease, until a later query of systemd shows their units.
     leaseless: BTreeSet<VmId>,
-    /// Whether the watchdog failure has been logged.
+    /// Whether a failure to update the lease watchdog has been logged.
     warned: bool,
     /// Whether the last lease that the lease watchdog confirmed had no deadline.
     was_endless: Option<bool>,
@@ -54,8 +55,8 @@ pub(super) struct Fed {
 enum FeedError {
     #[error(transparent)]
     Watchdog(#[from] WatchdogError),
-    /// The marker file that blocks VM starts without a lease cannot be updated. Without it, such a pending start could
-    /// still run.
+    /// The marker file that blocks VM starts without a lease cannot be updated. Without the file, a pending VM start
+    /// that has no lease could still run.
     #[error("cannot update the lease marker in {dir}")]
     Mark {
         dir: String,
@@ -85,7 +86,7 @@ async fn feed(host: Host, until: Until, reading: Option<Reading>) -> Fed {
     }
     let reading = reading.filter(|_| until != Until::Endless);
     if let Err(error) = clocks::leave(host.files(), reading).await {
-        // Not fatal: the next daemon uses an older clock reading.
+        // Failing to save the clock reading is not fatal: the next daemon uses an older one.
         tracing::debug!(error = chain(&error), "cannot save the clock reading for the next daemon");
     }
     Fed { until, held, first }
@@ -120,7 +121,7 @@ impl Agent {
             Err(refusal) => return tracing::warn!(%refusal, "rejected a grant"),
         }
         (self.lease.pace, self.lease.lasts_ms) = (pace, lasts_ms);
-        // The next heartbeat was scheduled with the old interval, which may be too long for this lease.
+        // The next heartbeat was scheduled for the previous lease's duration, and may be too late for a shorter lease.
         self.heartbeat_at = self.heartbeat_at.min(tokio::time::Instant::now() + self.lease.heartbeat_every());
         self.feed();
         let refused = std::mem::take(&mut self.refused);
@@ -153,7 +154,8 @@ impl Agent {
                     return self.feed();
                 }
                 self.check_extension();
-                // A pause or resume of failover waits for this host's confirmation.
+                // Pausing or resuming failover waits until this host confirms that its lease lost or regained its
+                // deadline.
                 let is_endless = until == Until::Endless;
                 if self.lease.was_endless.replace(is_endless) == Some(!is_endless) {
                     self.send_heartbeat();
@@ -245,7 +247,7 @@ impl Agent {
 fn may_stop(assignment: &blixard_core::fencing::assignment::Assignment) -> bool {
     match &assignment.intent {
         blixard_core::fencing::assignment::Intent::Run(run) => !run.spec.keeps_in_partition(),
-        // A running VM's unit records its own partition policy. This case covers VMs that no longer run.
+        // A running VM's unit records its own partition policy, so these intents matter only for VMs that exited.
         blixard_core::fencing::assignment::Intent::Stop
         | blixard_core::fencing::assignment::Intent::Kill
         | blixard_core::fencing::assignment::Intent::Unreadable(_) => true,

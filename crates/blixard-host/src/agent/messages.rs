@@ -46,11 +46,11 @@ impl Agent {
                 memory.work = Work::Idle;
                 memory.acknowledged = Some((epoch, report));
             }
-            // Handled by `on_links`.
+            // `on_links` has already handled the takeover of this node's session by another daemon.
             LinkEvent::Replaced => {}
             LinkEvent::Down => {
                 (self.server, self.unanswered) = (None, None);
-                // Unanswered reports are sent again on the next stream.
+                // VM status reports that the leader has not answered are sent again after reconnecting.
                 for (_, (vm, ..)) in std::mem::take(&mut self.reports.open) {
                     self.set_work(&vm, Work::Idle);
                 }
@@ -110,7 +110,8 @@ impl Agent {
     }
 }
 
-/// Replaces the reason of each undecodable assignment with an upgrade hint, which is reported to the servers.
+/// For each VM assignment that this release cannot decode, sets the error that is reported to the servers to a hint to
+/// upgrade this host.
 fn add_upgrade_hints(grant: &mut Grant, host: &str) {
     let GrantContent::Whole(set) = &mut grant.content else { return };
     for (vm, assignment) in &mut set.assignments {

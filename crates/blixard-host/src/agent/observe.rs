@@ -28,8 +28,8 @@ pub(super) struct Observation {
     releasing: BTreeSet<VmId>,
     /// VMs whose action finished after the running query of the systemd units began.
     finished: BTreeSet<VmId>,
-    /// VMs whose units are being started or stopped. A start changes a unit about ten times, so it is observed only at
-    /// the end.
+    /// VMs whose units are being started or stopped. A start changes a unit about ten times, so the unit is queried
+    /// only after the action ends.
     acting: BTreeSet<VmId>,
 }
 

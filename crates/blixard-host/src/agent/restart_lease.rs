@@ -9,7 +9,7 @@ use super::{Agent, shutdown_marker_exists};
 
 /// How long a stopping daemon tries to extend its lease. The leader may be unreachable.
 const EXTEND_TIMEOUT: Duration = Duration::from_secs(3);
-/// Delay before the next heartbeat, when the last one was answered before the extension was committed.
+/// Delay before the next heartbeat, if the leader answered the last one before it had committed the lease extension.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Tells a running host agent that its daemon is about to stop.
@@ -42,7 +42,7 @@ impl RestartLease {
 impl Agent {
     /// Starts to request an extended lease. Dropping `reply` instead tells the caller that none is needed.
     pub(super) fn on_stopping(&mut self, reply: oneshot::Sender<()>) {
-        // An extension would only delay the failover of a machine that is shutting down.
+        // If the machine is shutting down, a longer lease would only delay the failover of its VMs.
         let has_vms = !self.units.is_empty() || !self.starts.is_empty();
         if has_vms && !shutdown_marker_exists() && self.lease.can_be_extended() {
             self.stopping = Some(reply);
@@ -50,7 +50,7 @@ impl Agent {
         }
     }
 
-    /// Continues a request for an extended lease, after the lease watchdog has confirmed the newest grant.
+    /// Continues a request for an extended lease, after the lease watchdog has confirmed the newest lease deadline.
     pub(super) fn check_extension(&mut self) {
         if self.stopping.as_ref().is_some_and(|reply| !reply.is_closed()) && self.lease.can_be_extended() {
             self.heartbeat_at = self.heartbeat_at.min(Instant::now() + RETRY_DELAY);

@@ -1,7 +1,8 @@
 //! Periodically scans the host for the GC roots and network interfaces of VMs.
 //!
-//! The plan decides what to remove, based on the newest grant. Units need no scan, because systemd reports their
-//! changes. State directories are scanned only at startup, because those that remain later are kept on purpose.
+//! The agent decides what to remove, based on the newest VM assignments from the leader. Units need no scan, because
+//! systemd reports their changes. State directories are scanned only at startup, because those that remain later are
+//! kept on purpose.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

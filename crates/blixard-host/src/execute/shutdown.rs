@@ -27,8 +27,8 @@ pub(crate) struct ShutdownOrder {
 pub(crate) async fn shutdown(host: Host, vm: VmId, order: ShutdownOrder) -> Done {
     let ShutdownOrder { ask, cause, since, force } = order;
     tracing::info!(%vm, limit_ms = ask.timeout_ms, cause = describe(&cause), "shutting down guest");
-    // The graceful shutdown ends when the hypervisor exits. A kill does not cancel it, because it must still remove its
-    // own unit.
+    // The graceful shutdown ends when the hypervisor exits. A forced stop does not cancel the graceful shutdown, which
+    // must still remove its own systemd unit.
     let result = tokio::select! {
         result = host.units.shutdown(ask) => result,
         never = kill_on_request(&host, &vm, &force) => match never {},

@@ -37,12 +37,12 @@ impl KeyFiles {
         self.write_next(&name(root, "crt"), &pem("CERTIFICATE", root.der()))
     }
 
-    /// Stores the key of the next CA. This does not make the CA trusted.
+    /// Stores the key of the CA that will replace the current one. This does not make the new CA trusted.
     pub fn save_next_authority(&self, authority: &Authority) -> Result<(), FileError> {
         self.write_next(&name(authority.root(), "key"), &authority.key_pem())
     }
 
-    /// Reads the current or next CA with this certificate, if this node has its key.
+    /// Reads the CA with this certificate, if this node has its key. It may be the current CA or its replacement.
     pub fn authority_of(&self, root: &Root) -> Result<Option<Authority>, FileError> {
         match self.rotation().read_authority(root.clone(), &name(root, "key"))? {
             Some(next) => Ok(Some(next)),
@@ -50,8 +50,8 @@ impl KeyFiles {
         }
     }
 
-    /// Returns this node's key for a certificate from the next CA, and generates it if necessary. It is never an
-    /// existing key, because a backup may contain that.
+    /// Returns this node's key for a certificate from the new CA, and generates the key if necessary. The node's
+    /// current key is never reused, because a backup may contain it.
     pub fn rotation_key(&self, root: &Root) -> Result<NodeKey, FileError> {
         self.rotation().read_or_generate_key(&name(root, "node.key"))
     }
@@ -77,7 +77,7 @@ impl KeyFiles {
         Self(self.path(DIRECTORY))
     }
 
-    /// Writes a file, and makes the entry of its directory durable too.
+    /// Writes a file in `pki/rotation/`, and syncs `pki/` so that this subdirectory survives a crash too.
     fn write_next(&self, name: &str, text: &str) -> Result<(), FileError> {
         self.rotation().write(name, text)?;
         self.sync().map_err(|cause| FileError::Step {

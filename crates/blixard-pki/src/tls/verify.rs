@@ -1,5 +1,5 @@
-//! Verifies a peer's certificate. rustls checks the chain, dates and name, and this module adds the cluster and the
-//! gate.
+//! Verifies a peer's certificate. rustls checks the chain, dates and name, and this module checks that the peer belongs
+//! to this cluster and is still a member.
 //!
 //! Certificates are revoked by serial number, not by expiry. A cluster that was powered off for a year must be able to
 //! start, and so must a node whose certificate was issued by a clock that was ahead. A certificate outside its validity
@@ -63,7 +63,7 @@ impl Checks {
             return Err(application(PeerRefusal::OtherCluster(peer.cluster)));
         }
         self.gate.admits(&peer).map_err(|refusal| match refusal {
-            // TLS sends this alert to the peer, which can then inform its operator.
+            // TLS sends a "certificate revoked" alert to the peer, which can then log why it was rejected.
             PeerRefusal::Removed(_) | PeerRefusal::Replaced(_) => CertificateError::Revoked.into(),
             PeerRefusal::OtherCluster(_) => application(refusal),
         })

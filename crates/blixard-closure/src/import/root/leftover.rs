@@ -31,7 +31,7 @@ fn is_stored(path: &Path, depth: usize) -> io::Result<bool> {
         return Ok(true);
     }
     if metadata.is_file() {
-        // Another hard link to the file could be writable.
+        // Reject a file with several hard links, because it could be changed through another one.
         return Ok([0o444, 0o555].contains(&mode) && metadata.nlink() == 1);
     }
     if !metadata.is_dir() || mode != 0o555 {

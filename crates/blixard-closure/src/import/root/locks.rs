@@ -64,7 +64,8 @@ fn lock(name: &Path, wait: &mut impl FnMut() -> bool) -> io::Result<Option<File>
             File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(name)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) if file.metadata()?.len() == 0 => return Ok(Some(file)),
-            // A non-empty lock file is stale, so it is reopened. The timeout applies, in case it was never unlinked.
+            // A non-empty lock file is stale, so it is reopened. This counts towards the lock timeout, in case the
+            // stale file is never unlinked.
             Ok(()) | Err(rustix::io::Errno::WOULDBLOCK) if !wait() => return Ok(None),
             Ok(()) | Err(rustix::io::Errno::WOULDBLOCK | rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),

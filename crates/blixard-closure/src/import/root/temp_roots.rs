@@ -20,7 +20,7 @@ const SENDS_RELEASE: u64 = 0x121;
 /// From this protocol version on, nix-daemon also sends whether it trusts the client.
 const SENDS_TRUST: u64 = 0x123;
 const ADD_TEMP_ROOT: u64 = 11;
-/// A reply from nix-daemon starts with log messages. This marker ends them.
+/// The marker that ends the log messages at the start of each reply from nix-daemon.
 const LAST: u64 = 0x616c_7473;
 const NEXT: u64 = 0x6f6c_6d67;
 /// Number of requests sent to nix-daemon before their replies are read. Small enough not to fill a pipe.
@@ -32,7 +32,7 @@ const TEXT_MAX: u64 = 1 << 20;
 #[derive(Debug)]
 pub(super) struct TempRoots {
     child: Child,
-    /// Dropped before the child is awaited: the child exits when its input is closed.
+    /// The pipes to the nix-daemon child process. They are closed before waiting for the child, which makes it exit.
     connection: Option<Connection<BufReader<ChildStdout>, ChildStdin>>,
 }
 
@@ -73,7 +73,7 @@ impl<R: Read, W: Write> Connection<R, W> {
             return Err(unexpected(&reason));
         }
         let version = theirs.min(NEWEST_VERSION);
-        // No CPU affinity and no reserved space.
+        // The two zeros are obsolete fields of Nix's handshake: CPU affinity and reserved disk space.
         self.send(&[version, 0, 0])?;
         if version >= SENDS_RELEASE {
             self.text()?;
